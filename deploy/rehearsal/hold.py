@@ -1,4 +1,4 @@
-"""Puts values on the workers, which nobody can compute again. After a line of input it says whether they are all there."""
+"""Puts values on the workers, which nobody can compute again. After a line of input it says if all are there."""
 
 import sys
 
