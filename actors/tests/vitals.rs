@@ -27,6 +27,11 @@ fn length(bytes: &Buffer) -> u64 {
 }
 
 #[starling_macros::task(crate = starling_runtime)]
+fn fails() -> u64 {
+    panic!("on purpose")
+}
+
+#[starling_macros::task(crate = starling_runtime)]
 fn meets_twice() -> u64 {
     MEETING.wait();
     MEETING.wait();
@@ -61,6 +66,17 @@ async fn a_worker_tells_how_much_it_has_fetched_from_which_node() {
 async fn a_worker_tells_how_much_others_have_fetched_from_it() {
     let [first, _] = after_a_transfer().await;
     assert!(first.sent >= NBYTES, "{first:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_counts_the_tasks_that_have_finished_and_failed() {
+    let cluster = Cluster::local(1).await.unwrap();
+    for nbytes in [1, 2] {
+        in_time(cluster.submit(zeros::task(nbytes)).result()).await.unwrap();
+    }
+    in_time(cluster.submit(fails::task()).result()).await.unwrap_err();
+    let [worker] = in_time(cluster.vitals()).await.unwrap().try_into().unwrap();
+    assert_eq!((worker.finished, worker.failed), (2, 1));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -85,7 +85,7 @@ export function large(size, random) {
     const vitals = {
       process, cpu_percent: Math.round(load * THREADS * 96), spill_at: Math.round(worker.memory_limit * 0.7), pause_at: Math.round(worker.memory_limit * 0.8),
       disk_free: 210 * 1024 * MIB, received: state.at_ms * (1 + at), sent: state.at_ms * (2 + at),
-      spilled: 0, fetch_rate: Math.round(load * 40 * MIB), spill_rate: 0,
+      finished: 0, failed: 0, run_us: 0, spilled: 0, fetch_rate: Math.round(load * 40 * MIB), spill_rate: 0,
     };
     Object.assign(worker, { processing: 12 + Math.floor(random() * 8), queued: Math.floor(random() * 4), backlog_us: Math.round(80_000 * random()), busy: load, memory, outputs: 200 + Math.floor(random() * 90), vitals });
   }

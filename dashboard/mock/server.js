@@ -95,6 +95,7 @@ function simulation(name) {
   const vitals = (worker, process) => ({
     process, cpu_percent: Math.round(worker.busy * threads * 96), spill_at: Math.round(worker.memory_limit * 0.7), pause_at: Math.round(worker.memory_limit * 0.8),
     disk_free: 210 * 1024 * MIB, received: Math.round(fetched.filter(({ to }) => to === worker.name).reduce((sum, { nbytes }) => sum + nbytes, 0)), sent: 0,
+    finished: 0, failed: 0, run_us: 0,
     spilled: worker.on_disk, fetch_rate: fetched.filter(({ to }) => to === worker.name).reduce((sum, { rate }) => sum + rate, 0), spill_rate: worker.is_paused ? 90 * MIB : 0,
   });
   const up = Object.values(workers).slice(0, 8).map(({ name }) => name);

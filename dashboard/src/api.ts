@@ -85,6 +85,9 @@ export interface Vitals {
   received: number;
   sent: number;
   spilled: number;
+  finished: number;
+  failed: number;
+  run_us: number;
   fetch_rate: number;
   spill_rate: number;
 }

@@ -58,7 +58,7 @@ fn worker_metrics(overview: &Overview, out: &mut Metrics) {
 /// Writes the accounts of the workers. Those that do not answer are left out.
 fn vitals_metrics(overview: &Overview, out: &mut Metrics) {
     type Figure = fn(&VitalsView) -> Option<f64>;
-    let families: [(&str, &str, &str, Figure); 8] = [
+    let families: [(&str, &str, &str, Figure); 11] = [
         (
             "starling_worker_process_memory_bytes",
             "gauge",
@@ -101,6 +101,15 @@ fn vitals_metrics(overview: &Overview, out: &mut Metrics) {
             "The memory that the worker has freed by writing outputs to disk",
             |own| Some(own.spilled as f64),
         ),
+        ("starling_worker_tasks_finished_total", "counter", "The number of tasks that have given an output", |own| {
+            Some(own.finished as f64)
+        }),
+        ("starling_worker_tasks_failed_total", "counter", "The number of attempts that have failed", |own| {
+            Some(own.failed as f64)
+        }),
+        ("starling_worker_run_seconds_total", "counter", "The run time of the attempts that have ended", |own| {
+            Some(own.run_us as f64 / 1e6)
+        }),
     ];
     for (name, kind, help, figure) in families {
         out.family(name, kind, help);

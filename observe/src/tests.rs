@@ -158,6 +158,9 @@ impl Source for PlayedCluster {
             disk_free: None,
             received: vec![(NODE, 7)],
             sent: 7,
+            finished: 3,
+            failed: 1,
+            run_us: 2_500_000,
         }])
     }
 

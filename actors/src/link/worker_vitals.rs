@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
 
-/// A worker's own account of its process, its transfers and its disk.
+/// A worker's own account of its process, its tasks, its transfers and its disk.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WorkerVitals {
     /// The worker's node.
@@ -34,4 +34,10 @@ pub struct WorkerVitals {
     pub received: Vec<(NodeId, u64)>,
     /// The bytes of outputs that other nodes and clients have fetched from this one since its start.
     pub sent: u64,
+    /// The number of tasks that have given an output on this worker since its start.
+    pub finished: u64,
+    /// The number of attempts that have failed there. Cancelled ones do not count.
+    pub failed: u64,
+    /// The run time of all attempts that have ended there, in microseconds.
+    pub run_us: u64,
 }

@@ -22,6 +22,7 @@ mod spans;
 pub(crate) mod spawning;
 mod starting;
 mod status;
+mod tally;
 mod vitals;
 mod worker_actor;
 mod worker_loop;

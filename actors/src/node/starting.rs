@@ -30,6 +30,7 @@ use super::registry_actor::{Locations, Locator, RegistryActor};
 use super::scheduler_actor::SchedulerActor;
 use super::served_store::ServedStore;
 use super::spawning::{ActorDef, Spawner};
+use super::tally::ExecutionTally;
 use super::vitals::VitalsTeller;
 use super::worker_actor::WorkerActor;
 use super::worker_loop::WorkerLoop;
@@ -143,6 +144,7 @@ impl Node {
         actors.set_directory(Arc::new(directory_link.clone()));
         directory_link.start(&actors);
         let profiler = Arc::new(Profiler::new(mesh.node()));
+        let tally = Arc::<ExecutionTally>::default();
         let acceptor = LinkAcceptor {
             mesh: mesh.clone(),
             registry: registry.clone(),
@@ -152,7 +154,7 @@ impl Node {
             actors: actors.clone(),
             profiler: profiler.clone(),
             name: config.name.clone(),
-            vitals: VitalsTeller::new(&config, &mesh, &store),
+            vitals: VitalsTeller::new(&config, &mesh, &store, &tally),
         };
         // This comes before joining, because other nodes may ask at once.
         tasks.push(spawn(acceptor.watch(events)));
@@ -179,7 +181,8 @@ impl Node {
         let mut leaving = None;
         if config.role.runs_tasks() {
             let leave: Arc<Notify> = Arc::default();
-            let inbox = spawn_worker(&host, &config, &mesh, &node_client, &store, registry, &profiler, leave.clone())?;
+            let inbox =
+                spawn_worker(&host, &config, &mesh, &node_client, &store, registry, &profiler, leave.clone(), tally)?;
             served.tell(inbox.clone());
             let (registered, is_registered) = watch::channel(false);
             leaving = Some(LeaveHandle { inbox: inbox.clone(), is_registered });
@@ -331,6 +334,7 @@ fn spawn_worker(
     registry: Locator,
     profiler: &Profiler,
     leave: Arc<Notify>,
+    tally: Arc<ExecutionTally>,
 ) -> Result<Inbox<worker_actor::WorkerInput>, NodeError> {
     let nthreads = config.nthreads.clamp(1, NTHREADS_MAX);
     // Fetched outputs may wait in memory for room in the store, so they may take only a small part of it.
@@ -354,6 +358,7 @@ fn spawn_worker(
     let executor = Executor::start(nthreads, store.clone(), runtime.clone(), Some(Arc::new(task_host)), {
         let inbox_slot = Arc::clone(&inbox_slot);
         move |event| {
+            tally.count(&event);
             if let Some(inbox) = inbox_slot.get() {
                 inbox.push(worker_actor::WorkerInput::Event(event));
             }

@@ -7,6 +7,7 @@ use starling_runtime::processes::ProcessMeter;
 use starling_runtime::store::{MemoryConfig, Store};
 use tokio::sync::Mutex;
 
+use super::tally::ExecutionTally;
 use crate::link::{WorkerVitals, question};
 use crate::node_config::NodeConfig;
 
@@ -22,16 +23,23 @@ struct MeasuredNode {
     memory: MemoryConfig,
     mesh: Mesh,
     store: Arc<Store>,
+    tally: Arc<ExecutionTally>,
     processes: ProcessMeter,
 }
 
 impl VitalsTeller {
-    pub(crate) fn new(config: &NodeConfig, mesh: &Mesh, store: &Arc<Store>) -> VitalsTeller {
+    pub(crate) fn new(
+        config: &NodeConfig,
+        mesh: &Mesh,
+        store: &Arc<Store>,
+        tally: &Arc<ExecutionTally>,
+    ) -> VitalsTeller {
         let measured = MeasuredNode {
             name: config.name.clone(),
             memory: config.memory.clone(),
             mesh: mesh.clone(),
             store: Arc::clone(store),
+            tally: Arc::clone(tally),
             processes: ProcessMeter::start(),
         };
         VitalsTeller { measured: Arc::new(Mutex::new(measured)) }
@@ -72,6 +80,9 @@ impl MeasuredNode {
             disk_free: self.store.disk_free(),
             received: self.mesh.fetched_bytes(),
             sent: self.mesh.sent_bytes(),
+            finished: self.tally.finished(),
+            failed: self.tally.failed(),
+            run_us: self.tally.run_us(),
         }
     }
 }

@@ -187,6 +187,12 @@ pub struct VitalsView {
     pub sent: u64,
     /// The bytes that the worker has freed since its start by writing outputs to disk.
     pub spilled: u64,
+    /// The number of tasks that have given an output on the worker since its start.
+    pub finished: u64,
+    /// The number of attempts that have failed there.
+    pub failed: u64,
+    /// The run time of all attempts that have ended there.
+    pub run_us: u64,
     /// The bytes that the worker has fetched in each second lately.
     pub fetch_rate: u64,
     /// The bytes that the worker has freed in each second lately by writing outputs to disk.

@@ -163,6 +163,9 @@ fn view(before: &WorkerVitals, worker: &WorkerVitals, time: Duration) -> VitalsV
         received,
         sent: worker.sent,
         spilled: worker.spilled,
+        finished: worker.finished,
+        failed: worker.failed,
+        run_us: worker.run_us,
         fetch_rate: rate(sum(before), received, time),
         spill_rate: rate(before.spilled, worker.spilled, time),
     }
@@ -190,6 +193,9 @@ mod tests {
             disk_free: None,
             received: vec![(BETA, received)],
             sent: 0,
+            finished: 0,
+            failed: 0,
+            run_us: 0,
         }
     }
 

@@ -126,6 +126,9 @@ mod tests {
             disk_free: None,
             received: vec![(NodeId([0xbb; 32]), 1 << 20), (NodeId([0xcc; 32]), 1 << 20)],
             sent: 512,
+            finished: 0,
+            failed: 0,
+            run_us: 0,
         }
     }
 
