@@ -36,6 +36,7 @@ use prost::Message;
 use super::converter::{ExprNode, PlanDecoder, PlanEncoder, Subqueries, reverse};
 use super::csv::CsvScanExec;
 use super::exchange::{ExchangeRead, ExchangeSourceExec};
+use super::keys::{KeyFilterExec, KeySetExec};
 use super::messages::{ExchangeNode, ExpressionsNode, ExtensionNode, OrderingNode, ScanNode, malformed};
 use super::scan::{ScanExec, ScanOptions};
 use super::values;
@@ -256,6 +257,10 @@ impl PhysicalExtensionCodec for FrameCodec {
             encoded.csv = Some(scan.encode()?);
         } else if let Some(write) = node.downcast_ref::<WriteFilesExec>() {
             encoded.write = Some(encode(write.sink_plan())?.to_send()?.to_vec());
+        } else if let Some(set) = node.downcast_ref::<KeySetExec>() {
+            encoded.key = Some(set.column() as u32);
+        } else if let Some(filter) = node.downcast_ref::<KeyFilterExec>() {
+            encoded.key = Some(filter.column() as u32);
         } else {
             return Err(self.refuse(node.name()));
         }
@@ -292,6 +297,13 @@ impl PhysicalExtensionCodec for FrameCodec {
             let [input] = inputs else { return Err(malformed("a write of files needs one input")) };
             let write = WriteFilesExec::of(decode(&sink, context)?, Arc::clone(input))?;
             return Ok(Arc::new(write.ok_or_else(|| malformed("a write without a sink of files"))?));
+        }
+        if let Some(column) = node.key.map(|column| column as usize) {
+            return Ok(match inputs {
+                [input] => Arc::new(KeySetExec::try_new(Arc::clone(input), column)?),
+                [keys, input] => Arc::new(KeyFilterExec::try_new(Arc::clone(keys), Arc::clone(input), column)?),
+                _ => return Err(malformed("an operator of keys needs one or two inputs")),
+            });
         }
         let Some(source) = node.exchange else { return Err(malformed("an extension node of no known kind")) };
         let schema: Schema = source.schema.as_ref().ok_or_else(|| malformed("no schema"))?.try_into()?;

@@ -4,6 +4,7 @@
 //!  RepartitionExec         ends a stage, whose outputs have a part for each partition
 //!  CoalescePartitionsExec  ends the stage below it; its reader takes all outputs
 //!  SortPreservingMergeExec ends the stage below it; it stays, and merges the outputs as streams
+//!  HashJoinExec            ends the stage of its left side, if scans of its right side are to know its keys
 //! ```
 //!
 //! The partitions of a persisted table are the outputs of a stage that has already run. A recursive query is not cut,
@@ -14,7 +15,7 @@ use std::sync::Arc;
 
 use datafusion::error::{DataFusionError, Result};
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
-use datafusion::physical_plan::joins::PiecewiseMergeJoinExec;
+use datafusion::physical_plan::joins::{HashJoinExec, PiecewiseMergeJoinExec};
 use datafusion::physical_plan::limit::{GlobalLimitExec, LocalLimitExec};
 use datafusion::physical_plan::memory::LazyMemoryExec;
 use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
@@ -23,6 +24,7 @@ use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMerge
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitioning, replace_children_if_necessary};
 
 use super::exchange::{ExchangeRead, ExchangeSourceExec};
+use super::keys::{KeySetExec, WantedKey, wanted_keys, with_key_filter};
 use super::single::SinglePartitionExec;
 use super::stored::StoredExec;
 
@@ -81,7 +83,10 @@ impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> Cutter<A> {
             let each = plan.output_partitioning().clone();
             return self.exchange(plan, Arc::clone(plan), ExchangeRead::Each, each);
         }
-        let children = plan.children().into_iter().map(|child| self.cut(child)).collect::<Result<Vec<_>>>()?;
+        let children = match plan.downcast_ref::<HashJoinExec>() {
+            Some(join) => self.cut_sides(join)?,
+            None => plan.children().into_iter().map(|child| self.cut(child)).collect::<Result<Vec<_>>>()?,
+        };
         let plan = replace_children_if_necessary(Arc::clone(plan), children)?;
         if let Some(single) = plan.downcast_ref::<SinglePartitionExec>() {
             return Ok(Arc::clone(single.input()));
@@ -115,6 +120,32 @@ impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> Cutter<A> {
             return replace_children_if_necessary(plan, vec![input]);
         }
         Ok(plan)
+    }
+
+    /// Cuts the sides of a join. The left one comes first, so that scans of the right one can read its keys.
+    fn cut_sides(&mut self, join: &HashJoinExec) -> Result<Vec<Arc<dyn ExecutionPlan>>> {
+        let wanted = wanted_keys(join)?;
+        let (mut left, mut right) = (self.cut(join.left())?, Arc::clone(join.right()));
+        if !wanted.is_empty() && !left.is::<ExchangeSourceExec>() {
+            left = self.apart(&left)?;
+        }
+        // Rows that go to every worker anyway are few, so each task makes their set itself.
+        let is_gathered = left.downcast_ref().is_some_and(|of: &ExchangeSourceExec| of.read == ExchangeRead::Gather);
+        for WantedKey { left: column, right: filtered } in wanted {
+            let set: Arc<dyn ExecutionPlan> = Arc::new(KeySetExec::try_new(Arc::clone(&left), column)?);
+            let set = if is_gathered { set } else { self.apart(&set)? };
+            right = with_key_filter(&right, filtered, &set)?;
+        }
+        Ok(vec![left, self.cut(&right)?])
+    }
+
+    /// Makes a stage of a plan, and returns the leaf that has the same partitions.
+    fn apart(&mut self, plan: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+        let (read, partitioning) = match plan.output_partitioning() {
+            several if several.partition_count() > 1 => (ExchangeRead::Each, several.clone()),
+            _ => (ExchangeRead::Gather, Partitioning::UnknownPartitioning(1)),
+        };
+        self.exchange(plan, Arc::clone(plan), read, partitioning)
     }
 
     /// Adds a stage, and returns the leaf that takes the place of `replaced` in the plan that reads its outputs.

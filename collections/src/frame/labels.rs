@@ -23,6 +23,7 @@ use datafusion::prelude::DataFrame;
 
 use super::csv::CsvScanExec;
 use super::exchange::ExchangeSourceExec;
+use super::keys::{KeyFilterExec, KeySetExec};
 use super::scan::config_of;
 use super::statement::QueryStage;
 use super::write::WriteFilesExec;
@@ -76,6 +77,9 @@ fn steps_of(plan: &Arc<dyn ExecutionPlan>) -> String {
 }
 
 fn add_steps(plan: &Arc<dyn ExecutionPlan>, steps: &mut Vec<String>) {
+    if let Some(filter) = plan.downcast_ref::<KeyFilterExec>() {
+        return add_steps(filter.input(), steps);
+    }
     plan.children().into_iter().for_each(|input| add_steps(input, steps));
     steps.extend(step(plan));
 }
@@ -88,6 +92,9 @@ fn step(plan: &Arc<dyn ExecutionPlan>) -> Option<String> {
     if let Some(scan) = config_of(plan) {
         let files = scan.file_groups.iter().flat_map(|group| group.files());
         return Some(format!("scan {}", name_of_files(files.map(|file| file.object_meta.location.to_string()))));
+    }
+    if let Some(set) = plan.downcast_ref::<KeySetExec>() {
+        return Some(format!("collect {}", set.key()));
     }
     if let Some(join) = plan.downcast_ref::<HashJoinExec>() {
         return Some(join_on(join.on()));

@@ -24,6 +24,10 @@ pub(super) struct ExtensionNode {
     /// The indices of the reversed functions in the window operator that is the input.
     #[prost(uint32, repeated, tag = "6")]
     pub(super) reversed: Vec<u32>,
+    /// The column of a [`KeySetExec`](super::keys::KeySetExec), which has one input, or of a
+    /// [`KeyFilterExec`](super::keys::KeyFilterExec), which has two.
+    #[prost(uint32, optional, tag = "7")]
+    pub(super) key: Option<u32>,
 }
 
 impl ExtensionNode {

@@ -10,7 +10,8 @@
 //! ```
 //!
 //! Tasks write files too (`write`). The client gives them their names when all are complete (`write_exec`), and
-//! protects existing files (`existing`). CSV and JSON have readers of their own (`csv`, `json`).
+//! protects existing files (`existing`). CSV, JSON and most Parquet files have readers of their own (`csv`, `json`,
+//! `sieve`). Joins are ordered by guesses of their rows (`estimate`), and tell scans their keys (`keys`).
 //!
 //! A task's inputs are the outputs of other stages' tasks, which a leaf of its plan reads (`exchange`). They lie in the
 //! store of the worker that made them, are spilled when memory is short, and are computed again if the worker is lost.
@@ -25,6 +26,7 @@ pub mod csv;
 mod cut;
 mod deep;
 mod error;
+mod estimate;
 mod exchange;
 mod existing;
 mod failure;
@@ -33,12 +35,14 @@ mod functions;
 mod guard;
 mod idle_filters;
 mod json;
+mod keys;
 mod labels;
 mod left_out;
 mod memory;
 mod mesh_exec;
 mod messages;
 mod metrics;
+mod movable;
 mod node;
 #[doc(hidden)]
 pub mod outputs;
@@ -55,6 +59,7 @@ mod rows_error;
 mod scan;
 mod session;
 mod shown;
+mod sieve;
 mod single;
 mod sink;
 mod slice;

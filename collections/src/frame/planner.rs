@@ -1,6 +1,9 @@
 //! Extends DataFusion's planner for the cluster: joins stay correct when their inputs are split, scans and joins drop
 //! rows early, and plans run on workers.
 
+mod join_graph;
+mod join_order;
+mod namesakes;
 mod row_filters;
 mod semi_joins;
 
@@ -40,6 +43,8 @@ use super::statement::Statement;
 use super::tight::Tight;
 use super::write_exec::WriteExec;
 use super::{deep, existing};
+use join_order::JoinOrder;
+use namesakes::WithBarriers;
 use row_filters::RowFilters;
 pub(super) use semi_joins::SemiJoinsFirst;
 
@@ -91,11 +96,15 @@ async fn planned(logical: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn
     planner.create_physical_plan(&logical, &state).await
 }
 
-/// The optimizer rules: DataFusion's, with [`SplitJoins`], [`RowFilters`] and [`OntoMesh`] among them.
+/// The optimizer rules: DataFusion's, with [`JoinOrder`], [`SplitJoins`], [`RowFilters`] and [`OntoMesh`] among them.
 pub(super) fn rules(session: MeshSession) -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let mut rules = PhysicalOptimizer::new().rules;
+    for rule in rules.iter_mut().filter(|rule| rule.name().starts_with("FilterPushdown")) {
+        *rule = Arc::new(WithBarriers(Arc::clone(rule)));
+    }
     let after = rules.iter().position(|rule| rule.name() == "join_selection").map_or(0, |place| place + 1);
-    rules.insert(after, Arc::new(SplitJoins));
+    rules.insert(after, Arc::new(JoinOrder));
+    rules.insert(after + 1, Arc::new(SplitJoins));
     rules.push(Arc::new(RowFilters));
     rules.push(Arc::new(OntoMesh { session }));
     rules

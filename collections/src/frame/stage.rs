@@ -24,6 +24,7 @@ use super::memory::{FrameNode, OutputRoom, with_remedy};
 use super::metrics::StageMetrics;
 use super::node::with_shared;
 pub(super) use super::node::{environment, with_runtime};
+use super::sieve::with_sieves;
 use super::sink::OutputSink;
 use super::slice::{Slice, slice};
 use super::tight::merge_join::{is_exhausted, with_merge_joins};
@@ -83,7 +84,7 @@ impl FrameNode {
 /// The version of the task is DataFusion's, followed by two digits for our own encoding of plans and batches. Nodes with
 /// another version must not run stages of the same query: they could hash rows to other partitions, and would misread
 /// plans.
-#[task(crate = starling_runtime, json = false, version = 55_02_00_02)]
+#[task(crate = starling_runtime, json = false, version = 55_02_00_03)]
 pub(super) fn stage(
     call: &StageCall,
     plan: Vec<Arc<Buffer>>,
@@ -148,7 +149,7 @@ fn run(plan: &Buffer, call: &StageCall, context: &Arc<TaskContext>, thrift: Thri
     let room = CurrentNode::get().and_then(|node| OutputRoom::of(node.memory(), node.store()));
     let mut sink = OutputSink::new(&plan.schema(), partitioning, batch_size, partition, call.tasks as usize, room)?;
     let seen = files::check(&plan, &context.runtime_env())?;
-    let plan = watched(&with_named_casts(plan)?)?;
+    let plan = watched(&with_sieves(with_named_casts(plan)?)?)?;
     with_runtime(|runtime| {
         runtime.block_on(unless_cancelled(async {
             let outcome = fill(&mut sink, &plan, context).await;

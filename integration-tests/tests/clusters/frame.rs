@@ -71,7 +71,7 @@ async fn register(context: &SessionContext, directory: &Path) {
 }
 
 /// The lines of the answer, sorted unless the query orders them.
-async fn answer(context: &SessionContext, query: &str) -> Vec<String> {
+pub(super) async fn answer(context: &SessionContext, query: &str) -> Vec<String> {
     let batches = context.sql(query).await.unwrap().collect().await.unwrap();
     let text = pretty_format_batches(&batches).unwrap().to_string();
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();

@@ -15,6 +15,8 @@ mod failover;
 mod files;
 #[cfg(feature = "frame")]
 mod frame;
+#[cfg(feature = "frame")]
+mod joins;
 mod limits;
 mod main_job;
 mod memory;

@@ -1,0 +1,178 @@
+//! Joins of tables that are large enough to be ordered, and to tell scans their keys.
+
+use datafusion::physical_plan::displayable;
+use datafusion::prelude::SessionContext;
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use starling::Cluster;
+use starling::frame::Frames;
+use tempfile::TempDir;
+
+use super::frame::answer;
+
+/// The name of each table, and its number of rows.
+const TABLES: [(&str, u32); 4] = [("sale", 24_000), ("item", 12_000), ("shop", 300), ("land", 20)];
+
+/// The same Parquet files for plain DataFusion and for a cluster. Each table has the key `id`, the keys `a` and `b` of
+/// other rows, of which some are NULL or match nothing, and a number `x` below 100.
+struct Tables {
+    plain: SessionContext,
+    frames: Frames,
+    _folder: TempDir,
+}
+
+impl Tables {
+    async fn new() -> Tables {
+        let (plain, folder) = (SessionContext::new(), TempDir::new().unwrap());
+        // With these filters DataFusion mixes up columns of the same name.
+        plain.sql("SET datafusion.optimizer.enable_dynamic_filter_pushdown = false").await.unwrap();
+        let frames = Frames::fresh(&Cluster::local(2).await.unwrap());
+        for (name, rows) in TABLES {
+            let path = folder.path().join(format!("{name}.parquet")).display().to_string();
+            let columns = "value AS id, nullif(value * 7919 % 13000 - 5, value % 9) AS a,
+                CAST(nullif(value * 31 % 330, 7) AS INT) AS b, value * 53 % 100 AS x";
+            let options = "OPTIONS ('format.max_row_group_size' 5000)";
+            answer(&plain, &format!("COPY (SELECT {columns} FROM range({rows})) TO '{path}' {options}")).await;
+            for context in [&plain, frames.context()] {
+                context.register_parquet(name, &path, Default::default()).await.unwrap();
+            }
+        }
+        let tables = Tables { plain, frames, _folder: folder };
+        tables.set("repartition_file_min_size = 1000").await;
+        tables
+    }
+
+    async fn set(&self, option: &str) {
+        self.frames.sql(&format!("SET datafusion.optimizer.{option}")).await.unwrap();
+    }
+
+    async fn plan(&self, query: &str) -> String {
+        let plan = self.frames.sql(query).await.unwrap().create_physical_plan().await.unwrap();
+        displayable(&*plan).indent(false).to_string()
+    }
+
+    /// Asserts that the cluster has DataFusion's answer, and returns its plan.
+    async fn agree_on(&self, query: &str) -> String {
+        let plan = self.plan(query).await;
+        assert!(plan.contains("MeshExec"), "{query} does not run on the cluster:\n{plan}");
+        assert_eq!(answer(self.frames.context(), query).await, answer(&self.plain, query).await, "{query}\n{plan}");
+        plan
+    }
+}
+
+/// A table, perhaps filtered or grouped, with the usual columns.
+fn input(random: &mut ChaCha8Rng, table: &str) -> String {
+    match random.random_range(0..6) {
+        0 | 1 => format!("(SELECT * FROM {table} WHERE x < {})", random.random_range(0..40)),
+        2 => format!("(SELECT id, max(a) AS a, min(b) AS b, sum(x) AS x FROM {table} GROUP BY id)"),
+        _ => table.to_owned(),
+    }
+}
+
+/// Joins of some tables in any order. Each one is joined by its own key, or by a foreign key to the first one's.
+fn any_query(random: &mut ChaCha8Rng) -> String {
+    let mut tables = TABLES.map(|(name, _)| name);
+    tables.shuffle(random);
+    let (mut from, mut visible) = (format!("{} t0", input(random, tables[0])), vec![0]);
+    for (number, table) in tables.iter().enumerate().take(random.random_range(2..=4)).skip(1) {
+        let kind = *["", "", "", "", "", "LEFT", "RIGHT", "FULL", "LEFT SEMI", "LEFT ANTI"].choose(random).unwrap();
+        let (other, key) = (visible.choose(random).unwrap(), ["id", "a", "b"].choose(random).unwrap());
+        let mut on = match random.random_bool(0.7) {
+            true => format!("t{number}.id = t{other}.{key}"),
+            false => format!("t{number}.{key} = t0.id"),
+        };
+        let other = visible.choose(random).unwrap();
+        match random.random_range(0..6) {
+            0 => on += &format!(" AND t{number}.x <= t{other}.x"),
+            1 => on += &format!(" AND t{number}.x = t{other}.x"),
+            _ => {}
+        }
+        from += &format!(" {kind} JOIN {} t{number} ON {on}", input(random, table));
+        if !kind.contains(' ') {
+            visible.push(number);
+        }
+    }
+    let sums: Vec<String> = visible.iter().map(|at| format!("sum(t{at}.id * t{at}.x), count(t{at}.a)")).collect();
+    format!("SELECT count(*), {} FROM {from}", sums.join(", "))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn joins_of_any_kind_and_order_have_the_answer_of_plain_datafusion() {
+    let (tables, mut filtered) = (Tables::new().await, 0);
+    for seed in 0..80 {
+        if seed == 40 {
+            tables.set("hash_join_single_partition_threshold = 0").await;
+        }
+        let plan = tables.agree_on(&any_query(&mut ChaCha8Rng::seed_from_u64(seed))).await;
+        filtered += usize::from(plan.contains("KeyFilterExec"));
+    }
+    assert!(filtered >= 15, "only {filtered} of the queries tell a scan their keys");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_reach_a_scan_below_groups_in_another_stage() {
+    let tables = Tables::new().await;
+    let query =
+        "SELECT id, total FROM item JOIN (SELECT a, sum(x) AS total FROM sale GROUP BY a) USING (a) WHERE x = 3";
+    let plan = tables.agree_on(query).await;
+    let below: Vec<&str> = plan.lines().skip_while(|line| !line.contains("mode=Partial,")).collect();
+    assert!(below.get(1).is_some_and(|line| line.contains("KeyFilterExec: key=a@")), "{plan}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_keys_of_filtered_groups_are_those_that_are_left() {
+    let tables = Tables::new().await;
+    tables.set("hash_join_single_partition_threshold = 0").await;
+    let query = "SELECT count(*) FROM item WHERE id IN (SELECT a FROM sale GROUP BY a HAVING sum(x) > 195)";
+    tables.agree_on(query).await;
+    let count =
+        answer(&tables.plain, query).await.iter().find_map(|line| line.trim_matches(['|', ' ']).parse::<u32>().ok());
+    let measured = answer(tables.frames.context(), &format!("EXPLAIN ANALYZE {query}")).await;
+    let filter = measured.iter().find(|line| line.contains("KeyFilterExec")).unwrap();
+    assert!(filter.contains(&format!("output_rows={},", count.unwrap())), "{count:?} {filter}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_do_not_reach_rows_that_count_without_a_match() {
+    let tables = Tables::new().await;
+    let few = "(SELECT * FROM item WHERE x = 3) AS few";
+    for query in [
+        format!("SELECT count(*) FROM {few} JOIN sale ON few.a IS NOT DISTINCT FROM sale.a"),
+        format!("SELECT count(*) FROM {few} WHERE id NOT IN (SELECT a FROM sale)"),
+        format!("SELECT count(*) FROM {few} RIGHT JOIN sale ON few.id = sale.a"),
+        format!("SELECT count(*) FROM {few} JOIN (SELECT a FROM sale ORDER BY id LIMIT 15000) s ON few.id = s.a"),
+        format!("SELECT sum(n) FROM {few} JOIN (SELECT a, rank() OVER (ORDER BY id) n FROM sale) s ON few.id = s.a"),
+        format!("SELECT sum(n) FROM {few} JOIN (SELECT max(a) a, sum(x) n FROM sale GROUP BY b, x) s ON few.id = s.a"),
+    ] {
+        let plan = tables.agree_on(&query).await;
+        let filtered = plan.lines().find(|line| line.contains("KeyFilterExec: key=a@"));
+        assert_eq!(filtered, None, "{query}\n{plan}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_filter_of_a_join_or_a_sort_does_not_reach_another_column_of_the_same_name() {
+    let tables = Tables::new().await;
+    tables.set("join_reordering = false").await;
+    for query in [
+        "SELECT count(*), sum(s.id + i.id) FROM land JOIN (item i JOIN sale s ON s.a = i.id) ON land.id = s.id",
+        "SELECT count(*), sum(s.id + i.id) FROM land JOIN (item i JOIN sale s ON s.a = i.id) ON land.id = i.id
+        JOIN shop ON shop.id = s.x",
+        "SELECT count(*) FROM land JOIN (sale s RIGHT SEMI JOIN item i ON s.a = i.id) ON land.id = i.id",
+        "SELECT s.x, i.x FROM item i JOIN sale s ON s.a = i.id ORDER BY s.id LIMIT 5",
+    ] {
+        tables.agree_on(query).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_join_that_drops_most_rows_comes_first_unless_the_order_is_kept() {
+    let tables = Tables::new().await;
+    let query = "SELECT sum(sale.x) FROM sale JOIN item ON sale.a = item.id JOIN shop ON item.b = shop.id
+        WHERE shop.x = 3";
+    let last_keys = |plan: String| plan.split(" on=[").nth(1).unwrap().split(']').next().unwrap().to_owned();
+    assert!(last_keys(tables.agree_on(query).await).contains("a@"));
+    tables.set("join_reordering = false").await;
+    assert!(last_keys(tables.agree_on(query).await).contains("item.b"));
+}
