@@ -28,6 +28,8 @@ mod queries;
 mod raw_tcp;
 mod report;
 #[cfg(feature = "queries")]
+mod scans;
+#[cfg(feature = "queries")]
 mod slt;
 mod taskbench;
 mod tasks;
@@ -134,6 +136,19 @@ enum BenchCommand {
         #[command(flatten)]
         common: CommonOptions,
     },
+    /// Measure ten questions to a wide table of page views. Every answer is compared with plain DataFusion's.
+    #[cfg(feature = "queries")]
+    Scans {
+        /// The number of rows. The default is 5,000,000, a tenth of that with --quick, and 100,000 with --check.
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(10_000..=1_000_000_000))]
+        rows: Option<u64>,
+
+        #[command(flatten)]
+        check: CheckOptions,
+
+        #[command(flatten)]
+        common: CommonOptions,
+    },
     /// Run files of sqllogictest on an embedded cluster. Each record that plain DataFusion passes has to pass there
     /// too.
     #[cfg(feature = "queries")]
@@ -207,6 +222,10 @@ struct CommonOptions {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     threads: u32,
 
+    /// The memory limit of each worker of Starling and Dask, in MiB. By default a worker finds one itself.
+    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(64..=1 << 30))]
+    worker_memory: Option<u64>,
+
     /// Measure only the cases whose name contains one of these texts.
     #[arg(long, value_name = "TEXT", value_delimiter = ',')]
     only: Vec<String>,
@@ -244,7 +263,7 @@ impl CommonOptions {
             quick: self.quick,
             workers: self.workers,
             threads: self.threads,
-            worker_memory: None,
+            worker_memory: self.worker_memory.map(|mib| mib << 20),
             only: self.only.clone(),
             started: std::time::Instant::now(),
         }
@@ -326,6 +345,10 @@ fn run(command: BenchCommand) -> anyhow::Result<bool> {
         #[cfg(feature = "queries")]
         BenchCommand::H2o { rows, check, common } => {
             (common, h2o::run(&common.plan("h2o"), *rows, check.sizes(), &common.peer, report_to))
+        }
+        #[cfg(feature = "queries")]
+        BenchCommand::Scans { rows, check, common } => {
+            (common, scans::run(&common.plan("scans"), *rows, check.sizes(), &common.peer, report_to))
         }
         #[cfg(feature = "queries")]
         BenchCommand::Csv(common) => (common, csv::run(&common.plan("csv"), &common.peer, report_to)),

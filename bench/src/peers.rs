@@ -94,7 +94,7 @@ impl PeerSystem {
 
     /// True if this program itself is the driver, and not a script.
     fn is_own_program(self, bench: &str) -> bool {
-        self == PeerSystem::Datafusion && matches!(bench, "tpch" | "h2o")
+        self == PeerSystem::Datafusion && matches!(bench, "tpch" | "h2o" | "scans")
     }
 
     /// True for libraries of actors, whose drivers are Rust programs in `bench/peers/`.
@@ -130,6 +130,8 @@ const SCRIPTS: &[(&str, &str)] = &[
     ("h2o_dask.py", include_str!("../peers/h2o_dask.py")),
     ("h2o_duckdb.py", include_str!("../peers/sql_duckdb.py")),
     ("h2o_polars.py", include_str!("../peers/sql_polars.py")),
+    ("scans_duckdb.py", include_str!("../peers/sql_duckdb.py")),
+    ("scans_polars.py", include_str!("../peers/sql_polars.py")),
     ("sql.py", include_str!("../peers/sql.py")),
     ("tpch_dask.py", include_str!("../peers/tpch_dask.py")),
     ("tpch_duckdb.py", include_str!("../peers/sql_duckdb.py")),

@@ -1,4 +1,4 @@
-//! Queries over tables in Parquet files, on the cluster and on its peers. `tpch` and `h2o` share this.
+//! Queries over tables in Parquet files, on the cluster and on its peers. `tpch`, `h2o` and `scans` share this.
 //!
 //! Every answer of every system is compared with that of plain DataFusion, which is computed once and stored beside the
 //! data. The time of a run is that from the query's text to the last row at the client.
