@@ -4,6 +4,7 @@ import { readFile } from "node:fs/promises";
 
 const dist = (name) => readFile(new URL(`../dist/${name}`, import.meta.url), "utf8");
 const SECOND = 1_000_000;
+const GIB = 2 ** 30;
 
 /** What two workers did in a minute. */
 function recorded() {
@@ -29,18 +30,20 @@ function recorded() {
     }
   }
   const worker = (name) => ({
-    name, node: "", host: "", threads: 2, processing: 0, queued: 0, backlog_us: 0, busy: 0, is_paused: false, threads_abandoned: 0, memory_limit: 0, memory: 0,
-    on_disk: 0, outputs: 0,
+    name, node: "", host: "", threads: 2, processing: 0, queued: 0, backlog_us: 0, busy: 0, is_paused: false, threads_abandoned: 0, memory_limit: 4 * GIB,
+    memory: 2 * GIB, on_disk: GIB, outputs: 0, vitals: { process: 3 * GIB, spill_at: 2.8 * GIB, pause_at: 3.2 * GIB, disk_free: 90 * GIB },
   });
   const history = Array.from({ length: 60 }, (_, at) => ({
-    at_ms: at_ms - 60_000 + at * 1_000, rate: 4, busy: 1.6 + Math.sin(at), threads: 4, unfinished: 0, memory: 0, on_disk: 0, process: 0,
+    at_ms: at_ms - 60_000 + at * 1_000, rate: 4, busy: 1.6 + Math.sin(at), threads: 4, unfinished: 0, memory: (at * GIB) / 15, on_disk: (at * GIB) / 30, process: (at * GIB) / 10,
   }));
   const text = 'task flights::clean (7.12) failed: line 90412 has 11 fields and not 12 </script><script>alert("no")</script>';
   const overview = {
     at_ms, cluster: { served_by: "", version: "0.1.0", term: 0, leader: null, nodes: [], problems: [], losses: [] }, workers: { 1: worker("<b>alpha</b>"), 2: worker("beta") },
-    jobs: {}, functions, history, events: [{ at_ms, level: "error", text }], bars: { from_ms: at_ms - 60_000, rows, forgotten: 0 }, transfers: [],
+    jobs: {}, functions, history, events: [{ at_ms, level: "error", text }], bars: { from_ms: at_ms - 60_000, rows, forgotten: 0 },
+    transfers: [{ from: "beta", to: "<b>alpha</b>", nbytes: 6 * GIB, rate: GIB / 10 }],
   };
-  return { overview, by_worker, is_partial: false };
+  const moves = { 1: [{ from: at_ms - 50_000, to: at_ms - 20_000, fetch_rate: GIB / 5, spill_rate: 0 }], 2: [] };
+  return { overview, by_worker, moves, is_partial: false };
 }
 
 export async function report() {

@@ -17,7 +17,16 @@ export interface Recorded {
   overview: Overview;
   /** The sums of each worker's tasks. */
   by_worker: Record<string, TaskFunction>;
+  moves: Record<string, Move[]>;
   is_partial: boolean;
+}
+
+/** A time in which a worker fetched or spilled outputs, in milliseconds since 1970, with the bytes in each second. */
+export interface Move {
+  from: number;
+  to: number;
+  fetch_rate: number;
+  spill_rate: number;
 }
 
 export interface Update {

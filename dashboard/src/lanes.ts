@@ -1,6 +1,6 @@
 // The bars of the task stream, which are many: each worker has a block of numbers for them, and no objects.
 
-import type { Bar, Overview, Vitals } from "./api";
+import type { Bar, Move, Overview, Vitals } from "./api";
 
 /** The bars of all workers together. */
 const BARS_MAX = 200_000;
@@ -14,14 +14,6 @@ const GONE_MS = 60_000;
 const RATE_MS = 1_000;
 /** The numbers of a bar, in the order of `Bar`. */
 export const FIELDS = 8;
-
-/** A time in which a worker fetched or spilled outputs, in milliseconds since 1970, with the bytes in each second. */
-export interface Move {
-  from: number;
-  to: number;
-  fetch_rate: number;
-  spill_rate: number;
-}
 
 /** The bars of a worker in the order of their ends. Their begins are in microseconds after `bars.from_ms`. */
 export class Lanes {
@@ -79,10 +71,10 @@ export class Lanes {
 /** The bars of each worker that is there, or was a moment ago. */
 export const lanes = new Map<number, Lanes>();
 
-/** Gives each worker of a new state of the cluster its lanes, which have no bars yet. */
-export function resetLanes(data: Overview) {
+/** Gives each worker of a new state of the cluster its lanes, which have no bars yet. A report has `moves`. */
+export function resetLanes(data: Overview, moves: Record<string, Move[]> = {}) {
   lanes.clear();
-  for (const id in data.workers) lanes.set(Number(id), Object.assign(new Lanes(), { seenAt: data.at_ms }));
+  for (const id in data.workers) lanes.set(Number(id), Object.assign(new Lanes(), { seenAt: data.at_ms, moves: moves[id] ?? [] }));
 }
 
 /** Follows the workers that have come and gone since the look at `before_ms`, and what they fetch and spill. */

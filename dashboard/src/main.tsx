@@ -14,7 +14,7 @@ import { OverviewPage } from "./pages/overview";
 import { ProfilePage } from "./pages/profile";
 import { ReportPage } from "./pages/report";
 import { TasksPage } from "./pages/tasks";
-import { WaitingPage } from "./pages/waiting";
+import { WaitedPage, WaitingPage } from "./pages/waiting";
 import "./style.css";
 
 interface Page {
@@ -37,6 +37,9 @@ const PAGES: Page[] = [
 const REPORT_PAGES: Page[] = [
   { path: "", title: "Summary", question: "What did the cluster do?", show: ReportPage },
   { path: "tasks", title: "Tasks", question: "What did each worker do?", show: TasksPage },
+  { path: "memory", title: "Memory", question: "Where did memory go?", show: MemoryPage },
+  { path: "waiting", title: "Waiting", question: "Why was it slow?", show: WaitedPage },
+  { path: "events", title: "Events", question: "What happened?", show: EventsPage },
 ];
 const JOB: Page = { path: "job", title: "Job", question: "", show: JobPage };
 

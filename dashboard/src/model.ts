@@ -86,7 +86,7 @@ export function workerIds(workers: Record<string, Worker>): string[] {
 
 /** Shows another state of the cluster. */
 function begin(data: Overview, connection: Connection) {
-  resetLanes(data);
+  resetLanes(data, model.report?.moves);
   sorted = [];
   // A report has all its bars at once.
   addBars(data, data.bars.rows, data.bars.from_ms, connection === "report" ? Infinity : undefined);

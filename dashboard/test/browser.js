@@ -45,9 +45,9 @@ export async function open(context, scenario, { path = "", width, ...options } =
 
 /** Opens a file, which ends with the test, too. */
 export async function openFile(context, path) {
-  const { page } = await newPage(context);
+  const { page, errors } = await newPage(context);
   await page.goto(`file://${path}`);
-  return page;
+  return { page, errors };
 }
 
 /** Goes to a page, and waits for its content. */

@@ -212,12 +212,26 @@ test("the reason of a refusal is told", async (context) => {
   assert.match(await page.getByRole("alert").textContent(), /this is another name/);
 });
 
-test("a report shows what each worker did", async (context) => {
+async function openReport(context) {
   const folder = await mkdtemp(join(tmpdir(), "report-"));
   context.after(() => rm(folder, { recursive: true }));
   await writeFile(join(folder, "report.html"), await report());
-  const page = await openFile(context, join(folder, "report.html"));
+  return openFile(context, join(folder, "report.html"));
+}
+
+test("a report shows what each worker did", async (context) => {
+  const { page } = await openReport(context);
   assert.equal(await page.getByRole("row", { name: /<b>alpha<\/b>/ }).count(), 1);
+});
+
+test("a report has memory, transfers and events, and asks nobody", async (context) => {
+  const { page, errors } = await openReport(context);
+  const shown = { memory: /3(\.0+)? GiB of 4/, waiting: /beta<b>alpha<\/b>.*6(\.0+)? GiB/, events: /line 90412/ };
+  for (const [path, text] of Object.entries(shown)) {
+    await show(page, path);
+    assert.match(await page.locator("main").textContent(), text);
+  }
+  assert.deepEqual(errors, []);
 });
 
 test("the calls of a profile are reached by keys", async (context) => {

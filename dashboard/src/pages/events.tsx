@@ -1,5 +1,6 @@
 import type { Logs, Overview } from "../api";
 import { count, things, time } from "../format";
+import { model } from "../model";
 import { Card, useAnswer } from "../parts";
 import { type SimilarEvents, similar } from "../similar";
 
@@ -7,6 +8,9 @@ import { type SimilarEvents, similar } from "../similar";
 const LOGS_MS = 5_000;
 
 export function EventsPage({ data }: { data: Overview }) {
+  if (model.connection === "report") {
+    return <Card title="Events">{data.events.length === 0 ? <p class="quiet">No task failed, and no worker came, left or was short of memory.</p> : <Table events={similar(data.events)} />}</Card>;
+  }
   return (
     <>
       <Card title="Events" note={`while somebody looked at ${data.cluster.served_by}`}>

@@ -2,7 +2,7 @@ import { useMemo } from "preact/hooks";
 
 import type { Largest, Outputs, Overview, Worker } from "../api";
 import { bytes, count, shortName, things } from "../format";
-import { workerIds } from "../model";
+import { model, workerIds } from "../model";
 import { Card, Chart, useAnswer } from "../parts";
 import { Rows } from "../rows";
 
@@ -12,6 +12,7 @@ const ORDER_MS = 5_000;
 const OUTPUTS_MS = 10_000;
 
 export function MemoryPage({ data }: { data: Overview }) {
+  const isReport = model.connection === "report";
   const known = workerIds(data.workers);
   const order = useMemo(() => {
     const all = known.map((id) => ({ id, part: part(data.workers[id]!), process: inProcess(data.workers[id]!) }));
@@ -36,6 +37,7 @@ export function MemoryPage({ data }: { data: Overview }) {
         <Chart
           history={data.history}
           unit="bytes"
+          isPast={isReport}
           lines={[
             { label: "processes", value: (sample) => sample.process, colour: "--quiet" },
             { label: "outputs in memory", value: (sample) => sample.memory, colour: "--accent", isFilled: true },
@@ -43,7 +45,7 @@ export function MemoryPage({ data }: { data: Overview }) {
           ]}
         />
       </Card>
-      <Card title="By worker" note="the fullest first">
+      <Card title="By worker" note={isReport ? "each at its fullest" : "the fullest first"}>
         {workers.length === 0 ? <p class="quiet">There is no worker.</p> : <MemoryLegend />}
         <Rows
           all={workers}
@@ -59,8 +61,8 @@ export function MemoryPage({ data }: { data: Overview }) {
           )}
         />
       </Card>
-      <LargestOutputs />
-      <Holders />
+      {!isReport && <LargestOutputs />}
+      {!isReport && <Holders />}
     </>
   );
 }

@@ -14,6 +14,7 @@ export function ReportPage({ data }: { data: Overview }) {
   const threadsOf = (id: string) => data.workers[id]?.threads ?? 0;
   const threads = Object.values(data.workers).reduce((sum, worker) => sum + worker.threads, 0);
   const wall = (data.at_ms - data.bars.from_ms) * 1_000;
+  const failures = data.events.filter((event) => event.level === "error");
   const figures = [
     ["Duration", duration(wall)],
     ["Tasks", count(sum((one) => one.finished))],
@@ -81,10 +82,10 @@ export function ReportPage({ data }: { data: Overview }) {
         </div>
         {workers.length > WORKERS_SHOWN && <p class="quiet">and {things(workers.length - WORKERS_SHOWN, "worker")} more, which did less</p>}
       </Card>
-      {data.events.length > 0 && (
+      {failures.length > 0 && (
         <Card title="Failures">
           <ul class="plain">
-            {similar(data.events).map(({ last, count: times }) => (
+            {similar(failures).map(({ last, count: times }) => (
               <li key={last.text}>
                 {times > 1 && <span class="quiet">{count(times)} similar, such as</span>}
                 <pre>{last.text}</pre>

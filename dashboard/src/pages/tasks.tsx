@@ -61,17 +61,15 @@ export function TasksPage({ data }: { data: Overview }) {
           <canvas ref={canvas} tabIndex={0} role="img" aria-label={summary} />
         </div>
       </div>
-      {!isReport && (
-        <p class="legend">
-          <span>The strip below a worker:</span>
-          <span>
-            <i class="fetching" /> it fetches inputs from other nodes
-          </span>
-          <span>
-            <i class="disk" /> it writes outputs to disk
-          </span>
-        </p>
-      )}
+      <p class="legend">
+        <span>The strip below a worker:</span>
+        <span>
+          <i class="fetching" /> it fetches inputs from other nodes
+        </span>
+        <span>
+          <i class="disk" /> it writes outputs to disk
+        </span>
+      </p>
       <p class="hint" ref={hint} />
       {data.bars.forgotten > 0 && <p class="quiet">{count(data.bars.forgotten)} tasks are missing here, because too many ended at once. They count in the table.</p>}
       <Card title="By function" note={isReport ? undefined : "tasks that ended while somebody looked"}>

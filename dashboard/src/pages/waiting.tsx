@@ -1,6 +1,6 @@
 import { useEffect, useState } from "preact/hooks";
 
-import type { Counts, Explanation, Overview, Tasks } from "../api";
+import type { Counts, Explanation, Overview, TaskFunction, Tasks } from "../api";
 import { get } from "../api";
 import { bytes, count, duration, shortName, things } from "../format";
 import { model, unfinished } from "../model";
@@ -38,6 +38,18 @@ export function WaitingPage({ data, rest }: { data: Overview; rest: string }) {
   );
 }
 
+/** The same page in a report, where no task waits any more. */
+export function WaitedPage({ data }: { data: Overview }) {
+  return (
+    <>
+      {unevenFunctions(data).length === 0 && <p class="notice good">No task took much longer than the others of its function.</p>}
+      <Slow data={data} />
+      {data.transfers.length === 0 && <p class="notice good">No worker fetched outputs from another node.</p>}
+      <Transfers data={data} />
+    </>
+  );
+}
+
 /** Answers why one task is where it is. */
 function Ask({ task }: { task: string }) {
   const [answer, set] = useState<Explanation | Error>();
@@ -50,7 +62,6 @@ function Ask({ task }: { task: string }) {
     const text = String(new FormData(event.target as HTMLFormElement).get("task")).trim();
     location.hash = `#/waiting/${text}`;
   };
-  if (model.connection === "report") return null;
   return (
     <Card title="One task">
       <form class="ask" onSubmit={submit}>
@@ -68,7 +79,6 @@ function Examples({ state }: { state: keyof Counts }) {
   const [tasks, setTasks] = useState<Tasks>();
   const [why, setWhy] = useState<Explanation>();
   useEffect(() => {
-    if (model.connection === "report") return;
     const ask = async () => {
       const tasks = await get<Tasks>(`api/v1/tasks?state=${state}`);
       setTasks(tasks);
@@ -99,15 +109,20 @@ function Examples({ state }: { state: keyof Counts }) {
   );
 }
 
+/** The functions of which one task took much longer than the others, the longest first. */
+function unevenFunctions(data: Overview): TaskFunction[] {
+  return Object.values(data.functions)
+    .filter((one) => one.finished >= 10 && one.run_us_max > 1_000_000 && one.run_us_max > (10 * one.run_us) / one.finished)
+    .sort((one, other) => other.run_us_max - one.run_us_max);
+}
+
 /** Workers and functions that others wait for. */
 function Slow({ data }: { data: Overview }) {
   const workers = Object.values(data.workers);
   const each = (worker: (typeof workers)[number]) => worker.backlog_us / worker.threads;
   const mean = workers.reduce((sum, worker) => sum + each(worker), 0) / Math.max(1, workers.length);
   const behind = workers.filter((worker) => each(worker) > Math.max(STRAGGLER_US, 3 * mean)).sort((one, other) => each(other) - each(one));
-  const uneven = Object.values(data.functions)
-    .filter((one) => one.finished >= 10 && one.run_us_max > 1_000_000 && one.run_us_max > (10 * one.run_us) / one.finished)
-    .sort((one, other) => other.run_us_max - one.run_us_max);
+  const uneven = unevenFunctions(data);
   const abandoned = workers.filter((worker) => worker.threads_abandoned > 0);
   if (behind.length + uneven.length + abandoned.length === 0) return null;
   return (
@@ -120,8 +135,8 @@ function Slow({ data }: { data: Overview }) {
         ))}
         {uneven.slice(0, 5).map((one) => (
           <li key={one.name}>
-            One <span title={one.name}>{shortName(one.name)}</span> (<a href={`#/waiting/${one.slowest}`}>{one.slowest}</a>) took {duration(one.run_us_max)}. The mean of{" "}
-            {count(one.finished)} is {duration(one.run_us / one.finished)}.
+            One <span title={one.name}>{shortName(one.name)}</span> ({model.connection === "report" ? one.slowest : <a href={`#/waiting/${one.slowest}`}>{one.slowest}</a>}) took{" "}
+            {duration(one.run_us_max)}. The mean of {count(one.finished)} is {duration(one.run_us / one.finished)}.
           </li>
         ))}
         {abandoned.slice(0, 5).map((worker) => (
@@ -152,7 +167,7 @@ function Transfers({ data }: { data: Overview }) {
               <th>From</th>
               <th>To</th>
               <th class="number">Each second</th>
-              <th class="number">Since the start</th>
+              <th class="number">{model.connection === "report" ? "During the work" : "Since the start"}</th>
             </tr>
           </thead>
           <tbody>

@@ -35,12 +35,27 @@ pub struct Overview {
 /// The data of a performance report: what a cluster did during some work.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Recorded {
-    /// The cluster at the end of the work, with the functions, figures, failures and bars of the work.
+    /// The functions, figures, events, bars and transfers of the work, and each worker at its fullest.
     pub overview: Overview,
     /// The sums of each worker's tasks, like those of a function.
     pub by_worker: BTreeMap<u32, FunctionView>,
+    /// The times in which each worker has fetched or spilled outputs, oldest first.
+    pub moves: BTreeMap<u32, Vec<Move>>,
     /// True if tasks are missing that ended before another scheduler took over.
     pub is_partial: bool,
+}
+
+/// A time in which a worker has fetched or spilled outputs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Move {
+    /// The time at which it begins.
+    pub from: u64,
+    /// The time at which it ends.
+    pub to: u64,
+    /// The bytes in each second that the worker has fetched from other nodes.
+    pub fetch_rate: u64,
+    /// The bytes in each second that it has freed by writing outputs to disk.
+    pub spill_rate: u64,
 }
 
 /// The changes since the last message of the live stream.

@@ -12,6 +12,41 @@ fn total(values: &[u64]) -> u64 {
     values.iter().sum()
 }
 
+#[starling::task]
+fn numbers() -> Vec<u64> {
+    vec![u64::MAX; 100_000]
+}
+
+#[starling::task]
+fn count(values: &[u64]) -> usize {
+    values.len()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_report_has_the_transfers_and_the_memory_of_its_work() {
+    let cluster = Cluster::local(2).await.unwrap();
+    let transfer = || async {
+        let made = cluster.submit(numbers::task().workers(["worker-0"]));
+        cluster.submit(count::task(&made).workers(["worker-1"])).result().await.unwrap();
+        made
+    };
+    transfer().await;
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("report.html");
+    let _made = cluster.performance_report(&path, transfer()).await.unwrap();
+
+    let report = std::fs::read_to_string(&path).unwrap();
+    let (_, data) = report.split_once("type=\"application/json\">").unwrap();
+    let data: serde_json::Value = serde_json::from_str(data.split_once("</script>").unwrap().0).unwrap();
+    let transfer = &data["overview"]["transfers"][0];
+    assert_eq!([&transfer["from"], &transfer["to"]], ["worker-0", "worker-1"]);
+    // Each number takes 10 bytes on its way. The transfer before the work does not count.
+    assert!((800_000..1_100_000).contains(&transfer["nbytes"].as_u64().unwrap()), "{transfer}");
+    let last = data["overview"]["history"].as_array().unwrap().last().unwrap();
+    assert!(last["memory"].as_u64().unwrap() >= 800_000, "{last}");
+    cluster.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recording_tells_what_ran_in_it_and_the_report_shows_it() {
     let cluster = Cluster::local(2).await.unwrap();

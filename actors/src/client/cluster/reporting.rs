@@ -123,6 +123,11 @@ impl Cluster {
         self.client.workers().into_values().map(|info| (info.node, info.nthreads)).collect()
     }
 
+    /// The node of each worker that the scheduler has now.
+    pub(crate) fn worker_ids(&self) -> impl Iterator<Item = (WorkerId, NodeId)> {
+        self.client.workers().into_iter().map(|(worker, info)| (worker, info.node))
+    }
+
     fn job_of(&self, scope: Scope) -> Option<JobId> {
         match scope {
             Scope::Own => Some(self.job()),

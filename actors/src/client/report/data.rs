@@ -2,19 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use starling_core::task_stream::TaskRecord;
+use starling_core::task_stream::{TaskOutcome, TaskRecord};
 use starling_page::api::{
     Bar, Bars, ClusterView, EventView, FunctionView, Level, Overview, Recorded, Sample, WorkerView,
 };
 
 use super::lanes;
+use super::workers::WorkersPast;
 use crate::client::cluster::TaskStream;
 
 /// The number of moments for which there are figures.
 const SAMPLES: u64 = 300;
 
 /// The data of a stream that has ended at this time, in milliseconds since 1970.
-pub(super) fn of(stream: &TaskStream, ended_ms: u64) -> Recorded {
+pub(super) fn of(stream: &TaskStream, past: &WorkersPast, ended_ms: u64) -> Recorded {
     let mut functions: BTreeMap<&str, FunctionView> = BTreeMap::new();
     let mut by_worker: BTreeMap<u32, FunctionView> = BTreeMap::new();
     for (worker, info) in &stream.workers {
@@ -33,27 +34,37 @@ pub(super) fn of(stream: &TaskStream, ended_ms: u64) -> Recorded {
     let wall_us = stream.ended_us.saturating_sub(stream.began_us);
     let from_ms = ended_ms.saturating_sub(wall_us / 1_000);
     let workers = stream.workers.iter().map(|(worker, info)| {
-        let view = WorkerView { name: info.name.clone(), threads: info.nthreads, ..WorkerView::default() };
+        let view = WorkerView { name: info.name.clone(), threads: info.nthreads, ..past.view(*worker) };
         (worker.0, view)
     });
-    // The stream does not tell when a task failed.
-    let failures = stream.failures.iter().map(|failure| EventView {
-        at_ms: ended_ms,
-        level: Level::Error,
-        text: failure.message.clone(),
-        task: None,
-    });
+    let mut history = history(&rows, from_ms, wall_us, stream.workers.values().map(|worker| worker.nthreads).sum());
+    past.add_memory_to(&mut history);
+    let mut events: Vec<EventView> = failures(stream, from_ms).chain(past.events().iter().cloned()).collect();
+    events.sort_by_key(|event| event.at_ms);
     let overview = Overview {
         at_ms: ended_ms,
         cluster: ClusterView { version: env!("CARGO_PKG_VERSION").to_owned(), ..ClusterView::default() },
         workers: workers.collect(),
         functions: (0..).zip(functions.into_values()).collect(),
-        history: history(&rows, from_ms, wall_us, stream.workers.values().map(|worker| worker.nthreads).sum()),
-        events: failures.collect(),
+        history,
+        events,
+        transfers: past.transfers(wall_us / 1_000),
         bars: Bars { from_ms, rows, forgotten: stream.forgotten },
         ..Overview::default()
     };
-    Recorded { overview, by_worker, is_partial: stream.is_partial }
+    let moves = stream.workers.keys().map(|worker| (worker.0, past.moves(*worker))).collect();
+    Recorded { overview, by_worker, moves, is_partial: stream.is_partial }
+}
+
+/// The failures that have a message, the latest first. They are those of the last tasks that failed.
+fn failures(stream: &TaskStream, from_ms: u64) -> impl Iterator<Item = EventView> {
+    let failed = stream.records.iter().rev().filter(|record| record.outcome == TaskOutcome::Failed);
+    stream.failures.iter().rev().zip(failed).map(move |(failure, record)| EventView {
+        at_ms: from_ms + record.ended.0.saturating_sub(stream.began_us) / 1_000,
+        level: Level::Error,
+        text: failure.message.clone(),
+        task: None,
+    })
 }
 
 /// The busy threads and the ended tasks in each part of the time.

@@ -1,20 +1,25 @@
 //! The performance report, an HTML file that shows what a cluster did during some work.
 //!
-//! It is the page of the dashboard with the data inside. The data comes from a task stream, for which this folder
-//! imports `cluster`: `data` has the sums and figures, `lanes` the bars of the timeline.
+//! It is the page of the dashboard with the data inside. The data comes from a task stream and from the workers, for
+//! which this folder imports `cluster`: `following` asks the workers, and `workers` keeps their answers. `data` has the
+//! sums and figures, `lanes` the bars of the timeline.
 
 mod data;
+mod following;
 mod lanes;
+mod workers;
 
 use std::future::Future as StdFuture;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use starling_page::api::Recorded;
 use starling_runtime::task::ClientError;
 use starling_runtime::whole_file;
 
-use crate::client::cluster::{Cluster, TaskStream};
+use self::following::Following;
+use crate::client::cluster::Cluster;
 
 /// The reasons why there is no report. No file is left of it.
 #[derive(Debug, thiserror::Error)]
@@ -34,8 +39,8 @@ pub enum ReportError {
 
 impl Cluster {
     /// Runs `work`, and writes a report of what the cluster did meanwhile. The report is one HTML file that needs no
-    /// others. It shows which worker ran which task at what time, the tasks by function, the workers, and the failures.
-    /// Returns the output of `work`.
+    /// others. It shows which worker ran which task at what time, the tasks by function, the memory of the workers, the
+    /// transfers between them, and the failures. Returns the output of `work`.
     ///
     /// ```no_run
     /// # use starling_actors::Cluster;
@@ -55,18 +60,22 @@ impl Cluster {
         path: impl AsRef<Path>,
         work: F,
     ) -> Result<F::Output, ReportError> {
+        let following = Following::begin(self).await;
         let recording = self.record_tasks();
         let output = work.await;
+        let ended_ms = unix_ms();
         let stream = recording.finish().await?;
-        write(path.as_ref(), &stream)?;
+        write(path.as_ref(), &data::of(&stream, &following.finish().await, ended_ms))?;
         Ok(output)
     }
 }
 
-/// Writes the report of a stream that has just ended.
-fn write(path: &Path, stream: &TaskStream) -> Result<(), ReportError> {
-    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
-    let page = starling_page::with_data(&data::of(stream, now_ms)).map_err(io::Error::from);
+fn unix_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}
+
+fn write(path: &Path, recorded: &Recorded) -> Result<(), ReportError> {
+    let page = starling_page::with_data(recorded).map_err(io::Error::from);
     let written = page.and_then(|page| whole_file::write(path, page.as_bytes()));
     written.map_err(|source| ReportError::Io { path: path.to_owned(), source })
 }

@@ -1,8 +1,10 @@
 use starling_core::ids::{Attempt, JobId, KindId, TaskId, Time, WorkerId};
 use starling_core::task_stream::{StreamFailure, StreamWorker, TaskOutcome, TaskRecord};
-use starling_page::api::{Bar, Recorded};
+use starling_page::api::Bar;
 
+use super::workers::WorkersPast;
 use super::*;
+use crate::client::cluster::TaskStream;
 
 fn record(index: u32, kind: u64, ended: u64, run_us: u64, outcome: TaskOutcome) -> TaskRecord {
     TaskRecord {
@@ -41,7 +43,7 @@ fn stream() -> TaskStream {
 }
 
 fn recorded() -> Recorded {
-    data::of(&stream(), 1_700_000_000_000)
+    data::of(&stream(), &WorkersPast::default(), 1_700_000_000_000)
 }
 
 #[test]
@@ -65,6 +67,12 @@ fn the_sums_are_those_of_the_tasks() {
 fn a_failed_try_counts_for_its_worker() {
     let recorded = recorded();
     assert_eq!((recorded.by_worker[&7].finished, recorded.by_worker[&7].failed), (5, 1));
+}
+
+#[test]
+fn a_failure_has_the_time_of_its_task() {
+    let longer = TaskStream { ended_us: 10_000, ..stream() };
+    assert_eq!(data::of(&longer, &WorkersPast::default(), 100).overview.events[0].at_ms, 93);
 }
 
 #[test]
@@ -92,6 +100,6 @@ fn the_busy_threads_add_up_to_the_work() {
 
 #[test]
 fn a_report_of_nothing_is_one_too() {
-    let recorded = data::of(&TaskStream::default(), 0);
+    let recorded = data::of(&TaskStream::default(), &WorkersPast::default(), 0);
     assert!(starling_page::with_data(&recorded).unwrap().contains("\"functions\":{}"));
 }

@@ -1,0 +1,68 @@
+//! Asks the workers about themselves while the work of a report runs.
+
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use super::unix_ms;
+use super::workers::WorkersPast;
+use crate::background::spawn_on;
+use crate::client::cluster::Cluster;
+
+/// A task that asks the workers again and again. Dropping this ends it.
+pub(super) struct Following {
+    goes_on: oneshot::Sender<()>,
+    past: oneshot::Receiver<WorkersPast>,
+}
+
+impl Following {
+    /// Returns after the first answers, from which on transfers count.
+    pub(super) async fn begin(cluster: &Cluster) -> Following {
+        let (begins, has_begun) = oneshot::channel::<()>();
+        let (goes_on, mut ended) = oneshot::channel::<()>();
+        let (tell, past) = oneshot::channel();
+        let (route, cluster) = (cluster.route(), cluster.clone());
+        let following = async move {
+            let mut past = WorkersPast::default();
+            look(&cluster, &mut past).await;
+            drop(begins);
+            loop {
+                let is_last = tokio::select! {
+                    () = sleep(Duration::from_millis(past.pause_ms())) => false,
+                    _ = &mut ended => true,
+                };
+                if tell.is_closed() {
+                    return;
+                }
+                look(&cluster, &mut past).await;
+                if is_last {
+                    break;
+                }
+            }
+            // The caller may end the client as soon as it has the answer.
+            drop(cluster);
+            let _ = tell.send(past);
+        };
+        // On the client's runtime, the task also runs while the work blocks its thread.
+        match route {
+            Some(route) => drop(spawn_on(&route.runtime, following)),
+            None => drop(following),
+        }
+        let _ = has_begun.await;
+        Following { goes_on, past }
+    }
+
+    /// Asks the workers a last time.
+    pub(super) async fn finish(self) -> WorkersPast {
+        drop(self.goes_on);
+        self.past.await.unwrap_or_default()
+    }
+}
+
+async fn look(cluster: &Cluster, past: &mut WorkersPast) {
+    // If the client has lost its cluster, the recording of tasks gives the error.
+    let Ok(answers) = cluster.vitals().await else { return };
+    past.know(cluster.worker_ids());
+    past.add(unix_ms(), answers);
+}

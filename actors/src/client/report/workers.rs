@@ -1,0 +1,359 @@
+//! What the workers have told about themselves during the work of a report: memory, transfers and disks.
+//!
+//! Figures of a time that is shorter than a hundredth of the work so far become one. So a day has about 1,000.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use starling_core::ids::{NodeId, WorkerId};
+use starling_page::api::{EventView, Level, Move, Sample, Transfer, VitalsView, WorkerView};
+
+use crate::link::WorkerVitals;
+
+/// The shortest and the longest pause between two questions, in milliseconds.
+const PAUSE_MS: (u64, u64) = (100, 1_000);
+/// The pause is a millisecond at least for this many pairs of nodes in the answers.
+const PAIRS_EACH_MS: u64 = 100;
+/// The number of events that are kept. Later ones are left out.
+const EVENTS_MAX: usize = 300;
+/// The number of transfers that are shown.
+const TRANSFERS_MAX: usize = 100;
+
+/// The answers of all workers so far.
+#[derive(Default)]
+pub(super) struct WorkersPast {
+    workers: BTreeMap<NodeId, WorkerPast>,
+    /// The nodes of the workers, as the latest scheduler has numbered them.
+    nodes: BTreeMap<WorkerId, NodeId>,
+    /// The most memory of all workers together, in the time from each sample until the next.
+    memory: Vec<Sample>,
+    /// The time of the last answers.
+    at_ms: u64,
+    events: Vec<EventView>,
+}
+
+struct WorkerPast {
+    last: WorkerVitals,
+    /// The answer with the most memory, in the process and on disk together.
+    fullest: WorkerVitals,
+    /// The bytes that the worker has fetched from each node during the work.
+    fetched: BTreeMap<NodeId, u64>,
+    moved: Vec<Moved>,
+    at_ms: u64,
+    is_silent: bool,
+    has_spilled: bool,
+}
+
+/// The bytes that a worker has fetched and spilled in some time.
+struct Moved {
+    from_ms: u64,
+    to_ms: u64,
+    fetched: u64,
+    spilled: u64,
+}
+
+impl WorkersPast {
+    /// Learns the nodes of workers.
+    pub(super) fn know(&mut self, nodes: impl IntoIterator<Item = (WorkerId, NodeId)>) {
+        self.nodes.extend(nodes);
+    }
+
+    /// Adds the answers of a moment.
+    pub(super) fn add(&mut self, at_ms: u64, answers: Vec<WorkerVitals>) {
+        let is_first = self.memory.is_empty();
+        // The system's clock may be set back.
+        self.at_ms = at_ms.max(self.at_ms + 1);
+        self.add_memory(&answers);
+        let (at_ms, grain_ms) = (self.at_ms, self.grain_ms());
+        let mut events = Vec::new();
+        for answer in answers {
+            let worker = self.workers.entry(answer.node).or_insert_with(|| {
+                events.extend((!is_first).then(|| (Level::Info, format!("worker {} is up", answer.name))));
+                WorkerPast::new(at_ms, &answer)
+            });
+            worker.add(at_ms, grain_ms, answer, &mut events);
+        }
+        for worker in self.workers.values_mut().filter(|worker| worker.at_ms < at_ms && !worker.is_silent) {
+            worker.is_silent = true;
+            events.push((Level::Warning, format!("worker {} has left or does not answer", worker.last.name)));
+        }
+        let events = events.into_iter().map(|(level, text)| EventView { at_ms, level, text, task: None });
+        self.events.extend(events.take(EVENTS_MAX - self.events.len()));
+    }
+
+    fn add_memory(&mut self, answers: &[WorkerVitals]) {
+        let sum = |nbytes: fn(&WorkerVitals) -> u64| answers.iter().map(nbytes).sum::<u64>();
+        let now = Sample {
+            at_ms: self.at_ms,
+            memory: sum(|worker| worker.memory_outputs),
+            on_disk: sum(|worker| worker.disk_outputs),
+            process: sum(|worker| worker.process_bytes),
+            ..Sample::default()
+        };
+        let grain_ms = self.grain_ms();
+        match self.memory.last_mut() {
+            Some(last) if now.at_ms < last.at_ms + grain_ms => raise(last, &now),
+            _ => self.memory.push(now),
+        }
+    }
+
+    /// A hundredth of the time so far.
+    fn grain_ms(&self) -> u64 {
+        self.memory.first().map_or(0, |first| (self.at_ms - first.at_ms) / 100)
+    }
+
+    /// The time until the next question.
+    pub(super) fn pause_ms(&self) -> u64 {
+        let pairs: usize = self.workers.values().map(|worker| 1 + worker.last.received.len()).sum();
+        self.grain_ms().clamp(PAUSE_MS.0, PAUSE_MS.1).max(pairs as u64 / PAIRS_EACH_MS)
+    }
+
+    /// Gives each sample the most memory since the one before it. The last one also gets that of later answers.
+    pub(super) fn add_memory_to(&self, history: &mut [Sample]) {
+        let mut known = self.memory.iter().peekable();
+        let mut latest = known.peek().copied();
+        let count = history.len();
+        for (number, sample) in (1..).zip(history) {
+            let until_ms = if number == count { u64::MAX } else { sample.at_ms };
+            if let Some(first) = known.next_if(|known| known.at_ms <= until_ms) {
+                latest = Some(first);
+            }
+            latest.into_iter().for_each(|latest| raise(sample, latest));
+            while let Some(next) = known.next_if(|known| known.at_ms <= until_ms) {
+                raise(sample, next);
+                latest = Some(next);
+            }
+        }
+    }
+
+    /// A worker at its fullest, without its threads.
+    pub(super) fn view(&self, worker: WorkerId) -> WorkerView {
+        let Some(WorkerPast { fullest, .. }) = self.of(worker) else { return WorkerView::default() };
+        let vitals = VitalsView {
+            process: fullest.process_bytes,
+            spill_at: fullest.spill_at.unwrap_or_default(),
+            pause_at: fullest.pause_at.unwrap_or_default(),
+            disk_free: fullest.disk_free,
+            ..VitalsView::default()
+        };
+        WorkerView {
+            node: fullest.node.to_string(),
+            memory_limit: fullest.memory_limit.unwrap_or_default(),
+            memory: fullest.memory_outputs,
+            on_disk: fullest.disk_outputs,
+            vitals: Some(vitals),
+            ..WorkerView::default()
+        }
+    }
+
+    /// The times in which a worker has fetched or spilled outputs.
+    pub(super) fn moves(&self, worker: WorkerId) -> Vec<Move> {
+        let view = |&Moved { from_ms, to_ms, fetched, spilled }| Move {
+            from: from_ms,
+            to: to_ms,
+            fetch_rate: rate(fetched, to_ms - from_ms),
+            spill_rate: rate(spilled, to_ms - from_ms),
+        };
+        self.of(worker).map_or_else(Vec::new, |worker| worker.moved.iter().map(view).collect())
+    }
+
+    /// The largest transfers, the largest first, with their mean speeds in work of this duration.
+    pub(super) fn transfers(&self, wall_ms: u64) -> Vec<Transfer> {
+        let mut all = Vec::new();
+        for (to, worker) in &self.workers {
+            all.extend(worker.fetched.iter().map(|(from, nbytes)| (Reverse(*nbytes), from, to)));
+        }
+        all.sort_unstable();
+        let name = |node: &NodeId| self.workers.get(node).map_or_else(|| node.to_string(), |one| one.last.name.clone());
+        let view = |(Reverse(nbytes), from, to)| Transfer {
+            from: name(from),
+            to: name(to),
+            nbytes,
+            rate: rate(nbytes, wall_ms),
+        };
+        all.into_iter().take(TRANSFERS_MAX).map(view).collect()
+    }
+
+    /// What has happened to the workers, oldest first.
+    pub(super) fn events(&self) -> &[EventView] {
+        &self.events
+    }
+
+    fn of(&self, worker: WorkerId) -> Option<&WorkerPast> {
+        self.workers.get(self.nodes.get(&worker)?)
+    }
+}
+
+impl WorkerPast {
+    fn new(at_ms: u64, first: &WorkerVitals) -> WorkerPast {
+        WorkerPast {
+            last: first.clone(),
+            fullest: first.clone(),
+            fetched: BTreeMap::new(),
+            moved: Vec::new(),
+            at_ms,
+            is_silent: false,
+            has_spilled: false,
+        }
+    }
+
+    fn add(&mut self, at_ms: u64, grain_ms: u64, answer: WorkerVitals, events: &mut Vec<(Level, String)>) {
+        let fetched = self.count_fetched(&answer);
+        let spilled = answer.spilled.saturating_sub(self.last.spilled);
+        match self.moved.last_mut() {
+            _ if fetched + spilled == 0 => {}
+            Some(last) if at_ms < last.from_ms + grain_ms => {
+                (last.to_ms, last.fetched, last.spilled) = (at_ms, last.fetched + fetched, last.spilled + spilled);
+            }
+            _ => self.moved.push(Moved { from_ms: self.at_ms, to_ms: at_ms, fetched, spilled }),
+        }
+        let name = &answer.name;
+        if std::mem::take(&mut self.is_silent) {
+            events.push((Level::Info, format!("worker {name} answers again")));
+        }
+        if spilled > 0 && !std::mem::replace(&mut self.has_spilled, true) {
+            events.push((Level::Info, format!("worker {name} begins to write outputs to disk")));
+        }
+        if is_short(&answer) && !is_short(&self.last) {
+            events.push((Level::Warning, format!("worker {name} pauses, because its memory is short")));
+        }
+        if fullness(&answer) >= fullness(&self.fullest) {
+            self.fullest.clone_from(&answer);
+        }
+        (self.last, self.at_ms) = (answer, at_ms);
+    }
+
+    /// Counts what the worker has fetched since its last answer, and returns the sum.
+    fn count_fetched(&mut self, answer: &WorkerVitals) -> u64 {
+        let before: BTreeMap<NodeId, u64> = self.last.received.iter().copied().collect();
+        let mut sum = 0;
+        for (from, nbytes) in &answer.received {
+            let more = nbytes.saturating_sub(before.get(from).copied().unwrap_or_default());
+            if more > 0 {
+                *self.fetched.entry(*from).or_default() += more;
+                sum += more;
+            }
+        }
+        sum
+    }
+}
+
+fn in_memory(worker: &WorkerVitals) -> u64 {
+    worker.process_bytes.max(worker.memory_outputs)
+}
+
+fn fullness(worker: &WorkerVitals) -> u64 {
+    in_memory(worker) + worker.disk_outputs
+}
+
+fn is_short(worker: &WorkerVitals) -> bool {
+    worker.pause_at.is_some_and(|pause_at| in_memory(worker) > pause_at)
+}
+
+/// Raises the memory of a sample to that of another.
+fn raise(sample: &mut Sample, other: &Sample) {
+    sample.memory = sample.memory.max(other.memory);
+    sample.on_disk = sample.on_disk.max(other.on_disk);
+    sample.process = sample.process.max(other.process);
+}
+
+/// The bytes in each second. Any bytes give at least 1.
+fn rate(nbytes: u64, ms: u64) -> u64 {
+    nbytes.saturating_mul(1_000).div_ceil(ms.max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ALPHA: WorkerId = WorkerId(1);
+
+    fn worker(number: u8, name: &str) -> WorkerVitals {
+        WorkerVitals {
+            node: NodeId([number; 32]),
+            name: name.to_owned(),
+            process_bytes: 100,
+            cpu_percent: 0.0,
+            memory_limit: Some(1_000),
+            spill_at: Some(700),
+            pause_at: Some(800),
+            memory_outputs: 0,
+            disk_outputs: 0,
+            spilled: 0,
+            disk_free: None,
+            received: Vec::new(),
+            sent: 0,
+            finished: 0,
+            failed: 0,
+            run_us: 0,
+        }
+    }
+
+    fn alpha() -> WorkerVitals {
+        worker(1, "alpha")
+    }
+
+    fn fetching(nbytes: u64) -> Vec<WorkerVitals> {
+        let beta = worker(2, "beta");
+        vec![WorkerVitals { received: vec![(beta.node, nbytes)], ..alpha() }, beta]
+    }
+
+    /// The past of answers that are a second apart.
+    fn past_of(answers: impl IntoIterator<Item = Vec<WorkerVitals>>) -> WorkersPast {
+        let mut past = WorkersPast::default();
+        past.know([(ALPHA, alpha().node)]);
+        (1..).zip(answers).for_each(|(second, answers)| past.add(second * 1_000, answers));
+        past
+    }
+
+    fn using(sizes: &[u64]) -> WorkersPast {
+        past_of(sizes.iter().map(|&process_bytes| vec![WorkerVitals { process_bytes, ..alpha() }]))
+    }
+
+    #[test]
+    fn a_worker_is_shown_at_its_fullest() {
+        assert_eq!(using(&[100, 600, 200]).view(ALPHA).vitals.unwrap().process, 600);
+    }
+
+    #[test]
+    fn what_was_fetched_before_the_work_does_not_count() {
+        let transfers = past_of([5_000, 5_400, 5_600].map(fetching)).transfers(2_000);
+        assert_eq!(transfers, [Transfer { from: "beta".to_owned(), to: "alpha".to_owned(), nbytes: 600, rate: 300 }]);
+    }
+
+    #[test]
+    fn only_times_with_transfers_are_moves() {
+        let moves = past_of([0, 0, 400, 400].map(fetching)).moves(ALPHA);
+        assert_eq!(moves, [Move { from: 2_000, to: 3_000, fetch_rate: 400, spill_rate: 0 }]);
+    }
+
+    #[test]
+    fn samples_miss_no_peak_and_have_no_gap() {
+        let mut history = [500, 1_500, 1_700, 4_000, 4_500].map(|at_ms| Sample { at_ms, ..Sample::default() });
+        using(&[10, 20, 90, 30, 40]).add_memory_to(&mut history);
+        assert_eq!(history.map(|sample| sample.process), [10, 10, 10, 90, 40]);
+    }
+
+    #[test]
+    fn changes_of_workers_are_told_once() {
+        let short = WorkerVitals { process_bytes: 900, spilled: 1, ..alpha() };
+        let shorter = WorkerVitals { spilled: 2, ..short.clone() };
+        let answers = [vec![alpha()], vec![short, worker(2, "beta")], vec![shorter.clone()], vec![shorter]];
+        let past = past_of(answers);
+        let texts: Vec<&str> = past.events().iter().map(|event| event.text.as_str()).collect();
+        let expected = [
+            "worker alpha begins to write outputs to disk",
+            "worker alpha pauses, because its memory is short",
+            "worker beta is up",
+            "worker beta has left or does not answer",
+        ];
+        assert_eq!(texts, expected);
+    }
+
+    #[test]
+    fn a_day_has_few_figures_and_all_its_bytes() {
+        let past = past_of((0..=86_400).map(fetching));
+        assert!(past.memory.len().max(past.moves(ALPHA).len()) < 1_000);
+        assert_eq!(past.of(ALPHA).unwrap().moved.iter().map(|moved| moved.fetched).sum::<u64>(), 86_400);
+    }
+}
