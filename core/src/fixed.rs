@@ -19,12 +19,25 @@ pub type FixedSet<K> = std::collections::HashSet<K, FixedState>;
 
 /// A hasher that multiplies and folds each word. It takes a few cycles a word and spreads dense ids and short names
 /// well enough.
+///
+/// Numbers that differ only in their last five bits get neighbouring places in a table. Tasks mostly pass through a map
+/// in the order of their ids, so few of them miss the processor's caches, however large the map is.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FixedHasher(u64);
 
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+/// The last bits of a number, which are added to the hash of the others.
+const NEAR_BITS: u32 = 5;
+/// The step from the hash of a number to that of the next. The standard library's tables take the place from the lowest
+/// bits, and tell neighbours apart by the highest seven.
+const NEAR_STEP: u64 = 1 | 1 << 57;
 
 impl FixedHasher {
+    fn fold_number(&mut self, number: u64) {
+        self.fold(number >> NEAR_BITS);
+        self.0 = self.0.wrapping_add(number % (1 << NEAR_BITS) * NEAR_STEP);
+    }
+
     fn fold(&mut self, word: u64) {
         let wide = u128::from(self.0 ^ word ^ 0x517c_c1b7_2722_0a95) * u128::from(MULTIPLIER);
         self.0 = (wide as u64) ^ ((wide >> 64) as u64);
@@ -47,11 +60,11 @@ impl Hasher for FixedHasher {
     }
 
     fn write_u32(&mut self, value: u32) {
-        self.fold(u64::from(value));
+        self.fold_number(u64::from(value));
     }
 
     fn write_u64(&mut self, value: u64) {
-        self.fold(value);
+        self.fold_number(value);
     }
 
     fn write_usize(&mut self, value: usize) {
@@ -60,5 +73,39 @@ impl Hasher for FixedHasher {
 
     fn finish(&self) -> u64 {
         self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::hash::BuildHasher;
+
+    use super::*;
+    use crate::ids::{JobId, TaskId};
+
+    /// The number of places that 4,096 ids take in a table of 65,536.
+    fn places(id: impl Fn(u32) -> TaskId) -> usize {
+        (0..4_096).map(|number| FixedState::default().hash_one(id(number)) as u16).collect::<BTreeSet<_>>().len()
+    }
+
+    #[test]
+    fn consecutive_tasks_are_neighbours() {
+        let hashes = [64, 65, 95].map(|index| FixedState::default().hash_one(TaskId::new(JobId(7), index)) as u16);
+        assert_eq!(hashes.map(|hash| hash.wrapping_sub(hashes[0])), [0, 1, 31]);
+    }
+
+    #[test]
+    fn few_ids_share_a_place_whatever_their_pattern() {
+        let task = |job, index| TaskId::new(JobId(job), index);
+        let found = [
+            places(|number| task(1, number)),
+            places(|number| task(1, number * 32)),
+            places(|number| task(1, number << 16)),
+            places(|number| task(number, 0)),
+            places(|number| task(number / 64, number % 64)),
+            places(|number| task(1, number / 64).part(number % 64)),
+        ];
+        assert!(found.iter().all(|places| *places > 3_600), "{found:?}");
     }
 }
