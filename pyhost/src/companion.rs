@@ -1,6 +1,7 @@
 //! The process beside a user's Python program: a client of the cluster that carries out the program's requests.
 
 use std::io;
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
 
@@ -11,7 +12,6 @@ use tokio::runtime::Handle;
 use crate::error::HostError;
 use crate::frame::{Kind, PROTOCOL};
 use crate::session::Session;
-use crate::shared;
 use crate::slot::{Outlet, lock};
 use crate::socket::{FrameReader, FrameWriter, Received};
 
@@ -27,7 +27,7 @@ impl Companion {
     /// # Errors
     /// No file with this number is open.
     pub fn open(descriptor: u16) -> io::Result<Companion> {
-        let socket = UnixStream::from(shared::inherited(descriptor)?);
+        let socket = UnixStream::from(inherited(descriptor)?);
         let outlet = Arc::new(Mutex::new(FrameWriter::new(socket.try_clone()?)));
         Ok(Companion { socket, outlet })
     }
@@ -60,4 +60,11 @@ impl Companion {
         writer.frame(Kind::Hello, 0, hello.to_string().as_bytes(), None)?;
         writer.flush()
     }
+}
+
+/// A copy of the open file with this number, which this process was started with.
+#[allow(unsafe_code)]
+fn inherited(descriptor: u16) -> std::io::Result<OwnedFd> {
+    // SAFETY: the number is used only to duplicate the file, which fails if nothing is open under it.
+    unsafe { BorrowedFd::borrow_raw(descriptor.into()) }.try_clone_to_owned()
 }

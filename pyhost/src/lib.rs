@@ -13,9 +13,6 @@ mod pool;
 mod process;
 mod profile;
 mod session;
-// The only module that maps memory, which is sealed, and uses a descriptor by its number.
-#[allow(unsafe_code)]
-mod shared;
 mod slot;
 mod socket;
 mod task;

@@ -1,18 +1,24 @@
 //! A Python value: pieces of bytes that only Python understands.
 
+use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_runtime::value::Buffer;
+use starling_runtime::value::shared::{self, SharedWriter};
 
 use crate::error::HostError;
 use crate::frame::{take, take_u32, take_u64};
-use crate::shared;
 
 /// From this size on, a value goes through shared memory and not through the socket.
 const SHARED_BYTES_MIN: usize = 256 * 1024;
+/// The largest number of bytes that go through the socket so that the others can stay in their shared memory.
+const BESIDE_BYTES_MAX: usize = 1024 * 1024;
+/// In place of an offset: the piece is in the frame's body.
+const IN_BODY: u64 = u64::MAX;
 
 /// A pickle, and the buffers that it refers to. Cloning shares them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,21 +31,24 @@ impl PyValue {
     pub(crate) fn read(mut body: Bytes, descriptor: Option<OwnedFd>) -> Result<PyValue, HostError> {
         let count = take_u32(&mut body)? as usize;
         let mut lengths = take(&mut body, count.saturating_mul(8))?;
-        let lengths: Vec<usize> =
-            (0..count).map(|_| Ok(take_u64(&mut lengths)? as usize)).collect::<Result<_, HostError>>()?;
-        let pieces = match descriptor {
-            Some(descriptor) => shared::map(descriptor, &lengths)?,
-            None => lengths.iter().map(|&length| take(&mut body, length)).collect::<Result<_, HostError>>()?,
-        };
-        Ok(PyValue { pieces: pieces.into_iter().map(Buffer).collect() })
+        let memory = descriptor.map(|descriptor| shared::open(descriptor.into(), u64::MAX)).transpose()?;
+        let mut offsets = take(&mut body, if memory.is_some() { count * 8 } else { 0 })?;
+        let mut pieces = Vec::with_capacity(count);
+        for _ in 0..count {
+            let length = take_u64(&mut lengths)? as usize;
+            let offset = if memory.is_some() { take_u64(&mut offsets)? } else { IN_BODY };
+            pieces.push(Buffer(match memory.as_ref().filter(|_| offset != IN_BODY) {
+                Some(memory) => piece_of(memory, offset as usize, length)?,
+                None => take(&mut body, length)?,
+            }));
+        }
+        Ok(PyValue { pieces })
     }
 
-    /// The value whose only piece is what was written into this shared memory.
+    /// The value with only this piece.
     #[cfg(feature = "frame")]
-    pub(crate) fn of_memory(file: std::fs::File) -> io::Result<PyValue> {
-        let length = file.metadata()?.len() as usize;
-        let pieces = shared::map(shared::seal(file)?, &[length])?;
-        Ok(PyValue { pieces: pieces.into_iter().map(Buffer).collect() })
+    pub(crate) fn of(piece: Bytes) -> PyValue {
+        PyValue { pieces: vec![Buffer(piece)] }
     }
 
     /// The parts of a value whose first piece tells the number of pieces of each.
@@ -73,16 +82,53 @@ impl PyValue {
             self.pieces.iter().for_each(|piece| body.extend_from_slice(piece));
             return Ok(None);
         }
-        let pieces: Vec<Bytes> = self.pieces.iter().map(|piece| piece.0.clone()).collect();
-        match shared::descriptor_of(&pieces) {
-            Some(descriptor) => Ok(Some(descriptor)),
-            None => shared::write(&pieces).map(Some),
-        }
+        let (memory, offsets) = match self.in_place() {
+            Some((memory, offsets)) => (memory.try_clone()?, offsets),
+            None => self.copied()?,
+        };
+        offsets.iter().for_each(|offset| body.extend_from_slice(&offset.to_le_bytes()));
+        let rest = self.pieces.iter().zip(offsets).filter(|(_, offset)| *offset == IN_BODY);
+        rest.for_each(|(piece, _)| body.extend_from_slice(piece));
+        Ok(Some(memory.into()))
+    }
+
+    /// The shared memory of the largest piece, and the offset of each piece. `None` if too much lies elsewhere.
+    fn in_place(&self) -> Option<(Arc<File>, Vec<u64>)> {
+        let largest = self.pieces.iter().max_by_key(|piece| piece.len())?;
+        let memory = shared::place_of(&largest.0)?.file;
+        let mut elsewhere = 0;
+        let offset = |piece: &Buffer| match shared::place_of(&piece.0) {
+            Some(place) if Arc::ptr_eq(&place.file, &memory) => place.offset,
+            _ => {
+                elsewhere += piece.len();
+                IN_BODY
+            }
+        };
+        let offsets = self.pieces.iter().map(offset).collect();
+        (elsewhere <= BESIDE_BYTES_MAX).then_some((memory, offsets))
+    }
+
+    /// New shared memory with all pieces, and their offsets.
+    fn copied(&self) -> io::Result<(File, Vec<u64>)> {
+        let mut memory = SharedWriter::create()?;
+        // An empty piece would get a place behind the memory's end.
+        let append = |piece: &Buffer| if piece.is_empty() { Ok(IN_BODY) } else { memory.append_buffer(piece) };
+        let offsets = self.pieces.iter().map(append).collect::<io::Result<_>>()?;
+        Ok((memory.seal()?, offsets))
+    }
+}
+
+fn piece_of(memory: &Bytes, offset: usize, length: usize) -> Result<Bytes, HostError> {
+    match offset.checked_add(length) {
+        Some(end) if end <= memory.len() => Ok(memory.slice(offset..end)),
+        _ => Err(HostError::Protocol("a value with less shared memory than it needs".to_owned())),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt;
+
     use super::*;
 
     fn value(nbytes: usize) -> PyValue {
@@ -109,7 +155,36 @@ mod tests {
     fn a_large_value_is_not_in_the_body() {
         let mut body = Vec::new();
         value(1 << 20).write(&mut body).unwrap();
-        assert_eq!(body.len(), 4 + 3 * 8);
+        assert_eq!(body.len(), 4 + 2 * 3 * 8);
+    }
+
+    /// True if a process would get the very memory in which the large piece of this value lies.
+    fn goes_in_place(value: &PyValue) -> bool {
+        let inode = |file: &File| file.metadata().unwrap().ino();
+        let sent = File::from(value.write(&mut Vec::new()).unwrap().unwrap());
+        assert_eq!(there_and_back(value), *value);
+        inode(&sent) == inode(&shared::place_of(&value.pieces[1].0).unwrap().file)
+    }
+
+    #[test]
+    fn a_part_of_a_memory_goes_in_place_with_its_small_pieces_beside_it() {
+        let large = there_and_back(&value(4 << 20)).pieces[1].0.slice(1 << 20..2 << 20);
+        assert!(goes_in_place(&PyValue { pieces: vec![vec![3; 100].into(), Buffer(large)] }));
+    }
+
+    #[test]
+    fn large_pieces_of_two_memories_are_copied_into_one() {
+        let pieces = [2 << 20, 3 << 20].map(|nbytes| there_and_back(&value(nbytes)).pieces[1].clone());
+        assert!(!goes_in_place(&PyValue { pieces: pieces.into() }));
+    }
+
+    #[test]
+    fn a_piece_beyond_the_end_of_its_memory_is_refused() {
+        let mut body = Vec::new();
+        let descriptor = value(1 << 20).write(&mut body).unwrap();
+        // The offset of the large piece.
+        body[4 + 4 * 8] += 1;
+        assert!(matches!(PyValue::read(body.into(), descriptor), Err(HostError::Protocol(_))));
     }
 
     fn in_parts(counts: [u32; 2]) -> PyValue {

@@ -9,6 +9,7 @@ import array
 import contextlib
 import errno
 import fcntl
+import itertools
 import mmap
 import os
 import queue
@@ -63,6 +64,8 @@ SHARED_MIN: Final = 256 * 1024
 """From this size on, a value goes through shared memory and not through the socket."""
 _ONE_PIECE: Final = struct.Struct("<IQ")
 """The number of pieces, 1, and the length of that one."""
+_IN_BODY: Final = 2**64 - 1
+"""In place of an offset in shared memory: the piece is in the frame's body."""
 _ALIGNMENT: Final = 64
 _READ_BYTES: Final = 256 * 1024
 _MAPPINGS_MAX: Final = 4096
@@ -248,7 +251,8 @@ def encode(pieces: Sequence[Buffer]) -> tuple[bytes, int]:
     if sum(lengths) < SHARED_MIN:
         return b"".join([head, *pieces]), -1
     _memory.check_room(sum(lengths))
-    return head, _share(pieces)
+    offsets = itertools.accumulate((length + -length % _ALIGNMENT for length in lengths[:-1]), initial=0)
+    return head + struct.pack(f"<{len(pieces)}Q", *offsets), _share(pieces)
 
 
 def _share(pieces: Sequence[Buffer]) -> int:
@@ -309,37 +313,43 @@ class Value:
         if len(body) < 4:
             raise ProtocolError("a value came without its number of pieces")
         (count,) = struct.unpack_from("<I", body)
-        at = 4 + 8 * count
+        is_shared = self._descriptor >= 0
+        at = 4 + (16 if is_shared else 8) * count
         if len(body) < at:
             raise ProtocolError("a value came without the lengths of its pieces")
         lengths = struct.unpack_from(f"<{count}Q", body, 4)
+        offsets = struct.unpack_from(f"<{count}Q", body, 4 + 8 * count) if is_shared else (_IN_BODY,) * count
+        places = list(zip(offsets, lengths, strict=True))
+        shared = iter(_attach(self._descriptor, [place for place in places if place[0] != _IN_BODY]))
         pieces: list[Buffer] = []
-        if self._descriptor < 0:
-            for length in lengths:
-                piece = body[at : at + length]
-                pieces.append(bytearray(piece) if pieces else piece)
-                at += length
-            if at != len(body):
-                raise ProtocolError("a value came with pieces of other lengths")
-            return pieces
-        memory, at = _attach(self._descriptor), 0
-        for length in lengths:
-            if at + length > len(memory):
-                raise ProtocolError("a value came with less shared memory than it needs")
-            pieces.append(memory[at : at + length])
-            at += length + -length % _ALIGNMENT
+        for offset, length in places:
+            if offset != _IN_BODY:
+                pieces.append(next(shared))
+                continue
+            piece = body[at : at + length]
+            pieces.append(bytearray(piece) if pieces else piece)
+            at += length
+        if at != len(body):
+            raise ProtocolError("a value came with pieces of other lengths")
         return pieces
 
 
-def _attach(descriptor: int) -> memoryview:
-    """The shared memory as a private copy, of which only those pages are copied that are written to."""
-    size = os.fstat(descriptor).st_size
+def _attach(descriptor: int, places: Sequence[tuple[int, int]]) -> list[memoryview]:
+    """The pieces with these offsets and lengths as a private copy of the shared memory, of which only those pages are
+    copied that are written to."""
+    if not places:
+        return []
+    start = min(offset for offset, _ in places) // mmap.ALLOCATIONGRANULARITY * mmap.ALLOCATIONGRANULARITY
+    size = max(offset + length for offset, length in places) - start
+    if start + size > os.fstat(descriptor).st_size:
+        raise ProtocolError("a value came with less shared memory than it needs")
     if size == 0 or len(_mappings) >= _MAPPINGS_MAX:
         # Each mapping takes a descriptor and one of the process's limited number of mappings.
-        copy, at = memoryview(bytearray(size)), 0
+        memory, at = memoryview(bytearray(size)), 0
         while at < size:
-            at += os.preadv(descriptor, [copy[at:]], at)
-        return copy
-    mapping = mmap.mmap(descriptor, size, mmap.MAP_PRIVATE, mmap.PROT_READ | mmap.PROT_WRITE)
-    _mappings.add(mapping)
-    return memoryview(mapping)
+            at += os.preadv(descriptor, [memory[at:]], start + at)
+    else:
+        mapping = mmap.mmap(descriptor, size, mmap.MAP_PRIVATE, mmap.PROT_READ | mmap.PROT_WRITE, offset=start)
+        _mappings.add(mapping)
+        memory = memoryview(mapping)
+    return [memory[offset - start : offset - start + length] for offset, length in places]

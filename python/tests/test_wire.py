@@ -63,3 +63,15 @@ def test_a_frame_that_is_too_long_is_refused() -> None:
 def test_a_value_that_ends_too_early_is_refused() -> None:
     with pytest.raises(_wire.ProtocolError):
         Value(struct.pack("<IQ", 1, 100) + b"short").pieces()
+
+
+def test_pieces_come_from_the_body_and_from_any_place_of_a_memory() -> None:
+    _, descriptor = _wire.encode([bytes(1 << 20), b"far behind"])
+    body = struct.pack("<I4Q", 2, 4, 6, 2**64 - 1, (1 << 20) + 4) + b"head"
+    assert Value(body, descriptor).pieces() == [b"head", b"behind"]
+
+
+def test_a_piece_beyond_the_end_of_its_memory_is_refused() -> None:
+    _, descriptor = _wire.encode([bytes(1 << 20)])
+    with pytest.raises(_wire.ProtocolError, match="less shared memory"):
+        Value(struct.pack("<I2Q", 1, 1 << 20, 1), descriptor).pieces()

@@ -3,7 +3,9 @@
 //! An output stays a live object in its worker and is encoded only when it is sent or spilled. The structure is encoded
 //! by postcard; the bytes of a [`Buffer`] travel beside it, so that bulk data is never copied into a message.
 
-pub(crate) mod shared;
+// For the host of Python, whose processes share values in the same way.
+#[doc(hidden)]
+pub mod shared;
 mod written;
 
 use std::any::Any;

@@ -10,10 +10,10 @@ use starling_collections::frame::datafusion::arrow::ipc::writer::StreamWriter;
 use starling_collections::frame::datafusion::error::DataFusionError;
 use starling_collections::frame::datafusion::prelude::DataFrame;
 use starling_collections::frame::{FrameError, FrameExt, TableSource};
+use starling_runtime::value::shared::SharedWriter;
 use tokio::sync::Mutex;
 
 use super::replies::Failure;
-use crate::shared;
 use crate::value::PyValue;
 
 /// Held while a query's tables are registered and it is planned, so that another query with tables of the same names
@@ -49,14 +49,14 @@ async fn plan(cluster: &Cluster, query: Query) -> Result<DataFrame, Failure> {
 
 async fn collect(frame: DataFrame) -> Result<PyValue, DataFusionError> {
     let mut batches = frame.execute_stream().await?;
-    let mut memory = shared::create()?;
+    let mut memory = SharedWriter::create()?;
     let mut writer = StreamWriter::try_new(BufWriter::new(&mut memory), &batches.schema())?;
     while let Some(batch) = batches.next().await {
         writer.write(&batch?)?;
     }
     writer.finish()?;
     drop(writer);
-    Ok(PyValue::of_memory(memory)?)
+    Ok(PyValue::of(memory.finish()?))
 }
 
 fn text(error: &FrameError) -> String {

@@ -59,9 +59,11 @@ pub(crate) fn mapped_bytes() -> u64 {
 }
 
 /// The place of some bytes in shared memory.
-pub(crate) struct SharedPlace {
-    pub(crate) file: Arc<File>,
-    pub(crate) offset: u64,
+pub struct SharedPlace {
+    /// The memory. All places in it have the same `Arc`.
+    pub file: Arc<File>,
+    /// The number of bytes before these.
+    pub offset: u64,
     /// The size of the whole memory in bytes.
     pub(crate) memory_nbytes: u64,
 }
@@ -76,7 +78,7 @@ fn memory_of<'a>(mapped: &'a BTreeMap<usize, MappedMemory>, bytes: &Bytes) -> Op
 }
 
 /// The place of `bytes`, if they lie in shared memory.
-pub(crate) fn place_of(bytes: &Bytes) -> Option<SharedPlace> {
+pub fn place_of(bytes: &Bytes) -> Option<SharedPlace> {
     let mapped = mapped();
     let (memory, offset) = memory_of(&mapped, bytes)?;
     Some(SharedPlace { file: Arc::clone(&memory.file), offset: offset as u64, memory_nbytes: memory.nbytes as u64 })
@@ -105,7 +107,7 @@ pub(crate) fn is_lent(bytes: &Bytes) -> Option<bool> {
 
 /// The bytes of a sealed memory of at most `nbytes_max` bytes. They are read in place, or copied if too many memories
 /// are mapped already or the system refuses another one.
-pub(crate) fn open(file: File, nbytes_max: u64) -> io::Result<Bytes> {
+pub fn open(file: File, nbytes_max: u64) -> io::Result<Bytes> {
     let nbytes = file.metadata()?.len();
     if nbytes > nbytes_max {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the shared memory is larger than the limit"));
@@ -159,13 +161,14 @@ impl Drop for Mapping {
 }
 
 /// Memory that is being written. Only this process has it until it is sealed.
-pub(crate) struct SharedWriter {
+pub struct SharedWriter {
     file: File,
     nbytes: u64,
 }
 
 impl SharedWriter {
-    pub(crate) fn create() -> io::Result<SharedWriter> {
+    /// Creates an empty memory.
+    pub fn create() -> io::Result<SharedWriter> {
         Ok(SharedWriter { file: mapping::create()?, nbytes: 0 })
     }
 
@@ -177,7 +180,7 @@ impl SharedWriter {
     }
 
     /// Appends `bytes` at the next boundary for buffers. Returns their offset.
-    pub(crate) fn append_buffer(&mut self, bytes: &[u8]) -> io::Result<u64> {
+    pub fn append_buffer(&mut self, bytes: &[u8]) -> io::Result<u64> {
         self.nbytes = self.nbytes.next_multiple_of(ALIGNMENT);
         let offset = self.nbytes;
         self.append(bytes)?;
@@ -185,13 +188,13 @@ impl SharedWriter {
     }
 
     /// Ends the writing. From now on nobody can change the memory, this process included.
-    pub(crate) fn seal(self) -> io::Result<File> {
+    pub fn seal(self) -> io::Result<File> {
         mapping::seal(&self.file)?;
         Ok(self.file)
     }
 
     /// The bytes written, in place, or copied if the system does not seal the memory.
-    pub(crate) fn finish(self) -> io::Result<Bytes> {
+    pub fn finish(self) -> io::Result<Bytes> {
         match mapping::seal(&self.file) {
             Ok(()) => open(self.file, u64::MAX),
             Err(error) => {
@@ -206,6 +209,16 @@ impl SharedWriter {
         let mut bytes = vec![0; self.nbytes as usize];
         self.file.read_exact_at(&mut bytes, 0)?;
         Ok(bytes)
+    }
+}
+
+impl io::Write for SharedWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.append(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
