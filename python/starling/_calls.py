@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import hashlib
 import itertools
+import os
 import struct
 import sys
 import threading
 import types
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling import _pickles, _wire
@@ -27,6 +28,17 @@ _HEAD: Final = struct.Struct("<BBBBI")
 _PYTHON: Final = sys.version_info[:2]
 _KEPT_MAX: Final = 512
 _KEPT_BYTES_MAX: Final = 64 * 1024
+_key_numbers: Iterator[int]
+
+
+def _count_keys_anew() -> None:
+    """Each process counts from a random number, which is several times as fast as `uuid.uuid4`."""
+    global _key_numbers
+    _key_numbers = itertools.count(int.from_bytes(os.urandom(16), "little") >> 1)
+
+
+_count_keys_anew()
+os.register_at_fork(after_in_child=_count_keys_anew)
 
 
 class PickledFunction:
@@ -48,6 +60,10 @@ class PickledFunction:
         for task in inputs:
             digest.update(repr(task.key).encode())
         return f"{self.name}-{digest.hexdigest()}"
+
+    def new_key(self) -> str:
+        """A key that no other call has."""
+        return f"{self.name}-{next(_key_numbers):032x}"
 
 
 class PickledCall(NamedTuple):

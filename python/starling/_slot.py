@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
-import inspect
 import json
 import os
 import platform
@@ -19,6 +18,7 @@ import sys
 import tempfile
 import threading
 import traceback
+import types
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, NoReturn
 
@@ -107,9 +107,11 @@ class Slot:
         if self._ahead is None:
             return self._connection.receive()
         while True:
-            with contextlib.suppress(BlockingIOError):
+            try:
                 return self._ahead.receive()
-            if any(descriptor == self._connection.fileno() for descriptor, _ in self._either.poll()):
+            except BlockingIOError:
+                ready = self._either.poll()
+            if any(descriptor == self._connection.fileno() for descriptor, _ in ready):
                 return self._connection.receive()
 
     def _serve_calls(self, calls: queue.SimpleQueue[_Call | None], is_main: bool) -> None:
@@ -239,7 +241,7 @@ def _run(call: Value, inputs: list[Any]) -> tuple[list[_wire.Buffer], int]:
     _called[threading.get_ident()] = function
     try:
         result = function(*args, **kwargs)
-        if inspect.iscoroutine(result):
+        if isinstance(result, types.CoroutineType):
             import asyncio
 
             result = asyncio.run(result)

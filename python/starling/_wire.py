@@ -72,6 +72,7 @@ _MAPPINGS_MAX: Final = 4096
 _QUEUED_MAX: Final = 64 * 1024 * 1024
 _IOV_MAX: Final = 512
 _DESCRIPTORS_SPACE: Final = socket.CMSG_SPACE(16 * 4)
+_CLOSE_ON_EXEC: Final = int(getattr(socket, "MSG_CMSG_CLOEXEC", 0))
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 
@@ -95,6 +96,7 @@ class Connection:
 
     def __init__(self, own: socket.socket) -> None:
         self._socket = own
+        self._chunk = memoryview(bytearray(_READ_BYTES))
         self._received = bytearray()
         self._descriptors: deque[int] = deque()
         self._queue: deque[tuple[bytes, int]] = deque()
@@ -184,9 +186,7 @@ class Connection:
         """Waits for frames. `None` at the end of the connection."""
         while True:
             try:
-                data, ancillary, _, _ = self._socket.recvmsg(
-                    _READ_BYTES, _DESCRIPTORS_SPACE, getattr(socket, "MSG_CMSG_CLOEXEC", 0)
-                )
+                count, ancillary, _, _ = self._socket.recvmsg_into((self._chunk,), _DESCRIPTORS_SPACE, _CLOSE_ON_EXEC)
             except OSError as error:
                 if error.errno in (errno.ECONNRESET, errno.EBADF, errno.ENOTCONN):
                     return None
@@ -196,9 +196,9 @@ class Connection:
                     received = array.array("i")
                     received.frombytes(content[: len(content) - len(content) % received.itemsize])
                     self._descriptors.extend(received)
-            if not data:
+            if not count:
                 return None
-            self._received += data
+            self._received += self._chunk[:count]
             if frames := self._frames():
                 return frames
 

@@ -269,7 +269,7 @@ class Client:
         self._session.check()
         call = _calls.pickle_call(function, args, kwargs)
         if key is None:
-            key = function.key(call.pieces, call.inputs) if pure else f"{function.name}-{uuid.uuid4()}"
+            key = function.key(call.pieces, call.inputs) if pure else function.new_key()
         return Future(self._session.find(key) or self._send(key, call, options), self)
 
     def _send(

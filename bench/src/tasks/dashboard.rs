@@ -39,8 +39,6 @@ pub(super) async fn measure(plan: &BenchPlan) -> anyhow::Result<ResultLine> {
     let connected = warm(NodeProcesses::start_with(plan, &["--dashboard-address", &addr.to_string()])?).await?;
     let (n, time_min) = if plan.quick { (TASKS / 10, RUN_TIME_MIN / 4) } else { (TASKS, RUN_TIME_MIN) };
     let runs = Runs { connected, addr, n, time_min };
-    // The first graph of a size touches new memory.
-    timeout(plan.timeout(), runs.run()).await.context("the tasks did not end in time")??;
     // A pair has two runs and a pause.
     let mut repeat = Repeat::start(plan.runs, if plan.quick { plan.budget() } else { 3 * plan.budget() });
     let mut pairs = Vec::new();
@@ -93,6 +91,8 @@ impl Runs {
 
     /// Runs graphs for the shortest time of a run.
     async fn run(&self) -> anyhow::Result<Cost> {
+        // The first graph after a pause touches new memory, and the pauses before the two runs of a pair differ.
+        GraphShape::Merge.run(&self.connected.cluster, self.n).await?;
         let cpu_s = || cpu_seconds(self.connected.nodes.scheduler_pid()).context("the scheduler is gone");
         let (started, cpu_before_s) = (Instant::now(), cpu_s()?);
         let mut graphs = 0.0;
