@@ -85,10 +85,17 @@ class Parts:
 def pickle_result(result: Any) -> tuple[list[Buffer], int]:
     """The pieces of a result, and the flags of its frame."""
     if not isinstance(result, Parts):
-        return _pickles.dumps(result), 0
-    parts = [_pickles.dumps(part) for part in result.parts]
+        return _pickles.dumps(_dense(result)), 0
+    parts = [_pickles.dumps(_dense(part)) for part in result.parts]
     lengths = struct.pack(f"<{len(parts)}I", *map(len, parts))
     return [lengths, *itertools.chain.from_iterable(parts)], _wire.PARTS
+
+
+def _dense(result: Any) -> Any:
+    """A copy of an array with gaps between its elements, which NumPy would copy several times, into the pickle."""
+    numpy = sys.modules.get("numpy")
+    is_array = numpy is not None and type(result) is getattr(numpy, "ndarray", None)
+    return result.copy() if is_array and not result.flags.forc else result
 
 
 class _Loading(threading.local):

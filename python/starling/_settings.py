@@ -16,6 +16,11 @@ if TYPE_CHECKING:
 _BY_TASKS: Final = {"dataframe.shuffle.method": "tasks", "array.rechunk.method": "tasks"}
 """Without these, Dask shuffles through files of one machine, or with a plugin of its own scheduler. It chooses before
 it hands a graph to a client, so they hold for all clients."""
+_THRESHOLD: Final = "array.rechunk.threshold"
+_THRESHOLD_OF_DASK: Final = 4
+_THRESHOLD_WANTED: Final = 16
+"""Dask rechunks in several steps if one would cut more pieces than this for each block. Here the pieces are no tasks,
+while each step copies the whole array. A program's own threshold stays."""
 
 _lock = threading.Lock()
 _wanted: dict[str, Any] = {}
@@ -28,7 +33,7 @@ def want(scheduler: Client | None, has_clients: bool) -> None:
     any more get their earlier values."""
     with _lock:
         _wanted.clear()
-        _wanted.update(_BY_TASKS if has_clients else {})
+        _wanted.update({**_BY_TASKS, _THRESHOLD: _THRESHOLD_WANTED} if has_clients else {})
         _wanted.update({} if scheduler is None else {"scheduler": scheduler})
         if _finder not in sys.meta_path:
             sys.meta_path.insert(0, _finder)
@@ -48,7 +53,7 @@ def _make() -> None:
         for name, value in _wanted.items():
             made, before = _made.get(name) or (None, dask.config.get(name, None))
             # What the program has set since then stays.
-            if made != value:
+            if made != value and (name != _THRESHOLD or before == _THRESHOLD_OF_DASK):
                 dask.config.set({name: value})
                 _made[name] = value, before
 

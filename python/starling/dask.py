@@ -7,6 +7,7 @@ of the cluster, but for those that only name another one.
 from __future__ import annotations
 
 import operator
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -27,6 +28,8 @@ _SMALL_MAX: Final = 16 * 1024
 _OPTIONS: Final = ("workers", "resources", "retries", "priority", "allow_other_workers", "task_timeout")
 
 Graph = Mapping[Any, GraphNode]
+_Item = int | tuple[tuple[int, int], ...]
+"""A piece of an output: its number, or for a block of an array its begin and end on each axis."""
 
 
 def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, **options: Any) -> Any:
@@ -156,11 +159,11 @@ def _submit(
                 values[key] = _data(client, node)
             elif (item := _item_of(node)) is not None and (source := _end(culled, item[0])) in splits:
                 numbers = splits[source]
-                part = _Part(values[source], numbers.index(item[1]), len(numbers))
+                part = _Part(values[source], numbers[item[1]], len(numbers))
                 values[key] = send(key, take, taken={key: part}) if key in told else part
             elif key in splits:
                 values[key] = send(
-                    key, split, node, splits[key], taken={name: values[name] for name in node.dependencies}
+                    key, split, node, list(splits[key]), taken={name: values[name] for name in node.dependencies}
                 )
             else:
                 values[key] = send(key, run, node, taken={name: values[name] for name in node.dependencies})
@@ -180,19 +183,33 @@ def _end(graph: Graph, key: Any) -> Any:
     return key
 
 
-def _item_of(node: GraphNode) -> tuple[Any, int] | None:
-    """The key and the number if the task only takes a numbered item of another one's output."""
-    if not isinstance(node, DaskTask) or node.func is not operator.getitem or len(node.args) != 2:
+def _item_of(node: GraphNode) -> tuple[Any, _Item] | None:
+    """The key and the item if the task only takes an item of another one's output."""
+    if not isinstance(node, DaskTask) or len(node.args) != 2 or len(node.dependencies) != 1:
         return None
-    source, number = node.args
-    if type(number) is not int or not isinstance(source, (Alias, TaskRef)) or len(node.dependencies) != 1:
+    (key,), (source, index) = node.dependencies, node.args
+    if not isinstance(source, (Alias, TaskRef)):
         return None
-    return next(iter(node.dependencies)), number
+    if node.func is operator.getitem and type(index) is int:
+        return key, index
+    if type(index) is tuple and _cuts_blocks(node.func) and all(map(_is_range, index)):
+        return key, tuple((axis.start, axis.stop) for axis in index)
+    return None
 
 
-def _splits(graph: Graph, told: set[Any]) -> dict[Any, list[int]]:
-    """The tasks of whose outputs others take only numbered items, as in shuffles, and these numbers."""
-    taken: dict[Any, set[int] | None] = {}
+def _cuts_blocks(function: Callable[..., Any]) -> bool:
+    # Without this module there are no arrays, and perhaps no NumPy.
+    blocks = sys.modules.get("dask.array.chunk")
+    return blocks is not None and function is blocks.getitem
+
+
+def _is_range(index: Any) -> bool:
+    return type(index) is slice and type(index.start) is type(index.stop) is int and index.step is None
+
+
+def _splits(graph: Graph, told: set[Any]) -> dict[Any, dict[_Item, int]]:
+    """The tasks of whose outputs others take only items, as in shuffles and rechunks, and the part of each item."""
+    taken: dict[Any, set[_Item] | None] = {}
     for node in graph.values():
         if isinstance(node, Alias):
             continue
@@ -201,12 +218,12 @@ def _splits(graph: Graph, told: set[Any]) -> dict[Any, list[int]]:
             source = _end(graph, name)
             if item is None:
                 taken[source] = None
-            elif (numbers := taken.setdefault(source, set())) is not None:
-                numbers.add(item[1])
+            elif (items := taken.setdefault(source, set())) is not None:
+                items.add(item[1])
     return {
-        key: sorted(numbers)
-        for key, numbers in taken.items()
-        if numbers and len(numbers) > 1 and key not in told and isinstance(graph.get(key), DaskTask)
+        key: {item: part for part, item in enumerate(sorted(items, key=lambda item: (type(item) is int, item)))}
+        for key, items in taken.items()
+        if items and len(items) > 1 and key not in told and isinstance(graph.get(key), DaskTask)
     }
 
 
@@ -260,10 +277,11 @@ def _run(node: Any, values: Mapping[Any, Any]) -> Any:
     return node(values)
 
 
-def _split(node: Any, numbers: list[int], values: Mapping[Any, Any]) -> _calls.Parts:
-    """Runs a task of which others take numbered items."""
+def _split(node: Any, items: list[_Item], values: Mapping[Any, Any]) -> _calls.Parts:
+    """Runs a task of which others take items."""
     result = node(values)
-    return _calls.Parts([result[number] for number in numbers])
+    indices = (item if isinstance(item, int) else tuple(slice(*axis) for axis in item) for item in items)
+    return _calls.Parts([result[index] for index in indices])
 
 
 def _take(values: Mapping[Any, Any]) -> Any:

@@ -184,6 +184,18 @@ def test_a_shuffle_has_no_tasks_for_its_pieces(client: Client, monkeypatch: pyte
     assert submitted(client, shuffled(), monkeypatch) < 8 * 8
 
 
+def test_a_rechunk_has_one_step_and_no_tasks_for_its_pieces(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    columns = da.random.default_rng(1).random((20, 20), chunks=(20, 1))
+    assert submitted(client, columns.rechunk((1, 20)), monkeypatch) <= 2 * 20 + 2
+
+
+@pytest.mark.parametrize("chunks", [(7, 300), (170, 41), (300, 300)])
+def test_large_blocks_are_cut_at_any_place(chunks: tuple[int, int]) -> None:
+    numbers = da.arange(600 * 600, chunks=600 * 250).reshape(600, 600)
+    rechunked = numbers.rechunk((600, 130)).map_blocks(np.negative).rechunk(chunks)
+    assert (rechunked.compute() == -np.arange(600 * 600).reshape(600, 600)).all()
+
+
 def halves() -> Any:
     return dask.delayed(divmod, pure=True)(17, 5)
 
