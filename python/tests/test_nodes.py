@@ -111,6 +111,26 @@ def test_a_killed_scheduler_costs_a_computation_a_pause(nodes: Nodes, tmp_path: 
         assert total.result(PATIENCE) == 2016
 
 
+def memory_of(block: Any) -> str:
+    """The inode of the memory in which an array lies; 0 for that of this process alone."""
+    for line in Path("/proc/self/maps").read_text().splitlines():
+        span, _, _, _, inode = line.split()[:5]
+        start, end = (int(address, 16) for address in span.split("-"))
+        if start <= block.ctypes.data < end:
+            return inode
+    raise LookupError("the array is nowhere")
+
+
+def test_workers_of_one_host_read_an_array_in_place(nodes: Nodes) -> None:
+    names = ["first", "second"]
+    for name in names:
+        nodes.start_worker(name)
+    with nodes.client() as client:
+        block = client.submit(pytest.importorskip("numpy").ones, 1 << 20, workers="first")
+        first, second = client.gather([client.submit(memory_of, block, workers=name, pure=False) for name in names])
+        assert first == second != "0"
+
+
 def test_a_cluster_is_found_by_its_scheduler_file(nodes: Nodes, tmp_path: Path) -> None:
     nodes.start_worker("first")
     with Client(scheduler_file=tmp_path / "scheduler.json", secret_file=str(nodes.secret)) as client:

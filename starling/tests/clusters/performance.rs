@@ -30,7 +30,7 @@ async fn a_report_has_the_transfers_and_the_memory_of_its_work() {
         cluster.submit(count::task(&made).workers(["worker-1"])).result().await.unwrap();
         made
     };
-    transfer().await;
+    drop(transfer().await);
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("report.html");
     let _made = cluster.performance_report(&path, transfer()).await.unwrap();
