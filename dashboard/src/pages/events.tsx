@@ -9,7 +9,7 @@ const LOGS_MS = 5_000;
 
 export function EventsPage({ data }: { data: Overview }) {
   if (model.connection === "report") {
-    return <Card title="Events">{data.events.length === 0 ? <p class="quiet">No task failed, and no worker came, left or was short of memory.</p> : <Table events={similar(data.events)} />}</Card>;
+    return <Card title="Events">{data.events.length === 0 ? <p class="quiet">No task failed, and no worker came, left or wrote outputs to disk.</p> : <Table events={similar(data.events)} />}</Card>;
   }
   return (
     <>

@@ -238,16 +238,13 @@ impl WorkerPast {
     }
 }
 
-fn in_memory(worker: &WorkerVitals) -> u64 {
-    worker.process_bytes.max(worker.memory_outputs)
-}
-
 fn fullness(worker: &WorkerVitals) -> u64 {
-    in_memory(worker) + worker.disk_outputs
+    worker.process_bytes.max(worker.memory_outputs) + worker.disk_outputs
 }
 
+/// True if outputs make the worker pause. The memory of its processes tells nothing, since that of Python does not count.
 fn is_short(worker: &WorkerVitals) -> bool {
-    worker.pause_at.is_some_and(|pause_at| in_memory(worker) > pause_at)
+    worker.pause_at.is_some_and(|pause_at| worker.memory_outputs > pause_at)
 }
 
 /// Raises the memory of a sample to that of another.
@@ -293,9 +290,12 @@ mod tests {
         worker(1, "alpha")
     }
 
+    fn beta() -> WorkerVitals {
+        worker(2, "beta")
+    }
+
     fn fetching(nbytes: u64) -> Vec<WorkerVitals> {
-        let beta = worker(2, "beta");
-        vec![WorkerVitals { received: vec![(beta.node, nbytes)], ..alpha() }, beta]
+        vec![WorkerVitals { received: vec![(beta().node, nbytes)], ..alpha() }, beta()]
     }
 
     /// The past of answers that are a second apart.
@@ -336,9 +336,9 @@ mod tests {
 
     #[test]
     fn changes_of_workers_are_told_once() {
-        let short = WorkerVitals { process_bytes: 900, spilled: 1, ..alpha() };
+        let short = WorkerVitals { memory_outputs: 900, spilled: 1, ..alpha() };
         let shorter = WorkerVitals { spilled: 2, ..short.clone() };
-        let answers = [vec![alpha()], vec![short, worker(2, "beta")], vec![shorter.clone()], vec![shorter]];
+        let answers = [vec![alpha()], vec![short, beta()], vec![shorter.clone()], vec![shorter]];
         let past = past_of(answers);
         let texts: Vec<&str> = past.events().iter().map(|event| event.text.as_str()).collect();
         let expected = [
@@ -348,6 +348,11 @@ mod tests {
             "worker beta has left or does not answer",
         ];
         assert_eq!(texts, expected);
+    }
+
+    #[test]
+    fn large_processes_alone_are_no_pause() {
+        assert_eq!(using(&[100, 900]).events(), []);
     }
 
     #[test]
