@@ -223,8 +223,13 @@ def _splits(graph: Graph, told: set[Any]) -> dict[Any, dict[_Item, int]]:
     return {
         key: {item: part for part, item in enumerate(sorted(items, key=lambda item: (type(item) is int, item)))}
         for key, items in taken.items()
-        if items and len(items) > 1 and key not in told and isinstance(graph.get(key), DaskTask)
+        if items and len(items) > 1 and key not in told and _may_split(graph.get(key))
     }
+
+
+def _may_split(node: GraphNode | None) -> bool:
+    # A task that takes an item may become a part itself, and parts have no parts.
+    return isinstance(node, DaskTask) and _item_of(node) is None
 
 
 class _Part(NamedTuple):

@@ -205,6 +205,12 @@ def test_different_parts_can_meet_in_a_task() -> None:
     assert dask.delayed(add)(both[0], both[1]).compute() == 5
 
 
+def test_parts_can_be_taken_of_parts() -> None:
+    both = dask.delayed(lambda: [[1, 2], [3, 4]])()
+    first, second = both[0], both[1]
+    assert dask.compute(first[0] + first[1], second[0] + second[1], optimize_graph=False) == (3, 7)
+
+
 def test_a_part_can_be_a_result() -> None:
     both = halves()
     assert dask.compute(both[0], both[1]) == (3, 2)
