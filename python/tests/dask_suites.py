@@ -85,7 +85,9 @@ def main() -> int:
         chosen += [str(tests / f"{name}.py") for name in CLIENT]
     # Dask's tests are small. More threads for each array would only be in each other's way.
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths), "OMP_NUM_THREADS": "1"}
-    return subprocess.run([sys.executable, "-m", "pytest", "-q", *chosen, *options], env=environment).returncode
+    # Long tracebacks print arguments, and a test that is known to fail has an array whose memory it has closed.
+    command = [sys.executable, "-m", "pytest", "-q", "--tb=short", *chosen, *options]
+    return subprocess.run(command, env=environment).returncode
 
 
 if __name__ == "__main__":
