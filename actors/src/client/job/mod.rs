@@ -135,8 +135,6 @@ struct JobState {
     accepted: u32,
     /// All tasks below this number were sent.
     sent: u32,
-    /// All tasks and scattered values below this number were sent.
-    sent_with_values: u32,
     open_graph: OpenGraph,
     /// The cancelled tasks that have not ended yet.
     cancelled: BTreeSet<u32>,
@@ -558,7 +556,7 @@ impl JobState {
         if self.restoring.remove(&token) && self.restoring.is_empty() {
             // The scheduler knows all messages that were sent before, whether they had been accepted or not.
             self.submissions.clear();
-            return self.accept_below(self.sent_with_values);
+            return self.accept_below(self.open_graph.end());
         }
         if let Some(end) = self.submissions.remove(&token) {
             self.accept_below(end);

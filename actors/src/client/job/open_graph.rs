@@ -5,10 +5,11 @@
 //! others are dropped.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use starling_core::failure::TaskFailure;
-use starling_core::fixed::FixedMap;
+use starling_core::fixed::{FixedMap, FixedSet};
 use starling_core::ids::{JobId, TaskId, Term};
 use starling_core::spec::TaskSpec;
 use starling_core::wire::FromClient;
@@ -27,30 +28,51 @@ const PIECE_BYTES: usize = 512 * 1024;
 /// The messages that were sent.
 #[derive(Debug)]
 pub(super) struct OpenGraph {
-    /// Each message in a frame of its own.
-    sent: Vec<Bytes>,
+    /// Each message comes after those with the inputs of its tasks.
+    sent: Vec<SentMessage>,
+    /// The number after the last task or value.
+    end: u32,
     bytes: usize,
     look_at: usize,
 }
 
+#[derive(Debug)]
+struct SentMessage {
+    frame: Bytes,
+    /// The numbers of its tasks or values; `None` if there may be gaps between them.
+    indices: Option<Range<u32>>,
+}
+
 impl Default for OpenGraph {
     fn default() -> OpenGraph {
-        OpenGraph { sent: Vec::new(), bytes: 0, look_at: LOOKED_THROUGH_MIN }
+        OpenGraph { sent: Vec::new(), end: 0, bytes: 0, look_at: LOOKED_THROUGH_MIN }
     }
 }
 
 /// The tasks and scattered values that are still needed.
 #[derive(Debug, Default)]
 struct NeededTasks {
-    tasks: BTreeMap<u32, TaskSpec>,
+    /// The tasks, in the order of their numbers.
+    tasks: Vec<TaskSpec>,
     values: BTreeMap<u32, u64>,
 }
 
 impl OpenGraph {
-    /// Stores a submission or scattered values, in the frame in which they are sent.
-    pub(super) fn push(&mut self, frame: Bytes) {
-        self.bytes += frame.len();
-        self.sent.push(frame);
+    /// Stores a submission or scattered values, in the frame in which they are sent. Their numbers follow those of the
+    /// last message, and are below `end`.
+    pub(super) fn push(&mut self, frame: Bytes, end: u32) {
+        let indices = Some(std::mem::replace(&mut self.end, end)..end);
+        self.store(SentMessage { frame, indices });
+    }
+
+    fn store(&mut self, message: SentMessage) {
+        self.bytes += message.frame.len();
+        self.sent.push(message);
+    }
+
+    /// The number below which all tasks and scattered values were sent.
+    pub(super) fn end(&self) -> u32 {
+        self.end
     }
 
     /// True if unneeded messages should be dropped.
@@ -67,15 +89,15 @@ impl OpenGraph {
         let mut keep = |message: &FromClient| {
             // A message that was decoded can be encoded again.
             if let Ok(frame) = frame_with(term, message) {
-                self.push(frame);
+                self.store(SentMessage { frame, indices: None });
             }
         };
-        for tasks in pieces(tasks.into_values()) {
-            keep(&FromClient::Submit { job, token: 0, kinds: Vec::new(), tasks });
-        }
         let values: Vec<_> = values.into_iter().map(|(index, nbytes)| (index, nbytes, Vec::new())).collect();
         if !values.is_empty() {
             keep(&FromClient::Scattered { job, values });
+        }
+        for tasks in pieces(tasks.into_iter()) {
+            keep(&FromClient::Submit { job, token: 0, kinds: Vec::new(), tasks });
         }
         self.look_at = (2 * self.bytes).max(LOOKED_THROUGH_MIN);
     }
@@ -85,17 +107,16 @@ impl OpenGraph {
     pub(super) fn restore(
         &self,
         job: JobId,
-        end: u32,
         mut token: u64,
         is_held: impl Fn(u32) -> bool,
         failures: &FixedMap<u32, TaskFailure>,
     ) -> Vec<FromClient> {
         let NeededTasks { mut tasks, values } = self.needed(&is_held);
-        for (index, spec) in &mut tasks {
-            spec.options.wanted = is_held(*index);
+        for spec in &mut tasks {
+            spec.options.wanted = is_held(spec.task.index);
         }
         let mut messages: Vec<FromClient> = Vec::new();
-        for tasks in pieces(tasks.into_values()) {
+        for tasks in pieces(tasks.into_iter()) {
             let failed = tasks.iter().map(|spec| spec.task.index);
             let failed =
                 failed.filter_map(|index| failures.get(&index).map(|failure| (index, failure.clone()))).collect();
@@ -108,37 +129,38 @@ impl OpenGraph {
         let released: Vec<TaskId> =
             values.keys().filter(|index| !is_held(**index)).map(|index| TaskId::new(job, *index)).collect();
         let values = values.into_iter().collect();
-        messages.push(FromClient::Restore { job, token, tasks: Vec::new(), values, failed, end: Some(end) });
+        messages.push(FromClient::Restore { job, token, tasks: Vec::new(), values, failed, end: Some(self.end) });
         messages.extend(released.chunks(IDS_MAX).map(|tasks| FromClient::Release { tasks: tasks.to_vec() }));
         messages
     }
 
+    /// Walks from the last task to the first, and decodes only the messages in which something may be needed.
     fn needed(&self, is_held: impl Fn(u32) -> bool) -> NeededTasks {
-        let mut tasks: BTreeMap<u32, TaskSpec> = BTreeMap::new();
-        let mut values: BTreeMap<u32, u64> = BTreeMap::new();
-        for frame in &self.sent {
-            let decoded = postcard::take_from_bytes::<Term>(frame).and_then(|(_, rest)| postcard::from_bytes(rest));
-            match decoded {
-                Ok(FromClient::Submit { tasks: specs, .. }) => {
-                    tasks.extend(specs.into_iter().map(|spec| (spec.task.index, spec)));
+        let mut needed = NeededTasks::default();
+        let mut inputs: FixedSet<u32> = FixedSet::default();
+        let is_needed = |index: u32, inputs: &FixedSet<u32>| is_held(index) || inputs.contains(&index);
+        for SentMessage { frame, indices } in self.sent.iter().rev() {
+            if indices.clone().is_some_and(|mut indices| !indices.any(|index| is_needed(index, &inputs))) {
+                continue;
+            }
+            match postcard::take_from_bytes::<Term>(frame).and_then(|(_, rest)| postcard::from_bytes(rest)) {
+                Ok(FromClient::Submit { tasks, .. }) => {
+                    for spec in tasks.into_iter().rev() {
+                        if is_needed(spec.task.index, &inputs) {
+                            inputs.extend(&spec.inputs);
+                            needed.tasks.push(spec);
+                        }
+                    }
                 }
-                Ok(FromClient::Scattered { values: all, .. }) => {
-                    values.extend(all.into_iter().map(|(index, nbytes, _)| (index, nbytes)));
+                Ok(FromClient::Scattered { values, .. }) => {
+                    let values = values.into_iter().map(|(index, nbytes, _)| (index, nbytes));
+                    needed.values.extend(values.filter(|(index, _)| is_needed(*index, &inputs)));
                 }
                 _ => tracing::error!("a message that this client has sent cannot be read again"),
             }
         }
-        // Inputs have lower numbers than the tasks that need them.
-        let mut needed: FixedMap<u32, ()> = FixedMap::default();
-        for (index, spec) in tasks.iter().rev() {
-            if is_held(*index) || needed.contains_key(index) {
-                needed.insert(*index, ());
-                needed.extend(spec.inputs.iter().map(|input| (*input, ())));
-            }
-        }
-        tasks.retain(|index, _| needed.contains_key(index));
-        values.retain(|index, _| is_held(*index) || needed.contains_key(index));
-        NeededTasks { tasks, values }
+        needed.tasks.reverse();
+        needed
     }
 }
 
@@ -177,16 +199,15 @@ mod tests {
         }
     }
 
-    fn graph(tasks: Vec<TaskSpec>, values: &[u32]) -> OpenGraph {
-        let mut graph = OpenGraph::default();
-        let values = values.iter().map(|index| (*index, 10, Vec::new())).collect();
-        for message in [
-            FromClient::Submit { job: JOB, token: 1, kinds: Vec::new(), tasks },
-            FromClient::Scattered { job: JOB, values },
-        ] {
-            graph.push(frame_with(Term(9), &message).unwrap());
-        }
-        graph
+    fn submit(graph: &mut OpenGraph, tasks: Vec<TaskSpec>) {
+        let end = tasks.last().unwrap().task.index + 1;
+        let message = FromClient::Submit { job: JOB, token: 1, kinds: Vec::new(), tasks };
+        graph.push(frame_with(Term(9), &message).unwrap(), end);
+    }
+
+    fn scatter(graph: &mut OpenGraph, index: u32) {
+        let message = FromClient::Scattered { job: JOB, values: vec![(index, 10, Vec::new())] };
+        graph.push(frame_with(Term(9), &message).unwrap(), index + 1);
     }
 
     /// The tasks with their `wanted` option, the values, the failures, the end, and the released tasks.
@@ -213,25 +234,38 @@ mod tests {
 
     #[test]
     fn what_is_held_and_what_that_needs_is_said_again_and_nothing_else() {
-        let tasks = vec![spec(0, &[]), spec(1, &[0]), spec(2, &[0]), spec(4, &[1, 3]), spec(5, &[2]), spec(6, &[])];
-        let mut graph = graph(tasks, &[3, 7]);
+        let mut graph = OpenGraph::default();
+        submit(&mut graph, vec![spec(0, &[]), spec(1, &[0]), spec(2, &[0])]);
+        scatter(&mut graph, 3);
+        submit(&mut graph, vec![spec(4, &[1, 3]), spec(5, &[2]), spec(6, &[])]);
+        scatter(&mut graph, 7);
         let failure =
             TaskFailure { task: TaskId::new(JOB, 6), name: String::new(), node: None, cause: FailureCause::Cancelled };
         let failures = [(6, failure)].into_iter().collect();
         let is_held = |index| [4, 6].contains(&index);
         let expected = (vec![(0, false), (1, false), (4, true), (6, true)], vec![3], vec![6], Some(8), vec![3]);
-        assert_eq!(said(&graph.restore(JOB, 8, 1, is_held, &failures)), expected);
+        assert_eq!(said(&graph.restore(JOB, 1, is_held, &failures)), expected);
         let before = graph.bytes;
         graph.drop_unneeded(JOB, is_held);
         assert!(graph.bytes < before && !graph.has_grown());
-        assert_eq!(said(&graph.restore(JOB, 8, 1, is_held, &failures)), expected);
+        assert_eq!(said(&graph.restore(JOB, 1, is_held, &failures)), expected);
+    }
+
+    #[test]
+    fn a_later_task_needs_its_inputs_among_those_that_were_kept() {
+        let mut graph = OpenGraph::default();
+        submit(&mut graph, vec![spec(0, &[]), spec(1, &[]), spec(2, &[0])]);
+        graph.drop_unneeded(JOB, |index| index > 0);
+        submit(&mut graph, vec![spec(3, &[2])]);
+        let (tasks, ..) = said(&graph.restore(JOB, 1, |index| index == 3, &FixedMap::default()));
+        assert_eq!(tasks, [(0, false), (2, false), (3, true)]);
     }
 
     #[test]
     fn pieces_are_bounded_and_the_last_one_says_so() {
-        let tasks: Vec<TaskSpec> = (0..5_000).map(|index| spec(index, &[])).collect();
-        let graph = graph(tasks, &[]);
-        let messages = graph.restore(JOB, 5_000, 10, |_| true, &FixedMap::default());
+        let mut graph = OpenGraph::default();
+        submit(&mut graph, (0..5_000).map(|index| spec(index, &[])).collect());
+        let messages = graph.restore(JOB, 10, |_| true, &FixedMap::default());
         assert_eq!(messages.len(), 4);
         let tokens = messages.iter().map(|message| match message {
             FromClient::Restore { token, end, .. } => (*token, *end),

@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 
-use bytes::Bytes;
 use starling_core::failure::TaskFailure;
 use starling_core::fixed::FixedMap;
 use starling_core::ids::TaskId;
@@ -45,12 +44,6 @@ impl JobClient {
 }
 
 impl JobState {
-    /// Stores a frame that was sent. Now all tasks and scattered values below `end` were sent.
-    pub(super) fn record_sent(&mut self, frame: Bytes, end: u32) {
-        self.sent_with_values = end;
-        self.open_graph.push(frame);
-    }
-
     /// Records that these tasks are cancelled.
     pub(super) fn give_up(&mut self, tasks: impl Iterator<Item = u32>) {
         for index in tasks {
@@ -83,7 +76,7 @@ impl JobState {
             .collect();
         let (tasks, forgotten) = (&self.tasks, &self.forgotten);
         let is_held = |index: u32| tasks.contains_key(&index) && !forgotten.contains(&index) || inputs.contains(&index);
-        let mut messages = self.open_graph.restore(job, self.sent_with_values, self.next_token + 1, is_held, &failures);
+        let mut messages = self.open_graph.restore(job, self.next_token + 1, is_held, &failures);
         self.next_token += messages.len() as u64;
         self.restoring = messages
             .iter()

@@ -182,7 +182,7 @@ impl QueueSender<'_> {
     async fn send_kept(&mut self, message: &FromClient, end: u32) {
         match frame_with(self.term, message) {
             Ok(frame) => {
-                self.client.lock().record_sent(frame.clone(), end);
+                self.client.lock().open_graph.push(frame.clone(), end);
                 self.send_frame(frame).await;
             }
             Err(error) => self.fail(error.into()),
