@@ -14,6 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::memory;
+use crate::message::Appending;
 
 /// The stack sizes in bytes that are tried for a task's thread, the largest first. The process may lack the address
 /// space for the larger ones.
@@ -187,29 +188,6 @@ impl<'de, F: de_flavors::Flavor<'de>> de_flavors::Flavor<'de> for Guarded<F> {
     }
 }
 
-/// A postcard flavor that appends to an existing vector.
-struct Appending<'a>(&'a mut Vec<u8>);
-
-impl ser_flavors::Flavor for Appending<'_> {
-    type Output = ();
-
-    #[inline(always)]
-    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
-        self.0.extend_from_slice(data);
-        Ok(())
-    }
-
-    #[inline(always)]
-    fn try_push(&mut self, data: u8) -> postcard::Result<()> {
-        self.0.push(data);
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<()> {
-        Ok(())
-    }
-}
-
 /// Appends the encoding of `value` to `bytes`. An error leaves `bytes` unchanged.
 pub(crate) fn append<T: Serialize + ?Sized>(value: &T, bytes: &mut Vec<u8>) -> postcard::Result<()> {
     let before = bytes.len();
@@ -222,7 +200,8 @@ pub(crate) fn append<T: Serialize + ?Sized>(value: &T, bytes: &mut Vec<u8>) -> p
 
 /// The encoding of `value`.
 pub(crate) fn to_vec<T: Serialize + ?Sized>(value: &T) -> postcard::Result<Vec<u8>> {
-    postcard::serialize_with_flavor(value, Guarded::new(ser_flavors::AllocVec::new()))
+    let mut bytes = Vec::new();
+    append(value, &mut bytes).map(|()| bytes)
 }
 
 /// Writes the encoding of `value` to `out`.

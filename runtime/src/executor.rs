@@ -18,7 +18,8 @@
 //! **Passed on.** A thread whose task runs in another process may pass the next tasks on to it ([`pass_on`]).
 //!
 //! **Hand-off.** Waking a thread costs more than a small task. A thread that has run a task reports it by `done`, which
-//! may hand out the next one, and then watches the queue for some microseconds before it parks.
+//! may hand out the next one. While tasks follow each other closely, it then watches the queue for some microseconds
+//! before it parks.
 
 mod ahead;
 mod claim;
@@ -338,9 +339,8 @@ impl ExecutorShared {
             ThreadContext { shared: Arc::clone(&self), number, current: Cell::new(None), claim: RefCell::default() };
         THREAD_CONTEXT.set(Some(own));
         let mut claim = Arc::new(ExecutionClaim::default());
-        let mut has_run = false;
-        while let Some(execution) = self.next(number, &mut claim, has_run) {
-            has_run = true;
+        let mut spins = false;
+        while let Some(execution) = self.next(number, &mut claim, &mut spins) {
             set_current(Some((execution.task, execution.attempt, execution.user_priority)), Some(Arc::clone(&claim)));
             let ended = run(&execution, &self.store, &claim);
             set_current(None, None);
@@ -354,8 +354,9 @@ impl ExecutorShared {
     }
 
     /// The next task for this thread; `None` if the thread has to end. The caller is counted among those that look.
-    fn next(&self, number: usize, claim: &mut Arc<ExecutionClaim>, has_run: bool) -> Option<Execution> {
-        let mut spins = has_run;
+    /// `spins` tells from call to call whether the last task came without parking.
+    fn next(&self, number: usize, claim: &mut Arc<ExecutionClaim>, spins: &mut bool) -> Option<Execution> {
+        let mut may_spin = std::mem::replace(spins, true);
         let mut state = lock(&self.state);
         state.looking -= 1;
         loop {
@@ -374,7 +375,7 @@ impl ExecutorShared {
                 state.busy += 1;
                 return Some(execution);
             }
-            if std::mem::take(&mut spins) {
+            if std::mem::take(&mut may_spin) {
                 state.looking += 1;
                 drop(state);
                 self.spin();
@@ -382,6 +383,7 @@ impl ExecutorShared {
                 state.looking -= 1;
                 continue;
             }
+            *spins = false;
             let is_extra = state.threads_serving() > self.nthreads;
             let has_waited;
             (state, has_waited) = self.park(state, is_extra);

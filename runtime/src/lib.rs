@@ -8,6 +8,7 @@ pub mod executor;
 pub mod inbox;
 pub mod memory;
 pub mod mesh;
+pub mod message;
 pub mod near;
 pub mod parts;
 pub mod processes;

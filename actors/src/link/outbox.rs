@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use starling_core::ids::Term;
 use starling_runtime::mesh::LinkSender;
+use starling_runtime::message::append;
 use tokio::sync::Notify;
 
 use crate::background::spawn;
@@ -130,7 +131,7 @@ async fn write<M: Serialize>(shared: &OutboxShared<M>, link: &LinkSender, term: 
         let mut frame = frame_of(term, FRAME_BYTES.min(batch.len() * MESSAGE_BYTES))?;
         let mut is_empty = true;
         for message in batch.drain(..) {
-            frame = postcard::to_extend(&message, frame)?;
+            append(&message, &mut frame)?;
             is_empty = frame.len() >= FRAME_BYTES;
             if is_empty {
                 let full = std::mem::replace(&mut frame, frame_of(term, FRAME_BYTES)?);
@@ -145,10 +146,12 @@ async fn write<M: Serialize>(shared: &OutboxShared<M>, link: &LinkSender, term: 
 
 /// Creates the beginning of a frame, which is the term of its messages.
 fn frame_of(term: Term, capacity: usize) -> Result<Vec<u8>, postcard::Error> {
-    postcard::to_extend(&term, Vec::with_capacity(capacity))
+    let mut frame = Vec::with_capacity(capacity);
+    append(&term, &mut frame).map(|()| frame)
 }
 
 /// Encodes a message of this term as a frame of its own.
 pub(crate) fn frame_with<M: Serialize>(term: Term, message: &M) -> Result<Bytes, postcard::Error> {
-    postcard::to_extend(message, frame_of(term, MESSAGE_BYTES)?).map(Bytes::from)
+    let mut frame = frame_of(term, MESSAGE_BYTES)?;
+    append(message, &mut frame).map(|()| frame.into())
 }

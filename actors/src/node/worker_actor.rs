@@ -1,12 +1,12 @@
 //! The actor of the worker. It connects the machine with the scheduler's link, the executor's threads and the mesh.
 
-use std::collections::{BTreeMap, HashSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
 use starling_core::failure::FailureCause;
+use starling_core::fixed::{FixedMap, FixedSet};
 use starling_core::ids::{Attempt, NodeId, TaskId, Time, WorkerId};
 use starling_core::registry::Holding;
 use starling_core::wire::{FromWorker, ToWorker, WorkerStatus};
@@ -63,7 +63,7 @@ pub(crate) struct WorkerActor {
     inbox: Inbox<WorkerInput>,
     registry: Locator,
     /// The outputs whose place other nodes know.
-    published: HashSet<TaskId>,
+    published: FixedSet<TaskId>,
     started: Instant,
     executor: Executor,
     store: Arc<Store>,
@@ -106,7 +106,7 @@ impl WorkerActor {
             machine,
             inbox,
             registry,
-            published: HashSet::new(),
+            published: FixedSet::default(),
             started: Instant::now(),
             executor,
             store,
@@ -195,7 +195,7 @@ impl WorkerActor {
     fn fetch(&self, from: WorkerId, node: NodeId, tasks: Vec<TaskId>) {
         let (mesh, store, inbox) = (self.mesh.clone(), Arc::clone(&self.store), self.inbox.clone());
         spawn_on(&self.runtime, async move {
-            let mut outcome: BTreeMap<TaskId, Option<u64>> = tasks.iter().map(|&task| (task, None)).collect();
+            let mut outcome: FixedMap<TaskId, Option<u64>> = tasks.iter().map(|&task| (task, None)).collect();
             // Values that have to wait for the disk do so on another thread. The size of a fetch bounds them.
             let mut waiting = Vec::new();
             let mut refused = Vec::new();

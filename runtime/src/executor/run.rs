@@ -12,10 +12,11 @@ use starling_core::wire::INLINE_RESULT_BYTES_MAX;
 use starling_core::worker::{Event, Execution, Outcome};
 
 use super::claim::{ExecutionClaim, ExecutionEnd, StopPayload};
+use crate::message;
 use crate::profile::in_task;
 use crate::store::Store;
 use crate::task::{TaskArgs, Tasks};
-use crate::value::{CodecError, Value};
+use crate::value::{CodecError, Sizes, Value};
 
 /// Runs one task from its inputs in the store to its output in the store. Stores nothing if the task was cancelled
 /// meanwhile. `None` if it was abandoned.
@@ -38,9 +39,9 @@ pub(super) fn run(execution: &Execution, store: &Store, claim: &ExecutionClaim) 
     if ended == ExecutionEnd::Abandoned {
         return None;
     }
-    let stored = computed.and_then(|(value, inline)| {
-        let nbytes = caught(|| Ok(store.insert(execution.task, value)?))?;
-        Ok((nbytes, inline))
+    let stored = computed.and_then(|Computed { value, sizes, inline }| {
+        caught(|| Ok(store.insert_measured(execution.task, value, sizes)?))?;
+        Ok((sizes.nbytes, inline))
     });
     let outcome = match stored {
         Ok((nbytes, inline)) => Outcome::Stored { nbytes, inline },
@@ -51,11 +52,15 @@ pub(super) fn run(execution: &Execution, store: &Store, claim: &ExecutionClaim) 
     Some(Event::Executed { task: execution.task, attempt: execution.attempt, run_us, outcome })
 }
 
-fn compute(
-    execution: &Execution,
-    store: &Store,
-    name: &mut &'static str,
-) -> Result<(Value, Option<Bytes>), FailureCause> {
+/// The output of a task, before it is stored.
+struct Computed {
+    value: Value,
+    sizes: Sizes,
+    /// The encoding, if it was asked for and is small.
+    inline: Option<Bytes>,
+}
+
+fn compute(execution: &Execution, store: &Store, name: &mut &'static str) -> Result<Computed, FailureCause> {
     let task = Tasks::linked().get(execution.kind).ok_or(FailureCause::UnknownKind)?;
     *name = task.def.name;
     let mut args = args_of(execution, store)?;
@@ -67,15 +72,15 @@ fn compute(
         }
     }
     // Counting runs the user's code, so it is done here, where the task can still be abandoned.
-    let nbytes = value.nbytes().map_err(|error| {
+    let sizes = value.sizes().map_err(|error| {
         if let CodecError::TooDeep { .. } = error {
             // Dropping the value could overflow the stack, and end the node.
             std::mem::forget(value.clone());
         }
         codec(error)
     })?;
-    let inline = if execution.inline_result { encode_small(&value, nbytes)? } else { None };
-    Ok((value, inline))
+    let inline = if execution.inline_result { encode_small(&value, sizes.nbytes)? } else { None };
+    Ok(Computed { value, sizes, inline })
 }
 
 /// The arguments of a task: its payload, and its inputs in the store.
@@ -98,7 +103,7 @@ fn encode_small(value: &Value, nbytes: u64) -> Result<Option<Bytes>, FailureCaus
         return Ok(None);
     }
     let encoded = value.encode().map_err(codec)?;
-    let bytes = postcard::to_stdvec(&encoded).map_err(codec)?;
+    let bytes = message::to_vec(&encoded).map_err(codec)?;
     Ok((bytes.len() <= INLINE_RESULT_BYTES_MAX).then(|| bytes.into()))
 }
 

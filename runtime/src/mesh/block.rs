@@ -4,6 +4,7 @@
 //! where it lies, and read into the memory where it stays.
 
 use std::io;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::TaskId;
 
+use crate::message;
 use crate::value::Encoded;
 
 /// The largest header in bytes. It bounds the number of buffers of a block, and of tasks of a request.
@@ -75,6 +77,8 @@ pub(crate) struct BlockStream<S> {
     io: BufReader<S>,
     /// Small parts that wait to be written together with others.
     out: Vec<u8>,
+    /// The last header that was read or written, whose memory is used for the next.
+    header: Vec<u8>,
     /// The number of bytes since other tasks last had a turn.
     turn_nbytes: usize,
     /// False if the checksum of every block is 0, and nobody computes it.
@@ -85,7 +89,7 @@ pub(crate) struct BlockStream<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
     pub(crate) fn new(io: S, stall: Duration) -> BlockStream<S> {
         let io = BufReader::with_capacity(READ_AHEAD, io);
-        BlockStream { io, out: Vec::new(), turn_nbytes: 0, has_checksums: true, stall }
+        BlockStream { io, out: Vec::new(), header: Vec::new(), turn_nbytes: 0, has_checksums: true, stall }
     }
 
     /// The same stream for blocks without checksums. The stream below has to notice every changed byte, and the peer has
@@ -101,12 +105,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
 
     /// Adds a header to the bytes that are to be written.
     pub(crate) async fn write_header(&mut self, header: &impl Serialize) -> io::Result<()> {
-        let body = postcard::to_stdvec(header).map_err(io::Error::other)?;
-        if body.len() > HEADER_BYTES_MAX {
+        self.header.clear();
+        message::append(header, &mut self.header).map_err(io::Error::other)?;
+        if self.header.len() > HEADER_BYTES_MAX {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the header is too large"));
         }
-        self.out.extend_from_slice(&(body.len() as u32).to_le_bytes());
-        self.out.extend_from_slice(&body);
+        self.out.extend_from_slice(&(self.header.len() as u32).to_le_bytes());
+        self.out.extend_from_slice(&self.header);
         self.write_if_much().await
     }
 
@@ -197,9 +202,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
         if length > HEADER_BYTES_MAX {
             return Err(invalid("a header is too large"));
         }
-        let mut body = vec![0; length];
-        within(self.stall, self.io.read_exact(&mut body)).await?;
-        postcard::from_bytes(&body).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+        self.header.resize(length, 0);
+        within(self.stall, self.io.read_exact(&mut self.header)).await?;
+        postcard::from_bytes(&self.header).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 
     /// Reads the bytes of a block with these lengths.
@@ -243,6 +248,11 @@ pub(crate) fn invalid(why: &'static str) -> io::Error {
 
 /// The outcome of an operation that makes progress, or an error if it makes none for the time `stall`.
 pub(crate) async fn within<T>(stall: Duration, operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let mut operation = std::pin::pin!(operation);
+    // Most operations only copy some bytes, which takes less time than reading the clock.
+    if let Poll::Ready(outcome) = futures::poll!(&mut operation) {
+        return outcome;
+    }
     tokio::time::timeout(stall, operation).await.unwrap_or_else(|_| {
         Err(io::Error::new(io::ErrorKind::TimedOut, format!("the transfer stood still for {} s", stall.as_secs())))
     })

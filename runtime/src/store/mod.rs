@@ -262,9 +262,14 @@ impl Store {
     /// disk if memory is short.
     pub fn insert(&self, task: TaskId, value: Value) -> Result<u64, StoreError> {
         let sizes = value.sizes()?;
+        self.insert_measured(task, value, sizes).map(|()| sizes.nbytes)
+    }
+
+    /// As [`insert`](Store::insert), for a value whose sizes are known.
+    pub(crate) fn insert_measured(&self, task: TaskId, value: Value, sizes: Sizes) -> Result<(), StoreError> {
         let room = self.find_room(value, sizes.in_memory)?;
         self.hold(task, room, sizes);
-        Ok(sizes.nbytes)
+        Ok(())
     }
 
     /// Finds a place for `value`, in memory or on disk. May wait for the disk if memory is short.

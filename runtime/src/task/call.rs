@@ -14,6 +14,7 @@ use starling_core::spec::{Amount, NAME_BYTES_MAX, PartOf, REQUIREMENTS_MAX, Requ
 use super::TaskDef;
 use super::args::{Arg, ArgList, Input, IntoArg};
 use super::future::ClientError;
+use crate::message;
 use crate::value::{CodecError, Data, Encoded};
 
 /// A task with its arguments, whose output is an `R`. Submitting it gives a `Future<R>`.
@@ -328,8 +329,8 @@ impl Untyped {
             return Err(ClientError::BadOptions { name, problem });
         }
         self.options.priority = self.priority.unwrap_or_default();
-        let payload = postcard::to_stdvec::<Vec<Arg>>(&self.args.args)
-            .map_err(|source| CodecError::Encode { type_name: name, source })?;
+        let payload =
+            message::to_vec(&self.args.args).map_err(|source| CodecError::Encode { type_name: name, source })?;
         let (inputs, has_priority) = (self.args.inputs, self.priority.is_some());
         Ok(CallParts { def: self.def, payload, inputs, options: self.options, has_priority, label: self.label })
     }
