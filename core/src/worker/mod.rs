@@ -373,6 +373,8 @@ pub struct Worker {
     serial: u64,
     /// The amount of work that is handed out beyond the free threads.
     hand_out_budget: HandOutBudget,
+    /// No task that waits for a thread has a larger [`Priority::user`], unless it was asked back.
+    handed_out_user_max: i32,
     status: StatusReports,
     /// The number of slots that cancelled tasks take, as the scheduler was told last.
     stopping_reported: u32,
@@ -417,6 +419,7 @@ impl Worker {
             withdrawn: Vec::new(),
             serial: 0,
             hand_out_budget: HandOutBudget::default(),
+            handed_out_user_max: i32::MIN,
             status: StatusReports::default(),
             stopping_reported: 0,
             is_registered: false,
@@ -429,9 +432,9 @@ impl Worker {
     }
 
     /// Makes the worker hand out tasks for about `micros` microseconds of each thread's time before the thread is free,
-    /// because waking a thread costs more than a small task. A task that was handed out cannot be overtaken, but it is
-    /// taken back if it is cancelled or stolen before it begins. A task with a time limit is handed out only to a free
-    /// thread, so that its time is its own. Without this call, that applies to every task.
+    /// because waking a thread costs more than a small task. A task that was handed out and has not begun is taken back
+    /// if it is cancelled or stolen, or if one with a higher user priority is ready. A task with a time limit is handed
+    /// out only to a free thread, so that its time is its own. Without this call, that applies to every task.
     pub fn run_ahead(mut self, micros: u64) -> Worker {
         self.hand_out_budget.micros = micros;
         self

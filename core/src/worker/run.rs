@@ -104,6 +104,10 @@ impl Worker {
     }
 
     pub(super) fn start_executions(&mut self, effects: &mut Vec<Effect>) {
+        let Some(&Reverse((first, ..))) = self.ready.peek() else { return };
+        if first.user < self.handed_out_user_max {
+            self.make_way_for(first.user, effects);
+        }
         let handed_out_max = self.hand_out_budget.tasks_max(self.config.nthreads);
         while !self.status.is_paused() && self.slots_taken() < handed_out_max {
             let Some(&Reverse(entry @ (_, task, serial))) = self.ready.peek() else { break };
@@ -126,9 +130,26 @@ impl Worker {
         }
     }
 
+    /// Asks for the tasks back that have not begun and whose user priority comes after this one. They are handed out
+    /// again in the order in which they return, behind the task that overtakes them.
+    fn make_way_for(&mut self, user: i32, effects: &mut Vec<Effect>) {
+        if !self.may_not_have_begun() {
+            return;
+        }
+        self.handed_out_user_max = user;
+        let later = self.running.iter().filter_map(|(task, running)| {
+            let priority = self.assignments.get(task)?.priority;
+            (priority.user > user && !running.is_suspended).then_some((priority, *task, running.attempt))
+        });
+        let mut later: Vec<_> = later.collect();
+        later.sort_unstable();
+        effects.extend(later.into_iter().map(|(_, task, attempt)| Effect::TakeBack { task, attempt }));
+    }
+
     fn hand_out(&mut self, task: TaskId, effects: &mut Vec<Effect>) {
         let Some(assigned) = self.assignments.get_mut(&task) else { return };
         assigned.state = AssignedState::Executing;
+        self.handed_out_user_max = self.handed_out_user_max.max(assigned.priority.user);
         let timeout_us = u64::from(assigned.timeout_ms) * 1000;
         let running = RunningTask {
             attempt: assigned.attempt,

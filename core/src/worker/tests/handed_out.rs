@@ -1,6 +1,6 @@
 //! Tests of tasks that were handed out and have not begun, or are suspended.
 
-use super::env::{Env, OWN};
+use super::env::{Env, OWN, assignment};
 
 /// One thread, which has task 0. Tasks 1 to 3 were handed out behind it.
 fn with_tasks_behind_the_first() -> Env {
@@ -33,6 +33,31 @@ fn a_cancelled_task_that_has_not_begun_is_taken_back() {
     }
     env.take();
     env.expect_idle();
+}
+
+fn compute_urgently(env: &mut Env, index: u32) {
+    let mut urgent = assignment(index, &[]);
+    urgent.priority.user = -1;
+    env.assign(urgent);
+}
+
+#[test]
+fn a_task_of_a_higher_priority_overtakes_those_that_have_not_begun() {
+    let mut env = with_tasks_behind_the_first();
+    compute_urgently(&mut env, 7);
+    env.expect(&["take back 0#1", "take back 1#1", "take back 2#1", "take back 3#1"]);
+    env.begun(0, 1);
+    (1..4).for_each(|index| env.not_begun(index, 1));
+    env.expect(&["run 7#1 ()", "run 1#1 ()", "run 2#1 ()"]);
+}
+
+#[test]
+fn tasks_that_were_asked_back_are_not_asked_for_again() {
+    let mut env = with_tasks_behind_the_first();
+    compute_urgently(&mut env, 7);
+    env.take();
+    compute_urgently(&mut env, 8);
+    env.expect(&[]);
 }
 
 #[test]
