@@ -10,6 +10,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 use starling_core::ids::{Attempt, TaskId};
 use starling_runtime::executor::TakesAhead;
@@ -22,11 +23,16 @@ use crate::task::arguments;
 use crate::value::PyValue;
 
 /// The largest number of tasks that a process has ahead.
-const TASKS_MAX: usize = 8;
+const TASKS_MAX: usize = 64;
 /// The largest size of the values of such a task. The way of a larger one takes little of its time.
 const VALUES_BYTES_MAX: usize = 16 * 1024;
 /// The largest size of a message, which has some bytes more for each value.
 const MESSAGE_BYTES_MAX: usize = 32 * 1024;
+
+/// The least time that a process needs for a task.
+const TASK_TIME_MIN: Duration = Duration::from_micros(5);
+/// The number of tasks ahead from which their ends are read together. A process has so many only if they are small.
+const READ_TOGETHER_MIN: u32 = 16;
 
 /// The tasks that a process has ahead.
 pub(crate) struct Ahead {
@@ -91,6 +97,13 @@ impl Ahead {
     /// True if the process has tasks that their thread has not come to.
     pub(crate) fn has_tasks(&self) -> bool {
         !self.given().tasks.is_empty()
+    }
+
+    /// The time for which the process can be left alone, since it has many tasks. Waking a thread for the end of each
+    /// would take longer than the tasks do.
+    pub(crate) fn busy_for(&self) -> Option<Duration> {
+        let count = self.given().tasks.len() as u32;
+        (count >= READ_TOGETHER_MIN).then(|| count * TASK_TIME_MIN)
     }
 
     /// True if the process was given the task with this number, and its thread has not come to it.
@@ -183,10 +196,14 @@ mod tests {
 
     /// A process that was given three tasks, and the end of the socket where it takes them out.
     fn with_three_tasks() -> (Arc<Process>, Ahead, UnixDatagram) {
+        with_tasks(3)
+    }
+
+    fn with_tasks(count: u32) -> (Arc<Process>, Ahead, UnixDatagram) {
         let child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
         let process = Arc::new(Process::new(child, NodeId::default()));
         let (ahead, its) = Ahead::new(&process).unwrap();
-        for index in 0..3 {
+        for index in 0..count {
             let payload = call(PyValue::default(), Vec::new(), None).into_parts().unwrap().payload;
             let (task, attempt) = task(index);
             assert!(ahead.take(task, attempt, &mut TaskArgs::new(&payload, Vec::new()).unwrap()));
@@ -238,6 +255,12 @@ mod tests {
         ahead.come_to(task(0).0, task(0).1).unwrap();
         take_one(&its);
         assert_eq!(ahead.end(), None);
+    }
+
+    #[test]
+    fn only_a_process_with_many_tasks_is_left_alone() {
+        let busy_for = |count| with_tasks(count).1.busy_for();
+        assert_eq!((busy_for(3), busy_for(40)), (None, Some(Duration::from_micros(200))));
     }
 
     #[test]

@@ -114,7 +114,7 @@ impl PythonHost {
         let mut processes = self.processes();
         let is_only = !processes.idle.iter().any(|other| other.is_beside(&slot));
         let mut dropped = None;
-        if !is_only || !slot.is_free() {
+        if !is_only || !slot.process().is_free() {
             dropped = Some(slot);
         } else {
             processes.idle.push(slot);

@@ -229,6 +229,7 @@ impl Slot {
     fn run_to_end(&mut self, task: u64, host: Option<&PythonHost>) -> Result<Outcome, HostError> {
         if host.is_some() {
             self.give_ahead();
+            self.let_ends_gather();
         }
         let outcome = self.outcome(task, host)?;
         self.enter(TaskState::None);
@@ -243,6 +244,15 @@ impl Slot {
         let Some(ahead) = &self.ahead else { return };
         let taker: Arc<dyn TakesAhead> = Arc::<Ahead>::clone(ahead);
         while ahead.has_room() && pass_on(&PYTHON, &taker) {}
+    }
+
+    /// Sleeps while the process runs some of its many small tasks, unless the end of one was read already.
+    fn let_ends_gather(&self) {
+        if matches!(&self.incoming, Incoming::Direct(reader) if reader.is_empty())
+            && let Some(time) = self.ahead.as_ref().and_then(|ahead| ahead.busy_for())
+        {
+            std::thread::sleep(time);
+        }
     }
 
     /// Lets the process run no more tasks ahead. Returns the message of the current task if the process has not taken it.

@@ -44,6 +44,11 @@ impl FrameReader {
         FrameReader { socket, chunk: vec![0; CHUNK_BYTES], received: BytesMut::new(), descriptors: VecDeque::new() }
     }
 
+    /// True if all bytes that were read from the socket are taken.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.received.is_empty()
+    }
+
     /// Waits for the next frame.
     pub(crate) fn next(&mut self) -> Result<Received, HostError> {
         loop {

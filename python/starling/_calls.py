@@ -14,7 +14,7 @@ import sys
 import threading
 import types
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from starling import _pickles, _wire
 from starling._wire import Buffer, Value
@@ -66,11 +66,8 @@ class PickledFunction:
         return f"{self.name}-{next(_key_numbers):032x}"
 
 
-class PickledCall(NamedTuple):
-    """A call for a task."""
-
-    pieces: list[Buffer]
-    inputs: list[Task]
+PickledCall: TypeAlias = tuple[list[Buffer], list["Task"]]
+"""The pieces of a call, and its inputs."""
 
 
 class Parts:
@@ -128,16 +125,23 @@ def pickle_function(function: Callable[..., Any]) -> PickledFunction:
     return PickledFunction(name_of(function), bytes(pieces[0]), may_be_kept)
 
 
+class _Inputs(dict["Task", int]):
+    """The numbers of a call's inputs."""
+
+    __slots__ = ()
+
+    def reduce(self, future: Any) -> tuple[Any, ...]:
+        return _input, (self.setdefault(future._task, len(self)),)
+
+
 def pickle_call(function: PickledFunction, args: Any, kwargs: Any, first: Iterable[Task] = ()) -> PickledCall:
     """Pickles a call. The futures among its arguments become its inputs, and those in `first` the first ones."""
-    inputs: dict[Task, int] = {task: number for number, task in enumerate(first)}
-
-    def reduce_future(future: Any) -> tuple[Any, ...]:
-        return _input, (inputs.setdefault(future._task, len(inputs)),)
-
-    pieces = _pickles.dumps_with_futures((args, kwargs), reduce_future)
+    inputs = _Inputs()
+    for task in first:
+        inputs[task] = len(inputs)
+    pieces = _pickles.dumps_with_futures((args, kwargs), inputs.reduce)
     pieces[0] = function.head + pieces[0]
-    return PickledCall(pieces, list(inputs))
+    return pieces, list(inputs)
 
 
 def _input(number: int) -> Any:
@@ -145,39 +149,47 @@ def _input(number: int) -> Any:
     inputs = _loading.inputs
     if inputs is None:
         raise RuntimeError("the pickle of a call can only be loaded by the task that it belongs to")
-    if isinstance(inputs[number], Value):
-        inputs[number] = _pickles.loads(inputs[number].pieces())
-    return inputs[number]
+    value = inputs[number]
+    if type(value) is Value:
+        value = inputs[number] = _pickles.loads(value.pieces())
+    return value
 
 
 _kept: dict[bytes, Callable[..., Any]] = {}
+"""Functions by the beginnings of their calls."""
 
 
-def _function(pickled: bytes, may_be_kept: bool) -> Callable[..., Any]:
-    function = _kept.get(pickled)
-    if function is None:
-        function = _pickles.loads([pickled])
-        if may_be_kept:
-            if len(_kept) >= _KEPT_MAX:
-                _kept.clear()
-            _kept[pickled] = function
-    return function
-
-
-def load_call(pieces: Sequence[Buffer], inputs: list[Any]) -> tuple[Callable[..., Any], Any, Any]:
-    """The function, its arguments and its keyword arguments. The inputs are loaded on first use."""
-    call = memoryview(pieces[0])
-    major, minor, may_be_kept, _, length = _HEAD.unpack_from(call)
+def _function(head: bytes) -> Callable[..., Any]:
+    """Loads the function from the beginning of a call, and keeps it if it may."""
+    major, minor, may_be_kept, _, _ = _HEAD.unpack_from(head)
     if (major, minor) != _PYTHON:
         raise VersionMismatch(
             f"the client runs Python {major}.{minor} and the worker {_PYTHON[0]}.{_PYTHON[1]}: "
             "start both with the same version"
         )
-    at = _HEAD.size + length
-    function = _function(bytes(call[_HEAD.size : at]), bool(may_be_kept))
+    function: Callable[..., Any] = _pickles.loads([memoryview(head)[_HEAD.size :]])
+    if may_be_kept:
+        if len(_kept) >= _KEPT_MAX:
+            _kept.clear()
+        _kept[head] = function
+    return function
+
+
+def load_call(pieces: list[Buffer], inputs: list[Any]) -> tuple[Callable[..., Any], Any, Any]:
+    """The function, its arguments and its keyword arguments. Uses the pieces up, and loads the inputs on first use."""
+    call = pieces[0]
+    at = _HEAD.size + _HEAD.unpack_from(call)[-1]
+    head = bytes(call[:at])
+    function = _kept.get(head)
+    if function is None:
+        function = _function(head)
+    pieces[0] = call[at:]
+    if not inputs:
+        args, kwargs = _pickles.loads(pieces)
+        return function, args, kwargs
     outer, _loading.inputs = _loading.inputs, inputs
     try:
-        args, kwargs = _pickles.loads([call[at:], *pieces[1:]])
+        args, kwargs = _pickles.loads(pieces)
     finally:
         _loading.inputs = outer
     return function, args, kwargs

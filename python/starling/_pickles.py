@@ -50,9 +50,9 @@ def dumps(value: object) -> list[Buffer]:
     buffers: list[pickle.PickleBuffer] = []
     try:
         # Three times as fast as cloudpickle, which takes functions that other processes cannot import.
-        head = pickle.dumps(value, protocol=5, buffer_callback=buffers.append)
-        if b"__main__" not in head:
-            return [head, *(buffer.raw() for buffer in buffers)]
+        head = pickle.dumps(value, 5, buffer_callback=buffers.append)
+        if head.find(b"__main__") < 0:
+            return _pieces(head, buffers) if buffers else [head]
     except MemoryError:
         raise
     except Exception:
@@ -65,6 +65,10 @@ def dumps(value: object) -> list[Buffer]:
         raise
     except Exception as error:
         raise TypeError(f"a {type(value).__qualname__} cannot be sent to another process: {error}") from error
+    return _pieces(head, buffers)
+
+
+def _pieces(head: bytes, buffers: list[pickle.PickleBuffer]) -> list[Buffer]:
     return [head, *(buffer.raw() for buffer in buffers)]
 
 
@@ -79,4 +83,4 @@ def dumps_with_futures(value: object, reduce_future: Callable[[Any], tuple[Any, 
 
 def loads(pieces: Sequence[Buffer]) -> Any:
     """The value. Its arrays use the buffers."""
-    return pickle.loads(pieces[0], buffers=pieces[1:])
+    return pickle.loads(pieces[0], buffers=pieces[1:]) if len(pieces) > 1 else pickle.loads(pieces[0])

@@ -275,9 +275,7 @@ class Session:
         block, descriptor = _wire.encode(pieces)
         numbers = struct.pack(f"<{len(inputs)}Q", *[place.number for place in inputs]) if inputs else b""
         body = _SUBMIT.pack(len(options), len(inputs)) + options + numbers + block
-        self._connection.put(_wire.SUBMIT, task.number, body, descriptor, _wire.SILENT if is_silent else 0)
-        self._connection.wake()
-        self._connection.wait_for_room()
+        self._connection.send(_wire.SUBMIT, task.number, body, descriptor, _wire.SILENT if is_silent else 0)
         return task
 
     def scatter(self, key: Any, pieces: Sequence[Buffer], options: bytes = b"", is_listed: bool = True) -> Task:
@@ -285,9 +283,7 @@ class Session:
         task = self.new_task(key, is_listed)
         block, descriptor = _wire.encode(pieces)
         body = b"".join([_SUBMIT.pack(len(options), 0), options, block])
-        self._connection.put(_wire.SCATTER, task.number, body, descriptor)
-        self._connection.wake()
-        self._connection.wait_for_room()
+        self._connection.send(_wire.SCATTER, task.number, body, descriptor)
         return task
 
     def query(self, query: bytes) -> Task:

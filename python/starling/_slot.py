@@ -20,7 +20,7 @@ import threading
 import traceback
 import types
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple, NoReturn
+from typing import Any, Final, NoReturn, TypeAlias
 
 from starling import _calls, _memory, _profile, _wire, errors
 from starling._session import Session
@@ -59,12 +59,8 @@ _is_forked = False
 """True in a process that a task has forked."""
 
 
-class _Call(NamedTuple):
-    """A call that came from the node, with its inputs."""
-
-    number: int
-    call: Value
-    inputs: list[Any]
+_Call: TypeAlias = tuple[Frame, list[Any]]
+"""A call that came from the node, and its inputs."""
 
 
 class Slot:
@@ -83,7 +79,7 @@ class Slot:
         self._free = 0
         self._client: Client | None = None
         # The node puts the next tasks here while one runs. It does not wait for this socket, and neither may we.
-        self._ahead: Connection | None = None
+        self._ahead: socket.socket | None = None
         self._either = select.poll()
         self._profiles: socket.socket | None = None
         self.worker = Worker({})
@@ -108,7 +104,7 @@ class Slot:
             return self._connection.receive()
         while True:
             try:
-                return self._ahead.receive()
+                return _wire.take_message(self._ahead.fileno())
             except BlockingIOError:
                 ready = self._either.poll()
             if any(descriptor == self._connection.fileno() for descriptor, _ in ready):
@@ -131,17 +127,20 @@ class Slot:
 
     def _take(self, frame: Frame) -> _Call | None:
         """Takes a frame of the node. Returns a call once it is there with its inputs."""
-        if frame.kind == _wire.HELLO:
+        if frame.kind == _wire.RUN:
+            inputs, self._inputs = self._inputs, []
+            return frame, inputs
+        if frame.kind == _wire.INPUT:
+            self._inputs.append(Value(frame.body, frame.descriptor))
+        elif frame.kind == _wire.HELLO:
             self.worker = Worker(json.loads(frame.body))
         elif frame.kind == _wire.PROFILE:
             self._profiles = socket.socket(fileno=frame.descriptor)
             _profile.start(self._profiles, _called)
         elif frame.kind == _wire.AHEAD:
-            self._ahead = Connection(socket.socket(fileno=frame.descriptor))
+            self._ahead = socket.socket(fileno=frame.descriptor)
             for connection in (self._ahead, self._connection):
                 self._either.register(connection.fileno(), select.POLLIN)
-        elif frame.kind == _wire.INPUT:
-            self._inputs.append(Value(frame.body, frame.descriptor))
         elif frame.kind == _wire.CANCEL:
             for thread, number in list(self._running.items()):
                 if number == frame.number:
@@ -149,23 +148,22 @@ class Slot:
                     ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), raised)
                     if self._client is not None:
                         self._client._session.interrupt(thread)
-        elif frame.kind == _wire.RUN:
-            inputs, self._inputs = self._inputs, []
-            return _Call(frame.number, Value(frame.body, frame.descriptor), inputs)
         return None
 
     def _run(self, call: _Call) -> None:
+        (_, _, number, body, descriptor), inputs = call
         thread = threading.get_ident()
-        self._running[thread] = call.number
+        self._running[thread] = number
         # Until the function is known, the time goes into loading it with its arguments.
         _called[thread] = _calls.load_call
         try:
-            pieces, flags = _run(call.call, call.inputs)
-            self._connection.put(_wire.RETURN, call.number, *_wire.encode(pieces), flags)
+            pieces, flags = _run(Value(body, descriptor), inputs, thread)
+            body, descriptor = _wire.encode(pieces)
+            self._connection.put(_wire.RETURN, number, body, descriptor, flags)
         except BaseException as error:
             text, pickled = errors.pack(_with_advice(error))
             told = text.encode(errors="replace")[: 8 * 1024]
-            self._connection.put(_wire.RAISED, call.number, struct.pack("<I", len(told)) + told + pickled)
+            self._connection.put(_wire.RAISED, number, struct.pack("<I", len(told)) + told + pickled)
         del self._running[thread], _called[thread]
         self._connection.flush()
 
@@ -173,11 +171,10 @@ class Slot:
         """In a child that a task has forked: lets go of the sockets, which belong to the parent."""
         global _is_forked
         _is_forked = True
-        for connection in (self._connection, self._ahead):
-            if connection is not None:
-                connection.forget()
-        if self._profiles is not None:
-            self._profiles.close()
+        self._connection.forget()
+        for other in (self._ahead, self._profiles):
+            if other is not None:
+                other.close()
 
     def client(self) -> Client:
         """The client for tasks, which is made for the first one that asks."""
@@ -228,8 +225,8 @@ class Slot:
         return goes_on
 
 
-def _run(call: Value, inputs: list[Any]) -> tuple[list[_wire.Buffer], int]:
-    """Runs a call. Returns the pieces of its result, and the flags of its frame."""
+def _run(call: Value, inputs: list[Any], thread: int) -> tuple[list[_wire.Buffer], int]:
+    """Runs a call on this thread. Returns the pieces of its result, and the flags of its frame."""
     # A large call comes as the last input.
     pieces = call.pieces() or inputs.pop().pieces()
     try:
@@ -237,8 +234,8 @@ def _run(call: Value, inputs: list[Any]) -> tuple[list[_wire.Buffer], int]:
     except ModuleNotFoundError as error:
         advice = "install the module where the workers run, or define the function in the program itself"
         raise ModuleNotFoundError(f"{error}, which the task needs: {advice}", name=error.name) from None
-    del inputs[:]
-    _called[threading.get_ident()] = function
+    inputs.clear()
+    _called[thread] = function
     try:
         result = function(*args, **kwargs)
         if isinstance(result, types.CoroutineType):

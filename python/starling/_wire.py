@@ -58,16 +58,20 @@ PARTS: Final = 2
 """The flag of a RETURN whose value has several parts, for different tasks."""
 
 HEADER: Final = struct.Struct("<IBBHQ")
+_HEADER_BYTES: Final = HEADER.size
 BODY_MAX: Final = 32 * 1024 * 1024
 """The largest body of a frame in bytes."""
 SHARED_MIN: Final = 256 * 1024
 """From this size on, a value goes through shared memory and not through the socket."""
 _ONE_PIECE: Final = struct.Struct("<IQ")
 """The number of pieces, 1, and the length of that one."""
+_ONE_PIECE_BYTES: Final = _ONE_PIECE.size
 _IN_BODY: Final = 2**64 - 1
 """In place of an offset in shared memory: the piece is in the frame's body."""
 _ALIGNMENT: Final = 64
 _READ_BYTES: Final = 256 * 1024
+_MESSAGE_BYTES_MAX: Final = 32 * 1024
+_NO_DESCRIPTORS: Final[deque[int]] = deque()
 _MAPPINGS_MAX: Final = 4096
 _QUEUED_MAX: Final = 64 * 1024 * 1024
 _IOV_MAX: Final = 512
@@ -130,8 +134,10 @@ class Connection:
             self._is_woken = True
             self._wake.put(True)
 
-    def wait_for_room(self) -> None:
-        """Waits while too much is queued."""
+    def send(self, kind: int, number: int, body: bytes, descriptor: int, flags: int = 0) -> None:
+        """Has the writer thread write a frame. Waits while too much is queued."""
+        self.put(kind, number, body, descriptor, flags)
+        self.wake()
         while self._queued_bytes > _QUEUED_MAX and not self._is_over:
             self._has_room.clear()
             self.wake()
@@ -155,26 +161,26 @@ class Connection:
         """Writes the queue on this thread."""
         with self._writing:
             while self._queue:
-                batch: list[bytes] = []
-                size, descriptor = 0, -1
-                while self._queue and size < _READ_BYTES and descriptor < 0:
-                    frame, descriptor = self._queue[0]
-                    if descriptor >= 0 and batch:
-                        # A descriptor travels with the first byte of its frame.
-                        descriptor = -1
-                        break
-                    self._queue.popleft()
-                    batch.append(frame)
-                    size += len(frame)
-                self._queued_bytes -= size
-                self._send(b"".join(batch), descriptor)
+                data, descriptor = self._queue.popleft()
+                if descriptor >= 0:
+                    self._send_with(data, descriptor)
+                else:
+                    data = self._joined(data) if self._queue else data
+                    self._socket.sendall(data)
+                self._queued_bytes -= len(data)
             # Threads that count at the same time may miscount.
             self._queued_bytes = 0
 
-    def _send(self, data: bytes, descriptor: int) -> None:
-        if descriptor < 0:
-            self._socket.sendall(data)
-            return
+    def _joined(self, first: bytes) -> bytes:
+        """This frame and the next ones of the queue. A descriptor travels with the first byte of its own frame."""
+        batch, size, waiting = [first], len(first), self._queue
+        while waiting and size < _READ_BYTES and waiting[0][1] < 0:
+            frame = waiting.popleft()[0]
+            batch.append(frame)
+            size += len(frame)
+        return b"".join(batch)
+
+    def _send_with(self, data: bytes, descriptor: int) -> None:
         try:
             rights = (socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [descriptor]))
             sent = self._socket.sendmsg([data], [rights])
@@ -199,29 +205,11 @@ class Connection:
             if not count:
                 return None
             self._received += self._chunk[:count]
-            if frames := self._frames():
+            with memoryview(self._received) as data:
+                frames, end = _frames(data, self._descriptors)
+            if frames:
+                del self._received[:end]
                 return frames
-
-    def _frames(self) -> list[Frame]:
-        frames: list[Frame] = []
-        at, end = 0, len(self._received)
-        with memoryview(self._received) as received:
-            while end - at >= HEADER.size:
-                length, kind, descriptors, flags, number = HEADER.unpack_from(received, at)
-                if length > BODY_MAX:
-                    raise ProtocolError(f"a message of {length} bytes came, and the limit is {BODY_MAX}")
-                body = at + HEADER.size
-                if end - body < length:
-                    break
-                descriptor = -1
-                if descriptors:
-                    if not self._descriptors:
-                        raise ProtocolError("a message came without its shared memory")
-                    descriptor = self._descriptors.popleft()
-                at = body + length
-                frames.append(Frame(kind, flags, number, bytes(received[body:at]), descriptor))
-        del self._received[:at]
-        return frames
 
     def close(self) -> None:
         """Ends the connection for both sides. Frames that were not written are lost."""
@@ -237,15 +225,39 @@ class Connection:
         return self._socket.fileno()
 
 
+def take_message(descriptor: int) -> list[Frame]:
+    """The frames of the next message in a socket for datagrams. Raises `BlockingIOError` if there is none."""
+    return _frames(os.read(descriptor, _MESSAGE_BYTES_MAX), _NO_DESCRIPTORS)[0]
+
+
+def _frames(data: bytes | memoryview, descriptors: deque[int]) -> tuple[list[Frame], int]:
+    """The complete frames at the beginning of the data, and the place where they end."""
+    frames: list[Frame] = []
+    at, end = 0, len(data)
+    while (body := at + _HEADER_BYTES) <= end:
+        length, kind, has_descriptor, flags, number = HEADER.unpack_from(data, at)
+        if length > BODY_MAX:
+            raise ProtocolError(f"a message of {length} bytes came, and the limit is {BODY_MAX}")
+        if body + length > end:
+            break
+        if has_descriptor and not descriptors:
+            raise ProtocolError("a message came without its shared memory")
+        at = body + length
+        fields = kind, flags, number, bytes(data[body:at]), descriptors.popleft() if has_descriptor else -1
+        # Twice as fast as `Frame(*fields)`.
+        frames.append(tuple.__new__(Frame, fields))
+    return frames, at
+
+
 def nbytes(pieces: Iterable[Buffer]) -> int:
     """The size of all pieces in bytes."""
-    return sum(len(piece) for piece in pieces)
+    return sum(map(len, pieces))
 
 
 def encode(pieces: Sequence[Buffer]) -> tuple[bytes, int]:
     """The block of a value for a frame, and the descriptor of the shared memory with its pieces, or -1."""
-    if len(pieces) == 1 and len(pieces[0]) < SHARED_MIN:
-        return _ONE_PIECE.pack(1, len(pieces[0])) + pieces[0], -1
+    if len(pieces) == 1 and (length := len(pieces[0])) < SHARED_MIN:
+        return _ONE_PIECE.pack(1, length) + pieces[0], -1
     lengths = [len(piece) for piece in pieces]
     head = struct.pack(f"<I{len(pieces)}Q", len(pieces), *lengths)
     if sum(lengths) < SHARED_MIN:
@@ -289,17 +301,26 @@ def _write_all(descriptor: int, pieces: list[Buffer]) -> None:
 _mappings: weakref.WeakSet[mmap.mmap] = weakref.WeakSet()
 
 
+class _Closing:
+    """Closes a descriptor at its own end. Most values have none, and are spared a finalizer."""
+
+    __slots__ = ("_descriptor",)
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+
+    def __del__(self) -> None:
+        os.close(self._descriptor)
+
+
 class Value:
     """A received value. Its shared memory, if it has any, is let go with this object."""
 
-    __slots__ = ("_body", "_descriptor")
+    __slots__ = ("_body", "_closing", "_descriptor")
 
     def __init__(self, body: bytes, descriptor: int = -1) -> None:
         self._body, self._descriptor = body, descriptor
-
-    def __del__(self) -> None:
-        if self._descriptor >= 0:
-            os.close(self._descriptor)
+        self._closing = _Closing(descriptor) if descriptor >= 0 else None
 
     def block(self) -> tuple[bytes, int]:
         """The value as it came, for another frame. The caller has the descriptor."""
@@ -308,8 +329,9 @@ class Value:
     def pieces(self) -> list[Buffer]:
         """The pieces of the value. All but the first can be written to, and belong to the caller alone."""
         body = self._body
-        if len(body) >= _ONE_PIECE.size and _ONE_PIECE.unpack_from(body) == (1, len(body) - _ONE_PIECE.size):
-            return [body[_ONE_PIECE.size :]]
+        rest = len(body) - _ONE_PIECE_BYTES
+        if rest >= 0 and _ONE_PIECE.unpack_from(body) == (1, rest):
+            return [body[_ONE_PIECE_BYTES:]]
         if len(body) < 4:
             raise ProtocolError("a value came without its number of pieces")
         (count,) = struct.unpack_from("<I", body)

@@ -269,7 +269,9 @@ class Client:
         self._session.check()
         call = _calls.pickle_call(function, args, kwargs)
         if key is None:
-            key = function.key(call.pieces, call.inputs) if pure else function.new_key()
+            if not pure:
+                return Future(self._send(function.new_key(), call, options), self)
+            key = function.key(*call)
         return Future(self._session.find(key) or self._send(key, call, options), self)
 
     def _send(

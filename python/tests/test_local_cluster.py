@@ -89,6 +89,18 @@ def test_results_are_rebalanced(client: Client) -> None:
     assert {address for held in client.who_has(futures).values() for address in held} == set(client.nthreads())
 
 
+def test_a_crash_among_many_small_tasks_costs_only_its_own() -> None:
+    def crash_at(number: int) -> int:
+        if number == 2_000:
+            os._exit(3)
+        return number
+
+    with Client(n_workers=1, threads_per_worker=1) as client:
+        futures = client.map(crash_at, range(3_000))
+        assert isinstance(futures.pop(2_000).exception(), starling.ProcessEnded)
+        assert client.gather(futures) == [*range(2_000), *range(2_001, 3_000)]
+
+
 def test_the_task_of_the_higher_priority_runs_first(tmp_path: Path) -> None:
     def after(_: Any) -> float:
         return time.monotonic()

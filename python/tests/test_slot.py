@@ -51,7 +51,7 @@ class Node:
 
 
 def call(function: Callable[..., Any], *args: Any) -> bytes:
-    return _wire.encode(_calls.pickle_call(_calls.pickle_function(function), args, {}).pieces)[0]
+    return _wire.encode(_calls.pickle_call(_calls.pickle_function(function), args, {})[0])[0]
 
 
 @pytest.fixture

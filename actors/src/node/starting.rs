@@ -51,8 +51,9 @@ const PEERS_TIMEOUT: Duration = Duration::from_secs(5);
 const FETCH_BYTES_MAX: u64 = 64 << 20;
 /// The largest saturation, in microseconds: one minute.
 const SATURATION_US_MAX: u64 = 60_000_000;
-/// The work that each thread of a worker has in advance, in microseconds. It covers a few wake-ups.
-const RUN_AHEAD_US: u64 = 500;
+/// The work that each thread of a worker has in advance, in microseconds. It covers a few wake-ups, and lets
+/// the ends of small Python tasks be read together.
+const RUN_AHEAD_US: u64 = 2_000;
 
 impl Node {
     pub(super) async fn start_here(config: NodeConfig) -> Result<Node, NodeError> {
