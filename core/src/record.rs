@@ -462,6 +462,8 @@ pub struct Reader<R> {
     /// The position at which the next block begins.
     next_begins: u64,
     previous: Time,
+    /// The version of an earlier protocol, until it is given as the first event.
+    earlier_protocol: Option<u32>,
     is_over: bool,
 }
 
@@ -505,6 +507,7 @@ impl<R: Read> Reader<R> {
             block_begins: next_begins,
             next_begins,
             previous: Time(0),
+            earlier_protocol: (protocol < PROTOCOL_VERSION).then_some(protocol),
             is_over: false,
         })
     }
@@ -515,6 +518,9 @@ impl<R: Read> Reader<R> {
     }
 
     fn read(&mut self) -> Result<Option<Item>, ReadError> {
+        if let Some(version) = self.earlier_protocol.take() {
+            return Ok(Some(Item::Event(Time(0), Event::OfProtocol(version))));
+        }
         if self.at == self.block.len() {
             match read_block(&mut self.bytes, &mut self.block, self.next_begins)? {
                 None => return Ok(None),

@@ -194,7 +194,7 @@ impl Replay {
     /// Counts the event, while the scheduler is still in the state before it.
     fn note_event(&mut self, now: Time, event: &Event) {
         let summary = &mut self.summary;
-        summary.events += 1;
+        summary.events += u64::from(!matches!(event, Event::OfProtocol(_)));
         summary.last = now;
         match event {
             Event::WorkerJoined { worker, info } => {
@@ -327,6 +327,7 @@ impl Replay {
     fn describe(&self, event: &Event) -> String {
         match event {
             Event::Tick => "time passed".to_owned(),
+            Event::OfProtocol(version) => format!("the record is of protocol {version}"),
             Event::Restored(kept) => format!("the ledger keeps {}", kept.name),
             Event::Recovered => "the recovery is over".to_owned(),
             Event::Logged(_) => "the ledger has recorded an entry".to_owned(),
@@ -400,6 +401,7 @@ impl Event {
                 | FromClient::Retire { .. } => false,
             },
             Event::Tick
+            | Event::OfProtocol(_)
             | Event::WorkerJoined { .. }
             | Event::WorkerLost { .. }
             | Event::ClientJoined { .. }

@@ -402,6 +402,13 @@ fn recordings_of_earlier_protocols_are_read_and_those_of_later_ones_say_which() 
 }
 
 #[test]
+fn a_recording_of_an_earlier_protocol_begins_by_naming_it() {
+    let mut recording = recorded(&[], 1);
+    recording[12..16].copy_from_slice(&6_u32.to_le_bytes());
+    assert_eq!(read(&recording).0.first(), Some(&Item::Event(Time(0), Event::OfProtocol(6))));
+}
+
+#[test]
 fn at_the_limit_a_recording_ends_and_says_so() {
     let mut history = History::begin();
     history.submit(50, 6);

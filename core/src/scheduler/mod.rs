@@ -22,6 +22,8 @@
 //! worker is full, the task waits in its queue. A worker with room takes from its own queue first, then from the roots,
 //! and then, if it is running dry, from the longest queue of another worker; a root with a higher user priority goes
 //! before all of these. So begun work is finished before new work begins, and no worker idles while a task is queued.
+//! A task also counts as a root if its inputs are *common*: few, small, and taken by so many tasks that every worker
+//! will have them, such as a function or its settings.
 //!
 //! **Requirements.** Tasks that need resources or certain workers are placed among the workers that fit. They wait in a
 //! queue of their own class, so that they do not hold up other tasks.
@@ -155,6 +157,9 @@ pub enum Event {
     /// The tasks that the ledger keeps under a name have these labels. A new scheduler hears of them before
     /// [`Event::Recovered`].
     RestoredLabels(Arc<KeptLabels>),
+    /// The following events are those of a scheduler that spoke this earlier version of the protocol, and have to be
+    /// decided on as it did. The [reader](crate::record::Reader) of its record puts this before them.
+    OfProtocol(u32),
 }
 
 /// The messages and ledger entries that the scheduler wants to send, in order. The caller groups messages by receiver
@@ -310,6 +315,7 @@ impl Scheduler {
             Event::Logged(entry) => self.on_logged(&entry, effects),
             Event::NotLogged { entry, problem } => self.on_not_logged(&entry, &problem, effects),
             Event::RestoredLabels(labels) => drop(self.recovery.labels.insert(labels.name.clone(), labels)),
+            Event::OfProtocol(version) => self.board.placement.follows_common_inputs = version <= 6,
         }
         self.settle(effects);
         self.board.place_ready(effects);

@@ -12,7 +12,7 @@ use super::ahead::DEPENDENTS_MAX;
 use super::board::Board;
 use super::classes::ClassId;
 use super::pool::{PoolSlot, WorkerRoom};
-use super::record::{ProcessingPhase, QueuedAt, StateData};
+use super::record::{ProcessingPhase, QueuedAt, SchedulerTask, StateData};
 use super::transitions::is_queued;
 
 /// The cost of fetching an input, in microseconds, apart from its bytes.
@@ -25,6 +25,12 @@ pub(super) const FETCH_BYTES_PER_US: u64 = 500;
 /// placed.
 const LOOKED_AT_MAX: usize = 16;
 
+/// The largest number of common inputs of a root.
+const COMMON_INPUTS_MAX: usize = 4;
+
+/// The largest size of a common input, in bytes.
+const COMMON_BYTES_MAX: u64 = 1024 * 1024;
+
 /// The state that the choice of workers keeps between two tasks.
 #[derive(Debug, Default)]
 pub(super) struct PlacementScratch {
@@ -32,6 +38,8 @@ pub(super) struct PlacementScratch {
     cursor: usize,
     /// The input bytes of a task at each worker, indexed by slot. All are zero between uses.
     pub(super) bytes_at: Vec<u64>,
+    /// True if tasks with common inputs are no roots, as in records of protocol 6.
+    pub(super) follows_common_inputs: bool,
 }
 
 impl Board {
@@ -61,7 +69,8 @@ impl Board {
             self.parked.push(priority, task);
             return;
         }
-        let best = if record.inputs.is_empty() { None } else { self.best_worker(task) };
+        let best =
+            if record.inputs.is_empty() || self.has_only_common_inputs(task) { None } else { self.best_worker(task) };
         match best {
             None => {
                 self.jobs.set_state(task, StateData::Queued { at: QueuedAt::Roots });
@@ -77,6 +86,20 @@ impl Board {
                 self.due.with_room.push(slot);
             }
         }
+    }
+
+    /// True if the task takes only a few small inputs, each of which more than two tasks for each worker take.
+    fn has_only_common_inputs(&self, task: TaskId) -> bool {
+        let Some(job) = self.jobs.job(task.job).filter(|_| !self.placement.follows_common_inputs) else { return false };
+        let is_common = |input: &SchedulerTask| {
+            input.dependents_live as usize > DEPENDENTS_MAX.max(2 * self.pool.len())
+                && matches!(input.state, StateData::Memory { nbytes, .. } if nbytes <= COMMON_BYTES_MAX)
+        };
+        job.get(task.index).is_some_and(|record| {
+            record.part.is_none()
+                && record.inputs.len() <= COMMON_INPUTS_MAX
+                && record.inputs.iter().all(|input| job.get(*input).is_some_and(is_common))
+        })
     }
 
     /// True if a worker has room and an empty queue, and neither a root nor a task with requirements that it could run

@@ -1,6 +1,6 @@
 use super::env::{Env, inner, spec};
 use crate::ids::WorkerId;
-use crate::scheduler::TaskState;
+use crate::scheduler::{Event, TaskState};
 
 #[test]
 fn tasks_without_inputs_are_spread_over_the_idle_first() {
@@ -118,6 +118,40 @@ fn a_worker_that_runs_dry_takes_from_the_longest_queue() {
     assert_eq!(env.scheduler.processing_on(super::env::task(2)).unwrap().0, WorkerId(2));
     env.finish(2, 2, 1);
     env.expect(&["w2 < compute 7#1 (0@1)", "c0 < finished 2: 10 bytes at 2"]);
+}
+
+/// The task that a worker gets when task 1 has ended. Tasks 1 to `count` take one value, and the next takes task 1.
+fn next_after_the_first_of(mut env: Env, count: u32, nbytes: u64) -> String {
+    env.quietly(|env| {
+        env.scatter(0, nbytes, &[1]);
+        env.submit((1..=count).map(|index| spec(index, &[0])).collect());
+        env.submit(vec![spec(count + 1, &[1])]);
+    });
+    env.finish(1, 1, 1);
+    env.take().swap_remove(0)
+}
+
+fn one_worker() -> Env {
+    Env::with(&[1], |config| config.send_ahead = false)
+}
+
+#[test]
+fn begun_work_goes_before_tasks_that_take_only_a_common_input() {
+    assert_eq!(next_after_the_first_of(one_worker(), 20, 1_000), "w1 < compute 21#1 (1@1)");
+}
+
+#[test]
+fn an_input_that_is_large_or_that_few_take_is_not_common() {
+    for (count, nbytes) in [(20, 2_000_000), (10, 1_000)] {
+        assert_eq!(next_after_the_first_of(one_worker(), count, nbytes), "w1 < compute 3#1 (0@1)");
+    }
+}
+
+#[test]
+fn no_input_is_common_in_a_record_of_protocol_6() {
+    let mut env = one_worker();
+    env.event(Event::OfProtocol(6));
+    assert_eq!(next_after_the_first_of(env, 20, 1_000), "w1 < compute 3#1 (0@1)");
 }
 
 #[test]
