@@ -1,7 +1,8 @@
 """A call with its arguments, as it goes from a client to the process that runs it.
 
 The first piece of a call is the head below, the pickled function and the pickled arguments. The other pieces are the
-arguments' buffers. Futures among the arguments, however deep, are replaced by the numbers of the task's inputs.
+arguments' buffers. Futures among the arguments, however deep, are replaced by the numbers of the task's inputs. A large
+function for many calls is left out of them: it is the output of a task of its own, and their last input.
 """
 
 from __future__ import annotations
@@ -24,8 +25,10 @@ if TYPE_CHECKING:
     from starling._session import Task
 
 _HEAD: Final = struct.Struct("<BBBBI")
-"""Python's major and minor version, whether the function may be kept, 0, and the length of its pickle."""
+"""Python's major and minor version, whether the function may be kept, 0, and the length of its pickle, which is 0 if
+the function is an input."""
 _PYTHON: Final = sys.version_info[:2]
+_HEAD_ALONE: Final = _HEAD.pack(*_PYTHON, 0, 0, 0)
 _KEPT_MAX: Final = 512
 _KEPT_BYTES_MAX: Final = 64 * 1024
 _key_numbers: Iterator[int]
@@ -44,16 +47,28 @@ os.register_at_fork(after_in_child=_count_keys_anew)
 class PickledFunction:
     """A function for calls."""
 
-    __slots__ = ("_digest", "head", "name")
+    __slots__ = ("_digest", "head", "holder", "name")
 
     def __init__(self, name: str, pickled: bytes, may_be_kept: bool) -> None:
         self.name = name
         self.head = _HEAD.pack(*_PYTHON, may_be_kept, 0, len(pickled)) + pickled
         """The beginning of the first piece of its calls."""
+        self.holder: Task | None = None
+        """The task whose output is `head`, if the calls leave that out."""
         self._digest = hashlib.blake2b(pickled, digest_size=16)
 
+    def call(self, arguments: PickledCall) -> PickledCall:
+        """Turns what :func:`pickle_arguments` has made into a call of this function."""
+        pieces, inputs = arguments
+        if self.holder is None:
+            pieces[0] = self.head + pieces[0]
+        else:
+            pieces[0] = _HEAD_ALONE + pieces[0]
+            inputs.append(self.holder)
+        return arguments
+
     def key(self, pieces: Iterable[Buffer], inputs: Iterable[Task] = ()) -> str:
-        """A key that equal calls share."""
+        """A key that calls with equal arguments share."""
         digest = self._digest.copy()
         for piece in pieces:
             digest.update(piece)
@@ -134,14 +149,17 @@ class _Inputs(dict["Task", int]):
         return _input, (self.setdefault(future._task, len(self)),)
 
 
-def pickle_call(function: PickledFunction, args: Any, kwargs: Any, first: Iterable[Task] = ()) -> PickledCall:
-    """Pickles a call. The futures among its arguments become its inputs, and those in `first` the first ones."""
+def pickle_arguments(args: Any, kwargs: Any, first: Iterable[Task] = ()) -> PickledCall:
+    """Pickles a call's arguments. The futures among them become its inputs, and those in `first` the first ones."""
     inputs = _Inputs()
     for task in first:
         inputs[task] = len(inputs)
-    pieces = _pickles.dumps_with_futures((args, kwargs), inputs.reduce)
-    pieces[0] = function.head + pieces[0]
-    return pieces, list(inputs)
+    return _pickles.dumps_with_futures((args, kwargs), inputs.reduce), list(inputs)
+
+
+def pickle_call(function: PickledFunction, args: Any, kwargs: Any, first: Iterable[Task] = ()) -> PickledCall:
+    """Pickles a call, with inputs as in :func:`pickle_arguments`."""
+    return function.call(pickle_arguments(args, kwargs, first))
 
 
 def _input(number: int) -> Any:
@@ -178,8 +196,9 @@ def _function(head: bytes) -> Callable[..., Any]:
 def load_call(pieces: list[Buffer], inputs: list[Any]) -> tuple[Callable[..., Any], Any, Any]:
     """The function, its arguments and its keyword arguments. Uses the pieces up, and loads the inputs on first use."""
     call = pieces[0]
-    at = _HEAD.size + _HEAD.unpack_from(call)[-1]
-    head = bytes(call[:at])
+    length = _HEAD.unpack_from(call)[-1]
+    at = _HEAD.size + length
+    head = bytes(call[:at]) if length else _pickles.loads(inputs.pop().pieces())
     function = _kept.get(head)
     if function is None:
         function = _function(head)

@@ -66,6 +66,10 @@ LOCAL_DIRECTORY: Final = "STARLING_LOCAL_DIRECTORY"
 """The environment variable with the folder in which workers make their own ones."""
 _PRIORITY_MAX: Final = 2**31 - 1
 _NO_DEFAULT: Final = object()
+_HELD_BYTES_MIN: Final = 1024
+"""From this size on, the function of a `map` is sent once, and not with each call."""
+_HELD_CALLS_MIN: Final = 32
+"""The number of calls from which that is worth a task."""
 _SCATTERED_MIN: Final = 1024 * 1024
 """From this size on, a call's arguments go to a worker by themselves, and not through the scheduler."""
 
@@ -267,12 +271,10 @@ class Client:
         self, function: _calls.PickledFunction, args: Any, kwargs: Any, key: Any, pure: bool, options: bytes
     ) -> Future:
         self._session.check()
-        call = _calls.pickle_call(function, args, kwargs)
+        arguments = _calls.pickle_arguments(args, kwargs)
         if key is None:
-            if not pure:
-                return Future(self._send(function.new_key(), call, options), self)
-            key = function.key(*call)
-        return Future(self._session.find(key) or self._send(key, call, options), self)
+            key = function.key(*arguments) if pure else function.new_key()
+        return Future(self._session.find(key) or self._send(key, function.call(arguments), options), self)
 
     def _send(
         self,
@@ -314,6 +316,7 @@ class Client:
         if isinstance(key, str):
             function.name = key
         limit = _timeout_ms(task_timeout)
+        workers = [workers] if isinstance(workers, str) else list(workers or ())
         options = _options(workers, resources, retries, priority, allow_other_workers, function.name, timeout_ms=limit)
         calls = list(zip(*iterables, strict=False))
         keys: list[Any] = [None] * len(calls)
@@ -321,7 +324,15 @@ class Client:
             keys = list(key)
             if len(keys) != len(calls):
                 raise ValueError(f"there are {len(keys)} keys for {len(calls)} calls: give as many")
+        if len(function.head) >= _HELD_BYTES_MIN and len(calls) >= _HELD_CALLS_MIN:
+            self._hold(function, _options(workers, resources, retries, priority, allow_other_workers, "function"))
         return [self._submit(function, args, kwargs, own, pure, options) for args, own in zip(calls, keys, strict=True)]
+
+    def _hold(self, function: _calls.PickledFunction, options: bytes) -> None:
+        """Has a task return the function, which its calls then take as an input. Unlike a scattered value, that output
+        can be computed again."""
+        call = _calls.pickle_call(_calls.pickle_function(bytes), (function.head,), {})
+        function.holder = self._send(f"function-{function.name}", call, options, is_silent=True, is_listed=False)
 
     def scatter(
         self,
