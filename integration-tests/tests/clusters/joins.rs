@@ -167,6 +167,16 @@ async fn the_filter_of_a_join_or_a_sort_does_not_reach_another_column_of_the_sam
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_semi_join_does_not_give_the_filter_of_its_key_to_a_namesake_on_the_other_side() {
+    let tables = Tables::new().await;
+    tables.set("join_reordering = false").await;
+    // DataFusion's filters work only within a stage, so the files must not be split.
+    tables.set("repartition_file_min_size = 100000000").await;
+    let semi_join = "sale s RIGHT SEMI JOIN item i ON s.a = i.id AND s.id <> i.id";
+    tables.agree_on(&format!("SELECT count(*) FROM land JOIN ({semi_join}) ON land.id = i.id")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_join_that_drops_most_rows_comes_first_unless_the_order_is_kept() {
     let tables = Tables::new().await;
     let query = "SELECT sum(sale.x) FROM sale JOIN item ON sale.a = item.id JOIN shop ON item.b = shop.id
