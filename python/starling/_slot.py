@@ -99,16 +99,20 @@ class Slot:
         self._serve_calls(self._calls, is_main=True)
 
     def _receive(self) -> list[Frame] | None:
-        """Waits for frames of the node. The next task may have come ahead."""
-        if self._ahead is None:
+        """Waits for frames of the node. A task that has come ahead is taken only after all frames of the task before
+        it."""
+        if self._ahead is None or self._inputs:
             return self._connection.receive()
         while True:
-            try:
-                return _wire.take_message(self._ahead.fileno())
-            except BlockingIOError:
-                ready = self._either.poll()
-            if any(descriptor == self._connection.fileno() for descriptor, _ in ready):
+            # The connection is registered last, and so is looked at last.
+            descriptor, _ = self._either.poll()[-1]
+            if descriptor != self._ahead.fileno():
                 return self._connection.receive()
+            try:
+                return _wire.take_message(descriptor)
+            except BlockingIOError:
+                # The node has taken the task back.
+                continue
 
     def _serve_calls(self, calls: queue.SimpleQueue[_Call | None], is_main: bool) -> None:
         while True:

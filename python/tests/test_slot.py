@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import select
 import socket
 import struct
 import subprocess
@@ -14,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from waiting import until
 
 from starling import _calls, _pickles, _wire, get_client, rejoin, secede
 from starling._wire import Connection, Frame, Value
@@ -83,6 +85,44 @@ def test_tasks_that_came_ahead_run_in_order(node: Node) -> None:
         node.run_ahead(number, abs, -number)
     frames = [frame for _, frame in zip(range(3), node.frames(), strict=False)]
     assert [(frame.number, _pickles.loads(Value(frame.body).pieces())) for frame in frames] == [(2, 2), (3, 3), (4, 4)]
+
+
+def test_a_task_that_comes_ahead_runs_after_the_one_that_was_sent_before(node: Node, tmp_path: Path) -> None:
+    begun, go = tmp_path / "begun", tmp_path / "go"
+    node.run(1, pause, begun, go)
+    until(begun.exists)
+    node.run(2, abs, -2)
+    node.run_ahead(3, abs, -3)
+    go.touch()
+    frames = node.frames()
+    assert [next(frames).number for _ in range(3)] == [1, 2, 3]
+
+
+def pause(begun: Path, go: Path) -> None:
+    begun.touch()
+    until(go.exists)
+
+
+class FirstInput:
+    """In a call: the first input of its task."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _calls._input, (0,)
+
+
+def test_a_task_that_comes_ahead_does_not_get_the_inputs_of_another(node: Node) -> None:
+    frames = node.frames()
+    node.connection.put(_wire.RUN, 1, call(abs, -1))
+    node.connection.put(_wire.INPUT, 2, *_wire.encode(_pickles.dumps(-20)))
+    node.connection.flush()
+    assert next(frames).number == 1
+    node.run_ahead(3, abs, -3)
+    # The process would take that task meanwhile.
+    select.select([node.connection], [], [], 0.2)
+    node.run(2, abs, FirstInput())
+    ends = [next(frames) for _ in range(2)]
+    assert [(frame.kind, frame.number) for frame in ends] == [(_wire.RETURN, 2), (_wire.RETURN, 3)]
+    assert _pickles.loads(Value(ends[0].body).pieces()) == 20
 
 
 def use_the_cluster() -> None:
