@@ -42,12 +42,21 @@ KNOWN = {
     ),
     "expects a task's warning in the process of the test": (
         "test_array_cumreduction_axis",
+        "test_average_raises",
         "test_collection::test_head",
+        "test_files_per_partition",
         "test_nanquantile_all_nan",
     ),
     "expects a task to hold a lock of the test's process": ("test_from_array_with_lock",),
     "expects tuples from `get`, where clients give lists": ("test_from_array_no_asarray",),
-    "pickles futures outside of a task": ("test_collection::test_persist",),
+    "pickles futures outside of a task": ("test_collection::test_persist", "test_persist_with_fusion"),
+    "counts shuffles through files in a plan": (
+        "test_avoid_shuffle_on_top_of_lowered_shuffle",
+        "test_groupby_avoid_shuffle",
+        "test_merge_avoid_shuffle",
+        "test_merge_shuffle_if_different_order",
+        "test_shuffle_after_only_blockwise_merge",
+    ),
     "expects the size of a graph that shuffles through files": ("test_merge_combine_similar",),
     "counts calls in the process of the test": (
         "test_concat_loads_variables",
@@ -55,6 +64,8 @@ KNOWN = {
         "test_dataarray_pickle",
         "test_dataset_pickle",
         "test_from_array_getitem",
+        "test_from_map_column_projection",
+        "test_fusion_executes_only_once",
         "test_store_sources_unoptimized_nocompute",
         "test_bind",
         "test_checkpoint",
@@ -69,7 +80,13 @@ KNOWN = {
         "test_get_scheduler",
         "test_persist_array_bag",
     ),
-    "returns a generator": ("test_from_delayed_iterator",),
+    "returns a generator": (
+        "test_from_delayed_iterator",
+        "test_text::test_read_text",
+        "test_read_text_unicode_no_collection",
+    ),
+    "sends a function that cannot be pickled": ("test_frompyfunc",),
+    "reads files in the memory of the test's process": ("test_fsspec_to_parquet_filesystem_option",),
     "compares arrays that are no longer the same objects": ("test_repartition_partition_size_complex_dtypes",),
     "groups a bag as only shuffles through files can": (
         "test_groupby_with_indexer",
@@ -93,9 +110,11 @@ def _scheduler() -> Any:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Marks the known failures."""
+    """Marks the known failures, and skips the tests that reach other hosts."""
     reasons = {name: reason for reason, names in KNOWN.items() for name in names}
     for item in items:
+        if item.get_closest_marker("network"):
+            item.add_marker(pytest.mark.skip(reason="reaches another host"))
         name = getattr(item, "originalname", item.name)
         if reason := reasons.get(name) or reasons.get(f"{item.path.stem}::{name}"):
             item.add_marker(pytest.mark.xfail(reason=reason, strict=False))
