@@ -49,7 +49,11 @@ KNOWN = {
     ),
     "expects a task to hold a lock of the test's process": ("test_from_array_with_lock",),
     "expects tuples from `get`, where clients give lists": ("test_from_array_no_asarray",),
-    "pickles futures outside of a task": ("test_collection::test_persist", "test_persist_with_fusion"),
+    "pickles futures outside of a task": (
+        "test_collection::test_persist",
+        "test_datasets::test_persist",
+        "test_persist_with_fusion",
+    ),
     "counts shuffles through files in a plan": (
         "test_avoid_shuffle_on_top_of_lowered_shuffle",
         "test_groupby_avoid_shuffle",
