@@ -38,6 +38,23 @@ def test_a_cluster_logs_nothing_about_its_nodes(
     assert "worker-0" not in capfd.readouterr().err
 
 
+def has_huge_pages(pid: int) -> bool:
+    """True if the process asks for huge pages somewhere."""
+    lines = Path(f"/proc/{pid}/smaps").read_text().splitlines()
+    return any("hg" in line.split() for line in lines if line.startswith("VmFlags:"))
+
+
+@pytest.mark.skipif(not os.path.isdir("/sys/kernel/mm/transparent_hugepage"), reason="the system has no huge pages")
+def test_a_cluster_gets_huge_pages_once_it_has_much_data() -> None:
+    with Client(n_workers=1, threads_per_worker=1) as client:
+        pid = client.submit(os.getppid).result()
+        assert not has_huge_pages(pid)
+        # Larger values would be in shared memory.
+        kept = client.map(bytes, [200_000] * 300, pure=False)
+        wait(kept)
+        until(lambda: has_huge_pages(pid))
+
+
 def test_an_unknown_option_is_named() -> None:
     with pytest.raises(TypeError, match="no option n_wrokers"):
         Client(n_wrokers=2)

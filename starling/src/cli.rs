@@ -42,6 +42,8 @@ mod scheduler_file;
 mod serve;
 mod service_manager;
 mod settings;
+#[cfg(target_os = "linux")]
+mod small_pages;
 #[cfg(feature = "frame")]
 mod sql;
 mod ssh;
@@ -343,6 +345,8 @@ fn read_args(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Res
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     // Only here may there be no other thread yet.
     take_from_environment();
+    #[cfg(target_os = "linux")]
+    small_pages::use_until_heap_is_large();
     let args: Vec<OsString> = args.into_iter().collect();
     let (cli, matches) = match read_args(&args) {
         Ok(read) => read,

@@ -1,0 +1,92 @@
+//! Small pages for the heap of a process, as long as that is small.
+//!
+//! mimalloc asks Linux for huge pages, which make work on large data a tenth faster. But it spreads a small heap over
+//! about ten of them, so that an idle node would hold 20 MB that it does not use.
+
+use std::fs::{File, read_to_string};
+use std::io::{BufRead, BufReader};
+use std::ops::Range;
+use std::time::Duration;
+
+use rustix::mm::{Advice, madvise};
+
+/// The growth of the heap in KiB after which it gets huge pages.
+const LARGE_KIB: u64 = 32 * 1024;
+/// The time between two looks at the heap. What the process touches meanwhile gets small pages.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// Has the heap get small pages until it is large. The huge pages that it has by now stay, so call this early. Unlike a
+/// setting of the whole process, it does not reach the programs that tasks start.
+pub(super) fn use_until_heap_is_large() {
+    // Reading the whole file at once would take another huge page.
+    let Ok(smaps) = File::open("/proc/self/smaps").map(BufReader::new) else { return };
+    let pages = SmallPages(asked_for_huge(smaps));
+    if pages.0.is_empty() {
+        return;
+    }
+    pages.advise(Advice::LinuxNoHugepage);
+    let at_start = heap_kib().unwrap_or_default();
+    let watch = move || {
+        while heap_kib().is_some_and(|kib| kib < at_start + LARGE_KIB) {
+            std::thread::sleep(LOOK_EVERY);
+        }
+        drop(pages);
+    };
+    // Without the thread, the pages are huge again at once.
+    let _ = std::thread::Builder::new().name("small-pages".to_owned()).spawn(watch);
+}
+
+/// The addresses for which the allocator has asked for huge pages. They get these again when this is dropped.
+struct SmallPages(Vec<Range<usize>>);
+
+impl SmallPages {
+    #[allow(unsafe_code)]
+    fn advise(&self, size: Advice) {
+        for range in &self.0 {
+            // SAFETY: advice on the size of pages changes no byte, and fails if the addresses are not mapped any more.
+            let _ = unsafe { madvise(std::ptr::without_provenance_mut(range.start), range.len(), size) };
+        }
+    }
+}
+
+impl Drop for SmallPages {
+    fn drop(&mut self) {
+        self.advise(Advice::LinuxHugepage);
+    }
+}
+
+/// The mappings that have the flag `hg`, by the text of `/proc/self/smaps`.
+fn asked_for_huge(smaps: impl BufRead) -> Vec<Range<usize>> {
+    let address = |text: &str| usize::from_str_radix(text, 16).ok();
+    let mut mapping = None;
+    let mut asked = Vec::new();
+    for line in smaps.lines().map_while(Result::ok) {
+        let mut words = line.split_whitespace();
+        let first = words.next().unwrap_or_default();
+        if let Some((start, end)) = first.split_once('-') {
+            mapping = address(start).zip(address(end)).map(|(start, end)| start..end);
+        } else if first == "VmFlags:" && words.any(|flag| flag == "hg") {
+            asked.extend(mapping.take());
+        }
+    }
+    asked
+}
+
+/// The resident memory that belongs to no file.
+fn heap_kib() -> Option<u64> {
+    let status = read_to_string("/proc/self/status").ok()?;
+    status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?.split_whitespace().next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_mappings_with_the_flag_are_found() {
+        let smaps = "1000-3000 rw-p 00000000 00:00 0\nRss: 8 kB\nVmFlags: rd wr hg\n\
+                     3000-4000 r--p 00000000 fe:00 7 /a-b/hg\nVmFlags: rd nh\n\
+                     a000-f000 rw-p 00000000 00:00 0 [anon:heap]\nVmFlags: rd hg wr\n";
+        assert_eq!(asked_for_huge(smaps.as_bytes()), [0x1000..0x3000, 0xa000..0xf000]);
+    }
+}
