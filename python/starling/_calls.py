@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import itertools
 import os
+import pickle
 import struct
 import sys
 import threading
@@ -17,7 +18,7 @@ import types
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from starling import _pickles, _wire
+from starling import _functions, _pickles, _wire
 from starling._wire import Buffer, Value
 from starling.errors import VersionMismatch
 
@@ -76,9 +77,19 @@ class PickledFunction:
             digest.update(repr(task.key).encode())
         return f"{self.name}-{digest.hexdigest()}"
 
-    def new_key(self) -> str:
-        """A key that no other call has."""
-        return f"{self.name}-{next(_key_numbers):032x}"
+    def keys(self, pickles: Iterable[bytes]) -> list[str]:
+        """As :meth:`key` for each of several calls with plain arguments."""
+        keys = []
+        for pickled in pickles:
+            digest = self._digest.copy()
+            digest.update(pickled)
+            keys.append(f"{self.name}-{digest.hexdigest()}")
+        return keys
+
+    def new_keys(self, count: int) -> list[str]:
+        """Keys that no other call has."""
+        numbers = itertools.islice(_key_numbers, count)
+        return [f"{self.name}-{number.to_bytes(16, 'big').hex()}" for number in numbers]
 
 
 PickledCall: TypeAlias = tuple[list[Buffer], list["Task"]]
@@ -96,6 +107,8 @@ class Parts:
 
 def pickle_result(result: Any) -> tuple[list[Buffer], int]:
     """The pieces of a result, and the flags of its frame."""
+    if type(result) in _pickles.PLAIN:
+        return [pickle.dumps(result, 5)], 0
     if not isinstance(result, Parts):
         return _pickles.dumps(_dense(result)), 0
     parts = [_pickles.dumps(_dense(part)) for part in result.parts]
@@ -131,13 +144,10 @@ def pickle_function(function: Callable[..., Any]) -> PickledFunction:
     """Pickles a function. A closure is loaded anew for each task, since a task may change its variables."""
     if not callable(function):
         raise TypeError(f"the first argument is the function to call, and a {type(function).__qualname__} is none")
-    pieces = _pickles.dumps(function)
-    if len(pieces) > 1:
-        # A function has no place for buffers.
-        pieces = [_pickles.dumps_by_value(function)]
+    pickled = _functions.dumps(function)
     is_plain = isinstance(function, (types.FunctionType, types.BuiltinFunctionType, type))
-    may_be_kept = is_plain and not getattr(function, "__closure__", None) and len(pieces[0]) <= _KEPT_BYTES_MAX
-    return PickledFunction(name_of(function), bytes(pieces[0]), may_be_kept)
+    may_be_kept = is_plain and not getattr(function, "__closure__", None) and len(pickled) <= _KEPT_BYTES_MAX
+    return PickledFunction(name_of(function), pickled, may_be_kept)
 
 
 class _Inputs(dict["Task", int]):
@@ -204,7 +214,7 @@ def load_call(pieces: list[Buffer], inputs: list[Any]) -> tuple[Callable[..., An
         function = _function(head)
     pieces[0] = call[at:]
     if not inputs:
-        args, kwargs = _pickles.loads(pieces)
+        args, kwargs = pickle.loads(pieces[0]) if len(pieces) == 1 else _pickles.loads(pieces)
         return function, args, kwargs
     outer, _loading.inputs = _loading.inputs, inputs
     try:

@@ -49,7 +49,7 @@ class Datasets(MutableMapping[str, Any]):
         tasks: list[Task] = []
         # The first answer tells how many tasks the outputs need.
         while (count := self._ask("data_set", name, tasks=[task.number for task in tasks])) != len(tasks):
-            tasks = [self._session.new_task(f"dataset-{name}", is_listed=False) for _ in range(count)]
+            tasks = [self._session.new_task(f"dataset-{name}") for _ in range(count)]
         tasks[0].wait()
         pieces = tasks[0].fetch().pieces(self._session)
         _loading.client, _loading.tasks = self._client, tasks

@@ -7,12 +7,17 @@ import pickle
 import threading
 import types
 from collections import ChainMap
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 import cloudpickle
 
 from starling._wire import Buffer
+
+PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes))
+"""Types whose values cannot change, and have neither buffers nor code."""
+_PLAIN_BYTES_MAX: Final = 8 * 1024
+"""The largest size of a plain pickle, and the size at which a list of them is full."""
 
 
 class _Pickling(threading.local):
@@ -45,13 +50,17 @@ def dumps_by_value(value: object, buffer_callback: Callable[[pickle.PickleBuffer
     return file.getvalue()
 
 
+has_modules_by_value: Final[Callable[[], object]] = cloudpickle.list_registry_pickle_by_value
+"""True if the program has asked cloudpickle to send the code of some modules, which workers lack."""
+
+
 def dumps(value: object) -> list[Buffer]:
     """The pickle of a value and its buffers."""
     buffers: list[pickle.PickleBuffer] = []
     try:
         # Three times as fast as cloudpickle, which takes functions that other processes cannot import.
         head = pickle.dumps(value, 5, buffer_callback=buffers.append)
-        if head.find(b"__main__") < 0:
+        if head.find(b"__main__") < 0 and not has_modules_by_value():
             return _pieces(head, buffers) if buffers else [head]
     except MemoryError:
         raise
@@ -79,6 +88,28 @@ def dumps_with_futures(value: object, reduce_future: Callable[[Any], tuple[Any, 
         return dumps(value)
     finally:
         pickling.reduce_future = outer
+
+
+def dumps_plain(values: Iterable[object]) -> Iterator[list[bytes]]:
+    """The pickles that :func:`dumps` would make, in short lists. Ends before the first value that is large, or has
+    buffers, futures or code."""
+    pickles: list[bytes] = []
+    buffers: list[pickle.PickleBuffer] = []
+    room, keep = _PLAIN_BYTES_MAX, buffers.append
+    for value in () if has_modules_by_value() else values:
+        try:
+            pickled = pickle.dumps(value, 5, buffer_callback=keep)
+        except Exception:
+            break
+        if buffers or len(pickled) > _PLAIN_BYTES_MAX or pickled.find(b"__main__") >= 0:
+            break
+        pickles.append(pickled)
+        room -= len(pickled)
+        if room < 0:
+            yield pickles
+            pickles, room = [], _PLAIN_BYTES_MAX
+    if pickles:
+        yield pickles
 
 
 def loads(pieces: Sequence[Buffer]) -> Any:

@@ -13,10 +13,11 @@ import struct
 import threading
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from starling import _pickles, _wire, errors
+from starling._calls import PickledCall
 from starling._wire import Buffer, Connection, Frame, Value
 
 PENDING: Final = "pending"
@@ -27,6 +28,9 @@ LOST: Final = "lost"
 
 _SUBMIT: Final = struct.Struct("<II")
 _FAILED: Final = struct.Struct("<BI")
+_ENDS: Final = (_wire.VALUE, _wire.ENDED, _wire.FAILED)
+_SCATTERED_MIN: Final = 1024 * 1024
+"""From this size on, a call's arguments go to a worker by themselves, and not through the scheduler."""
 
 _sessions: weakref.WeakSet[Session] = weakref.WeakSet()
 
@@ -84,7 +88,12 @@ class Task:
         self._has_stale_end = False
 
     def __del__(self) -> None:
-        self._session._release(self.number, self.key)
+        # This runs at any moment and on any thread, so that it must take no lock.
+        session = self._session
+        session._by_number.pop(self.number, None)
+        session._gone.append(self.key)
+        if not session._is_forked and session._over is None:
+            session._connection.post(_wire.HEADER.pack(0, _wire.RELEASE, 0, 0, self.number))
 
     def when_done(self, callback: Callable[[], None]) -> None:
         """Calls `callback` once the task has ended: at once, or later on the thread that reads."""
@@ -120,9 +129,21 @@ class Task:
         self._session._connection.wake()
         return fetch
 
-    def _end(self, status: str, value: Value | None, failure: Failure | None) -> list[Callable[[], None]]:
+    def _take(self, kind: int, body: bytes, descriptor: int) -> Sequence[Callable[[], None]]:
+        """Takes news of the end, or the answer to a fetch. The lock and the result are as with :meth:`_end`."""
+        value = Value(body, descriptor) if kind == _wire.VALUE else None
+        failure = Failure.of(body) if kind == _wire.FAILED else None
+        if self._fetches and kind != _wire.ENDED:
+            self._fetches.popleft().arrive(value, failure)
+            return ()
+        if self._has_stale_end:
+            self._has_stale_end = False
+            return ()
+        return self._end(failure.status if failure else FINISHED, value, failure)
+
+    def _end(self, status: str, value: Value | None, failure: Failure | None) -> Sequence[Callable[[], None]]:
         """Records the end. The session's lock is held. Returns the callbacks to run without it."""
-        callbacks, self._callbacks = self._callbacks or [], None
+        callbacks, self._callbacks = self._callbacks or (), None
         self.status, self._value, self.failure = status, value, failure
         return callbacks
 
@@ -257,66 +278,89 @@ class Session:
     # Submitting.
 
     def submit(
-        self,
-        key: Any,
-        pieces: Sequence[Buffer],
-        inputs: Sequence[Task],
-        options: bytes = b"",
-        is_silent: bool = False,
-        is_listed: bool = True,
+        self, key: Any, call: PickledCall, options: bytes = b"", is_silent: bool = False, is_listed: bool = True
     ) -> Task:
         """Submits a call without waiting. If it is listed, :meth:`find` finds it."""
+        pieces, inputs = call
+        if sum(map(len, pieces)) >= _SCATTERED_MIN:
+            # The scheduler takes only small calls. This one becomes the task's last input.
+            pieces, inputs = [], [*inputs, self.scatter(f"call-{key}", pieces, is_listed=False)]
+        before = _SUBMIT.pack(len(options), len(inputs)) + options
+        if inputs:
+            before += self._numbers_of(inputs)
+        task = self.new_task(key)
+        self._connection.send(*_wire.value_frame(_wire.SUBMIT, task.number, pieces, is_silent * _wire.SILENT, before))
+        # Only now, or Ctrl-C could leave a task to be found that was never sent.
+        if is_listed:
+            self.name(key, task)
+        return task
+
+    def submit_all(self, calls: Mapping[Any, bytes], head: bytes, inputs: Sequence[Task], options: bytes) -> list[Task]:
+        """As :meth:`submit` for small calls by their keys. Each has one piece, which consists of `head` and its own
+        bytes."""
+        before = _SUBMIT.pack(len(options), len(inputs)) + options + self._numbers_of(inputs)
+        numbers = list(itertools.islice(self._numbers, len(calls)))
+        tasks = list(map(Task, itertools.repeat(self), numbers, calls))
+        references = list(map(weakref.ref, tasks))
+        with self._lock:
+            self._by_number.update(zip(numbers, references, strict=True))
+            if self._over is not None:
+                for task in tasks:
+                    task._end(self._over.status, None, self._over)
+        self._connection.send(_wire.value_frames(_wire.SUBMIT, before, head, zip(numbers, calls.values(), strict=True)))
+        with self._lock:
+            self._forget_gone()
+            self._by_key.update(zip(calls, references, strict=True))
+        return tasks
+
+    def _numbers_of(self, inputs: Sequence[Task]) -> bytes:
         for place in inputs:
             if place._session is not self:
                 raise ValueError(f"{place.key} is a future of another client: get its result and pass that")
-            if isinstance(place, Released):
+            if type(place) is Released:
                 raise errors.FutureCancelledError(f"{place.key} was released: submit it again")
-        task = self.new_task(key, is_listed)
-        block, descriptor = _wire.encode(pieces)
-        numbers = struct.pack(f"<{len(inputs)}Q", *[place.number for place in inputs]) if inputs else b""
-        body = _SUBMIT.pack(len(options), len(inputs)) + options + numbers + block
-        self._connection.send(_wire.SUBMIT, task.number, body, descriptor, _wire.SILENT if is_silent else 0)
-        return task
+        return struct.pack(f"<{len(inputs)}Q", *[place.number for place in inputs])
 
     def scatter(self, key: Any, pieces: Sequence[Buffer], options: bytes = b"", is_listed: bool = True) -> Task:
         """Puts a value on workers without waiting."""
-        task = self.new_task(key, is_listed)
-        block, descriptor = _wire.encode(pieces)
-        body = b"".join([_SUBMIT.pack(len(options), 0), options, block])
-        self._connection.send(_wire.SCATTER, task.number, body, descriptor)
+        task = self.new_task(key)
+        before = _SUBMIT.pack(len(options), 0) + options
+        self._connection.send(*_wire.value_frame(_wire.SCATTER, task.number, pieces, 0, before))
+        if is_listed:
+            self.name(key, task)
         return task
 
     def query(self, query: bytes) -> Task:
         """Runs a query without waiting. Its value has one piece: the rows."""
-        task = self.new_task("query", False)
+        task = self.new_task("query")
         self._connection.put(_wire.QUERY, task.number, query)
         self._connection.wake()
         return task
 
-    def new_task(self, key: Any, is_listed: bool) -> Task:
+    def new_task(self, key: Any) -> Task:
         """A task with a new number, of which the cluster has not heard yet."""
         self.check()
         task = Task(self, next(self._numbers), key)
-        reference = weakref.ref(task)
         with self._lock:
+            self._by_number[task.number] = weakref.ref(task)
             if self._over is not None:
                 task._end(self._over.status, None, self._over)
-            self._by_number[task.number] = reference
-            if is_listed:
-                self._by_key[key] = reference
-            while self._gone:
-                self._forget(self._gone.popleft())
+            if self._gone:
+                self._forget_gone()
         return task
-
-    def _forget(self, key: Any) -> None:
-        reference = self._by_key.get(key)
-        if reference is not None and reference() is None:
-            del self._by_key[key]
 
     def name(self, key: Any, task: Task) -> None:
         """Lets :meth:`find` find the task by this key."""
         with self._lock:
             self._by_key[key] = weakref.ref(task)
+
+    def _forget_gone(self) -> None:
+        """Removes the keys of the tasks that are gone. The lock is held."""
+        by_key, gone = self._by_key, self._gone
+        while gone:
+            reference = by_key.get(key := gone.popleft())
+            if reference is not None and reference() is None:
+                del by_key[key]
 
     def find(self, key: Any) -> Task | None:
         """The task of this key, if a future of it exists. Cancelled tasks do not count."""
@@ -324,11 +368,15 @@ class Session:
         task = None if reference is None else reference()
         return None if task is None or task.status in (CANCELLED, LOST) else task
 
+    def find_all(self, keys: Iterable[Any]) -> dict[Any, Task]:
+        """The tasks that :meth:`find` finds for these keys."""
+        return {key: task for key in keys if key in self._by_key and (task := self.find(key))}
+
     def listed(self) -> dict[Any, Task]:
         """The tasks that :meth:`find` finds, by their keys."""
         with self._lock:
             keys = list(self._by_key)
-        return {key: task for key in keys if (task := self.find(key))}
+        return self.find_all(keys)
 
     def cancel(self, tasks: Sequence[Task]) -> None:
         """Cancels tasks and all that need them. Does not wait."""
@@ -350,14 +398,6 @@ class Session:
             for task in tasks:
                 task.status, task._value, task.failure = PENDING, None, None
         self.ask("retry", tasks=[task.number for task in tasks])
-
-    def _release(self, number: int, key: Any) -> None:
-        # Called by a finalizer, at any moment and on any thread: takes no lock.
-        self._by_number.pop(number, None)
-        self._gone.append(key)
-        if not self._is_forked and self._over is None:
-            self._connection.put(_wire.RELEASE, number)
-            self._connection.wake()
 
     # Asking.
 
@@ -408,35 +448,19 @@ class Session:
     def handle(self, frames: Sequence[Frame]) -> None:
         """Takes frames for clients, and passes over all others."""
         callbacks: list[Callable[[], None]] = []
-        for frame in frames:
-            if frame.kind == _wire.ANSWER:
-                with self._lock:
-                    question = self._asked.pop(frame.number, None)
-                    if question is not None:
-                        question._arrive(frame.body)
-                if question is not None:
-                    question._return()
-                continue
-            reference = self._by_number.get(frame.number)
-            task = None if reference is None else reference()
-            if task is not None and frame.kind in (_wire.VALUE, _wire.ENDED, _wire.FAILED):
-                with self._lock:
-                    callbacks += self._take(task, frame)
-            elif frame.descriptor >= 0:
-                os.close(frame.descriptor)
+        with self._lock:
+            for kind, _, number, body, descriptor in frames:
+                reference = self._by_number.get(number)
+                task = None if reference is None else reference()
+                if task is not None and kind in _ENDS:
+                    callbacks += task._take(kind, body, descriptor)
+                elif kind == _wire.ANSWER and (question := self._asked.pop(number, None)):
+                    question._arrive(body)
+                    callbacks.append(question._return)
+                elif descriptor >= 0:
+                    os.close(descriptor)
         for callback in callbacks:
             callback()
-
-    def _take(self, task: Task, frame: Frame) -> list[Callable[[], None]]:
-        value = Value(frame.body, frame.descriptor) if frame.kind == _wire.VALUE else None
-        failure = Failure.of(frame.body) if frame.kind == _wire.FAILED else None
-        if task._fetches and frame.kind != _wire.ENDED:
-            task._fetches.popleft().arrive(value, failure)
-            return []
-        if task._has_stale_end:
-            task._has_stale_end = False
-            return []
-        return task._end(failure.status if failure else FINISHED, value, failure)
 
     def lose(self, text: str) -> None:
         """Ends the session: whatever has not ended fails with this text."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import io
 import json
 import os
 import platform
@@ -59,8 +60,8 @@ _is_forked = False
 """True in a process that a task has forked."""
 
 
-_Call: TypeAlias = tuple[Frame, list[Any]]
-"""A call that came from the node, and its inputs."""
+_Call: TypeAlias = tuple[int, Value, list[Any]]
+"""A task that came from the node: its number, its call and its inputs."""
 
 
 class Slot:
@@ -79,7 +80,7 @@ class Slot:
         self._free = 0
         self._client: Client | None = None
         # The node puts the next tasks here while one runs. It does not wait for this socket, and neither may we.
-        self._ahead: socket.socket | None = None
+        self._ahead: io.FileIO | None = None
         self._either = select.poll()
         self._profiles: socket.socket | None = None
         self.worker = Worker({})
@@ -90,29 +91,33 @@ class Slot:
         self._connection.put(_wire.HELLO, 0, json.dumps(hello).encode())
         self._connection.flush()
         while self._calls is None:
-            frames = self._receive()
-            if frames is None:
+            if self._ahead is not None and self._is_next(self._ahead):
+                self._run_ahead(self._ahead)
+            elif frames := self._connection.receive():
+                self._run_sent(frames)
+            else:
                 return
-            for frame in frames:
-                if call := self._take(frame):
-                    self._run(call)
         self._serve_calls(self._calls, is_main=True)
 
-    def _receive(self) -> list[Frame] | None:
-        """Waits for frames of the node. A task that has come ahead is taken only after all frames of the task before
-        it."""
-        if self._ahead is None or self._inputs:
-            return self._connection.receive()
-        while True:
-            # The connection is registered last, and so is looked at last.
-            descriptor, _ = self._either.poll()[-1]
-            if descriptor != self._ahead.fileno():
-                return self._connection.receive()
-            try:
-                return _wire.take_message(descriptor)
-            except BlockingIOError:
-                # The node has taken the task back.
-                continue
+    def _is_next(self, ahead: io.FileIO) -> bool:
+        """Waits for the node. True if the next task has come ahead, and all frames of the task before it are read."""
+        # The connection is registered last, and so is looked at last.
+        return not self._inputs and self._either.poll()[-1][0] == ahead.fileno()
+
+    def _run_sent(self, frames: list[Frame]) -> None:
+        """Takes frames of the connection, and runs the tasks among them."""
+        for frame in frames:
+            if call := self._take(frame):
+                self._connection.write(*self._run(*call))
+
+    def _run_ahead(self, ahead: io.FileIO) -> None:
+        """Runs tasks that have come ahead, as long as there are some. The node may have taken all back."""
+        message = ahead.read(_wire.MESSAGE_BYTES_MAX)
+        while message:
+            frame, descriptor = self._run(*_wire.task_of(message))
+            # Before the node hears of this end, it sends no task by the connection. So that needs no look.
+            message = ahead.read(_wire.MESSAGE_BYTES_MAX) if self._calls is None else b""
+            self._connection.write(frame, descriptor)
 
     def _serve_calls(self, calls: queue.SimpleQueue[_Call | None], is_main: bool) -> None:
         while True:
@@ -127,22 +132,24 @@ class Slot:
                     self._free -= 1
                 if call is None:
                     return calls.put(None)
-                self._run(call)
+                self._connection.write(*self._run(*call))
+                # It may have shared memory.
+                del call
 
     def _take(self, frame: Frame) -> _Call | None:
         """Takes a frame of the node. Returns a call once it is there with its inputs."""
-        if frame.kind == _wire.RUN:
-            inputs, self._inputs = self._inputs, []
-            return frame, inputs
         if frame.kind == _wire.INPUT:
             self._inputs.append(Value(frame.body, frame.descriptor))
+        elif frame.kind == _wire.RUN:
+            inputs, self._inputs = self._inputs, []
+            return frame.number, Value(frame.body, frame.descriptor), inputs
         elif frame.kind == _wire.HELLO:
             self.worker = Worker(json.loads(frame.body))
         elif frame.kind == _wire.PROFILE:
             self._profiles = socket.socket(fileno=frame.descriptor)
             _profile.start(self._profiles, _called)
         elif frame.kind == _wire.AHEAD:
-            self._ahead = socket.socket(fileno=frame.descriptor)
+            self._ahead = io.FileIO(frame.descriptor)
             for connection in (self._ahead, self._connection):
                 self._either.register(connection.fileno(), select.POLLIN)
         elif frame.kind == _wire.CANCEL:
@@ -154,22 +161,22 @@ class Slot:
                         self._client._session.interrupt(thread)
         return None
 
-    def _run(self, call: _Call) -> None:
-        (_, _, number, body, descriptor), inputs = call
+    def _run(self, number: int, call: Value, inputs: list[Any]) -> tuple[bytes, int]:
+        """Runs a task on this thread. Returns the frame that tells of its end, and the frame's descriptor."""
         thread = threading.get_ident()
         self._running[thread] = number
         # Until the function is known, the time goes into loading it with its arguments.
         _called[thread] = _calls.load_call
         try:
-            pieces, flags = _run(Value(body, descriptor), inputs, thread)
-            body, descriptor = _wire.encode(pieces)
-            self._connection.put(_wire.RETURN, number, body, descriptor, flags)
+            pieces, flags = _run(call, inputs, thread)
+            return _wire.value_frame(_wire.RETURN, number, pieces, flags)
         except BaseException as error:
             text, pickled = errors.pack(_with_advice(error))
             told = text.encode(errors="replace")[: 8 * 1024]
-            self._connection.put(_wire.RAISED, number, struct.pack("<I", len(told)) + told + pickled)
-        del self._running[thread], _called[thread]
-        self._connection.flush()
+            body = struct.pack("<I", len(told)) + told + pickled
+            return _wire.HEADER.pack(len(body), _wire.RAISED, 0, 0, number) + body, -1
+        finally:
+            del self._running[thread], _called[thread]
 
     def forked(self) -> None:
         """In a child that a task has forked: lets go of the sockets, which belong to the parent."""

@@ -79,7 +79,7 @@ def watch(session: Session) -> None:
                 session.cancel([asked.pop(address)])
             for address in names.keys() - asked.keys():
                 options = _options([address], None, None, _PRIORITY_MAX, False, "versions")
-                task = asked[address] = session.submit(f"versions-{address}", *call, options, is_listed=False)
+                task = asked[address] = session.submit(f"versions-{address}", call, options, is_listed=False)
                 call_when_done(task, functools.partial(compare, names[address], task))
             another = Question(session, "wait_for_workers", {"count": len(names) + 1})
             try:

@@ -63,15 +63,17 @@ BODY_MAX: Final = 32 * 1024 * 1024
 """The largest body of a frame in bytes."""
 SHARED_MIN: Final = 256 * 1024
 """From this size on, a value goes through shared memory and not through the socket."""
+MESSAGE_BYTES_MAX: Final = 32 * 1024
+"""The largest size of the frames of a task that comes ahead."""
 _ONE_PIECE: Final = struct.Struct("<IQ")
 """The number of pieces, 1, and the length of that one."""
 _ONE_PIECE_BYTES: Final = _ONE_PIECE.size
+_ONE_PIECE_FRAME: Final = struct.Struct(HEADER.format + _ONE_PIECE.format[1:])
+"""The beginning of a frame whose body is a value of one piece."""
 _IN_BODY: Final = 2**64 - 1
 """In place of an offset in shared memory: the piece is in the frame's body."""
 _ALIGNMENT: Final = 64
 _READ_BYTES: Final = 256 * 1024
-_MESSAGE_BYTES_MAX: Final = 32 * 1024
-_NO_DESCRIPTORS: Final[deque[int]] = deque()
 _MAPPINGS_MAX: Final = 4096
 _QUEUED_MAX: Final = 64 * 1024 * 1024
 _IOV_MAX: Final = 512
@@ -116,7 +118,7 @@ class Connection:
         """Queues a frame, and with it the descriptor, which is closed once it is sent. Takes no lock, since finalizers
         call it."""
         if len(body) > BODY_MAX:
-            raise ValueError(f"a message of {len(body)} bytes is too long: the limit is {BODY_MAX}")
+            raise _too_long(len(body))
         frame = HEADER.pack(len(body), kind, descriptor >= 0, flags, number) + body
         self._queued_bytes += len(frame)
         self._queue.append((frame, descriptor))
@@ -134,10 +136,16 @@ class Connection:
             self._is_woken = True
             self._wake.put(True)
 
-    def send(self, kind: int, number: int, body: bytes, descriptor: int, flags: int = 0) -> None:
-        """Has the writer thread write a frame. Waits while too much is queued."""
-        self.put(kind, number, body, descriptor, flags)
-        self.wake()
+    def post(self, frame: bytes, descriptor: int = -1) -> None:
+        """As :meth:`put` and :meth:`wake`, for frames with their headers."""
+        self._queued_bytes += len(frame)
+        self._queue.append((frame, descriptor))
+        if not self._is_woken:
+            self.wake()
+
+    def send(self, frame: bytes, descriptor: int = -1) -> None:
+        """As :meth:`post`. Waits while too much is queued."""
+        self.post(frame, descriptor)
         while self._queued_bytes > _QUEUED_MAX and not self._is_over:
             self._has_room.clear()
             self.wake()
@@ -156,6 +164,14 @@ class Connection:
         finally:
             self._is_over = True
             self._has_room.set()
+
+    def write(self, frame: bytes, descriptor: int) -> None:
+        """As :meth:`put` and :meth:`flush`, for a frame with its header."""
+        if self._queue or descriptor >= 0:
+            self._queue.append((frame, descriptor))
+            return self.flush()
+        with self._writing:
+            self._socket.sendall(frame)
 
     def flush(self) -> None:
         """Writes the queue on this thread."""
@@ -205,9 +221,8 @@ class Connection:
             if not count:
                 return None
             self._received += self._chunk[:count]
-            with memoryview(self._received) as data:
-                frames, end = _frames(data, self._descriptors)
-            if frames:
+            if _has_frame(self._received):
+                frames, end = _frames(bytes(self._received), self._descriptors)
                 del self._received[:end]
                 return frames
 
@@ -225,12 +240,28 @@ class Connection:
         return self._socket.fileno()
 
 
-def take_message(descriptor: int) -> list[Frame]:
-    """The frames of the next message in a socket for datagrams. Raises `BlockingIOError` if there is none."""
-    return _frames(os.read(descriptor, _MESSAGE_BYTES_MAX), _NO_DESCRIPTORS)[0]
+def task_of(message: bytes) -> tuple[int, Value, list[Value]]:
+    """The number, the call and the inputs of a task that has come ahead."""
+    inputs: list[Value] = []
+    at = 0
+    while True:
+        length, kind, _, _, number = HEADER.unpack_from(message, at)
+        at += _HEADER_BYTES + length
+        value = Value(message[at - length : at])
+        if kind == RUN:
+            return number, value, inputs
+        inputs.append(value)
 
 
-def _frames(data: bytes | memoryview, descriptors: deque[int]) -> tuple[list[Frame], int]:
+def _has_frame(data: bytearray) -> bool:
+    """True if the first frame is complete, or can be refused already."""
+    if len(data) < _HEADER_BYTES:
+        return False
+    length: int = HEADER.unpack_from(data)[0]
+    return _HEADER_BYTES + length <= len(data) or length > BODY_MAX
+
+
+def _frames(data: bytes, descriptors: deque[int]) -> tuple[list[Frame], int]:
     """The complete frames at the beginning of the data, and the place where they end."""
     frames: list[Frame] = []
     at, end = 0, len(data)
@@ -243,7 +274,7 @@ def _frames(data: bytes | memoryview, descriptors: deque[int]) -> tuple[list[Fra
         if has_descriptor and not descriptors:
             raise ProtocolError("a message came without its shared memory")
         at = body + length
-        fields = kind, flags, number, bytes(data[body:at]), descriptors.popleft() if has_descriptor else -1
+        fields = kind, flags, number, data[body:at], descriptors.popleft() if has_descriptor else -1
         # Twice as fast as `Frame(*fields)`.
         frames.append(tuple.__new__(Frame, fields))
     return frames, at
@@ -265,6 +296,32 @@ def encode(pieces: Sequence[Buffer]) -> tuple[bytes, int]:
     _memory.check_room(sum(lengths))
     offsets = itertools.accumulate((length + -length % _ALIGNMENT for length in lengths[:-1]), initial=0)
     return head + struct.pack(f"<{len(pieces)}Q", *offsets), _share(pieces)
+
+
+def value_frame(
+    kind: int, number: int, pieces: Sequence[Buffer], flags: int = 0, before: bytes = b""
+) -> tuple[bytes, int]:
+    """A frame whose body is `before` and a value, and the descriptor of the value's shared memory, or -1."""
+    if len(pieces) == 1 and (length := len(pieces[0])) < SHARED_MIN and not before:
+        return _ONE_PIECE_FRAME.pack(_ONE_PIECE_BYTES + length, kind, 0, flags, number, 1, length) + pieces[0], -1
+    block, descriptor = encode(pieces)
+    length = len(before) + len(block)
+    if length > BODY_MAX:
+        raise _too_long(length)
+    return HEADER.pack(length, kind, descriptor >= 0, flags, number) + before + block, descriptor
+
+
+def value_frames(kind: int, before: bytes, head: bytes, tails: Iterable[tuple[int, bytes]]) -> bytes:
+    """As :func:`value_frame` for each number with its tail. Each value is one small piece: `head` and the tail."""
+    pack = struct.Struct(f"{HEADER.format}{len(before)}s{_ONE_PIECE.format[1:]}{len(head)}s").pack
+    piece = len(head)
+    body = len(before) + _ONE_PIECE_BYTES + piece
+    frames = [pack(body + len(tail), kind, 0, 0, at, before, 1, piece + len(tail), head) + tail for at, tail in tails]
+    return b"".join(frames)
+
+
+def _too_long(length: int) -> ValueError:
+    return ValueError(f"a message of {length} bytes is too long: the limit is {BODY_MAX}")
 
 
 def _share(pieces: Sequence[Buffer]) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import functools
+import itertools
 import json
 import math
 import os
@@ -70,8 +71,6 @@ _HELD_BYTES_MIN: Final = 1024
 """From this size on, the function of a `map` is sent once, and not with each call."""
 _HELD_CALLS_MIN: Final = 32
 """The number of calls from which that is worth a task."""
-_SCATTERED_MIN: Final = 1024 * 1024
-"""From this size on, a call's arguments go to a worker by themselves, and not through the scheduler."""
 
 
 class LocalCluster:
@@ -270,26 +269,12 @@ class Client:
     def _submit(
         self, function: _calls.PickledFunction, args: Any, kwargs: Any, key: Any, pure: bool, options: bytes
     ) -> Future:
-        self._session.check()
+        session = self._session
+        session.check()
         arguments = _calls.pickle_arguments(args, kwargs)
         if key is None:
-            key = function.key(*arguments) if pure else function.new_key()
-        return Future(self._session.find(key) or self._send(key, function.call(arguments), options), self)
-
-    def _send(
-        self,
-        key: Any,
-        call: _calls.PickledCall,
-        options: bytes = b"",
-        is_silent: bool = False,
-        is_listed: bool = True,
-    ) -> Task:
-        pieces, inputs = call
-        if sum(map(len, pieces)) >= _SCATTERED_MIN:
-            # The scheduler takes only small calls. This one becomes the task's last input.
-            inputs = [*inputs, self._session.scatter(f"call-{key}", pieces, is_listed=False)]
-            pieces = []
-        return self._session.submit(key, pieces, inputs, options, is_silent, is_listed)
+            key = function.key(*arguments) if pure else function.new_keys(1)[0]
+        return Future(session.find(key) or session.submit(key, function.call(arguments), options), self)
 
     def map(
         self,
@@ -326,13 +311,36 @@ class Client:
                 raise ValueError(f"there are {len(keys)} keys for {len(calls)} calls: give as many")
         if len(function.head) >= _HELD_BYTES_MIN and len(calls) >= _HELD_CALLS_MIN:
             self._hold(function, _options(workers, resources, retries, priority, allow_other_workers, "function"))
-        return [self._submit(function, args, kwargs, own, pure, options) for args, own in zip(calls, keys, strict=True)]
+        has_keys = key is not None and not isinstance(key, str)
+        futures = [] if has_keys else self._submit_plain(function, calls, kwargs, pure, options)
+        for at in range(len(futures), len(calls)):
+            futures.append(self._submit(function, calls[at], kwargs, keys[at], pure, options))
+        return futures
+
+    def _submit_plain(
+        self, function: _calls.PickledFunction, calls: Iterable[Any], kwargs: Any, pure: bool, options: bytes
+    ) -> list[Future]:
+        """Submits the first calls, as long as their arguments are plain. That takes a third of the time."""
+        session = self._session
+        session.check()
+        (head,), inputs = function.call(([b""], []))
+        futures: list[Future] = []
+        if len(head) >= _HELD_BYTES_MIN:
+            return futures
+        for pickles in _pickles.dumps_plain(zip(calls, itertools.repeat(kwargs))):
+            keys = function.keys(pickles) if pure else function.new_keys(len(pickles))
+            tasks = session.find_all(keys)
+            new = {key: pickled for key, pickled in zip(keys, pickles, strict=True) if key not in tasks}
+            tasks.update(zip(new, session.submit_all(new, bytes(head), inputs, options), strict=True))
+            futures += [Future(tasks[key], self) for key in keys]
+        return futures
 
     def _hold(self, function: _calls.PickledFunction, options: bytes) -> None:
         """Has a task return the function, which its calls then take as an input. Unlike a scattered value, that output
         can be computed again."""
         call = _calls.pickle_call(_calls.pickle_function(bytes), (function.head,), {})
-        function.holder = self._send(f"function-{function.name}", call, options, is_silent=True, is_listed=False)
+        key = f"function-{function.name}"
+        function.holder = self._session.submit(key, call, options, is_silent=True, is_listed=False)
 
     def scatter(
         self,
@@ -388,14 +396,13 @@ class Client:
         found: list[Future] = []
         collect(futures, found)
         fetches = {}
-        for future in found:
-            future._task.wait()
-            if future._task.failure is not None:
-                if errors == "raise":
-                    raise future._task.failure.exception()
-            elif future not in fetches:
-                fetches[future] = future._task.fetch()
-        results = {future: fetch.load(self._session) for future, fetch in fetches.items()}
+        for task in dict.fromkeys([future._task for future in found]):
+            task.wait()
+            if task.failure is None:
+                fetches[task] = task.fetch()
+            elif errors == "raise":
+                raise task.failure.exception()
+        results = {task: fetch.load(self._session) for task, fetch in fetches.items()}
         return _replace(futures, results)
 
     def cancel(
@@ -672,10 +679,10 @@ def _label_only(label: str) -> bytes:
     return json.dumps({"label": label}).encode()
 
 
-def _replace(futures: Any, results: Mapping[Future, Any]) -> Any:
+def _replace(futures: Any, results: Mapping[Task, Any]) -> Any:
     """The nested collection with results in place of futures. Those without a result are left out."""
     if isinstance(futures, Future):
-        return results.get(futures)
+        return results.get(futures._task)
     if isinstance(futures, dict):
         return {key: _replace(value, results) for key, value in futures.items() if _has(value, results)}
     if isinstance(futures, (list, tuple, set, frozenset)):
@@ -688,8 +695,8 @@ def _replace(futures: Any, results: Mapping[Future, Any]) -> Any:
     return futures
 
 
-def _has(value: Any, results: Mapping[Future, Any]) -> bool:
-    return not isinstance(value, Future) or value in results
+def _has(value: Any, results: Mapping[Task, Any]) -> bool:
+    return not isinstance(value, Future) or value._task in results
 
 
 _clients: weakref.WeakSet[Client] = weakref.WeakSet()

@@ -143,7 +143,7 @@ def _submit(
         arguments = {name: _argument(value) for name, value in taken.items()}
         call = _calls.pickle_call(function, (*args, arguments), {}, split)
         options = options_of(key, [parts[0].number, parts[0].of, len(split)] if parts else None)
-        return client._send(key, call, options, key not in told, is_listed=False)
+        return session.submit(key, call, options, key not in told, is_listed=False)
 
     try:
         for key in _in_order(culled, wanted - done.keys()):

@@ -12,6 +12,7 @@ import dask
 import numpy as np
 import pandas as pd
 import pytest
+from submitted import on_submit
 from waiting import until
 
 import starling
@@ -169,9 +170,8 @@ def shuffled() -> Any:
 
 def submitted(client: Client, collection: Any, monkeypatch: pytest.MonkeyPatch) -> int:
     """The number of tasks that computing this takes."""
-    calls = []
-    send = client._send
-    monkeypatch.setattr(client, "_send", lambda *args, **options: (calls.append(1), send(*args, **options))[1])
+    calls: list[bytes] = []
+    on_submit(client, monkeypatch, calls.append)
     collection.compute()
     return len(calls)
 

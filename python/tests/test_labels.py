@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+import struct
 
 import pytest
+from submitted import on_submit
 
 from starling import Client
 
@@ -14,13 +15,12 @@ from starling import Client
 def labels(client: Client, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The labels of all tasks that the client submits from now on."""
     found: list[str] = []
-    send = client._send
 
-    def listen(key: Any, call: Any, options: bytes = b"", *others: Any, **named: Any) -> Any:
-        found.append(json.loads(options)["label"])
-        return send(key, call, options, *others, **named)
+    def note(body: bytes) -> None:
+        (length,) = struct.unpack_from("<I", body)
+        found.append(json.loads(body[8 : 8 + length])["label"])
 
-    monkeypatch.setattr(client, "_send", listen)
+    on_submit(client, monkeypatch, note)
     return found
 
 

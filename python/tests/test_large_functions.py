@@ -5,11 +5,11 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
+from submitted import on_submit
 
-from starling import Client, _wire
+from starling import Client
 
 CALLS = range(40)
 
@@ -27,15 +27,9 @@ def test_each_call_has_the_function_as_it_was_sent(client: Client, nbytes: int) 
 
 def test_the_function_is_sent_once(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     sent: list[int] = []
-    send = client._send
-
-    def listen(key: Any, call: Any, *others: Any, **named: Any) -> Any:
-        sent.append(_wire.nbytes(call[0]))
-        return send(key, call, *others, **named)
-
-    monkeypatch.setattr(client, "_send", listen)
+    on_submit(client, monkeypatch, lambda body: sent.append(len(body)))
     client.gather(client.map(adding(50_000), CALLS))
-    assert sum(sent) < 60_000
+    assert 50_000 < sum(sent) < 60_000
 
 
 def test_its_calls_take_futures(client: Client) -> None:

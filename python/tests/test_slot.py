@@ -129,11 +129,12 @@ def use_the_cluster() -> None:
     get_client()
 
 
-def test_a_process_with_a_client_leaves_what_comes_ahead(node: Node) -> None:
-    node.run(1, use_the_cluster)
+@pytest.mark.parametrize("run", [Node.run, Node.run_ahead])
+def test_a_process_with_a_client_leaves_what_comes_ahead(node: Node, run: Callable[..., None]) -> None:
+    run(node, 1, use_the_cluster)
+    node.run_ahead(2, abs, -2)
     frames = node.frames()
     assert [next(frames).kind for _ in range(2)] == [_wire.RELEASE, _wire.RETURN]
-    node.run_ahead(2, abs, -2)
     node.run(3, abs, -3)
     assert next(frames).number == 3
 

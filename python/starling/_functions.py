@@ -1,0 +1,120 @@
+"""The pickles of functions, which are kept as long as the functions do not change.
+
+A function of the program itself is pickled with its code, and with the global variables that it uses. That takes
+several times as long as the rest of a small task. A look at all that the pickle is made of takes little time.
+"""
+
+from __future__ import annotations
+
+import functools
+import operator
+import sys
+import types
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from starling import _pickles
+
+_KEPT_MAX: Final = 256
+_KEPT_BYTES_MAX: Final = 64 * 1024
+_PARTS_MAX: Final = 250
+"""The number of parts from which a function counts as changing. Python has one object for each smaller number."""
+_OF_MODULE: Final = ("__name__", "__package__", "__path__", "__file__")
+"""The global variables that each pickle has."""
+_IMPORTED: Final = (type, types.FunctionType, types.BuiltinFunctionType)
+_MISSING: Final = object()
+
+
+class _Kept(NamedTuple):
+    parts: list[Any]
+    modules: int
+    """The number of imported modules. A pickle names those submodules that the function may use."""
+    pickled: bytes
+
+
+_kept: dict[types.CodeType, _Kept] = {}
+
+
+def dumps(function: Callable[..., Any]) -> bytes:
+    """The pickle of a function as it is now."""
+    parts = _Parts()
+    if type(function) is not types.FunctionType or _pickles.has_modules_by_value() or not parts.add(function):
+        return _dumps(function)
+    kept = _kept.get(function.__code__)
+    if kept is None or kept.modules != len(sys.modules) or not parts.are(kept.parts):
+        kept = _Kept(parts.found, len(sys.modules), _dumps(function))
+        # Another thread may have changed a variable meanwhile.
+        after = _Parts()
+        if len(kept.pickled) <= _KEPT_BYTES_MAX and after.add(function) and after.are(kept.parts):
+            if len(_kept) >= _KEPT_MAX:
+                _kept.clear()
+            _kept[function.__code__] = kept
+    return kept.pickled
+
+
+def _dumps(function: Callable[..., Any]) -> bytes:
+    pieces = _pickles.dumps(function)
+    # A function has no place for buffers.
+    return bytes(pieces[0]) if len(pieces) == 1 else _pickles.dumps_by_value(function)
+
+
+class _Parts:
+    """The objects that a pickle is made of. None of them can change, so that the same ones give the same pickle."""
+
+    __slots__ = ("_places", "found")
+
+    def __init__(self) -> None:
+        self.found: list[Any] = []
+        # The places where functions and their namespaces were first found, by their ids.
+        self._places: dict[int, int] = {}
+
+    def are(self, others: list[Any]) -> bool:
+        return len(self.found) == len(others) and all(map(operator.is_, self.found, others))
+
+    def add(self, value: Any) -> bool:
+        """Adds the parts of a value. False if it may change."""
+        kind = type(value)
+        if len(self.found) >= _PARTS_MAX:
+            return False
+        if kind in _pickles.PLAIN or value is _MISSING or _is_imported(value):
+            self.found.append(value)
+            return True
+        if kind is types.FunctionType:
+            return self._add_function(value)
+        if kind is tuple or kind is types.GenericAlias or kind is types.UnionType:
+            items = value if kind is tuple else (getattr(value, "__origin__", None), *value.__args__)
+            self.found += kind, len(items)
+            return all(map(self.add, items))
+        return False
+
+    def _add_function(self, function: types.FunctionType) -> bool:
+        if function.__closure__ or function.__dict__:
+            return False
+        found, variables = self.found, function.__globals__
+        at = len(found)
+        first = self._places.setdefault(id(function), at)
+        found += function.__code__, first, self._places.setdefault(id(variables), at)
+        if first != at:
+            return True
+        found += function.__name__, function.__qualname__
+        values = [function.__module__, function.__doc__, function.__defaults__]
+        for named in (function.__kwdefaults__, function.__annotations__):
+            values.append(tuple(named.items()) if named else None)
+        values += [variables.get(name, _MISSING) for name in _names(function.__code__)]
+        return all(map(self.add, values))
+
+
+def _is_imported(value: Any) -> bool:
+    """True for a module, class or function of which a pickle has only the name."""
+    if type(value) is types.ModuleType:
+        return sys.modules.get(value.__name__) is value
+    if not issubclass(type(value), _IMPORTED) or value.__module__ == "__main__":
+        return False
+    return getattr(sys.modules.get(value.__module__), value.__qualname__, None) is value
+
+
+@functools.lru_cache(_KEPT_MAX)
+def _names(code: types.CodeType) -> tuple[str, ...]:
+    """The names of the global variables that the code may use."""
+    inner = (name for each in code.co_consts if isinstance(each, types.CodeType) for name in _names(each))
+    return tuple(dict.fromkeys([*_OF_MODULE, *code.co_names, *inner]))

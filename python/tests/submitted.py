@@ -1,0 +1,24 @@
+"""The calls that a client sends."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+
+import pytest
+
+from starling import Client, _wire
+
+
+def on_submit(client: Client, monkeypatch: pytest.MonkeyPatch, note: Callable[[bytes], None]) -> None:
+    """Calls `note` with the body of each `SUBMIT` that the client sends from now on."""
+    connection = client._session._connection
+    send = connection.send
+
+    def listen(data: bytes, descriptor: int = -1) -> None:
+        for frame in _wire._frames(data, deque([descriptor]))[0]:
+            if frame.kind == _wire.SUBMIT:
+                note(frame.body)
+        send(data, descriptor)
+
+    monkeypatch.setattr(connection, "send", listen)
