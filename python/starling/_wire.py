@@ -8,7 +8,6 @@ from __future__ import annotations
 import array
 import contextlib
 import errno
-import fcntl
 import itertools
 import mmap
 import os
@@ -21,7 +20,7 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
-from starling import _memory
+from starling import _memfd, _memory
 
 PROTOCOL: Final = 1
 
@@ -326,7 +325,7 @@ def _too_long(length: int) -> ValueError:
 
 def _share(pieces: Sequence[Buffer]) -> int:
     """Writes the pieces into shared memory that nobody can change afterwards."""
-    descriptor = os.memfd_create("starling", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    descriptor = _memfd.create()
     try:
         batch: list[Buffer] = []
         for piece in pieces:
@@ -337,8 +336,7 @@ def _share(pieces: Sequence[Buffer]) -> int:
                 _write_all(descriptor, batch)
                 batch = []
         _write_all(descriptor, batch)
-        seals = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
-        fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, seals)
+        _memfd.seal(descriptor)
     except BaseException:
         os.close(descriptor)
         raise

@@ -112,7 +112,7 @@ def test_a_failure_reaches_the_tasks_that_need_it(client: Client) -> None:
 
 
 def test_a_result_that_cannot_be_sent_says_so(client: Client) -> None:
-    with pytest.raises(TypeError, match=r"the result of allocate_lock.*cannot be sent"):
+    with pytest.raises(TypeError, match=r"the result of (allocate_)?lock.*cannot be sent"):
         client.submit(threading.Lock).result()
 
 

@@ -5,11 +5,14 @@ from __future__ import annotations
 import os
 import socket
 import struct
+import subprocess
+import sys
+from pathlib import Path
 
 import numpy as np
 import pytest
 
-from starling import _pickles, _wire
+from starling import _memfd, _pickles, _wire
 from starling._wire import Connection, Value
 
 
@@ -36,7 +39,7 @@ def test_frames_come_in_their_order() -> None:
 
 
 def test_a_descriptor_comes_with_its_own_frame() -> None:
-    frames = received((_wire.HELLO, 1, b"", -1), (_wire.VALUE, 2, b"", os.memfd_create("x")), (_wire.ASK, 3, b"", -1))
+    frames = received((_wire.HELLO, 1, b"", -1), (_wire.VALUE, 2, b"", _memfd.create()), (_wire.ASK, 3, b"", -1))
     assert [frame.descriptor >= 0 for frame in frames] == [False, True, False]
 
 
@@ -51,6 +54,20 @@ def test_shared_memory_cannot_be_changed() -> None:
     _, descriptor = _wire.encode([bytes(1 << 20)])
     with pytest.raises(PermissionError):
         os.write(descriptor, b"x")
+
+
+def test_shared_memory_needs_nothing_that_the_python_of_conda_lacks() -> None:
+    script = """
+import fcntl, os
+for module in (os, fcntl):
+    for name in dir(module):
+        if name.startswith(("memfd", "MFD_", "F_SEAL", "F_ADD_SEALS")):
+            delattr(module, name)
+from starling import _wire
+pieces = [b"a" * 300_000]
+assert _wire.Value(*_wire.encode(pieces)).pieces() == pieces
+"""
+    subprocess.run([sys.executable, "-c", script], cwd=Path(__file__).parent.parent, check=True)
 
 
 def test_a_frame_that_is_too_long_is_refused() -> None:
