@@ -21,6 +21,9 @@ _THRESHOLD_OF_DASK: Final = 4
 _THRESHOLD_WANTED: Final = 16
 """Dask rechunks in several steps if one would cut more pieces than this for each block. Here the pieces are no tasks,
 while each step copies the whole array. A program's own threshold stays."""
+_HIDDEN: Final = "admin.traceback.shorten"
+_OWN_FRAMES: Final = r"starling[\\/](client|dask|_settings)\.py"
+"""Dask leaves the frames of these files out of the tracebacks of tasks, as it does with its own."""
 
 _lock = threading.Lock()
 _wanted: dict[str, Any] = {}
@@ -46,6 +49,8 @@ def _make() -> None:
 
     dask.base.named_schedulers.setdefault("starling", _Scheduler())
     with _lock:
+        if (hidden := dask.config.get(_HIDDEN, None)) and _OWN_FRAMES not in hidden:
+            dask.config.set({_HIDDEN: [*hidden, _OWN_FRAMES]})
         for name in _made.keys() - _wanted.keys():
             made, before = _made.pop(name)
             if dask.config.get(name, None) == made:

@@ -33,6 +33,12 @@ def add(a: Any, b: Any) -> Any:
     return a + b
 
 
+def test_a_traceback_goes_from_the_program_to_its_task() -> None:
+    with pytest.raises(TypeError) as raised:
+        dask.delayed(add)(1, "a").compute()
+    assert [entry.name for entry in raised.traceback[1:]] == ["compute", "compute", "add"]
+
+
 def test_an_array_is_computed() -> None:
     assert da.arange(100, chunks=7).sum().compute() == 4950
 
