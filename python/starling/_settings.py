@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 import threading
 import types
@@ -24,6 +25,8 @@ while each step copies the whole array. A program's own threshold stays."""
 _HIDDEN: Final = "admin.traceback.shorten"
 _OWN_FRAMES: Final = r"starling[\\/](client|dask|_settings)\.py"
 """Dask leaves the frames of these files out of the tracebacks of tasks, as it does with its own."""
+_VARIABLE_BYTES_MAX: Final = 120 * 1024
+"""Linux starts no program with a variable that is much longer."""
 
 _lock = threading.Lock()
 _wanted: dict[str, Any] = {}
@@ -42,6 +45,25 @@ def want(scheduler: Client | None, has_clients: bool) -> None:
             sys.meta_path.insert(0, _finder)
     if sys.modules.get("dask") is not None:
         _make()
+
+
+def for_tasks() -> dict[str, str]:
+    """The environment variables that give other processes the program's settings of Dask, if it has imported that."""
+    config = sys.modules.get("dask.config")
+    if config is None:
+        return {}
+    # A task that computes a collection does so by itself, and objects such as clients cannot be sent.
+    settings = {name: value for name, value in config.config.items() if name != "scheduler" and _is_json(value)}
+    text = config.serialize(settings)
+    return {"DASK_INTERNAL_INHERIT_CONFIG": text} if len(text) <= _VARIABLE_BYTES_MAX else {}
+
+
+def _is_json(value: Any) -> bool:
+    try:
+        json.dumps(value)
+    except (TypeError, ValueError):
+        return False
+    return True
 
 
 def _make() -> None:

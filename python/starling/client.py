@@ -111,6 +111,7 @@ class LocalCluster:
             arguments += ["--resources", ",".join(f"{name}={amount}" for name, amount in resources.items())]
         # The tasks can import what this program can.
         environment = {"PYTHONPATH": os.pathsep.join(path or os.getcwd() for path in sys.path)}
+        environment |= _settings.for_tasks()
         if local_directory is not None:
             os.makedirs(local_directory, exist_ok=True)
             environment["TMPDIR"] = os.path.abspath(local_directory)

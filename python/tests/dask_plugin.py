@@ -13,7 +13,7 @@ import pytest
 
 from starling import Client
 
-# Tests that no cluster of other processes can pass, by the reason. A name that several modules have follows its own.
+# Tests that cannot pass here, by the reason. A name that several modules have follows its module or package.
 KNOWN = {
     "looks into the process of the tasks": (
         "test_bag_with_single_callable",
@@ -45,6 +45,7 @@ KNOWN = {
         "test_average_raises",
         "test_collection::test_head",
         "test_files_per_partition",
+        "test_head_npartitions_warn",
         "test_nanquantile_all_nan",
     ),
     "expects a task to hold a lock of the test's process": ("test_from_array_with_lock",),
@@ -77,7 +78,24 @@ KNOWN = {
         "test_wait_on_many",
         "test_wait_on_one",
     ),
-    "expects values in place of futures": ("test_custom_collection", "test_persist_delayed_custom_key"),
+    "expects values in place of futures": (
+        "test_composite_expr_persist_rebuilds_collection",
+        "test_custom_collection",
+        "test_persist_delayed_custom_key",
+        "test_persist_shorten_traceback",
+    ),
+    "expects a setting of the test's process in its tasks": (
+        "test_disk_shuffle_with_unknown_compression",
+        "test_process_initializer",
+    ),
+    "prints the settings, among which the client is": ("test_config_list",),
+    "expects the frames of Dask's own scheduler": ("test_compute_shorten_traceback[processes]",),
+    "needs an object to be the same after it was pickled": ("test_filter_isna", "test_register_extension_type"),
+    "fails without a cluster, too: as root, or unless arrays are expressions": (
+        "test_collect_yaml_permission_errors",
+        "_array_expr::test_blockwise",
+        "test_is_dask_collection_doesnt_materialize",
+    ),
     "looks at what Dask hands to its own scheduler": ("test_compute_no_opt",),
     "tests which of Dask's schedulers is chosen": (
         "test_compute_array_bag",
@@ -120,5 +138,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if item.get_closest_marker("network"):
             item.add_marker(pytest.mark.skip(reason="reaches another host"))
         name = getattr(item, "originalname", item.name)
-        if reason := reasons.get(name) or reasons.get(f"{item.path.stem}::{name}"):
+        names = (name, item.name, f"{item.path.stem}::{name}", f"{item.path.parents[1].name}::{name}")
+        if reason := next(filter(None, map(reasons.get, names)), None):
             item.add_marker(pytest.mark.xfail(reason=reason, strict=False))

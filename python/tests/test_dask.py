@@ -39,6 +39,12 @@ def test_a_traceback_goes_from_the_program_to_its_task() -> None:
     assert [entry.name for entry in raised.traceback[1:]] == ["compute", "compute", "add"]
 
 
+def test_tasks_of_a_local_cluster_have_the_settings_of_the_program() -> None:
+    with dask.config.set({"array.chunk-size": "3 MiB", "own": object()}), Client(set_as_default=False) as own:
+        found = own.submit(lambda: [dask.config.get(name, None) for name in ("array.chunk-size", "own", "scheduler")])
+        assert found.result() == ["3 MiB", None, None]
+
+
 def test_an_array_is_computed() -> None:
     assert da.arange(100, chunks=7).sum().compute() == 4950
 
