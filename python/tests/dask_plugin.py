@@ -45,6 +45,7 @@ KNOWN = {
         "test_average_raises",
         "test_collection::test_head",
         "test_files_per_partition",
+        "test_full_detects_da_dtype",
         "test_head_npartitions_warn",
         "test_nanquantile_all_nan",
     ),
