@@ -23,6 +23,8 @@ pub use client::cluster::{
 };
 pub use client::cluster_error::ClusterError;
 pub use client::coordination;
+#[doc(hidden)]
+pub use client::job::{EndListener, TaskEnd};
 pub use client::node_client::CurrentNode;
 pub use client::report::ReportError;
 pub use client::spawning::{ActorEnv, ActorsError, BoxError, RemoteActor, Snapshot, SpawnError, Spawning};

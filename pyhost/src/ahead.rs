@@ -1,14 +1,10 @@
 //! The next tasks of a process, which it has before it is free for them.
 //!
-//! Each lies in a socket as one message, with its inputs. The process takes the next message when its task has ended.
-//! Until then this side can take it back: both read from the same end of the socket, and the system gives a message to
-//! one of them. So a task that is taken back does not run there as well. The process may take a message
-//! between two that this side takes, so messages are told apart by their numbers.
+//! Each lies in a [`Tray`] as one message, with its inputs. The process takes the next message when its task has ended.
+//! Until then this side can take it back, and then the task does not run there as well.
 
 use std::collections::VecDeque;
 use std::io;
-use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixDatagram;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -16,14 +12,14 @@ use starling_core::ids::{Attempt, TaskId};
 use starling_runtime::executor::TakesAhead;
 use starling_runtime::task::TaskArgs;
 
-use crate::frame::Kind;
 use crate::process::Process;
-use crate::socket::append;
+use crate::socket::{append, task_frames};
 use crate::task::arguments;
+use crate::tray::{Ticket, Tray, TrayFiles};
 use crate::value::PyValue;
 
 /// The largest number of tasks that a process has ahead.
-const TASKS_MAX: usize = 64;
+const TASKS_MAX: usize = 256;
 /// The largest size of the values of such a task. The way of a larger one takes little of its time.
 const VALUES_BYTES_MAX: usize = 16 * 1024;
 /// The largest size of a message, which has some bytes more for each value.
@@ -37,15 +33,11 @@ const READ_TOGETHER_MIN: u32 = 16;
 /// The tasks that a process has ahead.
 pub(crate) struct Ahead {
     process: Weak<Process>,
-    /// The end where messages are put in.
-    own: UnixDatagram,
-    /// The end where the process takes them out.
-    its: UnixDatagram,
     given: Mutex<Given>,
 }
 
-#[derive(Default)]
 struct Given {
+    tray: Tray,
     /// The tasks that their thread has not come to, in the order in which they run. The last ones have not begun.
     tasks: VecDeque<GivenTask>,
     /// True once the process takes no more.
@@ -53,9 +45,23 @@ struct Given {
 }
 
 impl Given {
-    /// True if this is the message of a task in the list. For any other one, a thread waits already.
-    fn lists(&self, message: &[u8]) -> bool {
-        self.tasks.iter().any(|given| given.is_in(message))
+    /// True if this is the ticket of a task in the list. For any other one, a thread waits already.
+    fn lists(&self, ticket: Ticket) -> bool {
+        self.tasks.iter().any(|given| given.ticket == ticket)
+    }
+
+    /// Removes the tasks whose tickets were taken back, and returns them.
+    fn split_off(&mut self, tickets: &[Ticket]) -> Vec<(TaskId, Attempt)> {
+        let awaited: Vec<Ticket> = tickets.iter().copied().take_while(|ticket| !self.lists(*ticket)).collect();
+        // There is room for them, since they were there before.
+        let _ = self.tray.write_tickets(&awaited);
+        // Both lists have the same order.
+        let mut tickets = tickets[awaited.len()..].iter().peekable();
+        let (back, begun): (VecDeque<GivenTask>, VecDeque<GivenTask>) = std::mem::take(&mut self.tasks)
+            .into_iter()
+            .partition(|task| self.is_over || tickets.next_if_eq(&&task.ticket).is_some());
+        self.tasks = begun;
+        back.into_iter().map(|given| (given.task, given.attempt)).collect()
     }
 }
 
@@ -64,24 +70,15 @@ struct GivenTask {
     attempt: Attempt,
     /// Its number in the process.
     number: u64,
-}
-
-impl GivenTask {
-    /// True if the first frame of this message has the task's number.
-    fn is_in(&self, message: &[u8]) -> bool {
-        message.get(8..16) == Some(&self.number.to_le_bytes()[..])
-    }
+    ticket: Ticket,
 }
 
 impl Ahead {
-    /// A place for the tasks of this process, and the end of the socket that the process has to get.
-    pub(crate) fn new(process: &Arc<Process>) -> io::Result<(Ahead, OwnedFd)> {
-        let (own, its) = UnixDatagram::pair()?;
-        own.set_nonblocking(true)?;
-        // The process has this setting, too, since it belongs to the end of the socket.
-        its.set_nonblocking(true)?;
-        let for_process = OwnedFd::from(its.try_clone()?);
-        Ok((Ahead { process: Arc::downgrade(process), own, its, given: Mutex::default() }, for_process))
+    /// A place for the tasks of this process, and the files that the process has to get.
+    pub(crate) fn new(process: &Arc<Process>) -> io::Result<(Ahead, TrayFiles)> {
+        let (tray, files) = Tray::new()?;
+        let given = Mutex::new(Given { tray, tasks: VecDeque::new(), is_over: false });
+        Ok((Ahead { process: Arc::downgrade(process), given }, files))
     }
 
     fn given(&self) -> MutexGuard<'_, Given> {
@@ -92,6 +89,11 @@ impl Ahead {
     pub(crate) fn has_room(&self) -> bool {
         let given = self.given();
         !given.is_over && given.tasks.len() < TASKS_MAX
+    }
+
+    /// Lets the process have the tasks that were [taken](TakesAhead::take) for it. After an error they can be given back.
+    pub(crate) fn hand_over(&self) -> io::Result<()> {
+        self.given().tray.hand_over()
     }
 
     /// True if the process has tasks that their thread has not come to.
@@ -119,22 +121,20 @@ impl Ahead {
         given.tasks.drain(..=at).next_back().map(|given| given.number)
     }
 
-    /// Gives the process no more tasks. Returns the message of the task that its thread has come to, if the process has
-    /// not taken it.
-    pub(crate) fn end(&self) -> Option<Vec<u8>> {
+    /// Frees the messages of the tasks that their thread has come to. The last of these tasks has ended.
+    pub(crate) fn free_ended(&self) {
         let mut given = self.given();
-        given.is_over = true;
-        self.take_messages().into_iter().rfind(|message| !given.lists(message))
+        let oldest = given.tasks.front().map(|given| given.ticket);
+        given.tray.free_before(oldest);
     }
 
-    /// Takes the messages out that the process has not taken.
-    fn take_messages(&self) -> Vec<Vec<u8>> {
-        let mut buffer = vec![0; MESSAGE_BYTES_MAX];
-        let mut messages = Vec::new();
-        while let Ok(length) = self.its.recv(&mut buffer) {
-            messages.push(buffer[..length].to_vec());
-        }
-        messages
+    /// Gives the process no more tasks. Returns the message of the task that its thread has come to, if the process has
+    /// not taken it.
+    pub(crate) fn end(&self) -> io::Result<Option<Vec<u8>>> {
+        let mut given = self.given();
+        given.is_over = true;
+        let left = given.tray.take_back().into_iter().rfind(|ticket| !given.lists(*ticket));
+        left.map(|ticket| given.tray.message(ticket)).transpose()
     }
 }
 
@@ -145,25 +145,15 @@ impl TakesAhead for Ahead {
         let number = process.number_task();
         let Some(message) = message(number, &call, &inputs) else { return false };
         let mut given = self.given();
-        let is_taken = !given.is_over && self.own.send(&message).is_ok();
-        if is_taken {
-            given.tasks.push_back(GivenTask { task, attempt, number });
-        }
-        is_taken
+        let Some(ticket) = (!given.is_over).then(|| given.tray.put(&message)).flatten() else { return false };
+        given.tasks.push_back(GivenTask { task, attempt, number, ticket });
+        true
     }
 
     fn give_back(&self) -> Vec<(TaskId, Attempt)> {
         let mut given = self.given();
-        let messages = if given.is_over { Vec::new() } else { self.take_messages() };
-        for message in messages.iter().filter(|message| !given.lists(message)) {
-            // There is room for it, since it was there before.
-            let _ = self.own.send(message);
-        }
-        let (back, begun): (VecDeque<GivenTask>, VecDeque<GivenTask>) = std::mem::take(&mut given.tasks)
-            .into_iter()
-            .partition(|task| given.is_over || messages.iter().any(|message| task.is_in(message)));
-        given.tasks = begun;
-        back.into_iter().map(|given| (given.task, given.attempt)).collect()
+        let tickets = if given.is_over { Vec::new() } else { given.tray.take_back() };
+        given.split_off(&tickets)
     }
 }
 
@@ -174,10 +164,7 @@ fn message(number: u64, call: &PyValue, inputs: &[Arc<PyValue>]) -> Option<Vec<u
         return None;
     }
     let mut message = Vec::with_capacity(nbytes + 256);
-    for input in inputs {
-        append(&mut message, Kind::Input, number, &[], Some(input)).ok()?;
-    }
-    append(&mut message, Kind::Run, number, &[], Some(call)).ok()?;
+    task_frames(call, inputs, |kind, body, value| append(&mut message, kind, number, body, value).map(drop)).ok()?;
     (message.len() <= MESSAGE_BYTES_MAX).then_some(message)
 }
 
@@ -194,12 +181,12 @@ mod tests {
         (TaskId::new(JobId(1), index), Attempt(1))
     }
 
-    /// A process that was given three tasks, and the end of the socket where it takes them out.
-    fn with_three_tasks() -> (Arc<Process>, Ahead, UnixDatagram) {
+    /// A process that was given three tasks, and the files by which it takes them.
+    fn with_three_tasks() -> (Arc<Process>, Ahead, TrayFiles) {
         with_tasks(3)
     }
 
-    fn with_tasks(count: u32) -> (Arc<Process>, Ahead, UnixDatagram) {
+    fn with_tasks(count: u32) -> (Arc<Process>, Ahead, TrayFiles) {
         let child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
         let process = Arc::new(Process::new(child, NodeId::default()));
         let (ahead, its) = Ahead::new(&process).unwrap();
@@ -208,11 +195,12 @@ mod tests {
             let (task, attempt) = task(index);
             assert!(ahead.take(task, attempt, &mut TaskArgs::new(&payload, Vec::new()).unwrap()));
         }
-        (process, ahead, its.into())
+        ahead.hand_over().unwrap();
+        (process, ahead, its)
     }
 
-    fn take_one(its: &UnixDatagram) {
-        its.recv(&mut [0; MESSAGE_BYTES_MAX]).unwrap();
+    fn take_one(its: &TrayFiles) {
+        its.take().unwrap();
     }
 
     #[test]
@@ -225,11 +213,9 @@ mod tests {
     #[test]
     fn a_task_that_the_process_takes_between_two_others_stays_there() {
         let (_process, ahead, _its) = with_three_tasks();
-        let messages = ahead.take_messages();
-        for at in [0, 2] {
-            ahead.own.send(&messages[at]).unwrap();
-        }
-        assert_eq!(ahead.give_back(), [task(0), task(2)]);
+        let mut given = ahead.given();
+        let tickets = given.tray.take_back();
+        assert_eq!(given.split_off(&[tickets[0], tickets[2]]), [task(0), task(2)]);
     }
 
     #[test]
@@ -245,7 +231,7 @@ mod tests {
     fn a_process_that_has_ended_gives_all_tasks_back() {
         let (_process, ahead, its) = with_three_tasks();
         take_one(&its);
-        ahead.end();
+        ahead.end().unwrap();
         assert_eq!(ahead.give_back().len(), 3);
     }
 
@@ -254,7 +240,15 @@ mod tests {
         let (_process, ahead, its) = with_three_tasks();
         ahead.come_to(task(0).0, task(0).1).unwrap();
         take_one(&its);
-        assert_eq!(ahead.end(), None);
+        assert_eq!(ahead.end().unwrap(), None);
+    }
+
+    #[test]
+    fn the_message_of_a_task_that_has_not_begun_at_the_end_is_left() {
+        let (_process, ahead, its) = with_three_tasks();
+        let number = ahead.come_to(task(1).0, task(1).1).unwrap();
+        take_one(&its);
+        assert_eq!(ahead.end().unwrap(), message(number, &PyValue::default(), &[]));
     }
 
     #[test]
@@ -266,7 +260,7 @@ mod tests {
     #[test]
     fn a_process_that_has_ended_takes_no_task() {
         let (_process, ahead, _its) = with_three_tasks();
-        ahead.end();
+        ahead.end().unwrap();
         assert!(!ahead.has_room());
     }
 }

@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 use crate::error::HostError;
 
 /// The version of the protocol.
-pub(crate) const PROTOCOL: u32 = 1;
+pub(crate) const PROTOCOL: u32 = 2;
 /// The length of a frame's header in bytes.
 pub(crate) const HEADER_BYTES: usize = 16;
 /// The largest body in bytes.
@@ -33,9 +33,13 @@ pub(crate) enum Kind {
     Failed = 10,
     Answer = 11,
     Query = 12,
+    /// Several small calls that differ only in their ends.
+    SubmitAll = 13,
+    /// The outputs of several tasks.
+    Values = 14,
     Input = 16,
     Run = 17,
-    /// Brings a slot the socket for its next tasks.
+    /// Brings a slot the pipe with the tickets for its next tasks.
     Ahead = 18,
     Return = 19,
     Raised = 20,
@@ -43,10 +47,14 @@ pub(crate) enum Kind {
     GoesOn = 22,
     /// Brings a slot the socket for profiles. On that one, a question or its answer.
     Profile = 23,
+    /// Brings a slot the memory with its next tasks.
+    Tray = 24,
+    /// Several inputs.
+    Inputs = 25,
 }
 
 impl Kind {
-    const ALL: [Kind; 20] = [
+    const ALL: [Kind; 24] = [
         Kind::Hello,
         Kind::Submit,
         Kind::Scatter,
@@ -59,6 +67,8 @@ impl Kind {
         Kind::Failed,
         Kind::Answer,
         Kind::Query,
+        Kind::SubmitAll,
+        Kind::Values,
         Kind::Input,
         Kind::Run,
         Kind::Ahead,
@@ -67,6 +77,8 @@ impl Kind {
         Kind::Waits,
         Kind::GoesOn,
         Kind::Profile,
+        Kind::Tray,
+        Kind::Inputs,
     ];
 
     fn of(byte: u8) -> Option<Kind> {
@@ -137,6 +149,12 @@ pub(crate) fn take_u32(body: &mut Bytes) -> Result<u32, HostError> {
 /// Takes a number of 8 bytes from the front of a body.
 pub(crate) fn take_u64(body: &mut Bytes) -> Result<u64, HostError> {
     body.try_get_u64_le().map_err(|_| too_short())
+}
+
+/// The numbers of 8 bytes of which these bytes consist.
+pub(crate) fn numbers(bytes: &[u8]) -> Result<Vec<u64>, HostError> {
+    let (numbers, []) = bytes.as_chunks() else { return Err(too_short()) };
+    Ok(numbers.iter().copied().map(u64::from_le_bytes).collect())
 }
 
 /// Takes bytes from the front of a body.

@@ -16,6 +16,7 @@ mod session;
 mod slot;
 mod socket;
 mod task;
+mod tray;
 mod value;
 
 pub use error::HostError;

@@ -30,14 +30,17 @@ use crate::pool::PythonHost;
 use crate::process::{Process, Router};
 use crate::profile::ProfileSocket;
 use crate::session::Session;
-use crate::socket::{FrameReader, FrameWriter, Received};
+use crate::socket::{FrameReader, FrameWriter, Received, task_frames};
 use crate::task::PYTHON;
+use crate::tray::TrayFiles;
 use crate::value::PyValue;
 
 /// The time between two looks at whether the task was cancelled.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// The longest time that an interpreter takes to start.
 const START_MAX: Duration = Duration::from_secs(120);
+/// The number of tasks after which a process gets further ones, while their ends are there already.
+const GIVE_AHEAD_EVERY: u64 = 32;
 
 /// The writing side of a socket, which the task's thread shares with the client's replies.
 pub(crate) type Outlet = Arc<Mutex<FrameWriter>>;
@@ -49,7 +52,7 @@ pub(crate) struct Slot {
     incoming: Incoming,
     /// The next tasks of the process; `None` once it is a client of the cluster.
     ahead: Option<Arc<Ahead>>,
-    /// The ends of tasks that the process has run before the current one, while that was taken out of its socket.
+    /// The ends of tasks that the process has run before the current one, while that was taken out of its tray.
     early: Vec<Frame>,
     /// The number of the current task, or of the last one.
     task: u64,
@@ -95,22 +98,22 @@ impl Slot {
         let process = Arc::new(Process::new(process, node.node()).profiled_by(profiles));
         let outlet = Arc::new(Mutex::new(FrameWriter::new(own.try_clone()?)));
         let incoming = Incoming::Direct(FrameReader::new(own));
-        let (ahead, its_ahead) = Ahead::new(&process)?;
+        let (ahead, TrayFiles { memory, tickets }) = Ahead::new(&process)?;
         let ahead = Some(Arc::new(ahead));
         let mut slot = Slot { process, outlet, incoming, ahead, early: Vec::new(), task: 0, state: TaskState::None };
-        slot.greet(python, node, &[(Kind::Profile, its_profiles), (Kind::Ahead, its_ahead)])?;
+        slot.greet(python, node, &[(Kind::Profile, its_profiles), (Kind::Tray, memory), (Kind::Ahead, tickets)])?;
         Ok(slot)
     }
 
-    /// Greets the process, which gets its ends of the other sockets, and waits for its answer.
-    fn greet(&mut self, python: &Path, node: &CurrentNode, sockets: &[(Kind, OwnedFd)]) -> Result<(), HostError> {
+    /// Greets the process, which gets its other files, and waits for its answer.
+    fn greet(&mut self, python: &Path, node: &CurrentNode, files: &[(Kind, OwnedFd)]) -> Result<(), HostError> {
         let id = node.node().hex();
         let hello = json!({"protocol": PROTOCOL, "name": node.name(), "node": id, "address": id});
         let started = Instant::now();
         // A process that has ended already is noticed below.
         let _ = self.write(|writer| {
             writer.frame(Kind::Hello, 0, hello.to_string().as_bytes(), None)?;
-            sockets.iter().try_for_each(|(kind, its_end)| writer.frame_with(*kind, its_end))
+            files.iter().try_for_each(|(kind, file)| writer.frame_with(*kind, file))
         });
         match self.next() {
             Ok(frame) if frame.kind == Kind::Hello => {
@@ -191,12 +194,8 @@ impl Slot {
     ) -> Result<Outcome, HostError> {
         let task = self.process.number_task();
         self.begin(task)?;
-        let written = self.write(|writer| {
-            for input in inputs {
-                writer.frame(Kind::Input, task, &[], Some(input))?;
-            }
-            writer.frame(Kind::Run, task, &[], Some(call))
-        });
+        let written =
+            self.write(|writer| task_frames(call, inputs, |kind, body, value| writer.frame(kind, task, body, value)));
         if written.is_err() {
             return Err(self.ended()?);
         }
@@ -209,7 +208,7 @@ impl Slot {
         self.begin(task)?;
         let outcome = self.run_to_end(task, Some(host));
         let has_ended = matches!(outcome, Err(HostError::Ended { .. }));
-        if has_ended && self.ahead.as_ref().is_some_and(|ahead| ahead.end().is_some()) {
+        if has_ended && self.ahead.as_ref().is_some_and(|ahead| matches!(ahead.end(), Ok(Some(_)))) {
             return Ok(None);
         }
         outcome.map(Some)
@@ -228,10 +227,10 @@ impl Slot {
 
     fn run_to_end(&mut self, task: u64, host: Option<&PythonHost>) -> Result<Outcome, HostError> {
         if host.is_some() {
-            self.give_ahead();
-            self.let_ends_gather();
+            self.look_ahead(task);
         }
         let outcome = self.outcome(task, host)?;
+        self.ahead.iter().for_each(|ahead| ahead.free_ended());
         self.enter(TaskState::None);
         if let Incoming::Routed { router, .. } = &self.incoming {
             router.forget(task);
@@ -239,25 +238,27 @@ impl Slot {
         Ok(outcome)
     }
 
-    /// Gives the process its next tasks, so that it need not wait for them.
-    fn give_ahead(&self) {
-        let Some(ahead) = &self.ahead else { return };
-        let taker: Arc<dyn TakesAhead> = Arc::<Ahead>::clone(ahead);
-        while ahead.has_room() && pass_on(&PYTHON, &taker) {}
-    }
-
-    /// Sleeps while the process runs some of its many small tasks, unless the end of one was read already.
-    fn let_ends_gather(&self) {
-        if matches!(&self.incoming, Incoming::Direct(reader) if reader.is_empty())
-            && let Some(time) = self.ahead.as_ref().and_then(|ahead| ahead.busy_for())
-        {
+    /// Gives the process its next tasks, so that it need not wait for them. If it has many small ones and no end is read
+    /// yet, sleeps while it runs some.
+    fn look_ahead(&self, task: u64) {
+        let (Some(ahead), Incoming::Direct(reader)) = (&self.ahead, &self.incoming) else { return };
+        if reader.is_empty() || task.is_multiple_of(GIVE_AHEAD_EVERY) {
+            let taker: Arc<dyn TakesAhead> = Arc::<Ahead>::clone(ahead);
+            while ahead.has_room() && pass_on(&PYTHON, &taker) {}
+            if let Err(error) = ahead.hand_over() {
+                tracing::debug!(%error, "a Python process gets no tasks ahead");
+                take_all_back();
+            }
+        }
+        if let Some(time) = reader.is_empty().then(|| ahead.busy_for()).flatten() {
             std::thread::sleep(time);
         }
     }
 
     /// Lets the process run no more tasks ahead. Returns the message of the current task if the process has not taken it.
-    fn take_back_ahead(&mut self) -> Option<Vec<u8>> {
-        let left = self.ahead.take()?.end();
+    fn take_back_ahead(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let Some(ahead) = self.ahead.take() else { return Ok(None) };
+        let left = ahead.end();
         take_all_back();
         left
     }
@@ -367,8 +368,8 @@ impl Slot {
         let Incoming::Direct(mut reader) = std::mem::replace(&mut self.incoming, routed) else {
             return Err(HostError::Protocol("a client's message where none belongs".to_owned()));
         };
-        if let Some(message) = self.take_back_ahead() {
-            // The process has stopped before this task, and takes it from the other socket.
+        if let Some(message) = self.take_back_ahead()? {
+            // The process has stopped before this task, and takes it from the socket.
             self.write(|writer| {
                 writer.frames(&message);
                 Ok(())
@@ -437,6 +438,6 @@ impl Drop for Slot {
     fn drop(&mut self) {
         self.give_up();
         // The process has ended if it had any. They run elsewhere.
-        self.take_back_ahead();
+        let _ = self.take_back_ahead();
     }
 }

@@ -6,16 +6,18 @@ use std::mem::MaybeUninit;
 use std::net::Shutdown;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
     recvmsg, sendmsg,
 };
+use starling_runtime::value::Buffer;
 
 use crate::error::HostError;
 use crate::frame::{BODY_BYTES_MAX, Frame, HEADER_BYTES, Header, Kind};
-use crate::value::PyValue;
+use crate::value::{PyValue, TOGETHER_MAX, write_pieces};
 
 /// The number of bytes that are read or written at a time.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -128,6 +130,26 @@ pub(crate) fn append(
     Ok(descriptor)
 }
 
+/// Passes the frames of a task to `put`, with the arguments of [`append`].
+pub(crate) fn task_frames(
+    call: &PyValue,
+    mut inputs: &[Arc<PyValue>],
+    mut put: impl FnMut(Kind, &[u8], Option<&PyValue>) -> io::Result<()>,
+) -> io::Result<()> {
+    while let Some(first) = inputs.first() {
+        let small: Vec<&Buffer> = inputs.iter().take(TOGETHER_MAX).map_while(|input| input.as_small()).collect();
+        if small.len() > 1 {
+            let mut body = Vec::new();
+            write_pieces(&small, &mut body);
+            put(Kind::Inputs, &body, None)?;
+        } else {
+            put(Kind::Input, &[], Some(first))?;
+        }
+        inputs = &inputs[small.len().max(1)..];
+    }
+    put(Kind::Run, &[], Some(call))
+}
+
 /// The writing side of a socket. Frames are gathered until [`flush`](FrameWriter::flush).
 pub(crate) struct FrameWriter {
     socket: UnixStream,
@@ -238,6 +260,20 @@ mod tests {
             (Kind::Run, 8, b"", None),
         ]);
         assert_eq!(received.iter().map(|frame| frame.3).collect::<Vec<_>>(), [false, true, false]);
+    }
+
+    #[test]
+    fn small_inputs_that_follow_each_other_share_a_frame() {
+        let input = |nbytes| Arc::new(PyValue::of(vec![0; nbytes].into()));
+        let mut inputs = vec![input(1), input(5_000)];
+        inputs.resize(TOGETHER_MAX + 4, input(1));
+        let mut kinds = Vec::new();
+        let note = |kind, _: &[u8], _: Option<&PyValue>| {
+            kinds.push(kind);
+            Ok(())
+        };
+        task_frames(&PyValue::default(), &inputs, note).unwrap();
+        assert_eq!(kinds, [Kind::Input, Kind::Input, Kind::Inputs, Kind::Inputs, Kind::Run]);
     }
 
     #[test]

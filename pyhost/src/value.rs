@@ -1,5 +1,6 @@
 //! A Python value: pieces of bytes that only Python understands.
 
+use std::borrow::Borrow;
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -17,6 +18,10 @@ use crate::frame::{take, take_u32, take_u64};
 const SHARED_BYTES_MIN: usize = 256 * 1024;
 /// The largest number of bytes that go through the socket so that the others can stay in their shared memory.
 const BESIDE_BYTES_MAX: usize = 1024 * 1024;
+/// The largest size of a value that shares a frame with others.
+const SMALL_BYTES_MAX: usize = 4 * 1024;
+/// The largest number of values that share a frame.
+pub(crate) const TOGETHER_MAX: usize = 1024;
 /// In place of an offset: the piece is in the frame's body.
 const IN_BODY: u64 = u64::MAX;
 
@@ -46,9 +51,20 @@ impl PyValue {
     }
 
     /// The value with only this piece.
-    #[cfg(feature = "frame")]
     pub(crate) fn of(piece: Bytes) -> PyValue {
         PyValue { pieces: vec![Buffer(piece)] }
+    }
+
+    pub(crate) fn pieces(&self) -> &[Buffer] {
+        &self.pieces
+    }
+
+    /// The only piece, if it is small enough for a frame with many such values.
+    pub(crate) fn as_small(&self) -> Option<&Buffer> {
+        match &self.pieces[..] {
+            [piece] if piece.len() <= SMALL_BYTES_MAX => Some(piece),
+            _ => None,
+        }
     }
 
     /// The parts of a value whose first piece tells the number of pieces of each.
@@ -74,14 +90,11 @@ impl PyValue {
 
     /// Appends the value to a frame's body. Returns the shared memory that has to go with the frame.
     pub(crate) fn write(&self, body: &mut Vec<u8>) -> io::Result<Option<OwnedFd>> {
-        body.extend_from_slice(&(self.pieces.len() as u32).to_le_bytes());
-        for piece in &self.pieces {
-            body.extend_from_slice(&(piece.len() as u64).to_le_bytes());
-        }
         if self.nbytes() < SHARED_BYTES_MIN {
-            self.pieces.iter().for_each(|piece| body.extend_from_slice(piece));
+            write_pieces(&self.pieces, body);
             return Ok(None);
         }
+        write_lengths(&self.pieces, body);
         let (memory, offsets) = match self.in_place() {
             Some((memory, offsets)) => (memory.try_clone()?, offsets),
             None => self.copied()?,
@@ -115,6 +128,19 @@ impl PyValue {
         let append = |piece: &Buffer| if piece.is_empty() { Ok(IN_BODY) } else { memory.append_buffer(piece) };
         let offsets = self.pieces.iter().map(append).collect::<io::Result<_>>()?;
         Ok((memory.seal()?, offsets))
+    }
+}
+
+/// Appends a value with these pieces to a frame's body, without shared memory.
+pub(crate) fn write_pieces(pieces: &[impl Borrow<Buffer>], body: &mut Vec<u8>) {
+    write_lengths(pieces, body);
+    pieces.iter().for_each(|piece| body.extend_from_slice(piece.borrow()));
+}
+
+fn write_lengths(pieces: &[impl Borrow<Buffer>], body: &mut Vec<u8>) {
+    body.extend_from_slice(&(pieces.len() as u32).to_le_bytes());
+    for piece in pieces {
+        body.extend_from_slice(&(piece.borrow().len() as u64).to_le_bytes());
     }
 }
 

@@ -19,15 +19,15 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from starling import _functions, _pickles, _wire
-from starling._wire import Buffer, Value
+from starling._wire import Buffer, Received
 from starling.errors import VersionMismatch
 
 if TYPE_CHECKING:
     from starling._session import Task
 
 _HEAD: Final = struct.Struct("<BBBBI")
-"""Python's major and minor version, whether the function may be kept, 0, and the length of its pickle, which is 0 if
-the function is an input."""
+"""Python's major and minor version, whether the function may be kept, whether its pickle is compressed, and the length
+of that pickle, which is 0 if the function is an input."""
 _PYTHON: Final = sys.version_info[:2]
 _HEAD_ALONE: Final = _HEAD.pack(*_PYTHON, 0, 0, 0)
 _KEPT_MAX: Final = 512
@@ -57,6 +57,14 @@ class PickledFunction:
         self.holder: Task | None = None
         """The task whose output is `head`, if the calls leave that out."""
         self._digest = hashlib.blake2b(pickled, digest_size=16)
+
+    def compress(self) -> None:
+        """Makes `head` shorter, if slots need to load it only once. That is worth its time only for many calls."""
+        _, _, may_be_kept, is_compressed, length = _HEAD.unpack_from(self.head)
+        if may_be_kept and not is_compressed:
+            compressed = _functions.compress(self.head[_HEAD.size :])
+            if len(compressed) < length:
+                self.head = _HEAD.pack(*_PYTHON, True, True, len(compressed)) + compressed
 
     def call(self, arguments: PickledCall) -> PickledCall:
         """Turns what :func:`pickle_arguments` has made into a call of this function."""
@@ -105,15 +113,15 @@ class Parts:
         self.parts = parts
 
 
-def pickle_result(result: Any) -> tuple[list[Buffer], int]:
-    """The pieces of a result, and the flags of its frame."""
+def result_frame(number: int, result: Any) -> tuple[bytes, int]:
+    """The frame with the result of a task, and the frame's descriptor."""
     if type(result) in _pickles.PLAIN:
-        return [pickle.dumps(result, 5)], 0
+        return _wire.value_frame(_wire.RETURN, number, (pickle.dumps(result, 5),))
     if not isinstance(result, Parts):
-        return _pickles.dumps(_dense(result)), 0
+        return _wire.value_frame(_wire.RETURN, number, _pickles.dumps(_dense(result)))
     parts = [_pickles.dumps(_dense(part)) for part in result.parts]
     lengths = struct.pack(f"<{len(parts)}I", *map(len, parts))
-    return [lengths, *itertools.chain.from_iterable(parts)], _wire.PARTS
+    return _wire.value_frame(_wire.RETURN, number, [lengths, *itertools.chain.from_iterable(parts)], _wire.PARTS)
 
 
 def _dense(result: Any) -> Any:
@@ -126,7 +134,8 @@ def _dense(result: Any) -> Any:
 class _Loading(threading.local):
     """The inputs of the call that this thread loads."""
 
-    inputs: list[Any] | None = None
+    inputs: tuple[list[Received], dict[int, Any]] | None = None
+    """The inputs as they came, and by their numbers those that are loaded."""
 
 
 _loading = _Loading()
@@ -150,12 +159,27 @@ def pickle_function(function: Callable[..., Any]) -> PickledFunction:
     return PickledFunction(name_of(function), pickled, may_be_kept)
 
 
+class FutureList:
+    """In the place of a list of futures among a call's arguments. It takes a fraction of their time to send."""
+
+    __slots__ = ("tasks",)
+
+    def __init__(self, tasks: list[Task]) -> None:
+        self.tasks = tasks
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        assert _pickles.pickling.reduce_future is not None
+        return _pickles.pickling.reduce_future(self)
+
+
 class _Inputs(dict["Task", int]):
     """The numbers of a call's inputs."""
 
     __slots__ = ()
 
     def reduce(self, future: Any) -> tuple[Any, ...]:
+        if type(future) is FutureList:
+            return _input_list, ([self.setdefault(task, len(self)) for task in future.tasks],)
         return _input, (self.setdefault(future._task, len(self)),)
 
 
@@ -173,29 +197,39 @@ def pickle_call(function: PickledFunction, args: Any, kwargs: Any, first: Iterab
 
 
 def _input(number: int) -> Any:
-    """Called by pickles: the task's input with this number, loaded once."""
-    inputs = _loading.inputs
-    if inputs is None:
+    """Called by pickles: the task's input with this number."""
+    return _input_list((number,))[0]
+
+
+def _input_list(numbers: Sequence[int]) -> list[Any]:
+    """Called by pickles: the task's inputs with these numbers. Each is loaded once."""
+    if _loading.inputs is None:
         raise RuntimeError("the pickle of a call can only be loaded by the task that it belongs to")
-    value = inputs[number]
-    if type(value) is Value:
-        value = inputs[number] = _pickles.loads(value.pieces())
-    return value
+    inputs, loaded = _loading.inputs
+    for number in numbers:
+        if number not in loaded:
+            # The memory of a value that is copied when it is loaded goes at once.
+            value, inputs[number] = inputs[number], b""
+            loaded[number] = pickle.loads(value) if isinstance(value, bytes) else _pickles.loads(value.pieces())
+    return list(map(loaded.__getitem__, numbers))
 
 
 _kept: dict[bytes, Callable[..., Any]] = {}
 """Functions by the beginnings of their calls."""
+_last: tuple[bytes, Callable[..., Any]] | None = None
+"""The entry of `_kept` that was used last."""
 
 
 def _function(head: bytes) -> Callable[..., Any]:
     """Loads the function from the beginning of a call, and keeps it if it may."""
-    major, minor, may_be_kept, _, _ = _HEAD.unpack_from(head)
+    major, minor, may_be_kept, is_compressed, _ = _HEAD.unpack_from(head)
     if (major, minor) != _PYTHON:
         raise VersionMismatch(
             f"the client runs Python {major}.{minor} and the worker {_PYTHON[0]}.{_PYTHON[1]}: "
             "start both with the same version"
         )
-    function: Callable[..., Any] = _pickles.loads([memoryview(head)[_HEAD.size :]])
+    pickled = memoryview(head)[_HEAD.size :]
+    function: Callable[..., Any] = pickle.loads(_functions.decompress(pickled) if is_compressed else pickled)
     if may_be_kept:
         if len(_kept) >= _KEPT_MAX:
             _kept.clear()
@@ -203,22 +237,25 @@ def _function(head: bytes) -> Callable[..., Any]:
     return function
 
 
-def load_call(pieces: list[Buffer], inputs: list[Any]) -> tuple[Callable[..., Any], Any, Any]:
-    """The function, its arguments and its keyword arguments. Uses the pieces up, and loads the inputs on first use."""
-    call = pieces[0]
-    length = _HEAD.unpack_from(call)[-1]
+def load_call(call: Received, inputs: list[Received]) -> tuple[Callable[..., Any], tuple[Any, Any]]:
+    """The function, with its arguments and its keyword arguments. Loads the inputs on first use."""
+    global _last
+    last = _last
+    if last and not inputs and isinstance(call, bytes) and call.startswith(last[0]):
+        return last[1], pickle.loads(call[len(last[0]) :])
+    # A large call comes as the last input.
+    pieces = _wire.pieces_of(call) or _wire.pieces_of(inputs.pop())
+    length = _HEAD.unpack_from(pieces[0])[-1]
     at = _HEAD.size + length
-    head = bytes(call[:at]) if length else _pickles.loads(inputs.pop().pieces())
+    head = bytes(pieces[0][:at]) if length else _pickles.loads(_wire.pieces_of(inputs.pop()))
     function = _kept.get(head)
     if function is None:
         function = _function(head)
-    pieces[0] = call[at:]
-    if not inputs:
-        args, kwargs = pickle.loads(pieces[0]) if len(pieces) == 1 else _pickles.loads(pieces)
-        return function, args, kwargs
-    outer, _loading.inputs = _loading.inputs, inputs
+    else:
+        _last = head, function
+    pieces[0] = pieces[0][at:]
+    outer, _loading.inputs = _loading.inputs, (inputs, {})
     try:
-        args, kwargs = _pickles.loads(pieces)
+        return function, _pickles.loads(pieces)
     finally:
         _loading.inputs = outer
-    return function, args, kwargs

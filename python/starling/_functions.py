@@ -10,6 +10,7 @@ import functools
 import operator
 import sys
 import types
+import zlib
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
@@ -23,6 +24,13 @@ _OF_MODULE: Final = ("__name__", "__package__", "__path__", "__file__")
 """The global variables that each pickle has."""
 _IMPORTED: Final = (type, types.FunctionType, types.BuiltinFunctionType)
 _MISSING: Final = object()
+_USUAL: Final = b"\x94\x8c".join(
+    bytes([len(name)]) + name
+    for name in b"""cloudpickle.cloudpickle _make_function starling._pickles _code _builtin_type CodeType <dynamic-code>
+    __package__ __name__ __main__ __file__ _function_setstate __qualname__ __annotations__ __kwdefaults__ __defaults__
+    __module__ __doc__ __closure__ _cloudpickle_submodules __globals__ subimport builtins""".split()
+)
+"""The names that make up most of the pickle of a small function, as they stand there. It belongs to the protocol."""
 
 
 class _Kept(NamedTuple):
@@ -56,6 +64,17 @@ def _dumps(function: Callable[..., Any]) -> bytes:
     pieces = _pickles.dumps(function)
     # A function has no place for buffers.
     return bytes(pieces[0]) if len(pieces) == 1 else _pickles.dumps_by_value(function)
+
+
+def compress(pickled: bytes) -> bytes:
+    """A shorter form of a function's pickle."""
+    compressor = zlib.compressobj(zdict=_USUAL)
+    return compressor.compress(pickled) + compressor.flush()
+
+
+def decompress(compressed: memoryview) -> bytes:
+    """Undoes :func:`compress`."""
+    return zlib.decompressobj(zdict=_USUAL).decompress(compressed)
 
 
 class _Parts:

@@ -13,12 +13,12 @@ import struct
 import threading
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from starling import _pickles, _wire, errors
 from starling._calls import PickledCall
-from starling._wire import Buffer, Connection, Frame, Value
+from starling._wire import Buffer, Connection, Frame, Received, Value
 
 PENDING: Final = "pending"
 FINISHED: Final = "finished"
@@ -81,7 +81,7 @@ class Task:
         self.status = PENDING
         self.failure: Failure | None = None
         # The value if it was small enough to come with the news of its end.
-        self._value: Value | None = None
+        self._value: Received | None = None
         self._callbacks: list[Callable[[], None]] | None = None
         self._fetches: deque[_Fetch] | None = None
         # True from a cancellation until the cluster tells of the end, which is known here by then.
@@ -93,7 +93,7 @@ class Task:
         session._by_number.pop(self.number, None)
         session._gone.append(self.key)
         if not session._is_forked and session._over is None:
-            session._connection.post(_wire.HEADER.pack(0, _wire.RELEASE, 0, 0, self.number))
+            session._connection.release(self.number)
 
     def when_done(self, callback: Callable[[], None]) -> None:
         """Calls `callback` once the task has ended: at once, or later on the thread that reads."""
@@ -129,11 +129,9 @@ class Task:
         self._session._connection.wake()
         return fetch
 
-    def _take(self, kind: int, body: bytes, descriptor: int) -> Sequence[Callable[[], None]]:
+    def _take(self, value: Received | None, failure: Failure | None) -> Sequence[Callable[[], None]]:
         """Takes news of the end, or the answer to a fetch. The lock and the result are as with :meth:`_end`."""
-        value = Value(body, descriptor) if kind == _wire.VALUE else None
-        failure = Failure.of(body) if kind == _wire.FAILED else None
-        if self._fetches and kind != _wire.ENDED:
+        if self._fetches and (value is not None or failure is not None):
             self._fetches.popleft().arrive(value, failure)
             return ()
         if self._has_stale_end:
@@ -141,7 +139,7 @@ class Task:
             return ()
         return self._end(failure.status if failure else FINISHED, value, failure)
 
-    def _end(self, status: str, value: Value | None, failure: Failure | None) -> Sequence[Callable[[], None]]:
+    def _end(self, status: str, value: Received | None, failure: Failure | None) -> Sequence[Callable[[], None]]:
         """Records the end. The session's lock is held. Returns the callbacks to run without it."""
         callbacks, self._callbacks = self._callbacks or (), None
         self.status, self._value, self.failure = status, value, failure
@@ -166,13 +164,13 @@ class _Fetch:
 
     __slots__ = ("arrived", "failure", "value")
 
-    def __init__(self, value: Value | None = None, failure: Failure | None = None) -> None:
+    def __init__(self, value: Received | None = None, failure: Failure | None = None) -> None:
         self.value, self.failure = value, failure
         self.arrived: threading.Event | None = None
         if value is None and failure is None:
             self.arrived = threading.Event()
 
-    def arrive(self, value: Value | None, failure: Failure | None) -> None:
+    def arrive(self, value: Received | None, failure: Failure | None) -> None:
         self.value, self.failure = value, failure
         assert self.arrived is not None
         self.arrived.set()
@@ -188,7 +186,7 @@ class _Fetch:
         if self.failure is not None:
             raise self.failure.exception()
         assert self.value is not None
-        return self.value.pieces()
+        return _wire.pieces_of(self.value)
 
 
 class Question:
@@ -295,22 +293,26 @@ class Session:
             self.name(key, task)
         return task
 
-    def submit_all(self, calls: Mapping[Any, bytes], head: bytes, inputs: Sequence[Task], options: bytes) -> list[Task]:
-        """As :meth:`submit` for small calls by their keys. Each has one piece, which consists of `head` and its own
-        bytes."""
+    def submit_all(
+        self, head: Buffer, inputs: Sequence[Task], options: bytes, keys: Sequence[Any], tails: Sequence[bytes]
+    ) -> list[Task]:
+        """As :meth:`submit` for small calls. Each has one piece, which consists of `head` and its tail."""
+        if not keys:
+            return []
         before = _SUBMIT.pack(len(options), len(inputs)) + options + self._numbers_of(inputs)
-        numbers = list(itertools.islice(self._numbers, len(calls)))
-        tasks = list(map(Task, itertools.repeat(self), numbers, calls))
+        numbers = list(itertools.islice(self._numbers, len(keys)))
+        tasks = [Task(self, number, key) for number, key in zip(numbers, keys, strict=True)]
         references = list(map(weakref.ref, tasks))
         with self._lock:
             self._by_number.update(zip(numbers, references, strict=True))
             if self._over is not None:
                 for task in tasks:
                     task._end(self._over.status, None, self._over)
-        self._connection.send(_wire.value_frames(_wire.SUBMIT, before, head, zip(numbers, calls.values(), strict=True)))
+        pieces = [_wire.pack_numbers(numbers), head, *tails]
+        self._connection.send(*_wire.value_frame(_wire.SUBMIT_ALL, 0, pieces, 0, before))
         with self._lock:
             self._forget_gone()
-            self._by_key.update(zip(calls, references, strict=True))
+            self._by_key.update(zip(keys, references, strict=True))
         return tasks
 
     def _numbers_of(self, inputs: Sequence[Task]) -> bytes:
@@ -319,7 +321,7 @@ class Session:
                 raise ValueError(f"{place.key} is a future of another client: get its result and pass that")
             if type(place) is Released:
                 raise errors.FutureCancelledError(f"{place.key} was released: submit it again")
-        return struct.pack(f"<{len(inputs)}Q", *[place.number for place in inputs])
+        return _wire.pack_numbers([place.number for place in inputs])
 
     def scatter(self, key: Any, pieces: Sequence[Buffer], options: bytes = b"", is_listed: bool = True) -> Task:
         """Puts a value on workers without waiting."""
@@ -452,8 +454,11 @@ class Session:
             for kind, _, number, body, descriptor in frames:
                 reference = self._by_number.get(number)
                 task = None if reference is None else reference()
-                if task is not None and kind in _ENDS:
-                    callbacks += task._take(kind, body, descriptor)
+                if kind == _wire.VALUES:
+                    self._take_values(body, callbacks)
+                elif task is not None and kind in _ENDS:
+                    value = Value(body, descriptor) if kind == _wire.VALUE else None
+                    callbacks += task._take(value, Failure.of(body) if kind == _wire.FAILED else None)
                 elif kind == _wire.ANSWER and (question := self._asked.pop(number, None)):
                     question._arrive(body)
                     callbacks.append(question._return)
@@ -461,6 +466,13 @@ class Session:
                     os.close(descriptor)
         for callback in callbacks:
             callback()
+
+    def _take_values(self, body: bytes, callbacks: list[Callable[[], None]]) -> None:
+        """Takes a VALUES, and adds the callbacks to run. The lock is held."""
+        numbers, *values = _wire.split(body)
+        for reference, value in zip(map(self._by_number.get, _wire.numbers_of(numbers)), values, strict=True):
+            if reference is not None and (task := reference()) is not None:
+                callbacks += task._take(value, None)
 
     def lose(self, text: str) -> None:
         """Ends the session: whatever has not ended fails with this text."""

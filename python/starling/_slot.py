@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
-import io
 import json
 import os
 import platform
@@ -21,14 +20,15 @@ import threading
 import traceback
 import types
 from collections.abc import Callable
-from typing import Any, Final, NoReturn, TypeAlias
+from typing import Any, Final, NoReturn
 
 from starling import _calls, _memory, _profile, _wire, errors
 from starling._session import Session
-from starling._wire import Connection, Frame, Value
+from starling._tray import Call, Tray
+from starling._wire import Connection, Frame, Received, Value
 from starling.client import LOCAL_DIRECTORY, Client
 
-_OF_NODE: Final = (_wire.HELLO, _wire.CANCEL, _wire.INPUT, _wire.RUN)
+_OF_NODE: Final = (_wire.HELLO, _wire.CANCEL, _wire.INPUT, _wire.INPUTS, _wire.RUN)
 """The kinds of the frames that are for a slot, and not for a client in it."""
 
 
@@ -60,27 +60,24 @@ _is_forked = False
 """True in a process that a task has forked."""
 
 
-_Call: TypeAlias = tuple[int, Value, list[Any]]
-"""A task that came from the node: its number, its call and its inputs."""
-
-
 class Slot:
     """Runs the tasks that come over the connection: one after the other, but while a task waits for others, the next
     one begins on another thread."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self._inputs: list[Any] = []
+        self._inputs: list[Received] = []
         self._lock = threading.Lock()
         # The numbers of the tasks that run, by their threads.
         self._running: dict[int, int] = {}
         # Without a client, the main thread reads the connection itself, which saves a change of threads for each task.
-        self._calls: queue.SimpleQueue[_Call | None] | None = None
+        self._calls: queue.SimpleQueue[Call | None] | None = None
         # The number of threads that wait for a call.
         self._free = 0
         self._client: Client | None = None
-        # The node puts the next tasks here while one runs. It does not wait for this socket, and neither may we.
-        self._ahead: io.FileIO | None = None
+        # The node puts the next tasks here while one runs. The memory comes before the tickets.
+        self._tray: Tray | None = None
+        self._tray_memory = -1
         self._either = select.poll()
         self._profiles: socket.socket | None = None
         self.worker = Worker({})
@@ -91,18 +88,18 @@ class Slot:
         self._connection.put(_wire.HELLO, 0, json.dumps(hello).encode())
         self._connection.flush()
         while self._calls is None:
-            if self._ahead is not None and self._is_next(self._ahead):
-                self._run_ahead(self._ahead)
+            if self._tray is not None and self._is_next(self._tray):
+                self._run_ahead(self._tray)
             elif frames := self._connection.receive():
                 self._run_sent(frames)
             else:
                 return
         self._serve_calls(self._calls, is_main=True)
 
-    def _is_next(self, ahead: io.FileIO) -> bool:
+    def _is_next(self, tray: Tray) -> bool:
         """Waits for the node. True if the next task has come ahead, and all frames of the task before it are read."""
         # The connection is registered last, and so is looked at last.
-        return not self._inputs and self._either.poll()[-1][0] == ahead.fileno()
+        return not self._inputs and self._either.poll()[-1][0] == tray.tickets.fileno()
 
     def _run_sent(self, frames: list[Frame]) -> None:
         """Takes frames of the connection, and runs the tasks among them."""
@@ -110,16 +107,16 @@ class Slot:
             if call := self._take(frame):
                 self._connection.write(*self._run(*call))
 
-    def _run_ahead(self, ahead: io.FileIO) -> None:
+    def _run_ahead(self, tray: Tray) -> None:
         """Runs tasks that have come ahead, as long as there are some. The node may have taken all back."""
-        message = ahead.read(_wire.MESSAGE_BYTES_MAX)
-        while message:
-            frame, descriptor = self._run(*_wire.task_of(message))
+        call = tray.take()
+        while call:
+            frame, descriptor = self._run(*call)
             # Before the node hears of this end, it sends no task by the connection. So that needs no look.
-            message = ahead.read(_wire.MESSAGE_BYTES_MAX) if self._calls is None else b""
+            call = tray.take() if self._calls is None else None
             self._connection.write(frame, descriptor)
 
-    def _serve_calls(self, calls: queue.SimpleQueue[_Call | None], is_main: bool) -> None:
+    def _serve_calls(self, calls: queue.SimpleQueue[Call | None], is_main: bool) -> None:
         while True:
             # An exception that was meant for a cancelled task may come too late for it.
             with contextlib.suppress(errors.FutureCancelledError):
@@ -136,10 +133,10 @@ class Slot:
                 # It may have shared memory.
                 del call
 
-    def _take(self, frame: Frame) -> _Call | None:
+    def _take(self, frame: Frame) -> Call | None:
         """Takes a frame of the node. Returns a call once it is there with its inputs."""
-        if frame.kind == _wire.INPUT:
-            self._inputs.append(Value(frame.body, frame.descriptor))
+        if frame.kind in (_wire.INPUT, _wire.INPUTS):
+            self._inputs += _wire.inputs_of(frame)
         elif frame.kind == _wire.RUN:
             inputs, self._inputs = self._inputs, []
             return frame.number, Value(frame.body, frame.descriptor), inputs
@@ -148,9 +145,11 @@ class Slot:
         elif frame.kind == _wire.PROFILE:
             self._profiles = socket.socket(fileno=frame.descriptor)
             _profile.start(self._profiles, _called)
+        elif frame.kind == _wire.TRAY:
+            self._tray_memory = frame.descriptor
         elif frame.kind == _wire.AHEAD:
-            self._ahead = io.FileIO(frame.descriptor)
-            for connection in (self._ahead, self._connection):
+            self._tray = Tray(self._tray_memory, frame.descriptor)
+            for connection in (self._tray.tickets, self._connection):
                 self._either.register(connection.fileno(), select.POLLIN)
         elif frame.kind == _wire.CANCEL:
             for thread, number in list(self._running.items()):
@@ -161,15 +160,14 @@ class Slot:
                         self._client._session.interrupt(thread)
         return None
 
-    def _run(self, number: int, call: Value, inputs: list[Any]) -> tuple[bytes, int]:
+    def _run(self, number: int, call: Received, inputs: list[Received]) -> tuple[bytes, int]:
         """Runs a task on this thread. Returns the frame that tells of its end, and the frame's descriptor."""
         thread = threading.get_ident()
         self._running[thread] = number
         # Until the function is known, the time goes into loading it with its arguments.
         _called[thread] = _calls.load_call
         try:
-            pieces, flags = _run(call, inputs, thread)
-            return _wire.value_frame(_wire.RETURN, number, pieces, flags)
+            return _run(number, call, inputs, thread)
         except BaseException as error:
             text, pickled = errors.pack(_with_advice(error))
             told = text.encode(errors="replace")[: 8 * 1024]
@@ -183,7 +181,7 @@ class Slot:
         global _is_forked
         _is_forked = True
         self._connection.forget()
-        for other in (self._ahead, self._profiles):
+        for other in (self._tray.tickets if self._tray else None, self._profiles):
             if other is not None:
                 other.close()
 
@@ -205,7 +203,7 @@ class Slot:
                 self._client = Client._of_session(session)
             return self._client
 
-    def _read(self, session: Session, calls: queue.SimpleQueue[_Call | None]) -> None:
+    def _read(self, session: Session, calls: queue.SimpleQueue[Call | None]) -> None:
         try:
             while frames := self._connection.receive():
                 for frame in frames:
@@ -236,12 +234,10 @@ class Slot:
         return goes_on
 
 
-def _run(call: Value, inputs: list[Any], thread: int) -> tuple[list[_wire.Buffer], int]:
-    """Runs a call on this thread. Returns the pieces of its result, and the flags of its frame."""
-    # A large call comes as the last input.
-    pieces = call.pieces() or inputs.pop().pieces()
+def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tuple[bytes, int]:
+    """Runs a call on this thread. Returns the frame with its result, and the frame's descriptor."""
     try:
-        function, args, kwargs = _calls.load_call(pieces, inputs)
+        function, (args, kwargs) = _calls.load_call(call, inputs)
     except ModuleNotFoundError as error:
         advice = "install the module where the workers run, or define the function in the program itself"
         raise ModuleNotFoundError(f"{error}, which the task needs: {advice}", name=error.name) from None
@@ -249,7 +245,7 @@ def _run(call: Value, inputs: list[Any], thread: int) -> tuple[list[_wire.Buffer
     _called[thread] = function
     try:
         result = function(*args, **kwargs)
-        if isinstance(result, types.CoroutineType):
+        if type(result) is types.CoroutineType:
             import asyncio
 
             result = asyncio.run(result)
@@ -264,7 +260,7 @@ def _run(call: Value, inputs: list[Any], thread: int) -> tuple[list[_wire.Buffer
         _end_child(SystemExit())
     del args, kwargs
     try:
-        return _calls.pickle_result(result)
+        return _calls.result_frame(number, result)
     except TypeError as error:
         raise TypeError(f"the result of {_calls.name_of(function)}: {error}") from error.__cause__
 

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from starling import _memfd, _memory
 
-PROTOCOL: Final = 1
+PROTOCOL: Final = 2
 
 # Both ways.
 HELLO: Final = 1
@@ -34,15 +34,19 @@ RELEASE: Final = 5
 CANCEL: Final = 6
 ASK: Final = 7
 QUERY: Final = 12
+SUBMIT_ALL: Final = 13
 # From the host to a client.
 VALUE: Final = 8
 ENDED: Final = 9
 FAILED: Final = 10
 ANSWER: Final = 11
+VALUES: Final = 14
 # From a node to a slot.
 INPUT: Final = 16
 RUN: Final = 17
 AHEAD: Final = 18
+TRAY: Final = 24
+INPUTS: Final = 25
 # From a slot to its node.
 RETURN: Final = 19
 RAISED: Final = 20
@@ -62,12 +66,10 @@ BODY_MAX: Final = 32 * 1024 * 1024
 """The largest body of a frame in bytes."""
 SHARED_MIN: Final = 256 * 1024
 """From this size on, a value goes through shared memory and not through the socket."""
-MESSAGE_BYTES_MAX: Final = 32 * 1024
-"""The largest size of the frames of a task that comes ahead."""
 _ONE_PIECE: Final = struct.Struct("<IQ")
 """The number of pieces, 1, and the length of that one."""
 _ONE_PIECE_BYTES: Final = _ONE_PIECE.size
-_ONE_PIECE_FRAME: Final = struct.Struct(HEADER.format + _ONE_PIECE.format[1:])
+ONE_PIECE_FRAME: Final = struct.Struct(HEADER.format + _ONE_PIECE.format[1:])
 """The beginning of a frame whose body is a value of one piece."""
 _IN_BODY: Final = 2**64 - 1
 """In place of an offset in shared memory: the piece is in the frame's body."""
@@ -76,6 +78,8 @@ _READ_BYTES: Final = 256 * 1024
 _MAPPINGS_MAX: Final = 4096
 _QUEUED_MAX: Final = 64 * 1024 * 1024
 _IOV_MAX: Final = 512
+_RELEASED_MAX: Final = 64 * 1024
+"""The largest number of tasks in one RELEASE."""
 _DESCRIPTORS_SPACE: Final = socket.CMSG_SPACE(16 * 4)
 _CLOSE_ON_EXEC: Final = int(getattr(socket, "MSG_CMSG_CLOEXEC", 0))
 
@@ -106,6 +110,7 @@ class Connection:
         self._descriptors: deque[int] = deque()
         self._queue: deque[tuple[bytes, int]] = deque()
         self._queued_bytes = 0
+        self._released: deque[int] = deque()
         self._writing = threading.Lock()
         self._wake: queue.SimpleQueue[bool] = queue.SimpleQueue()
         self._is_woken = False
@@ -135,16 +140,17 @@ class Connection:
             self._is_woken = True
             self._wake.put(True)
 
-    def post(self, frame: bytes, descriptor: int = -1) -> None:
-        """As :meth:`put` and :meth:`wake`, for frames with their headers."""
-        self._queued_bytes += len(frame)
-        self._queue.append((frame, descriptor))
+    def release(self, number: int) -> None:
+        """As :meth:`put` and :meth:`wake` for a RELEASE, which shares its frame with the next ones."""
+        self._released.append(number)
         if not self._is_woken:
             self.wake()
 
     def send(self, frame: bytes, descriptor: int = -1) -> None:
-        """As :meth:`post`. Waits while too much is queued."""
-        self.post(frame, descriptor)
+        """As :meth:`put` and :meth:`wake`, for a frame with its header. Waits while too much is queued."""
+        self._queued_bytes += len(frame)
+        self._queue.append((frame, descriptor))
+        self.wake()
         while self._queued_bytes > _QUEUED_MAX and not self._is_over:
             self._has_room.clear()
             self.wake()
@@ -175,7 +181,10 @@ class Connection:
     def flush(self) -> None:
         """Writes the queue on this thread."""
         with self._writing:
-            while self._queue:
+            while self._queue or self._released:
+                if self._released:
+                    first, *others = [self._released.popleft() for _ in range(min(len(self._released), _RELEASED_MAX))]
+                    self.put(RELEASE, first, pack_numbers(others))
                 data, descriptor = self._queue.popleft()
                 if descriptor >= 0:
                     self._send_with(data, descriptor)
@@ -239,17 +248,31 @@ class Connection:
         return self._socket.fileno()
 
 
-def task_of(message: bytes) -> tuple[int, Value, list[Value]]:
-    """The number, the call and the inputs of a task that has come ahead."""
-    inputs: list[Value] = []
-    at = 0
-    while True:
-        length, kind, _, _, number = HEADER.unpack_from(message, at)
-        at += _HEADER_BYTES + length
-        value = Value(message[at - length : at])
-        if kind == RUN:
-            return number, value, inputs
-        inputs.append(value)
+def pack_numbers(numbers: Sequence[int]) -> bytes:
+    """The numbers in 8 bytes each."""
+    return struct.pack(f"<{len(numbers)}Q", *numbers)
+
+
+def numbers_of(packed: bytes) -> tuple[int, ...]:
+    """Undoes :func:`pack_numbers`."""
+    return struct.unpack(f"<{len(packed) // 8}Q", packed)
+
+
+def split(body: bytes) -> list[bytes]:
+    """The pieces of a value without shared memory, which cannot be written to."""
+    (count,) = struct.unpack_from("<I", body)
+    places = itertools.accumulate(struct.unpack_from(f"<{count}Q", body, 4), initial=4 + 8 * count)
+    return [body[start:end] for start, end in itertools.pairwise(places)]
+
+
+def inputs_of(frame: Frame) -> Sequence[Received]:
+    """The values of an INPUT or INPUTS."""
+    return split(frame.body) if frame.kind == INPUTS else [Value(frame.body, frame.descriptor)]
+
+
+def frames_of(data: bytes) -> list[Frame]:
+    """The frames of which the data consists. They have no descriptors."""
+    return _frames(data, deque())[0]
 
 
 def _has_frame(data: bytearray) -> bool:
@@ -288,7 +311,7 @@ def encode(pieces: Sequence[Buffer]) -> tuple[bytes, int]:
     """The block of a value for a frame, and the descriptor of the shared memory with its pieces, or -1."""
     if len(pieces) == 1 and (length := len(pieces[0])) < SHARED_MIN:
         return _ONE_PIECE.pack(1, length) + pieces[0], -1
-    lengths = [len(piece) for piece in pieces]
+    lengths = list(map(len, pieces))
     head = struct.pack(f"<I{len(pieces)}Q", len(pieces), *lengths)
     if sum(lengths) < SHARED_MIN:
         return b"".join([head, *pieces]), -1
@@ -302,21 +325,12 @@ def value_frame(
 ) -> tuple[bytes, int]:
     """A frame whose body is `before` and a value, and the descriptor of the value's shared memory, or -1."""
     if len(pieces) == 1 and (length := len(pieces[0])) < SHARED_MIN and not before:
-        return _ONE_PIECE_FRAME.pack(_ONE_PIECE_BYTES + length, kind, 0, flags, number, 1, length) + pieces[0], -1
+        return ONE_PIECE_FRAME.pack(_ONE_PIECE_BYTES + length, kind, 0, flags, number, 1, length) + pieces[0], -1
     block, descriptor = encode(pieces)
     length = len(before) + len(block)
     if length > BODY_MAX:
         raise _too_long(length)
     return HEADER.pack(length, kind, descriptor >= 0, flags, number) + before + block, descriptor
-
-
-def value_frames(kind: int, before: bytes, head: bytes, tails: Iterable[tuple[int, bytes]]) -> bytes:
-    """As :func:`value_frame` for each number with its tail. Each value is one small piece: `head` and the tail."""
-    pack = struct.Struct(f"{HEADER.format}{len(before)}s{_ONE_PIECE.format[1:]}{len(head)}s").pack
-    piece = len(head)
-    body = len(before) + _ONE_PIECE_BYTES + piece
-    frames = [pack(body + len(tail), kind, 0, 0, at, before, 1, piece + len(tail), head) + tail for at, tail in tails]
-    return b"".join(frames)
 
 
 def _too_long(length: int) -> ValueError:
@@ -409,6 +423,15 @@ class Value:
         if at != len(body):
             raise ProtocolError("a value came with pieces of other lengths")
         return pieces
+
+
+Received: TypeAlias = bytes | Value
+"""A value, or the only piece of a small one."""
+
+
+def pieces_of(value: Received) -> list[Buffer]:
+    """As :meth:`Value.pieces`."""
+    return [value] if isinstance(value, bytes) else value.pieces()
 
 
 def _attach(descriptor: int, places: Sequence[tuple[int, int]]) -> list[memoryview]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import functools
+import gc
 import itertools
 import json
 import math
@@ -70,7 +71,7 @@ _NO_DEFAULT: Final = object()
 _HELD_BYTES_MIN: Final = 1024
 """From this size on, the function of a `map` is sent once, and not with each call."""
 _HELD_CALLS_MIN: Final = 32
-"""The number of calls from which that is worth a task."""
+"""The number of calls from which that is worth a task, and a smaller function is compressed."""
 
 
 class LocalCluster:
@@ -272,6 +273,8 @@ class Client:
     ) -> Future:
         session = self._session
         session.check()
+        if list in map(type, args):
+            args = tuple(map(_as_sent, args))
         arguments = _calls.pickle_arguments(args, kwargs)
         if key is None:
             key = function.key(*arguments) if pure else function.new_keys(1)[0]
@@ -312,8 +315,10 @@ class Client:
                 raise ValueError(f"there are {len(keys)} keys for {len(calls)} calls: give as many")
         if len(function.head) >= _HELD_BYTES_MIN and len(calls) >= _HELD_CALLS_MIN:
             self._hold(function, _options(workers, resources, retries, priority, allow_other_workers, "function"))
+        elif len(calls) >= _HELD_CALLS_MIN:
+            function.compress()
         has_keys = key is not None and not isinstance(key, str)
-        futures = [] if has_keys else self._submit_plain(function, calls, kwargs, pure, options)
+        futures = [] if has_keys else _without_gc(self._submit_plain, function, calls, kwargs, pure, options)
         for at in range(len(futures), len(calls)):
             futures.append(self._submit(function, calls[at], kwargs, keys[at], pure, options))
         return futures
@@ -328,12 +333,17 @@ class Client:
         futures: list[Future] = []
         if len(head) >= _HELD_BYTES_MIN:
             return futures
+        submit = functools.partial(session.submit_all, head, inputs, options)
         for pickles in _pickles.dumps_plain(zip(calls, itertools.repeat(kwargs))):
-            keys = function.keys(pickles) if pure else function.new_keys(len(pickles))
-            tasks = session.find_all(keys)
-            new = {key: pickled for key, pickled in zip(keys, pickles, strict=True) if key not in tasks}
-            tasks.update(zip(new, session.submit_all(new, bytes(head), inputs, options), strict=True))
-            futures += [Future(tasks[key], self) for key in keys]
+            if pure:
+                keys = function.keys(pickles)
+                by_key = session.find_all(keys)
+                new = {key: pickled for key, pickled in zip(keys, pickles, strict=True) if key not in by_key}
+                by_key.update(zip(new, submit(list(new), list(new.values())), strict=True))
+                tasks = [by_key[key] for key in keys]
+            else:
+                tasks = submit(function.new_keys(len(pickles)), pickles)
+            futures += [Future(task, self) for task in tasks]
         return futures
 
     def _hold(self, function: _calls.PickledFunction, options: bytes) -> None:
@@ -634,6 +644,24 @@ class Client:
         columns = ("name", "host", "nthreads", "memory_limit")
         workers = self.scheduler_info()["workers"].values()
         return _notebook.table(repr(self), [{name: worker[name] for name in columns} for worker in workers])
+
+
+def _without_gc(make: Callable[..., list[Future]], *args: Any) -> list[Future]:
+    """Makes many futures. The collector of cycles would go through them several times meanwhile, and find nothing."""
+    if not gc.isenabled():
+        return make(*args)
+    try:
+        gc.disable()
+        return make(*args)
+    finally:
+        gc.enable()
+
+
+def _as_sent(argument: Any) -> Any:
+    """An argument of a call, or what stands for it if it is a list of futures."""
+    if type(argument) is list and argument and type(argument[0]) is Future and set(map(type, argument)) == {Future}:
+        return _calls.FutureList([future._task for future in argument])
+    return argument
 
 
 def _refuse_actors(are_asked_for: bool) -> None:

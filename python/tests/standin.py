@@ -110,6 +110,9 @@ class Cluster:
     def from_client(self, peer: Peer, frame: Frame) -> None:
         if frame.kind in (_wire.SUBMIT, _wire.SCATTER):
             self.submit(peer, frame)
+        elif frame.kind == _wire.SUBMIT_ALL:
+            for single in one_by_one(frame):
+                self.submit(peer, single)
         elif frame.kind == _wire.FETCH:
             task = peer.tasks[frame.number]
             if task.has_ended:
@@ -117,9 +120,10 @@ class Cluster:
             else:
                 task.fetches += 1
         elif frame.kind == _wire.RELEASE:
-            if task := peer.tasks.pop(frame.number, None):
-                task.is_held = False
-                self.free(task)
+            for number in (frame.number, *_wire.numbers_of(frame.body)):
+                if released := peer.tasks.pop(number, None):
+                    released.is_held = False
+                    self.free(released)
         elif frame.kind == _wire.CANCEL:
             if task := peer.tasks.get(frame.number):
                 self.cancel(task)
@@ -396,6 +400,15 @@ class Cluster:
         values[:] = [details.get("value", True)] if kind in ("set_event", "set_variable") else []
         self.go_on()
         return None
+
+
+def one_by_one(frame: Frame) -> list[Frame]:
+    """A SUBMIT for each call of a SUBMIT_ALL."""
+    options_bytes, count = struct.unpack_from("<II", frame.body)
+    at = 8 + options_bytes + 8 * count
+    numbers, head, *tails = _wire.split(frame.body[at:])
+    calls = zip(_wire.numbers_of(numbers), tails, strict=True)
+    return [Frame(_wire.SUBMIT, 0, task, frame.body[:at] + _wire.encode([head + tail])[0], -1) for task, tail in calls]
 
 
 def part_of(value: Value, number: int) -> list[_wire.Buffer]:

@@ -6,12 +6,13 @@ from collections import deque
 from collections.abc import Callable
 
 import pytest
+from standin import one_by_one
 
 from starling import Client, _wire
 
 
 def on_submit(client: Client, monkeypatch: pytest.MonkeyPatch, note: Callable[[bytes], None]) -> None:
-    """Calls `note` with the body of each `SUBMIT` that the client sends from now on."""
+    """Calls `note` with the body of a `SUBMIT` for each call that the client sends from now on."""
     connection = client._session._connection
     send = connection.send
 
@@ -19,6 +20,9 @@ def on_submit(client: Client, monkeypatch: pytest.MonkeyPatch, note: Callable[[b
         for frame in _wire._frames(data, deque([descriptor]))[0]:
             if frame.kind == _wire.SUBMIT:
                 note(frame.body)
+            elif frame.kind == _wire.SUBMIT_ALL:
+                for single in one_by_one(frame):
+                    note(single.body)
         send(data, descriptor)
 
     monkeypatch.setattr(connection, "send", listen)

@@ -7,6 +7,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+from submitted import on_submit
 from waiting import until
 
 from starling import Client, ClusterLost
@@ -14,6 +15,35 @@ from starling import Client, ClusterLost
 
 def test_many_calls_have_their_own_results(client: Client) -> None:
     assert client.gather(client.map(pow, range(3_000), [2] * 3_000)) == [number**2 for number in range(3_000)]
+
+
+def test_small_results_large_ones_and_exceptions_reach_their_own_futures(client: Client) -> None:
+    sizes = [{7: 10_000, 8: 20_000, 9: -1}.get(number % 100, number) for number in range(1_000)]
+    futures = client.map(bytes, sizes, pure=False)
+    assert [-1 if future.exception() else len(future.result()) for future in futures] == sizes
+
+
+def test_calls_of_functions_by_turns_have_their_own_functions(client: Client) -> None:
+    maps = [client.map(function, range(40), pure=False) for function in [lambda x: x + 1, lambda x: x + 2] * 5]
+    assert client.gather(maps) == [list(range(1, 41)), list(range(2, 42))] * 5
+
+
+def test_a_small_function_is_sent_compressed(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    sent: list[int] = []
+    on_submit(client, monkeypatch, lambda body: sent.append(len(body)))
+    client.gather([client.submit(lambda x: -x, 0, pure=False), *client.map(lambda x: -x, range(40), pure=False)])
+    assert sent[1] < sent[0] * 0.7
+
+
+@pytest.mark.parametrize("is_enabled", [True, False])
+def test_the_collector_of_cycles_is_left_as_it_was(client: Client, is_enabled: bool) -> None:
+    try:
+        if not is_enabled:
+            gc.disable()
+        client.map(abs, range(3))
+        assert gc.isenabled() == is_enabled
+    finally:
+        gc.enable()
 
 
 def test_plain_calls_take_keyword_arguments(client: Client) -> None:

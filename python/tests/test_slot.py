@@ -17,18 +17,18 @@ from typing import Any
 import pytest
 from waiting import until
 
-from starling import _calls, _pickles, _wire, get_client, rejoin, secede
+from starling import _calls, _memfd, _pickles, _wire, get_client, rejoin, secede
 from starling._wire import Connection, Frame, Value
 
 PATIENCE = 60
 
 
 class Node:
-    """The node's ends of the sockets to a process."""
+    """The node's ends of the sockets to a process, and of its tray."""
 
-    def __init__(self, own: socket.socket, ahead: socket.socket, profiles: socket.socket) -> None:
+    def __init__(self, own: socket.socket, memory: int, tickets: int, profiles: socket.socket) -> None:
         self.connection = Connection(own)
-        self.ahead = ahead
+        self.memory, self.tickets, self.used = memory, tickets, 0
         self.profiles = Connection(profiles)
 
     def run(self, number: int, function: Callable[..., Any], *args: Any) -> None:
@@ -36,8 +36,12 @@ class Node:
         self.connection.flush()
 
     def run_ahead(self, number: int, function: Callable[..., Any], *args: Any) -> None:
-        body = call(function, *args)
-        self.ahead.send(_wire.HEADER.pack(len(body), _wire.RUN, 0, 0, number) + body)
+        self.put_ahead(frame_of(_wire.RUN, number, call(function, *args)))
+
+    def put_ahead(self, message: bytes) -> None:
+        start, self.used = self.used, self.used + len(message)
+        os.pwrite(self.memory, message, start)
+        os.write(self.tickets, struct.pack("<II", start, self.used))
 
     def frames(self) -> Iterator[Frame]:
         while frames := self.connection.receive():
@@ -52,6 +56,10 @@ class Node:
         return {table["names"][function] for function, _, _ in table["stacks"]}
 
 
+def frame_of(kind: int, number: int, body: bytes) -> bytes:
+    return _wire.HEADER.pack(len(body), kind, 0, 0, number) + body
+
+
 def call(function: Callable[..., Any], *args: Any) -> bytes:
     return _wire.encode(_calls.pickle_call(_calls.pickle_function(function), args, {})[0])[0]
 
@@ -61,23 +69,24 @@ def node() -> Iterator[Node]:
     """The node of a process that has greeted."""
     (own, its), (profiles, its_profiles) = socket.socketpair(), socket.socketpair()
     profiles.settimeout(PATIENCE)
-    ahead, its_ahead = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
-    its_ahead.setblocking(False)
+    memory, (its_tickets, tickets) = _memfd.create(), os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    os.ftruncate(memory, 256 * 1024)
     package = Path(__file__).parent.parent
     environment = {**os.environ, "PYTHONPATH": f"{package}{os.pathsep}{package / 'tests'}"}
     process = subprocess.Popen([sys.executable, "-m", "starling.worker", "--fd", "0"], stdin=its, env=environment)
     its.close()
-    node = Node(own, ahead, profiles)
+    node = Node(own, memory, tickets, profiles)
     node.connection.put(_wire.HELLO, 0, b"{}")
     node.connection.put(_wire.PROFILE, 0, b"", its_profiles.detach())
-    node.connection.put(_wire.AHEAD, 0, b"", its_ahead.detach())
+    node.connection.put(_wire.TRAY, 0, b"", os.dup(memory))
+    node.connection.put(_wire.AHEAD, 0, b"", its_tickets)
     node.connection.flush()
     assert next(node.frames()).kind == _wire.HELLO
     yield node
     process.kill()
     process.wait()
-    for end in (own, ahead, profiles):
-        end.close()
+    for descriptor in (own.detach(), memory, tickets, profiles.detach()):
+        os.close(descriptor)
 
 
 def test_tasks_that_came_ahead_run_in_order(node: Node) -> None:
@@ -123,6 +132,21 @@ def test_a_task_that_comes_ahead_does_not_get_the_inputs_of_another(node: Node) 
     ends = [next(frames) for _ in range(2)]
     assert [(frame.kind, frame.number) for frame in ends] == [(_wire.RETURN, 2), (_wire.RETURN, 3)]
     assert _pickles.loads(Value(ends[0].body).pieces()) == 20
+
+
+class AllInputs:
+    """In a call: the three inputs of its task."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _calls._input_list, ([0, 1, 2],)
+
+
+def test_a_task_that_comes_ahead_has_its_inputs_in_order(node: Node) -> None:
+    first, second, third = (_pickles.dumps(value) for value in (b"a", 2, bytearray(b"c")))
+    together = frame_of(_wire.INPUTS, 1, _wire.encode(first + second)[0])
+    alone = frame_of(_wire.INPUT, 1, _wire.encode(third)[0])
+    node.put_ahead(together + alone + frame_of(_wire.RUN, 1, call(tuple, AllInputs())))
+    assert _pickles.loads(Value(next(node.frames()).body).pieces()) == (b"a", 2, b"c")
 
 
 def use_the_cluster() -> None:

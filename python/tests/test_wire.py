@@ -38,6 +38,17 @@ def test_frames_come_in_their_order() -> None:
     assert [frame[:4] for frame in frames] == [(_wire.HELLO, 0, 1, b"one"), (_wire.ASK, 0, 2, b"")]
 
 
+def test_releases_share_a_frame_behind_the_frames_before_them() -> None:
+    one, other = socket.socketpair()
+    sender = Connection(one)
+    sender.put(_wire.FETCH, 5)
+    for number in (5, 6, 7):
+        sender.release(number)
+    sender.flush()
+    frames = [(frame.kind, frame.number, *_wire.numbers_of(frame.body)) for frame in Connection(other).receive() or ()]
+    assert frames == [(_wire.FETCH, 5), (_wire.RELEASE, 5, 6, 7)]
+
+
 def test_a_descriptor_comes_with_its_own_frame() -> None:
     frames = received((_wire.HELLO, 1, b"", -1), (_wire.VALUE, 2, b"", _memfd.create()), (_wire.ASK, 3, b"", -1))
     assert [frame.descriptor >= 0 for frame in frames] == [False, True, False]

@@ -22,6 +22,7 @@ use bytes::Bytes;
 use serde_json::json;
 use starling_actors::Cluster;
 use starling_actors::coordination::LockGuard;
+use starling_core::fixed::FixedMap;
 use starling_runtime::task::Future;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -30,10 +31,10 @@ use tokio::task::AbortHandle;
 use self::keeping::Report;
 #[cfg(not(feature = "frame"))]
 use self::no_query as query;
-use self::options::Request;
-use self::replies::{Failure, REPLIES_MAX, Reply, write_replies};
+use self::options::{Options, Request};
+use self::replies::{Ends, Failure, REPLIES_MAX, Reply, write_replies};
 use crate::error::HostError;
-use crate::frame::{Frame, Kind, SILENT};
+use crate::frame::{Frame, Kind, SILENT, numbers};
 use crate::slot::Outlet;
 use crate::task;
 use crate::value::PyValue;
@@ -43,7 +44,8 @@ pub(crate) struct Session {
     cluster: Mutex<Cluster>,
     runtime: Handle,
     replies: mpsc::Sender<Reply>,
-    outputs: Mutex<HashMap<u64, Output>>,
+    ends: Arc<Ends>,
+    outputs: Mutex<FixedMap<u64, Output>>,
     /// The locks that the client holds, by the numbers of the questions that got them.
     locks: Mutex<HashMap<u64, LockGuard>>,
     /// The reports that the client has begun, by the numbers of these questions.
@@ -55,7 +57,7 @@ pub(crate) struct Session {
 /// An output that the client needs.
 struct Output {
     state: OutputState,
-    /// The wait for its end, if the client wants to hear of that, or the query.
+    /// The wait for an end that [`Ends`] does not hear of, or the query.
     watch: Option<AbortHandle>,
 }
 
@@ -117,11 +119,15 @@ impl Session {
     /// A session whose replies go to `outlet`.
     pub(crate) fn new(cluster: Cluster, outlet: Outlet, runtime: Handle) -> io::Result<Arc<Session>> {
         let (replies, written) = mpsc::channel(REPLIES_MAX);
-        std::thread::Builder::new().name("python-replies".to_owned()).spawn(move || write_replies(written, &outlet))?;
+        let ends = Arc::new(Ends::new(&replies));
+        let heard = Arc::clone(&ends);
+        let write = move || write_replies(written, &heard, &outlet);
+        std::thread::Builder::new().name("python-replies".to_owned()).spawn(write)?;
         Ok(Arc::new(Session {
             cluster: Mutex::new(cluster),
             runtime,
             replies,
+            ends,
             outputs: Mutex::default(),
             locks: Mutex::default(),
             reports: Mutex::default(),
@@ -152,13 +158,10 @@ impl Session {
         match frame.kind {
             Kind::Hello => {}
             Kind::Submit => self.submit(frame)?,
+            Kind::SubmitAll => self.submit_all(frame)?,
             Kind::Scatter => self.scatter(frame)?,
             Kind::Fetch => self.fetch(number),
-            Kind::Release => {
-                let released = lock(&self.outputs).remove(&number);
-                // Dropping a future takes the client's lock, which needs none of this one.
-                drop(released);
-            }
+            Kind::Release => self.release(&frame)?,
             Kind::Cancel => {
                 let question = lock(&self.questions).remove(&number);
                 if question.is_none() {
@@ -173,14 +176,34 @@ impl Session {
     }
 
     fn submit(&self, frame: Frame) -> Result<(), HostError> {
-        let (number, is_silent) = (frame.number, frame.flags & SILENT != 0);
         let Request { options, inputs, value } = Request::read(frame.body, frame.descriptor)?;
+        self.submit_call(frame.number, value, options, &inputs, frame.flags & SILENT != 0);
+        Ok(())
+    }
+
+    fn submit_all(&self, frame: Frame) -> Result<(), HostError> {
+        let request = Request::read(frame.body, frame.descriptor)?;
+        for (number, value) in request.calls()? {
+            self.submit_call(number, value, request.options.clone(), &request.inputs, false);
+        }
+        Ok(())
+    }
+
+    fn submit_call(
+        &self,
+        number: u64,
+        value: PyValue,
+        options: Result<Options, Failure>,
+        inputs: &[u64],
+        is_silent: bool,
+    ) {
         let inputs: Vec<Sought> = inputs.iter().map(|&input| self.seek(input)).collect();
         let cluster = self.cluster();
-        let submit = move |inputs: Vec<Future<PyValue>>| -> Found {
-            let options = options?;
-            let call = task::call(value, inputs, options.part());
-            Ok(cluster.submit(options.apply(call)))
+        let call_with = move |inputs: Vec<Future<PyValue>>| {
+            options.map(|options| {
+                let call = task::call(value, inputs, options.part());
+                options.apply(call)
+            })
         };
         let Some(at_once) = inputs.iter().map(Sought::at_once).collect::<Option<Vec<Found>>>() else {
             let coming = self.find(async move {
@@ -188,23 +211,30 @@ impl Session {
                 for input in inputs {
                     found.push(input.found().await?);
                 }
-                submit(found)
+                Ok(cluster.submit(call_with(found)?))
             });
-            let watch = self.watch_sought(number, Sought::Coming(coming.clone()), is_silent);
-            self.keep(number, Output { state: OutputState::Coming(coming), watch: Some(watch) });
-            return Ok(());
+            let watch = self.watch(number, Sought::Coming(coming.clone()), is_silent);
+            return self.keep(number, Output { state: OutputState::Coming(coming), watch: Some(watch) });
         };
-        let output = match at_once.into_iter().collect::<Result<Vec<_>, Failure>>().and_then(submit) {
-            Ok(future) => {
-                let watch = (!is_silent).then(|| self.watch(number, future.clone()));
-                Output { state: OutputState::Submitted(future), watch }
-            }
+        let state = match at_once.into_iter().collect::<Result<Vec<_>, Failure>>().and_then(call_with) {
+            Ok(call) if is_silent => OutputState::Submitted(cluster.submit(call)),
+            Ok(call) => OutputState::Submitted(cluster.submit_heard(call, Arc::<Ends>::clone(&self.ends), number)),
             Err(failure) => {
                 self.reply(Reply::Failed { number, failure: failure.clone() });
-                Output { state: OutputState::Refused(failure), watch: None }
+                OutputState::Refused(failure)
             }
         };
-        self.keep(number, output);
+        self.keep(number, Output { state, watch: None });
+    }
+
+    /// Releases the output of the frame's number, and those of the numbers in its body.
+    fn release(&self, frame: &Frame) -> Result<(), HostError> {
+        let numbers = std::iter::once(frame.number).chain(numbers(&frame.body)?);
+        let mut outputs = lock(&self.outputs);
+        let released: Vec<Output> = numbers.filter_map(|number| outputs.remove(&number)).collect();
+        // Dropping a future takes the client's lock, which needs none of this one.
+        drop(outputs);
+        drop(released);
         Ok(())
     }
 
@@ -268,22 +298,17 @@ impl Session {
         coming
     }
 
-    /// Tells the client when the task has ended, with its output if that is small.
-    fn watch(&self, number: u64, future: Future<PyValue>) -> AbortHandle {
-        self.watch_sought(number, Sought::Found(Ok(future)), false)
-    }
-
     /// As [`watch`](Session::watch), for an output that is kept already.
     fn watch_again(&self, number: u64, future: Future<PyValue>) {
-        let watch = self.watch(number, future);
+        let watch = self.watch(number, Sought::Found(Ok(future)), false);
         if let Some(output) = lock(&self.outputs).get_mut(&number) {
             output.watch = Some(watch);
         }
     }
 
-    /// As [`watch`](Session::watch), for a task that may not be submitted yet. If `is_silent`, the client hears only if
-    /// the cluster does not take the task.
-    fn watch_sought(&self, number: u64, sought: Sought, is_silent: bool) -> AbortHandle {
+    /// Tells the client when the task has ended, with its output if that is small. The task may not be submitted yet. If
+    /// `is_silent`, the client hears only if the cluster does not take the task.
+    fn watch(&self, number: u64, sought: Sought, is_silent: bool) -> AbortHandle {
         let replies = self.replies.clone();
         let watching = async move {
             let reply = match sought.found().await {

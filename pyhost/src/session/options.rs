@@ -11,11 +11,11 @@ use starling_runtime::task::Call;
 
 use super::replies::Failure;
 use crate::error::HostError;
-use crate::frame::{take, take_u32, take_u64};
+use crate::frame::{numbers, take, take_u32};
 use crate::task::TakenPart;
 use crate::value::PyValue;
 
-/// A `Submit` or `Scatter`.
+/// A `Submit`, `SubmitAll` or `Scatter`.
 pub(super) struct Request {
     pub(super) options: Result<Options, Failure>,
     /// The numbers of the tasks whose outputs are inputs.
@@ -27,14 +27,21 @@ impl Request {
     pub(super) fn read(mut body: Bytes, descriptor: Option<OwnedFd>) -> Result<Request, HostError> {
         let (options, inputs) = (take_u32(&mut body)? as usize, take_u32(&mut body)? as usize);
         let options = Options::read(&take(&mut body, options)?);
-        let mut numbers = take(&mut body, inputs.saturating_mul(8))?;
-        let inputs = (0..inputs).map(|_| take_u64(&mut numbers)).collect::<Result<_, _>>()?;
+        let inputs = numbers(&take(&mut body, inputs.saturating_mul(8))?)?;
         Ok(Request { options, inputs, value: PyValue::read(body, descriptor)? })
+    }
+
+    /// The calls of a `SubmitAll`, with their numbers.
+    pub(super) fn calls(&self) -> Result<impl Iterator<Item = (u64, PyValue)>, HostError> {
+        let wrong = || HostError::Protocol("calls without a number for each".to_owned());
+        let [tasks, head, tails @ ..] = self.value.pieces() else { return Err(wrong()) };
+        let tasks = Some(numbers(tasks)?).filter(|tasks| tasks.len() == tails.len()).ok_or_else(wrong)?;
+        Ok(tasks.into_iter().zip(tails.iter().map(|tail| PyValue::of([&head[..], &tail[..]].concat().into()))))
     }
 }
 
 /// The options of a task. Those that are left out have their defaults.
-#[derive(Debug, Default, PartialEq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Options {
     workers: Vec<String>,
@@ -88,8 +95,11 @@ impl Options {
 
 #[cfg(test)]
 mod tests {
+    use starling_runtime::value::Buffer;
+
     use super::*;
     use crate::task::PYTHON;
+    use crate::value::write_pieces;
 
     #[test]
     fn no_options_are_the_defaults() {
@@ -119,6 +129,23 @@ mod tests {
     fn a_part_is_of_the_first_inputs() {
         let options = Options::read(br#"{"part": [3, 8, 2]}"#).unwrap();
         assert_eq!(options.part(), Some(TakenPart { number: 3, of: 8, outputs: 2 }));
+    }
+
+    fn calls_of(pieces: &[&'static [u8]]) -> Result<Vec<(u64, PyValue)>, HostError> {
+        let mut body = vec![0; 8];
+        write_pieces(&pieces.iter().map(|piece| Buffer(Bytes::from_static(piece))).collect::<Vec<_>>(), &mut body);
+        Ok(Request::read(body.into(), None)?.calls()?.collect())
+    }
+
+    #[test]
+    fn each_of_several_calls_has_the_head_and_its_own_tail() {
+        let calls = calls_of(&[b"\x07\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0", b"f", b"1", b"22"]).unwrap();
+        assert_eq!(calls, [(7, PyValue::of("f1".into())), (9, PyValue::of("f22".into()))]);
+    }
+
+    #[test]
+    fn calls_with_too_few_numbers_are_refused() {
+        assert!(calls_of(&[&[0; 8], b"f", b"1", b"22"]).is_err());
     }
 
     #[test]

@@ -1,17 +1,20 @@
 //! Replies to a client, and the thread that writes them.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use starling_actors::{EndListener, TaskEnd};
 use starling_core::failure::FailureCause;
 use starling_runtime::task::ClientError;
+use starling_runtime::value::Buffer;
 use tokio::sync::mpsc;
 
+use super::lock;
 use crate::error::reason;
 use crate::frame::Kind;
-use crate::slot::{Outlet, lock};
+use crate::slot::Outlet;
 use crate::socket::FrameWriter;
-use crate::value::PyValue;
+use crate::value::{PyValue, TOGETHER_MAX, write_pieces};
 
 /// The number of replies that may wait to be written. Whoever has another one waits.
 pub(super) const REPLIES_MAX: usize = 1024;
@@ -35,6 +38,8 @@ pub(super) enum Reply {
         number: u64,
         answer: serde_json::Value,
     },
+    /// There are [`Ends`] to write.
+    Ends,
 }
 
 /// The reason why there is no output.
@@ -74,15 +79,43 @@ impl From<&ClientError> for Failure {
     }
 }
 
-/// Writes replies until the session has ended, or the client is gone.
-pub(super) fn write_replies(mut replies: mpsc::Receiver<Reply>, outlet: &Outlet) {
-    while let Some(first) = replies.blocking_recv() {
-        let mut writer = lock(outlet);
-        let mut written = write_reply(&mut writer, first);
-        while let Ok(next) = replies.try_recv() {
-            written = written.and_then(|()| write_reply(&mut writer, next));
+/// The ends of tasks that are not written yet. There is at most one for each task of the client.
+pub(super) struct Ends {
+    heard: Mutex<Vec<(u64, TaskEnd)>>,
+    replies: mpsc::WeakSender<Reply>,
+}
+
+impl Ends {
+    pub(super) fn new(replies: &mpsc::Sender<Reply>) -> Ends {
+        Ends { heard: Mutex::default(), replies: replies.downgrade() }
+    }
+}
+
+impl EndListener for Ends {
+    fn hear(&self, number: u64, end: TaskEnd) {
+        let mut heard = lock(&self.heard);
+        heard.push((number, end));
+        let is_first = heard.len() == 1;
+        drop(heard);
+        if is_first && let Some(replies) = self.replies.upgrade() {
+            // If there is no room, the writer comes for the other replies.
+            let _ = replies.try_send(Reply::Ends);
         }
-        let written = written.and_then(|()| writer.flush());
+    }
+}
+
+/// Writes replies until the session has ended, or the client is gone.
+pub(super) fn write_replies(mut replies: mpsc::Receiver<Reply>, ends: &Ends, outlet: &Outlet) {
+    let mut taken = Vec::new();
+    while replies.blocking_recv_many(&mut taken, REPLIES_MAX) > 0 {
+        // These go first, since a reply may tell of a later end of the same task.
+        let ends = std::mem::take(&mut *lock(&ends.heard));
+        let mut writer = lock(outlet);
+        let written = ends
+            .chunks(TOGETHER_MAX)
+            .try_for_each(|ends| write_ends(&mut writer, ends))
+            .and_then(|()| taken.drain(..).try_for_each(|reply| write_reply(&mut writer, reply)))
+            .and_then(|()| writer.flush());
         if let Err(error) = written {
             tracing::debug!(%error, "a Python client is gone");
             // A client that is still there would wait for ever for its replies.
@@ -90,6 +123,31 @@ pub(super) fn write_replies(mut replies: mpsc::Receiver<Reply>, outlet: &Outlet)
             return;
         }
     }
+}
+
+/// Writes the ends of tasks, and those with small outputs in one frame.
+fn write_ends(writer: &mut FrameWriter, ends: &[(u64, TaskEnd)]) -> std::io::Result<()> {
+    let (mut numbers, mut pieces) = (Vec::new(), vec![Buffer::default()]);
+    for &(number, ref end) in ends {
+        let reply = match end.at_hand().map(|value| value?.get::<PyValue>().ok()) {
+            Ok(Some(ref value)) if let Some(piece) = value.as_small() => {
+                numbers.extend(number.to_le_bytes());
+                pieces.push(piece.clone());
+                continue;
+            }
+            Ok(Some(value)) => Reply::Value { number, value },
+            Ok(None) => Reply::Ended { number },
+            Err(error) => Reply::Failed { number, failure: error.into() },
+        };
+        write_reply(writer, reply)?;
+    }
+    if numbers.is_empty() {
+        return Ok(());
+    }
+    pieces[0] = numbers.into();
+    let mut body = Vec::new();
+    write_pieces(&pieces, &mut body);
+    writer.frame(Kind::Values, 0, &body, None)
 }
 
 fn write_reply(writer: &mut FrameWriter, reply: Reply) -> std::io::Result<()> {
@@ -104,6 +162,7 @@ fn write_reply(writer: &mut FrameWriter, reply: Reply) -> std::io::Result<()> {
             writer.frame(Kind::Failed, number, &body, None)
         }
         Reply::Answer { number, answer } => writer.frame(Kind::Answer, number, answer.to_string().as_bytes(), None),
+        Reply::Ends => Ok(()),
     }
 }
 

@@ -187,6 +187,11 @@ impl SharedWriter {
         Ok(offset)
     }
 
+    /// The memory without seals, for a writer whom its readers trust.
+    pub fn into_file(self) -> File {
+        self.file
+    }
+
     /// Ends the writing. From now on nobody can change the memory, this process included.
     pub fn seal(self) -> io::Result<File> {
         mapping::seal(&self.file)?;

@@ -19,7 +19,7 @@ use starling_runtime::task::{
 use crate::background::spawn;
 use crate::client::cluster_error::ClusterError;
 use crate::client::connect::{MeshHold, PATIENCE, connect};
-use crate::client::job::{ClientHandle, EmbeddedNodes, JobClient};
+use crate::client::job::{ClientHandle, EmbeddedNodes, EndListener, JobClient};
 use crate::client::no_outputs::NoOutputs;
 use crate::link::{DataReport, Hello, LeaderRoute, NodeStatus, question};
 
@@ -175,6 +175,15 @@ impl Cluster {
     /// Submits a call without waiting. If anything fails, the future has the error.
     pub fn submit<R>(&self, call: impl IntoCall<R>) -> Future<R> {
         Future::new(self.submit_parts(call.into_call().into_parts()), self.source())
+    }
+
+    /// As [`submit`](Cluster::submit). `listener` hears once of the task's end, unless the future is dropped first. For
+    /// the host of Python.
+    #[doc(hidden)]
+    pub fn submit_heard<R>(&self, call: Call<R>, listener: Arc<dyn EndListener>, token: u64) -> Future<R> {
+        let future = self.submit(call);
+        self.client.listen(future.task(), listener, token);
+        future
     }
 
     /// Submits a call. This function has no type parameters, so that it is compiled only once.

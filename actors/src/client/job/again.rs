@@ -140,6 +140,7 @@ impl JobState {
         if let Some(entry) = self.tasks.remove(&task.index) {
             self.notifications.wake(entry.waiters);
         }
+        self.listening.remove(&task.index);
         self.cancelled.remove(&task.index);
         self.retrying.remove(&task.index);
         let is_forgotten = self.forgotten.remove(&task.index);

@@ -22,6 +22,7 @@ mod hold;
 mod keeping;
 mod labels;
 mod leaving;
+mod listening;
 mod open_graph;
 mod reporting;
 mod resuming;
@@ -61,11 +62,13 @@ use crate::link::LeaderRoute;
 pub(crate) use self::fetching::FutureOrigin;
 pub(crate) use self::hold::ClientHandle;
 pub(crate) use self::keeping::KeptResults;
+pub use self::listening::{EndListener, TaskEnd};
 pub(crate) use self::streaming::PendingPage;
 
 use self::detaching::Detaching;
 use self::keeping::KeptTask;
 use self::labels::TaskLabels;
+use self::listening::Listening;
 use self::open_graph::OpenGraph;
 use self::sending::Queued;
 
@@ -127,6 +130,8 @@ struct JobState {
     /// A message that goes before the queue.
     urgent: Option<FromClient>,
     tasks: FixedMap<u32, TaskEntry>,
+    /// The listeners for tasks that have not ended.
+    listening: FixedMap<u32, Listening>,
     /// The ids of submitted functions, by the addresses of their definitions. Computing an id takes as long as the rest
     /// of a submission.
     kinds: FixedMap<usize, KindId>,
@@ -546,6 +551,7 @@ impl JobState {
         if self.forgotten.contains(&index) {
             return;
         }
+        self.tell_listener(index, &outcome);
         self.end_fired(index, &outcome);
         if let Some(entry) = self.tasks.get_mut(&index) {
             entry.settle(outcome, &mut self.notifications);

@@ -2,6 +2,7 @@
 
 mod again;
 mod keeping;
+mod listening;
 mod seeking;
 
 use std::future::Future as StdFuture;

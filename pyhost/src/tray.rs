@@ -1,0 +1,204 @@
+//! A tray with messages, each of which is taken either by a Python process or by this one.
+//!
+//! The messages lie in a memory that both have. For each there is a ticket in a pipe, with its place. Both read from the
+//! same end of the pipe, and the system gives a ticket to one of them. Any number of messages is put in by two system
+//! calls.
+
+use std::fs::File;
+use std::io::{self, PipeReader, PipeWriter, Read, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileExt;
+
+use rustix::io::ioctl_fionbio;
+use starling_runtime::value::shared::SharedWriter;
+
+/// The size of the memory in bytes.
+const MEMORY_BYTES: u32 = 256 * 1024;
+/// The size of a ticket in bytes.
+const TICKET_BYTES: usize = 8;
+/// The largest number of tickets that are written at once. A pipe takes 4,096 bytes as a whole or not at all.
+const TICKETS_MAX: usize = 4096 / TICKET_BYTES;
+
+/// The place of a message in the memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Ticket {
+    start: u32,
+    end: u32,
+}
+
+impl Ticket {
+    fn encode(self) -> [u8; TICKET_BYTES] {
+        (u64::from(self.end) << 32 | u64::from(self.start)).to_le_bytes()
+    }
+
+    fn decode(bytes: [u8; TICKET_BYTES]) -> Ticket {
+        let both = u64::from_le_bytes(bytes);
+        Ticket { start: both as u32, end: (both >> 32) as u32 }
+    }
+}
+
+/// The files by which the process takes messages.
+pub(crate) struct TrayFiles {
+    pub(crate) memory: OwnedFd,
+    pub(crate) tickets: OwnedFd,
+}
+
+/// This process's side of a tray.
+pub(crate) struct Tray {
+    memory: File,
+    writer: PipeWriter,
+    reader: PipeReader,
+    /// The beginning of the oldest message that may be needed, and the end of the newest one, which may lie before it.
+    used: Option<Ticket>,
+    /// The newest messages, which the process does not have yet, and their tickets.
+    gathered: Vec<u8>,
+    gathered_tickets: Vec<Ticket>,
+}
+
+impl Tray {
+    pub(crate) fn new() -> io::Result<(Tray, TrayFiles)> {
+        let memory = SharedWriter::create()?.into_file();
+        memory.set_len(MEMORY_BYTES.into())?;
+        let (reader, writer) = io::pipe()?;
+        ioctl_fionbio(&writer, true)?;
+        // The process has this setting, too, since it belongs to the end of the pipe.
+        ioctl_fionbio(&reader, true)?;
+        let files = TrayFiles { memory: memory.try_clone()?.into(), tickets: reader.try_clone()?.into() };
+        Ok((Tray { memory, writer, reader, used: None, gathered: Vec::new(), gathered_tickets: Vec::new() }, files))
+    }
+
+    /// Adds a message, which the process gets with the next [`hand_over`](Tray::hand_over). `None` if there is no room.
+    pub(crate) fn put(&mut self, message: &[u8]) -> Option<Ticket> {
+        let length = u32::try_from(message.len()).ok().filter(|length| (1..=MEMORY_BYTES).contains(length))?;
+        let start = self.place_for(length).filter(|_| self.gathered_tickets.len() < TICKETS_MAX)?;
+        let ticket = Ticket { start, end: start + length };
+        self.used = Some(Ticket { start: self.used.map_or(start, |used| used.start), end: ticket.end });
+        self.gathered.extend_from_slice(message);
+        self.gathered_tickets.push(ticket);
+        Some(ticket)
+    }
+
+    fn place_for(&self, length: u32) -> Option<u32> {
+        let Some(Ticket { start, end }) = self.used else { return Some(0) };
+        if end < start {
+            return (end + length < start).then_some(end);
+        }
+        if end + length <= MEMORY_BYTES {
+            return Some(end);
+        }
+        // The gathered messages are written in one piece.
+        (length < start && self.gathered.is_empty()).then_some(0)
+    }
+
+    /// Gives the process the messages that were put in. After an error it has none of them, and they can be taken back.
+    pub(crate) fn hand_over(&mut self) -> io::Result<()> {
+        let Some(first) = self.gathered_tickets.first() else { return Ok(()) };
+        self.memory.write_all_at(&self.gathered, first.start.into())?;
+        self.write_tickets(&self.gathered_tickets)?;
+        self.gathered.clear();
+        self.gathered_tickets.clear();
+        Ok(())
+    }
+
+    /// Gives the process messages again that it had before they were taken back.
+    pub(crate) fn write_tickets(&self, tickets: &[Ticket]) -> io::Result<()> {
+        let bytes: Vec<u8> = tickets.iter().flat_map(|ticket| ticket.encode()).collect();
+        (&self.writer).write_all(&bytes)
+    }
+
+    /// Takes the messages back that the process has not taken. It may take one between two of these.
+    pub(crate) fn take_back(&mut self) -> Vec<Ticket> {
+        let mut bytes = [0; TICKETS_MAX * TICKET_BYTES];
+        let mut tickets = Vec::new();
+        while let Ok(length @ 1..) = self.reader.read(&mut bytes) {
+            tickets.extend(bytes[..length].as_chunks().0.iter().copied().map(Ticket::decode));
+        }
+        self.gathered.clear();
+        tickets.append(&mut self.gathered_tickets);
+        tickets
+    }
+
+    /// A message that the process had before it was taken back.
+    pub(crate) fn message(&self, ticket: Ticket) -> io::Result<Vec<u8>> {
+        let mut message = vec![0; (ticket.end - ticket.start) as usize];
+        self.memory.read_exact_at(&mut message, ticket.start.into())?;
+        Ok(message)
+    }
+
+    /// Uses the room of the messages before this one again, or that of all. Nobody needs them any more.
+    pub(crate) fn free_before(&mut self, oldest: Option<Ticket>) {
+        self.used = self.used.zip(oldest).map(|(used, oldest)| Ticket { start: oldest.start, end: used.end });
+    }
+}
+
+#[cfg(test)]
+impl TrayFiles {
+    /// Takes the next message, as the process does.
+    pub(crate) fn take(&self) -> Option<Vec<u8>> {
+        let mut bytes = [0; TICKET_BYTES];
+        rustix::io::read(&self.tickets, &mut bytes).ok()?;
+        let Ticket { start, end } = Ticket::decode(bytes);
+        let mut message = vec![0; (end - start) as usize];
+        rustix::io::pread(&self.memory, &mut message, start.into()).unwrap();
+        Some(message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::*;
+
+    #[test]
+    fn a_message_is_there_once_it_is_handed_over() {
+        let (mut tray, its) = Tray::new().unwrap();
+        tray.put(b"one").unwrap();
+        let before = its.take();
+        tray.hand_over().unwrap();
+        assert_eq!((before, its.take()), (None, Some(b"one".to_vec())));
+    }
+
+    #[test]
+    fn what_the_process_has_not_taken_is_taken_back() {
+        let (mut tray, its) = Tray::new().unwrap();
+        let [_, second] = [b"one", b"two"].map(|message| tray.put(message).unwrap());
+        tray.hand_over().unwrap();
+        let third = tray.put(b"three").unwrap();
+        its.take().unwrap();
+        assert_eq!(tray.take_back(), [second, third]);
+        tray.hand_over().unwrap();
+        assert_eq!(its.take(), None);
+    }
+
+    #[test]
+    fn a_full_tray_takes_no_message() {
+        let (mut tray, _its) = Tray::new().unwrap();
+        tray.put(&vec![0; MEMORY_BYTES as usize - 2]).unwrap();
+        tray.hand_over().unwrap();
+        assert_eq!(tray.put(b"one"), None);
+    }
+
+    #[test]
+    fn no_message_is_overwritten_before_it_is_taken() {
+        let (mut tray, its) = Tray::new().unwrap();
+        let mut waiting: VecDeque<(Ticket, Vec<u8>)> = VecDeque::new();
+        let (mut seed, mut refused) = (7_u64, 0);
+        for step in 0..5_000 {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            let drawn = (seed >> 33) as usize;
+            if drawn % 5 < 3 {
+                let message = vec![step as u8; 1 + drawn % 32 * 1024];
+                match tray.put(&message) {
+                    Some(ticket) => waiting.push_back((ticket, message)),
+                    None => refused += 1,
+                }
+            } else if let Some((_, message)) = waiting.pop_front() {
+                tray.hand_over().unwrap();
+                assert!(its.take() == Some(message), "in step {step}");
+                tray.free_before(waiting.front().map(|(ticket, _)| *ticket));
+            }
+        }
+        assert!((100..2_000).contains(&refused), "{refused} were refused");
+    }
+}
