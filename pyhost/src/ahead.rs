@@ -12,6 +12,7 @@ use starling_core::ids::{Attempt, TaskId};
 use starling_runtime::executor::TakesAhead;
 use starling_runtime::task::TaskArgs;
 
+use crate::frame::{Frame, Header, Kind, QUIET};
 use crate::process::Process;
 use crate::socket::{append, task_frames};
 use crate::task::arguments;
@@ -40,6 +41,8 @@ struct Given {
     tray: Tray,
     /// The tasks that their thread has not come to, in the order in which they run. The last ones have not begun.
     tasks: VecDeque<GivenTask>,
+    /// The task that its thread has come to, until it has ended.
+    current: Option<GivenTask>,
     /// True once the process takes no more.
     is_over: bool,
 }
@@ -71,13 +74,15 @@ struct GivenTask {
     /// Its number in the process.
     number: u64,
     ticket: Ticket,
+    /// True if the process may leave the output in the tray, which wakes nobody.
+    is_quiet: bool,
 }
 
 impl Ahead {
     /// A place for the tasks of this process, and the files that the process has to get.
     pub(crate) fn new(process: &Arc<Process>) -> io::Result<(Ahead, TrayFiles)> {
         let (tray, files) = Tray::new()?;
-        let given = Mutex::new(Given { tray, tasks: VecDeque::new(), is_over: false });
+        let given = Mutex::new(Given { tray, tasks: VecDeque::new(), current: None, is_over: false });
         Ok((Ahead { process: Arc::downgrade(process), given }, files))
     }
 
@@ -118,12 +123,35 @@ impl Ahead {
         let mut given = self.given();
         let at = given.tasks.iter().position(|given| given.task == task && given.attempt == attempt)?;
         // Those before it have failed before their thread asked for the outcome.
-        given.tasks.drain(..=at).next_back().map(|given| given.number)
+        let current = given.tasks.drain(..=at).next_back()?;
+        Some(given.current.insert(current).number)
+    }
+
+    /// True if the process may leave the output of the current task in the tray.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.given().current.as_ref().is_some_and(|current| current.is_quiet)
+    }
+
+    /// The ends that the process has left in the tray: none, or that of the current task and perhaps of the next ones.
+    pub(crate) fn left_ends(&self) -> io::Result<Vec<Frame>> {
+        let given = self.given();
+        let Some(current) = given.current.as_ref().filter(|current| current.is_quiet) else { return Ok(Vec::new()) };
+        let tasks = || std::iter::once(current).chain(&given.tasks);
+        let outputs = given.tray.answers(tasks().map(|task| task.ticket))?;
+        let end = |(task, body): (&GivenTask, _)| Frame {
+            kind: Kind::Return,
+            flags: 0,
+            number: task.number,
+            body,
+            descriptor: None,
+        };
+        Ok(tasks().zip(outputs).map(end).collect())
     }
 
     /// Frees the messages of the tasks that their thread has come to. The last of these tasks has ended.
     pub(crate) fn free_ended(&self) {
         let mut given = self.given();
+        given.current = None;
         let oldest = given.tasks.front().map(|given| given.ticket);
         given.tray.free_before(oldest);
     }
@@ -143,10 +171,14 @@ impl TakesAhead for Ahead {
         let Some(process) = self.process.upgrade() else { return false };
         let Ok((call, inputs)) = arguments(args) else { return false };
         let number = process.number_task();
-        let Some(message) = message(number, &call, &inputs) else { return false };
+        let Some(mut message) = message(number, &call, &inputs) else { return false };
         let mut given = self.given();
+        let is_quiet = given.tasks.len() >= READ_TOGETHER_MIN as usize;
+        if is_quiet {
+            Header::set_flags(&mut message, QUIET);
+        }
         let Some(ticket) = (!given.is_over).then(|| given.tray.put(&message)).flatten() else { return false };
-        given.tasks.push_back(GivenTask { task, attempt, number, ticket });
+        given.tasks.push_back(GivenTask { task, attempt, number, ticket, is_quiet });
         true
     }
 
@@ -249,6 +281,24 @@ mod tests {
         let number = ahead.come_to(task(1).0, task(1).1).unwrap();
         take_one(&its);
         assert_eq!(ahead.end().unwrap(), message(number, &PyValue::default(), &[]));
+    }
+
+    #[test]
+    fn outputs_in_the_tray_are_the_ends_of_their_tasks() {
+        let (_process, ahead, its) = with_tasks(40);
+        for given in ahead.given().tasks.range(20..22) {
+            its.answer(given.ticket, b"out", 3);
+        }
+        let number = ahead.come_to(task(20).0, task(20).1).unwrap();
+        let ends: Vec<_> = ahead.left_ends().unwrap().into_iter().map(|end| (end.number, end.body)).collect();
+        assert_eq!(ends, [(number, "out".into()), (number + 1, "out".into())]);
+    }
+
+    #[test]
+    fn only_tasks_behind_many_others_are_quiet() {
+        let (_process, ahead, _its) = with_tasks(40);
+        let is_quiet = |index| ahead.come_to(task(index).0, task(index).1).is_some() && ahead.is_quiet();
+        assert_eq!([3, 20].map(is_quiet), [false, true]);
     }
 
     #[test]

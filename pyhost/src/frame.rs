@@ -18,6 +18,9 @@ pub(crate) const SILENT: u16 = 1;
 /// The flag of a `Return` whose value has several parts, for different tasks.
 pub(crate) const PARTS: u16 = 2;
 
+/// The flag of a task's first frame in the tray, if the process may leave the task's output there.
+pub(crate) const QUIET: u16 = 4;
+
 /// The kind of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -120,9 +123,14 @@ impl Header {
         bytes[..4].copy_from_slice(&(self.length as u32).to_le_bytes());
         bytes[4] = self.kind as u8;
         bytes[5] = self.has_descriptor.into();
-        bytes[6..8].copy_from_slice(&self.flags.to_le_bytes());
+        Header::set_flags(&mut bytes, self.flags);
         bytes[8..].copy_from_slice(&self.number.to_le_bytes());
         bytes
+    }
+
+    /// Changes the flags of the frame with which `bytes` begin.
+    pub(crate) fn set_flags(bytes: &mut [u8], flags: u16) {
+        bytes[6..8].copy_from_slice(&flags.to_le_bytes());
     }
 
     /// Reads the header at the beginning of `bytes`; `None` if they are too few.

@@ -6,6 +6,7 @@
 //! thread takes that over, since the answers to a client do not wait for the end of a task. Until then the process gets
 //! its next tasks [ahead](crate::ahead).
 
+use std::collections::VecDeque;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -37,6 +38,10 @@ use crate::value::PyValue;
 
 /// The time between two looks at whether the task was cancelled.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The shortest time between two looks for a task's end in the tray.
+const TRAY_LOOK_MIN: Duration = Duration::from_micros(50);
+/// The divisor of the time that a task has taken so far, which gives the time until the next of these looks.
+const TRAY_DELAY_PART: u32 = 4;
 /// The longest time that an interpreter takes to start.
 const START_MAX: Duration = Duration::from_secs(120);
 /// The number of tasks after which a process gets further ones, while their ends are there already.
@@ -52,8 +57,9 @@ pub(crate) struct Slot {
     incoming: Incoming,
     /// The next tasks of the process; `None` once it is a client of the cluster.
     ahead: Option<Arc<Ahead>>,
-    /// The ends of tasks that the process has run before the current one, while that was taken out of its tray.
-    early: Vec<Frame>,
+    /// The ends of tasks that were read before their turn: those from the tray, and those of tasks that the process has
+    /// run before the current one, while that was taken out of the tray.
+    early: VecDeque<Frame>,
     /// The number of the current task, or of the last one.
     task: u64,
     state: TaskState,
@@ -100,7 +106,8 @@ impl Slot {
         let incoming = Incoming::Direct(FrameReader::new(own));
         let (ahead, TrayFiles { memory, tickets }) = Ahead::new(&process)?;
         let ahead = Some(Arc::new(ahead));
-        let mut slot = Slot { process, outlet, incoming, ahead, early: Vec::new(), task: 0, state: TaskState::None };
+        let mut slot =
+            Slot { process, outlet, incoming, ahead, early: VecDeque::new(), task: 0, state: TaskState::None };
         slot.greet(python, node, &[(Kind::Profile, its_profiles), (Kind::Tray, memory), (Kind::Ahead, tickets)])?;
         Ok(slot)
     }
@@ -178,7 +185,7 @@ impl Slot {
             outlet,
             incoming,
             ahead: None,
-            early: Vec::new(),
+            early: VecDeque::new(),
             task: self.task,
             state: TaskState::None,
         })
@@ -227,7 +234,7 @@ impl Slot {
 
     fn run_to_end(&mut self, task: u64, host: Option<&PythonHost>) -> Result<Outcome, HostError> {
         if host.is_some() {
-            self.look_ahead(task);
+            self.look_ahead(task)?;
         }
         let outcome = self.outcome(task, host)?;
         self.ahead.iter().for_each(|ahead| ahead.free_ended());
@@ -240,9 +247,13 @@ impl Slot {
 
     /// Gives the process its next tasks, so that it need not wait for them. If it has many small ones and no end is read
     /// yet, sleeps while it runs some.
-    fn look_ahead(&self, task: u64) {
-        let (Some(ahead), Incoming::Direct(reader)) = (&self.ahead, &self.incoming) else { return };
-        if reader.is_empty() || task.is_multiple_of(GIVE_AHEAD_EVERY) {
+    fn look_ahead(&mut self, task: u64) -> io::Result<()> {
+        let (Some(ahead), Incoming::Direct(reader)) = (&self.ahead, &self.incoming) else { return Ok(()) };
+        if self.early.is_empty() {
+            self.early = ahead.left_ends()?.into();
+        }
+        let has_to_wait = self.early.is_empty() && reader.is_empty();
+        if has_to_wait || task.is_multiple_of(GIVE_AHEAD_EVERY) {
             let taker: Arc<dyn TakesAhead> = Arc::<Ahead>::clone(ahead);
             while ahead.has_room() && pass_on(&PYTHON, &taker) {}
             if let Err(error) = ahead.hand_over() {
@@ -250,9 +261,30 @@ impl Slot {
                 take_all_back();
             }
         }
-        if let Some(time) = reader.is_empty().then(|| ahead.busy_for()).flatten() {
+        if let Some(time) = has_to_wait.then(|| ahead.busy_for()).flatten() {
             std::thread::sleep(time);
         }
+        Ok(())
+    }
+
+    /// Waits for the end of the current task in the tray, if it may come there. `None` if the socket has to be read.
+    fn next_in_tray(&mut self) -> Result<Option<Frame>, HostError> {
+        let (Some(ahead), Incoming::Direct(reader)) = (&self.ahead, &self.incoming) else { return Ok(None) };
+        let began = Instant::now();
+        while ahead.is_quiet() && !is_cancelled() {
+            // The tray is looked at last, since what is in the socket may come from a later task.
+            let has_news = reader.has_news();
+            let mut ends = ahead.left_ends()?.into_iter();
+            if let Some(end) = ends.next() {
+                self.early.extend(ends);
+                return Ok(Some(end));
+            }
+            if has_news {
+                break;
+            }
+            std::thread::sleep((began.elapsed() / TRAY_DELAY_PART).clamp(TRAY_LOOK_MIN, LOOK_EVERY));
+        }
+        Ok(None)
     }
 
     /// Lets the process run no more tasks ahead. Returns the message of the current task if the process has not taken it.
@@ -278,9 +310,11 @@ impl Slot {
         // The number of the task's threads that wait for others.
         let mut waiting = 0_usize;
         loop {
-            let frame = match self.early.iter().position(|frame| frame.number <= task) {
-                Some(at) => self.early.swap_remove(at),
+            let early = self.early.iter().position(|frame| frame.number <= task);
+            let frame = match early.and_then(|at| self.early.remove(at)) {
+                Some(frame) => frame,
                 None if self.state == TaskState::Waits => self.next_lending_slot()?,
+                None if let Some(end) = self.next_in_tray()? => end,
                 None => self.next()?,
             };
             match frame.kind {
@@ -289,7 +323,7 @@ impl Slot {
                 // The node had no use for this one any more, which the process was given ahead.
                 Kind::Return | Kind::Raised if frame.number < task => {}
                 Kind::Return | Kind::Raised if self.ahead.as_ref().is_some_and(|it| it.has_task(frame.number)) => {
-                    self.early.push(frame);
+                    self.early.push_back(frame);
                 }
                 Kind::Waits => {
                     waiting += 1;

@@ -9,8 +9,9 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
+use rustix::io::Errno;
 use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, recv,
     recvmsg, sendmsg,
 };
 use starling_runtime::value::Buffer;
@@ -49,6 +50,12 @@ impl FrameReader {
     /// True if all bytes that were read from the socket are taken.
     pub(crate) fn is_empty(&self) -> bool {
         self.received.is_empty()
+    }
+
+    /// True if a frame has begun to come, or the socket has ended or failed.
+    pub(crate) fn has_news(&self) -> bool {
+        let look = || recv(&self.socket, &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT);
+        !self.is_empty() || !matches!(look(), Err(Errno::AGAIN | Errno::INTR))
     }
 
     /// Waits for the next frame.
@@ -208,7 +215,7 @@ impl FrameWriter {
         control.push(SendAncillaryMessage::ScmRights(&descriptors));
         let sent = loop {
             match sendmsg(self.socket.as_fd(), &[IoSlice::new(frame)], &mut control, SendFlags::NOSIGNAL) {
-                Err(rustix::io::Errno::INTR) => {}
+                Err(Errno::INTR) => {}
                 sent => break sent?,
             }
         };

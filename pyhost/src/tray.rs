@@ -3,12 +3,17 @@
 //! The messages lie in a memory that both have. For each there is a ticket in a pipe, with its place. Both read from the
 //! same end of the pipe, and the system gives a ticket to one of them. Any number of messages is put in by two system
 //! calls.
+//!
+//! The process may answer a message in its place, without a system call. Since this side may read the place at any
+//! moment, an answer begins with its length and its checksum. The bits of the length are inverted, so that the length
+//! with which a message begins is far too large for an answer.
 
 use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 
+use bytes::Bytes;
 use rustix::io::ioctl_fionbio;
 use starling_runtime::value::shared::SharedWriter;
 
@@ -18,6 +23,9 @@ const MEMORY_BYTES: u32 = 256 * 1024;
 const TICKET_BYTES: usize = 8;
 /// The largest number of tickets that are written at once. A pipe takes 4,096 bytes as a whole or not at all.
 const TICKETS_MAX: usize = 4096 / TICKET_BYTES;
+
+/// The number of bytes that are looked through for answers at a time, unless one message has more.
+const LOOKED_AT_BYTES: u32 = 16 * 1024;
 
 /// The place of a message in the memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,6 +133,20 @@ impl Tray {
         Ok(message)
     }
 
+    /// The answers to the first of these messages, up to one that has none.
+    pub(crate) fn answers(&self, tickets: impl Iterator<Item = Ticket>) -> io::Result<Vec<Bytes>> {
+        let mut tickets = tickets.peekable();
+        let Some(&Ticket { start, end }) = tickets.peek() else { return Ok(Vec::new()) };
+        let read = self.message(Ticket { start, end: (start + LOOKED_AT_BYTES).clamp(end, MEMORY_BYTES) })?;
+        let answer = |ticket: Ticket| {
+            let (head, rest) = read.get(ticket.start.checked_sub(start)? as usize..)?.split_first_chunk::<8>()?;
+            let head = u64::from_le_bytes(*head);
+            let answer = rest.get(..(!head as u32) as usize)?;
+            (crc32fast::hash(answer) == (head >> 32) as u32).then(|| Bytes::copy_from_slice(answer))
+        };
+        Ok(tickets.map_while(answer).collect())
+    }
+
     /// Uses the room of the messages before this one again, or that of all. Nobody needs them any more.
     pub(crate) fn free_before(&mut self, oldest: Option<Ticket>) {
         self.used = self.used.zip(oldest).map(|(used, oldest)| Ticket { start: oldest.start, end: used.end });
@@ -141,6 +163,12 @@ impl TrayFiles {
         let mut message = vec![0; (end - start) as usize];
         rustix::io::pread(&self.memory, &mut message, start.into()).unwrap();
         Some(message)
+    }
+
+    /// Writes the first bytes of an answer, as the process does.
+    pub(crate) fn answer(&self, ticket: Ticket, answer: &[u8], written: usize) {
+        let head = [!(answer.len() as u32), crc32fast::hash(answer)].map(u32::to_le_bytes).concat();
+        rustix::io::pwrite(&self.memory, &[&head, &answer[..written]].concat(), ticket.start.into()).unwrap();
     }
 }
 
@@ -169,6 +197,20 @@ mod tests {
         assert_eq!(tray.take_back(), [second, third]);
         tray.hand_over().unwrap();
         assert_eq!(its.take(), None);
+    }
+
+    #[test]
+    fn answers_are_found_up_to_one_that_is_half_written() {
+        let (mut tray, its) = Tray::new().unwrap();
+        let tickets = [0; 4].map(|_| tray.put(&[0; 40]).unwrap());
+        tray.hand_over().unwrap();
+        let before = tray.answers(tickets.into_iter()).unwrap();
+        for (ticket, (answer, written)) in tickets.into_iter().zip([(b"one", 3), (b"two", 3), (b"six", 2), (b"ten", 3)])
+        {
+            its.answer(ticket, answer, written);
+        }
+        assert!(before.is_empty());
+        assert_eq!(tray.answers(tickets.into_iter()).unwrap(), ["one", "two"]);
     }
 
     #[test]

@@ -89,7 +89,7 @@ class Slot:
         self._connection.flush()
         while self._calls is None:
             if self._tray is not None and self._is_next(self._tray):
-                self._run_ahead(self._tray)
+                self._tray.serve(self._run, self._connection.write, lambda: self._calls is None)
             elif frames := self._connection.receive():
                 self._run_sent(frames)
             else:
@@ -106,15 +106,6 @@ class Slot:
         for frame in frames:
             if call := self._take(frame):
                 self._connection.write(*self._run(*call))
-
-    def _run_ahead(self, tray: Tray) -> None:
-        """Runs tasks that have come ahead, as long as there are some. The node may have taken all back."""
-        call = tray.take()
-        while call:
-            frame, descriptor = self._run(*call)
-            # Before the node hears of this end, it sends no task by the connection. So that needs no look.
-            call = tray.take() if self._calls is None else None
-            self._connection.write(frame, descriptor)
 
     def _serve_calls(self, calls: queue.SimpleQueue[Call | None], is_main: bool) -> None:
         while True:

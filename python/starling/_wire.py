@@ -59,6 +59,8 @@ SILENT: Final = 1
 """The flag of a SUBMIT of whose end the client need not hear."""
 PARTS: Final = 2
 """The flag of a RETURN whose value has several parts, for different tasks."""
+QUIET: Final = 4
+"""The flag of a task's first frame in the tray, if the task's output may be left there."""
 
 HEADER: Final = struct.Struct("<IBBHQ")
 _HEADER_BYTES: Final = HEADER.size

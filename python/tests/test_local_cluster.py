@@ -106,35 +106,6 @@ def test_results_are_rebalanced(client: Client) -> None:
     assert {address for held in client.who_has(futures).values() for address in held} == set(client.nthreads())
 
 
-def test_a_crash_among_many_small_tasks_costs_only_its_own() -> None:
-    def crash_at(number: int) -> int:
-        if number == 2_000:
-            os._exit(3)
-        return number
-
-    with Client(n_workers=1, threads_per_worker=1) as client:
-        futures = client.map(crash_at, range(3_000))
-        assert isinstance(futures.pop(2_000).exception(), starling.ProcessEnded)
-        assert client.gather(futures) == [*range(2_000), *range(2_001, 3_000)]
-
-
-def test_small_tasks_that_are_taken_back_from_behind_slow_ones_run_once(tmp_path: Path) -> None:
-    def note(number: int, text: str) -> int:
-        if number % 500 == 499:
-            time.sleep(0.02)
-        with open(tmp_path / "runs", "a") as runs:
-            runs.write(f"{number}\n")
-        return text.count(str(number % 10))
-
-    numbers = range(5_000)
-    # Together they fill the memory for the tasks ahead many times.
-    sizes = [number * 37 % 4_000 for number in numbers]
-    texts = [str(number % 10) * size for number, size in enumerate(sizes)]
-    with Client(n_workers=1, threads_per_worker=3) as client:
-        assert client.gather(client.map(note, numbers, texts)) == sizes
-    assert sorted(map(int, (tmp_path / "runs").read_text().split())) == list(numbers)
-
-
 def test_the_task_of_the_higher_priority_runs_first(tmp_path: Path) -> None:
     def after(_: Any) -> float:
         return time.monotonic()

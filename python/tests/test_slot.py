@@ -10,6 +10,7 @@ import struct
 import subprocess
 import sys
 import time
+import zlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -38,10 +39,13 @@ class Node:
     def run_ahead(self, number: int, function: Callable[..., Any], *args: Any) -> None:
         self.put_ahead(frame_of(_wire.RUN, number, call(function, *args)))
 
-    def put_ahead(self, message: bytes) -> None:
-        start, self.used = self.used, self.used + len(message)
-        os.pwrite(self.memory, message, start)
-        os.write(self.tickets, struct.pack("<II", start, self.used))
+    def put_ahead(self, *messages: bytes) -> None:
+        tickets = b""
+        for message in messages:
+            start, self.used = self.used, self.used + len(message)
+            os.pwrite(self.memory, message, start)
+            tickets += struct.pack("<II", start, self.used)
+        os.write(self.tickets, tickets)
 
     def frames(self) -> Iterator[Frame]:
         while frames := self.connection.receive():
@@ -56,8 +60,8 @@ class Node:
         return {table["names"][function] for function, _, _ in table["stacks"]}
 
 
-def frame_of(kind: int, number: int, body: bytes) -> bytes:
-    return _wire.HEADER.pack(len(body), kind, 0, 0, number) + body
+def frame_of(kind: int, number: int, body: bytes, flags: int = 0) -> bytes:
+    return _wire.HEADER.pack(len(body), kind, 0, flags, number) + body
 
 
 def call(function: Callable[..., Any], *args: Any) -> bytes:
@@ -147,6 +151,15 @@ def test_a_task_that_comes_ahead_has_its_inputs_in_order(node: Node) -> None:
     alone = frame_of(_wire.INPUT, 1, _wire.encode(third)[0])
     node.put_ahead(together + alone + frame_of(_wire.RUN, 1, call(tuple, AllInputs())))
     assert _pickles.loads(Value(next(node.frames()).body).pieces()) == (b"a", 2, b"c")
+
+
+def test_only_small_outputs_of_quiet_tasks_before_others_stay_in_the_tray(node: Node) -> None:
+    calls = [call(abs, -1), call(bytes, 500), call(abs, "fails"), call(abs, -4), call(abs, -5)]
+    node.put_ahead(*(frame_of(_wire.RUN, at, body, 0 if at == 3 else _wire.QUIET) for at, body in enumerate(calls)))
+    frames = node.frames()
+    assert [next(frames).number for _ in range(4)] == [1, 2, 3, 4]
+    output = _wire.encode(_pickles.dumps(1))[0]
+    assert os.pread(node.memory, 8 + len(output), 0) == struct.pack("<iI", ~len(output), zlib.crc32(output)) + output
 
 
 def use_the_cluster() -> None:
