@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use starling_actors::CurrentNode;
 use starling_core::ids::{Attempt, NodeId, TaskId};
+use starling_runtime::executor::preparing;
 
 use crate::error::HostError;
 use crate::process::Process;
@@ -78,9 +79,10 @@ impl PythonHost {
         self.start(node)
     }
 
-    /// A new process for a task of this node.
+    /// A new process for a task of this node. Its start does not count toward the task's time limit: a limit that ends
+    /// the process would leave the next task with the same start.
     pub(crate) fn start(&self, node: &CurrentNode) -> Result<Slot, HostError> {
-        let slot = Slot::start(&self.python, node)?;
+        let slot = preparing(|| Slot::start(&self.python, node))?;
         let mut processes = self.processes();
         processes.started.retain(|process| process.strong_count() > 0);
         processes.started.push(Arc::downgrade(slot.process()));

@@ -74,7 +74,12 @@ impl Process {
 
     /// True if all tasks there wait, so that another one may begin.
     pub(crate) fn is_free(&self) -> bool {
-        self.awake.load(Ordering::Relaxed) == 0 && !self.is_left.load(Ordering::Relaxed)
+        self.awake.load(Ordering::Relaxed) == 0 && !self.is_left()
+    }
+
+    /// True if the process may still run a task that was given up.
+    pub(crate) fn is_left(&self) -> bool {
+        self.is_left.load(Ordering::Relaxed)
     }
 
     /// Begins no other task there. The process ends with those that it has.
@@ -121,8 +126,10 @@ impl Router {
     /// The frames about the task with this number. They end when the process does.
     pub(crate) fn follow(&self, task: u64) -> mpsc::Receiver<Frame> {
         let (sender, frames) = mpsc::channel(FRAMES_MAX);
-        if let Some(tasks) = &mut *locked(&self.tasks) {
-            tasks.insert(task, sender);
+        match &mut *locked(&self.tasks) {
+            Some(tasks) => drop(tasks.insert(task, sender)),
+            // The task before this one has ended the process.
+            None => self.was_shared.store(true, Ordering::Relaxed),
         }
         frames
     }
@@ -147,7 +154,7 @@ impl Router {
     /// Tells all tasks that the process has closed the socket.
     pub(crate) fn close(&self) {
         let tasks = locked(&self.tasks).take().unwrap_or_default();
-        self.was_shared.store(tasks.len() > 1, Ordering::Relaxed);
+        self.was_shared.fetch_or(tasks.len() > 1, Ordering::Relaxed);
         drop(tasks);
     }
 

@@ -171,7 +171,7 @@ impl Slot {
 
     /// True if the process had further tasks when it ended, one of which may have ended it.
     pub(crate) fn was_shared(&self) -> bool {
-        matches!(&self.incoming, Incoming::Routed { router, .. } if router.was_shared())
+        self.process.is_left() || matches!(&self.incoming, Incoming::Routed { router, .. } if router.was_shared())
     }
 
     /// A place for another task in the same process.

@@ -1,5 +1,6 @@
 //! The one task that runs every Python function.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use starling_actors::CurrentNode;
@@ -48,12 +49,20 @@ pub(crate) fn call(call: PyValue, mut inputs: Vec<Future<PyValue>>, part: Option
     calling.part(part.number as usize, part.of as usize, from)
 }
 
+/// Whether a task may share its process with others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Company {
+    Any,
+    /// Another task may have ended the last process of this one. Alone, it fails only by its own fault.
+    Alone,
+}
+
 fn run(args: &mut TaskArgs) -> Result<Value, FailureCause> {
     let outcome = match run_given().map_err(HostError::into_cause)? {
-        Some(outcome) => outcome,
-        None => {
+        ControlFlow::Break(outcome) => outcome,
+        ControlFlow::Continue(company) => {
             let (call, inputs) = arguments(args)?;
-            run_in_slot(&call, &inputs).map_err(HostError::into_cause)?
+            run_in_slot(&call, &inputs, company).map_err(HostError::into_cause)?
         }
     };
     match outcome {
@@ -87,34 +96,36 @@ fn parts(args: &mut TaskArgs) -> Result<Vec<Arc<PyValue>>, FailureCause> {
     parts.collect()
 }
 
-/// The outcome of the current task if a process was given it before its turn. `None` if none was, or if that process
-/// ended before it had begun the task.
-fn run_given() -> Result<Option<Outcome>, HostError> {
+/// The outcome of the current task if a process was given it before its turn. The task still has to run if none was, or
+/// if that process ended before it had begun the task, or with other tasks in it.
+fn run_given() -> Result<ControlFlow<Outcome, Company>, HostError> {
     let host = PythonHost::get()?;
-    let Some(current) = current_task() else { return Ok(None) };
     let _place = host.enter()?;
-    let Some((mut slot, number)) = host.take_given(current.task, current.attempt) else { return Ok(None) };
-    let outcome = slot.run_given(number, host)?;
-    if outcome.is_some() {
-        host.put_back(slot);
+    let given = current_task().and_then(|current| host.take_given(current.task, current.attempt));
+    let Some((mut slot, number)) = given else { return Ok(ControlFlow::Continue(Company::Any)) };
+    match slot.run_given(number, host) {
+        Ok(Some(outcome)) => {
+            host.put_back(slot);
+            Ok(ControlFlow::Break(outcome))
+        }
+        Ok(None) => Ok(ControlFlow::Continue(Company::Any)),
+        Err(HostError::Ended { .. }) if slot.was_shared() => Ok(ControlFlow::Continue(Company::Alone)),
+        Err(error) => Err(error),
     }
-    Ok(outcome)
 }
 
-fn run_in_slot(call: &PyValue, inputs: &[Arc<PyValue>]) -> Result<Outcome, HostError> {
+fn run_in_slot(call: &PyValue, inputs: &[Arc<PyValue>], company: Company) -> Result<Outcome, HostError> {
     let host = PythonHost::get()?;
     let node = CurrentNode::get().ok_or(HostError::NoPython)?;
     let _place = host.enter()?;
-    let mut slot = host.take(&node)?;
-    // If this fails or unwinds, the slot is dropped, which gives the task up.
-    let outcome = match slot.run(call, inputs, Some(host)) {
-        Err(HostError::Ended { .. }) if slot.was_shared() => {
-            // Another task may have ended the process. Alone, this one fails only by its own fault.
-            slot = host.start(&node)?;
-            slot.run(call, inputs, None)?
+    // If a run fails or unwinds, its slot is dropped, which gives the task up.
+    if company == Company::Any {
+        let mut slot = host.take(&node)?;
+        match slot.run(call, inputs, Some(host)) {
+            Err(HostError::Ended { .. }) if slot.was_shared() => {}
+            outcome => return outcome.inspect(|_| host.put_back(slot)),
         }
-        outcome => outcome?,
-    };
-    host.put_back(slot);
-    Ok(outcome)
+    }
+    let mut slot = host.start(&node)?;
+    slot.run(call, inputs, None).inspect(|_| host.put_back(slot))
 }

@@ -216,6 +216,13 @@ def test_a_task_is_ended_at_its_time_limit(client: Client) -> None:
         client.submit(time.sleep, 604, task_timeout="10 ms").result()
 
 
+def test_the_start_of_a_process_does_not_count_toward_a_time_limit(real: str, tmp_path: Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text("import time\ntime.sleep(4)\n")
+    slow = {"PYTHONPATH": os.pathsep.join([str(tmp_path), *sys.path])}
+    with Client(n_workers=1, threads_per_worker=1, env=slow, set_as_default=False) as client:
+        assert client.submit(abs, -1, task_timeout="3s").result() == 1
+
+
 def test_a_time_limit_of_nothing_is_refused(client: Client) -> None:
     with pytest.raises(ValueError, match="give a time above 0"):
         client.map(double, [1], task_timeout=0)
@@ -439,6 +446,30 @@ def spin() -> None:
 def test_a_cancelled_task_does_not_cost_the_one_beside_it(program: str) -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         assert client.submit(cancel_another).result() == "went on"
+
+
+def crash_when_cancelled(begun: Path) -> None:
+    try:
+        begun.write_text(str(os.getpid()))
+        spin()
+    finally:
+        os._exit(3)
+
+
+def cancel_one_that_crashes(folder: Path) -> str:
+    begun = folder / str(os.getpid())
+    crashing = get_client().submit(crash_when_cancelled, begun, pure=False)
+    while not (begun.exists() and begun.read_text()):
+        with contextlib.suppress(TimeoutError):
+            crashing.result(timeout=0.5)
+    crashing.cancel()
+    until(lambda: not is_running(int(begun.read_text())))
+    return "went on"
+
+
+def test_a_cancelled_task_that_crashes_does_not_cost_the_one_beside_it(real: str, tmp_path: Path) -> None:
+    with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
+        assert client.submit(cancel_one_that_crashes, tmp_path).result() == "went on"
 
 
 def test_a_cancelled_future_says_so_at_once(client: Client) -> None:

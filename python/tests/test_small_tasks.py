@@ -62,3 +62,11 @@ def test_one_among_them_may_use_the_cluster() -> None:
 
     with Client(n_workers=1, threads_per_worker=1) as client:
         assert client.gather(client.map(nest_at, range(3_000))) == list(range(3_000))
+
+
+def test_one_among_them_outlasts_a_crash_of_the_task_that_it_waits_for() -> None:
+    def nest_at(number: int) -> int | str:
+        return type(get_client().submit(os._exit, 3).exception()).__name__ if number == 2_000 else number
+
+    with Client(n_workers=1, threads_per_worker=1) as client:
+        assert client.gather(client.map(nest_at, range(3_000))) == [*range(2_000), "ProcessEnded", *range(2_001, 3_000)]

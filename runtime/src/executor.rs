@@ -24,6 +24,7 @@
 mod ahead;
 mod claim;
 mod command;
+mod preparing;
 mod run;
 mod waiting;
 
@@ -42,6 +43,8 @@ pub use self::ahead::{TakesAhead, pass_on, take_all_back};
 use self::claim::ExecutionClaim;
 pub use self::claim::{Cancellation, is_cancelled, stop_if_cancelled};
 pub use self::command::{TaskChild, run_command};
+use self::preparing::Preparation;
+pub use self::preparing::preparing;
 use self::run::{run, watch_panics};
 pub use self::waiting::block_on;
 use crate::deep;
@@ -143,6 +146,7 @@ struct RunningTask {
     task: TaskId,
     attempt: Attempt,
     claim: Arc<ExecutionClaim>,
+    preparation: Preparation,
 }
 
 impl RunningTask {
@@ -370,8 +374,8 @@ impl ExecutorShared {
                     claim.cancel();
                 }
                 let (task, attempt) = (execution.task, execution.attempt);
-                state.thread_states[number] =
-                    ThreadState::Busy(RunningTask { task, attempt, claim: Arc::clone(claim) });
+                let running = RunningTask { task, attempt, claim: Arc::clone(claim), preparation: Preparation::None };
+                state.thread_states[number] = ThreadState::Busy(running);
                 state.busy += 1;
                 return Some(execution);
             }
@@ -514,6 +518,11 @@ struct ThreadContext {
 thread_local! {
     /// `None` on a thread that belongs to no executor.
     static THREAD_CONTEXT: RefCell<Option<ThreadContext>> = const { RefCell::new(None) };
+}
+
+/// The executor of this thread, and the thread's number there.
+fn own_thread() -> Option<(Arc<ExecutorShared>, usize)> {
+    THREAD_CONTEXT.with_borrow(|thread| thread.as_ref().map(|thread| (Arc::clone(&thread.shared), thread.number)))
 }
 
 fn set_current(task: Option<(TaskId, Attempt, i32)>, claim: Option<Arc<ExecutionClaim>>) {

@@ -14,7 +14,8 @@ use starling_core::ids::{Attempt, JobId, TaskId};
 use starling_core::worker::{Event, Execution, Outcome};
 use starling_macros::task;
 use starling_runtime::executor::{
-    Cancellation, EXTRA_THREADS_MAX, Executor, TakesAhead, block_on, current_task, is_cancelled, pass_on, run_command,
+    Cancellation, EXTRA_THREADS_MAX, Executor, TakesAhead, block_on, current_task, is_cancelled, pass_on, preparing,
+    run_command,
 };
 use starling_runtime::store::Store;
 use starling_runtime::task::items::ItemBlock;
@@ -121,6 +122,13 @@ fn runs_a_command_without_end(number: u64) -> u64 {
 #[task(crate = starling_runtime)]
 fn waits_and_holds(waited: u64, held: u64) -> u64 {
     wait_at(waited);
+    hold_at(held);
+    held
+}
+
+#[task(crate = starling_runtime)]
+fn prepares_and_holds(prepared: u64, held: u64) -> u64 {
+    preparing(|| hold_at(prepared));
     hold_at(held);
     held
 }
@@ -282,6 +290,20 @@ fn a_task_that_waits_gives_its_slot_up_until_it_goes_on() {
         open(gate);
         threads.expect(&["resumed 0#1", "executed 0#1: stored"]);
     }
+}
+
+#[test]
+fn a_preparation_is_reported_while_it_runs_and_once_after_its_end() {
+    let threads = Threads::start(1);
+    let (prepared, held) = (new_gate(), new_gate());
+    threads.run(0, prepares_and_holds::task(prepared, held));
+    eventually("it prepares", || gate(prepared).receiver_count() == 1);
+    let during = [(); 2].map(|()| threads.executor.take_preparing().len());
+    open(prepared);
+    eventually("it is prepared", || gate(held).receiver_count() == 1);
+    let after = [(); 2].map(|()| threads.executor.take_preparing().len());
+    open(held);
+    assert_eq!((during, after), ([1, 1], [1, 0]));
 }
 
 #[test]

@@ -433,6 +433,9 @@ impl NodeActor for WorkerActor {
         if threads_abandoned != self.status.threads_abandoned {
             self.on_status(self.status);
         }
+        for (task, attempt) in self.executor.take_preparing() {
+            self.machine.restart_time_limit(self.now(), task, attempt);
+        }
         self.event(Event::Tick);
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::failure::{FailureCause, TaskFailure};
-use crate::ids::{TaskId, Time};
+use crate::ids::{Attempt, TaskId, Time};
 use crate::spec::{Amount, Requirements, Resources};
 use crate::wire::{FromWorker, WorkerStatus};
 
@@ -134,6 +134,16 @@ impl Worker {
             self.abandon(task, effects);
         }
         self.tell_stopping(effects);
+    }
+
+    /// Lets the time limit of a running task count from `now`. A task that was cancelled or given up gets no more time.
+    pub fn restart_time_limit(&mut self, now: Time, task: TaskId, attempt: Attempt) {
+        let is_wanted = |it: &&mut RunningTask| it.attempt == attempt && matches!(it.fate, ResultFate::Reported);
+        let Some(running) = self.running.get_mut(&task).filter(is_wanted) else { return };
+        let Some(deadline) = &mut running.deadline else { return };
+        self.deadlines.remove(&(*deadline, task));
+        *deadline = Time(self.now.max(now).0.saturating_add(u64::from(running.timeout_ms) * 1000));
+        self.deadlines.insert((*deadline, task));
     }
 
     /// Sets a deadline for a cancelled task that may not react to being told to stop. A task with a resource keeps it

@@ -12,7 +12,7 @@ use starling_core::ids::{Attempt, TaskId};
 use starling_core::worker::Execution;
 
 use super::run::args_of;
-use super::{ExecutorShared, ExecutorState, THREAD_CONTEXT, ThreadState, lock};
+use super::{ExecutorShared, ExecutorState, ThreadState, lock, own_thread};
 use crate::task::{TaskArgs, TaskDef, Tasks};
 
 /// Takes tasks before their turn, and runs them one after the other.
@@ -58,10 +58,6 @@ pub fn take_all_back() {
         state.take_back_from(number);
         shared.wake_threads(&mut state);
     }
-}
-
-fn own_thread() -> Option<(Arc<ExecutorShared>, usize)> {
-    THREAD_CONTEXT.with_borrow(|thread| thread.as_ref().map(|thread| (Arc::clone(&thread.shared), thread.number)))
 }
 
 impl ExecutorShared {

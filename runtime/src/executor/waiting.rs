@@ -13,7 +13,7 @@ use starling_core::worker::Event;
 
 use super::claim::{Cancellation, may_stop, unwind};
 use super::run::outside_task;
-use super::{ExecutorShared, THREAD_CONTEXT};
+use super::{ExecutorShared, own_thread};
 
 /// The time after which a waiting task gives its slot up.
 const SLOT_RELEASED_AFTER: Duration = Duration::from_millis(1);
@@ -31,9 +31,7 @@ const SLOT_RELEASED_AFTER: Duration = Duration::from_millis(1);
 /// Outside of a tokio runtime's context; executor threads are always in one.
 pub fn block_on<F: Future>(future: F) -> F::Output {
     let runtime = tokio::runtime::Handle::current();
-    let thread =
-        THREAD_CONTEXT.with_borrow(|thread| thread.as_ref().map(|thread| (Arc::clone(&thread.shared), thread.number)));
-    let Some((shared, number)) = thread else { return runtime.block_on(future) };
+    let Some((shared, number)) = own_thread() else { return runtime.block_on(future) };
     let cancellation = if may_stop() { Cancellation::current() } else { Cancellation::default() };
     let output = runtime.block_on(async {
         let (future, cancelled) = (pin!(releasing_slot(future, &shared, number)), pin!(cancellation.cancelled()));

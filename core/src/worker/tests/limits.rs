@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::env::{Env, OWN, assignment, needs};
+use super::env::{Env, OWN, assignment, needs, task};
 use crate::failure::FailureCause;
 use crate::ids::Attempt;
 use crate::wire::{Assignment, FromWorker, WorkerStatus};
@@ -35,6 +35,37 @@ fn a_task_that_runs_too_long_fails_and_its_thread_is_abandoned() {
     env.free(1);
     env.take();
     env.expect_idle();
+}
+
+#[test]
+fn a_limit_that_was_restarted_counts_from_then() {
+    let mut env = Env::new(1);
+    env.assign(timed(0, 5));
+    env.tick(4_000);
+    env.worker.restart_time_limit(env.now, task(0), Attempt(1));
+    env.tick(4_999);
+    env.expect(&["run 0#1 ()"]);
+    env.tick(1);
+    env.expect(&["abandon 0#1", "> failed 0#1"]);
+}
+
+#[test]
+fn a_restart_gives_a_task_without_a_limit_none() {
+    let mut env = Env::new(1);
+    env.compute(0, &[]);
+    env.worker.restart_time_limit(env.now, task(0), Attempt(1));
+    env.tick(60_000_000);
+    env.expect(&["run 0#1 ()"]);
+}
+
+#[test]
+fn a_restart_gives_a_cancelled_task_no_more_time() {
+    let mut env = Env::new(1);
+    env.assign(timed(0, 60_000));
+    env.cancel(0, 1);
+    env.worker.restart_time_limit(env.now, task(0), Attempt(1));
+    env.tick(5_000_000);
+    assert!(env.take_effects().iter().any(|effect| matches!(effect, Effect::Abandon { .. })));
 }
 
 #[test]
