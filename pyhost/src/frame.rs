@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 use crate::error::HostError;
 
 /// The version of the protocol.
-pub(crate) const PROTOCOL: u32 = 2;
+pub(crate) const PROTOCOL: u32 = 3;
 /// The length of a frame's header in bytes.
 pub(crate) const HEADER_BYTES: usize = 16;
 /// The largest body in bytes.
@@ -20,6 +20,9 @@ pub(crate) const PARTS: u16 = 2;
 
 /// The flag of a task's first frame in the tray, if the process may leave the task's output there.
 pub(crate) const QUIET: u16 = 4;
+
+/// The flag of a `Waits` for something else than tasks, such as a lock.
+pub(crate) const NOT_FOR_TASKS: u16 = 8;
 
 /// The kind of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,10 +57,12 @@ pub(crate) enum Kind {
     Tray = 24,
     /// Several inputs.
     Inputs = 25,
+    /// Brings a slot the pipe whose end kills it, with the processes that its tasks have started.
+    Lifeline = 26,
 }
 
 impl Kind {
-    const ALL: [Kind; 24] = [
+    const ALL: [Kind; 25] = [
         Kind::Hello,
         Kind::Submit,
         Kind::Scatter,
@@ -82,6 +87,7 @@ impl Kind {
         Kind::Profile,
         Kind::Tray,
         Kind::Inputs,
+        Kind::Lifeline,
     ];
 
     fn of(byte: u8) -> Option<Kind> {

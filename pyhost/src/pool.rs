@@ -59,10 +59,19 @@ impl PythonHost {
         self.processes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn tasks_max(&self) -> usize {
+        TASKS_MAX.max(self.idle_max.saturating_mul(2))
+    }
+
+    /// True if half as many tasks run or wait as may.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.processes().busy >= self.tasks_max() / 2
+    }
+
     /// Counts one more task, until the returned value is dropped.
     pub(crate) fn enter(&self) -> Result<Place<'_>, HostError> {
         let mut processes = self.processes();
-        if processes.busy >= TASKS_MAX.max(self.idle_max.saturating_mul(2)) {
+        if processes.busy >= self.tasks_max() {
             return Err(HostError::TooManyProcesses { count: processes.busy });
         }
         processes.busy += 1;

@@ -1,10 +1,12 @@
 //! A Python process that several tasks may share, and the way from its socket to their threads.
 
-use std::collections::HashMap;
-use std::io;
+use std::collections::{HashMap, HashSet};
+use std::io::{self, PipeReader, PipeWriter};
+use std::os::fd::OwnedFd;
 use std::process::{Child, ExitStatus};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use starling_core::ids::NodeId;
 use tokio::sync::mpsc;
@@ -15,6 +17,8 @@ use crate::session::Session;
 
 /// The number of frames that may wait for the thread that runs a task.
 const FRAMES_MAX: usize = 16;
+/// The time that a process with several tasks has to answer the cancellation of one.
+const ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// A process, which ends when this is dropped.
 pub(crate) struct Process {
@@ -28,6 +32,24 @@ pub(crate) struct Process {
     /// True once a task was given up that may still run. Then no other one begins.
     is_left: AtomicBool,
     profiles: Option<Mutex<ProfileSocket>>,
+    lifeline: Mutex<Option<Lifeline>>,
+}
+
+/// A pipe into which nothing is written. Python has the system kill its process group once the writing end is closed.
+/// That needs no thread of the process, and also happens if this process is killed.
+pub(crate) struct Lifeline {
+    // Fields are dropped in this order. This reading end keeps the arrangement in force after Python has crashed.
+    _writer: PipeWriter,
+    _reader: PipeReader,
+}
+
+impl Lifeline {
+    /// A new one, and the end that the process has to get.
+    pub(crate) fn pair() -> io::Result<(Lifeline, OwnedFd)> {
+        let (reader, writer) = io::pipe()?;
+        let its = reader.try_clone()?.into();
+        Ok((Lifeline { _writer: writer, _reader: reader }, its))
+    }
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -43,12 +65,19 @@ impl Process {
             awake: AtomicUsize::new(0),
             is_left: AtomicBool::new(false),
             profiles: None,
+            lifeline: Mutex::new(None),
         }
     }
 
     /// The process with a socket by which it is asked for profiles.
     pub(crate) fn profiled_by(mut self, socket: ProfileSocket) -> Process {
         self.profiles = Some(Mutex::new(socket));
+        self
+    }
+
+    /// The process with the pipe that ends its group.
+    pub(crate) fn held_by(mut self, lifeline: Lifeline) -> Process {
+        self.lifeline = Mutex::new(Some(lifeline));
         self
     }
 
@@ -92,8 +121,9 @@ impl Process {
         matches!(locked(&self.child).try_wait(), Ok(None))
     }
 
-    /// Ends the process and all of its tasks.
+    /// Ends the process and all of its tasks, with the processes that these have started.
     pub(crate) fn end(&self) -> io::Result<ExitStatus> {
+        locked(&self.lifeline).take();
         let mut child = locked(&self.child);
         // It may have ended already.
         let _ = child.kill();
@@ -116,11 +146,18 @@ pub(crate) struct Router {
     tasks: Mutex<Option<HashMap<u64, mpsc::Sender<Frame>>>>,
     /// True if the process had several tasks when it closed the socket.
     was_shared: AtomicBool,
+    /// The tasks that were given up, until the process has answered that.
+    unanswered: Mutex<HashSet<u64>>,
 }
 
 impl Router {
     pub(crate) fn new(session: Arc<Session>) -> Router {
-        Router { session, tasks: Mutex::new(Some(HashMap::new())), was_shared: AtomicBool::new(false) }
+        Router {
+            session,
+            tasks: Mutex::new(Some(HashMap::new())),
+            was_shared: AtomicBool::new(false),
+            unanswered: Mutex::default(),
+        }
     }
 
     /// The frames about the task with this number. They end when the process does.
@@ -142,8 +179,25 @@ impl Router {
         })
     }
 
+    /// Ends the process unless it soon says something about this task, which is given up. If it cannot, some task does
+    /// not let go of the interpreter's lock, and would hold up all others.
+    pub(crate) fn expect_answer(self: &Arc<Router>, task: u64, process: &Arc<Process>) -> io::Result<()> {
+        locked(&self.unanswered).insert(task);
+        let (router, process) = (Arc::downgrade(self), Arc::downgrade(process));
+        let watch = move || {
+            std::thread::sleep(ANSWER_MAX);
+            let is_silent = router.upgrade().is_some_and(|router| locked(&router.unanswered).remove(&task));
+            if is_silent && let Some(process) = process.upgrade() {
+                // If this fails, the process has ended.
+                let _ = process.end();
+            }
+        };
+        std::thread::Builder::new().name("python-cancel".to_owned()).spawn(watch).map(drop)
+    }
+
     /// Hands a frame to its task. Waits while that has many.
     pub(crate) fn pass(&self, frame: Frame) {
+        locked(&self.unanswered).remove(&frame.number);
         let sender = locked(&self.tasks).as_ref().and_then(|tasks| tasks.get(&frame.number).cloned());
         if let Some(sender) = sender {
             // The task may have been given up meanwhile.

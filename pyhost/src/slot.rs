@@ -25,10 +25,10 @@ use tokio::sync::mpsc;
 
 use crate::ahead::Ahead;
 use crate::error::HostError;
-use crate::frame::{Frame, Kind, PROTOCOL};
+use crate::frame::{Frame, Kind, NOT_FOR_TASKS, PROTOCOL};
 use crate::outcome::Outcome;
 use crate::pool::PythonHost;
-use crate::process::{Process, Router};
+use crate::process::{Lifeline, Process, Router};
 use crate::profile::ProfileSocket;
 use crate::session::Session;
 use crate::socket::{FrameReader, FrameWriter, Received, task_frames};
@@ -94,6 +94,7 @@ impl Slot {
         let (own, its) = UnixStream::pair()?;
         own.set_read_timeout(Some(LOOK_EVERY))?;
         let (profiles, its_profiles) = ProfileSocket::pair()?;
+        let (lifeline, its_lifeline) = Lifeline::pair()?;
         let process = Command::new(python)
             .args(["-u", "-m", "starling.worker", "--fd", "0"])
             .stdin(Stdio::from(OwnedFd::from(its)))
@@ -101,14 +102,20 @@ impl Slot {
             .process_group(0)
             .spawn()
             .map_err(|source| HostError::Start { python: python.to_owned(), source })?;
-        let process = Arc::new(Process::new(process, node.node()).profiled_by(profiles));
+        let process = Arc::new(Process::new(process, node.node()).profiled_by(profiles).held_by(lifeline));
         let outlet = Arc::new(Mutex::new(FrameWriter::new(own.try_clone()?)));
         let incoming = Incoming::Direct(FrameReader::new(own));
         let (ahead, TrayFiles { memory, tickets }) = Ahead::new(&process)?;
         let ahead = Some(Arc::new(ahead));
         let mut slot =
             Slot { process, outlet, incoming, ahead, early: VecDeque::new(), task: 0, state: TaskState::None };
-        slot.greet(python, node, &[(Kind::Profile, its_profiles), (Kind::Tray, memory), (Kind::Ahead, tickets)])?;
+        let files = [
+            (Kind::Lifeline, its_lifeline),
+            (Kind::Profile, its_profiles),
+            (Kind::Tray, memory),
+            (Kind::Ahead, tickets),
+        ];
+        slot.greet(python, node, &files)?;
         Ok(slot)
     }
 
@@ -327,7 +334,9 @@ impl Slot {
                 }
                 Kind::Waits => {
                     waiting += 1;
-                    if waiting == 1 {
+                    // Any number of tasks may wait for a lock. Those that would fail here stay in the queue.
+                    let keeps_slot = frame.flags & NOT_FOR_TASKS != 0 && host.is_some_and(PythonHost::is_crowded);
+                    if self.state != TaskState::Waits && !keeps_slot {
                         self.enter(TaskState::Waits);
                         if let (Some(host), Some(other)) = (host, self.another()) {
                             host.put_back(other);
@@ -453,18 +462,18 @@ impl Slot {
             return;
         }
         self.enter(TaskState::None);
-        let others = match &self.incoming {
-            Incoming::Routed { router, .. } => router.forget(self.task),
-            Incoming::Direct(_) | Incoming::Closed => 0,
-        };
-        if others == 0 {
-            // If this fails, the process has ended.
-            let _ = self.process.end();
-        } else {
+        if let Incoming::Routed { router, .. } = &self.incoming
+            && router.forget(self.task) > 0
+        {
             // The other tasks go on. Python raises an exception in this task, once it runs Python's own code.
             self.process.leave();
-            let _ = self.write(|writer| writer.frame(Kind::Cancel, self.task, &[], None));
+            if router.expect_answer(self.task, &self.process).is_ok() {
+                let _ = self.write(|writer| writer.frame(Kind::Cancel, self.task, &[], None));
+                return;
+            }
         }
+        // If this fails, the process has ended.
+        let _ = self.process.end();
     }
 }
 

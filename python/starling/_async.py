@@ -8,12 +8,12 @@ import functools
 from collections.abc import Callable, Generator
 from typing import Any, Final
 
+from starling import _gathering
 from starling.client import Client
 
 _AWAITED: Final = (
     "cancel",
     "close",
-    "gather",
     "get",
     "get_dataset",
     "get_versions",
@@ -55,6 +55,12 @@ class AsyncClient(Client):
 
     async def __aexit__(self, *error: object) -> None:
         await asyncio.to_thread(Client.close, self)
+
+    async def gather(self, futures: Any, errors: str = "raise", *args: Any, **options: Any) -> Any:
+        """As :meth:`Client.gather`."""
+        # Long waits would take all threads of the loop.
+        await _gathering.until_ended(futures, skips=errors == "skip")
+        return await asyncio.to_thread(super().gather, futures, errors, *args, **options)
 
     def __enter__(self) -> Client:
         raise TypeError("this client is asynchronous: write `async with`")

@@ -14,7 +14,6 @@ import pickle
 import struct
 import sys
 import threading
-import types
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
@@ -150,13 +149,12 @@ def name_of(function: Callable[..., Any]) -> str:
 
 
 def pickle_function(function: Callable[..., Any]) -> PickledFunction:
-    """Pickles a function. A closure is loaded anew for each task, since a task may change its variables."""
+    """Pickles a function. One that is not constant is loaded anew for each task, so that no task sees what another
+    has changed."""
     if not callable(function):
         raise TypeError(f"the first argument is the function to call, and a {type(function).__qualname__} is none")
-    pickled = _functions.dumps(function)
-    is_plain = isinstance(function, (types.FunctionType, types.BuiltinFunctionType, type))
-    may_be_kept = is_plain and not getattr(function, "__closure__", None) and len(pickled) <= _KEPT_BYTES_MAX
-    return PickledFunction(name_of(function), pickled, may_be_kept)
+    pickled, is_constant = _functions.dumps(function)
+    return PickledFunction(name_of(function), pickled, is_constant and len(pickled) <= _KEPT_BYTES_MAX)
 
 
 class FutureList:

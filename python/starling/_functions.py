@@ -6,6 +6,7 @@ several times as long as the rest of a small task. A look at all that the pickle
 
 from __future__ import annotations
 
+import dis
 import functools
 import operator
 import sys
@@ -43,11 +44,15 @@ class _Kept(NamedTuple):
 _kept: dict[types.CodeType, _Kept] = {}
 
 
-def dumps(function: Callable[..., Any]) -> bytes:
-    """The pickle of a function as it is now."""
+def dumps(function: Callable[..., Any]) -> tuple[bytes, bool]:
+    """The pickle of a function as it is now, and whether it is constant: no call can change what the pickle has."""
     parts = _Parts()
-    if type(function) is not types.FunctionType or _pickles.has_modules_by_value() or not parts.add(function):
-        return _dumps(function)
+    if _pickles.has_modules_by_value():
+        return _dumps(function), False
+    if type(function) is not types.FunctionType:
+        return _dumps(function), _is_imported(function)
+    if not parts.add(function):
+        return _dumps(function), False
     kept = _kept.get(function.__code__)
     if kept is None or kept.modules != len(sys.modules) or not parts.are(kept.parts):
         kept = _Kept(parts.found, len(sys.modules), _dumps(function))
@@ -57,7 +62,7 @@ def dumps(function: Callable[..., Any]) -> bytes:
             if len(_kept) >= _KEPT_MAX:
                 _kept.clear()
             _kept[function.__code__] = kept
-    return kept.pickled
+    return kept.pickled, True
 
 
 def _dumps(function: Callable[..., Any]) -> bytes:
@@ -107,7 +112,7 @@ class _Parts:
         return False
 
     def _add_function(self, function: types.FunctionType) -> bool:
-        if function.__closure__ or function.__dict__:
+        if function.__closure__ or function.__dict__ or _sets_globals(function.__code__):
             return False
         found, variables = self.found, function.__globals__
         at = len(found)
@@ -130,6 +135,13 @@ def _is_imported(value: Any) -> bool:
     if not issubclass(type(value), _IMPORTED) or value.__module__ == "__main__":
         return False
     return getattr(sys.modules.get(value.__module__), value.__qualname__, None) is value
+
+
+@functools.lru_cache(_KEPT_MAX)
+def _sets_globals(code: types.CodeType) -> bool:
+    inner = (each for each in code.co_consts if isinstance(each, types.CodeType))
+    steps = {step.opname for step in dis.get_instructions(code)}
+    return "STORE_GLOBAL" in steps or "DELETE_GLOBAL" in steps or any(map(_sets_globals, inner))
 
 
 @functools.lru_cache(_KEPT_MAX)

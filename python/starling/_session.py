@@ -29,8 +29,9 @@ LOST: Final = "lost"
 _SUBMIT: Final = struct.Struct("<II")
 _FAILED: Final = struct.Struct("<BI")
 _ENDS: Final = (_wire.VALUE, _wire.ENDED, _wire.FAILED)
-_SCATTERED_MIN: Final = 1024 * 1024
-"""From this size on, a call's arguments go to a worker by themselves, and not through the scheduler."""
+SCATTERED_MIN: Final = 8 * 1024 * 1024
+"""From this size on, a call's arguments go to a worker by themselves, and are lost with it. The scheduler keeps smaller
+ones."""
 
 _sessions: weakref.WeakSet[Session] = weakref.WeakSet()
 
@@ -83,7 +84,7 @@ class Task:
         # The value if it was small enough to come with the news of its end.
         self._value: Received | None = None
         self._callbacks: list[Callable[[], None]] | None = None
-        self._fetches: deque[_Fetch] | None = None
+        self._fetches: deque[Fetch] | None = None
         # True from a cancellation until the cluster tells of the end, which is known here by then.
         self._has_stale_end = False
 
@@ -114,14 +115,28 @@ class Task:
         if not self._session.wait_for(ended, timeout):
             raise TimeoutError(f"{self.key} has not ended in time: it goes on, and can be waited for again")
 
-    def fetch(self) -> _Fetch:
+    def wait_or_fail(self, failures: int) -> None:
+        """Waits until the task has ended, or until the session has more than so many failures."""
+        session, news = self._session, threading.Event()
+        with session._lock:
+            if session.failures != failures:
+                return
+            session._wait_for_failure.add(news)
+        try:
+            self.when_done(news.set)
+            session.wait_for(news)
+        finally:
+            with session._lock:
+                session._wait_for_failure.discard(news)
+
+    def fetch(self) -> Fetch:
         """Asks for the value. The task has ended."""
         if self._value is not None or self.failure is not None:
-            return _Fetch(self._value, self.failure)
-        fetch = _Fetch()
+            return Fetch(self._value, self.failure)
+        fetch = Fetch()
         with self._session._lock:
             if self.status == LOST:
-                return _Fetch(None, self.failure)
+                return Fetch(None, self.failure)
             if self._fetches is None:
                 self._fetches = deque()
             self._fetches.append(fetch)
@@ -143,6 +158,10 @@ class Task:
         """Records the end. The session's lock is held. Returns the callbacks to run without it."""
         callbacks, self._callbacks = self._callbacks or (), None
         self.status, self._value, self.failure = status, value, failure
+        if failure is not None:
+            self._session.failures += 1
+            while self._session._wait_for_failure:
+                self._session._wait_for_failure.pop().set()
         return callbacks
 
 
@@ -153,13 +172,13 @@ class Released(Task):
 
     def __init__(self, task: Task) -> None:
         super().__init__(task._session, task.number, task.key)
-        self._end(CANCELLED, None, Failure(errors.CANCELLED, f"{task.key} was released: submit it again"))
+        self.status, self.failure = CANCELLED, Failure(errors.CANCELLED, f"{task.key} was released: submit it again")
 
     def __del__(self) -> None:
         """Other futures may still have the task."""
 
 
-class _Fetch:
+class Fetch:
     """A value or an answer on its way."""
 
     __slots__ = ("arrived", "failure", "value")
@@ -192,7 +211,7 @@ class _Fetch:
 class Question:
     """A question to the cluster, and its answer. Both are JSON."""
 
-    __slots__ = ("_body", "_details", "_failure", "_give_back", "_name", "_number", "_session", "arrived")
+    __slots__ = ("_body", "_details", "_failure", "_give_back", "_name", "_number", "_session", "arrived", "on_arrival")
 
     def __init__(self, session: Session, name: str, details: dict[str, Any]) -> None:
         self._session, self._name, self._details = session, name, details
@@ -201,6 +220,8 @@ class Question:
         self._body: bytes | None = None
         self._failure: Failure | None = None
         self._give_back: Callable[[Any], None] | None = None
+        self.on_arrival: Callable[[], None] | None = None
+        """Is called with the session's lock when the answer has come. It is set before the question is asked."""
 
     def ask(self) -> Question:
         """Asks, and does not wait."""
@@ -218,8 +239,12 @@ class Question:
     def answer(self, timeout: float | None = None) -> Any:
         """Asks, and waits for the answer."""
         self.ask()
-        if not self._session.wait_for(self.arrived, timeout):
+        if not self._session.wait_for(self.arrived, timeout, is_for_tasks=False):
             raise TimeoutError(f"the cluster has not answered {self._name!r} after {timeout} s")
+        return self.told()
+
+    def told(self) -> Any:
+        """The answer, which has come."""
         if self._failure is not None:
             raise self._failure.exception()
         told = json.loads(self._body or b"{}")
@@ -243,6 +268,8 @@ class Question:
         """Takes the answer. The session's lock is held."""
         self._body, self._failure = body, failure
         self.arrived.set()
+        if self.on_arrival is not None:
+            self.on_arrival()
 
     def _return(self) -> None:
         """Gives back what came too late, if anything did."""
@@ -266,10 +293,14 @@ class Session:
         self._asked: dict[int, Question] = {}
         # The events for which threads wait, by the threads.
         self._awaited: dict[int, threading.Event] = {}
+        self.failures = 0
+        """The number of times that a task has failed or was cancelled."""
+        self._wait_for_failure: set[threading.Event] = set()
         self._over: Failure | None = None
         self._is_forked = False
-        self.before_waiting: Callable[[], Callable[[], None] | None] | None = None
-        """In a slot: tells the node that a task waits. Returns what tells it that the task goes on."""
+        self.before_waiting: Callable[[bool], Callable[[], None] | None] | None = None
+        """In a slot: tells the node that a task waits, and whether for other tasks. Returns what tells it that the task
+        goes on."""
         connection.start_writer()
         _sessions.add(self)
 
@@ -280,7 +311,7 @@ class Session:
     ) -> Task:
         """Submits a call without waiting. If it is listed, :meth:`find` finds it."""
         pieces, inputs = call
-        if sum(map(len, pieces)) >= _SCATTERED_MIN:
+        if sum(map(len, pieces)) >= SCATTERED_MIN:
             # The scheduler takes only small calls. This one becomes the task's last input.
             pieces, inputs = [], [*inputs, self.scatter(f"call-{key}", pieces, is_listed=False)]
         before = _SUBMIT.pack(len(options), len(inputs)) + options
@@ -401,18 +432,33 @@ class Session:
                 task.status, task._value, task.failure = PENDING, None, None
         self.ask("retry", tasks=[task.number for task in tasks])
 
+    def restart(self, timeout: float | None) -> None:
+        """Has the cluster drop all tasks, which then count as cancelled."""
+        with self._lock:
+            tasks = self._tasks()
+        self.ask("restart", timeout)
+        failure = Failure(errors.CANCELLED, "the task was dropped by a restart: submit it again")
+        with self._lock:
+            callbacks = [callback for task in tasks for callback in task._end(CANCELLED, None, failure)]
+        for callback in callbacks:
+            callback()
+
+    def _tasks(self) -> list[Task]:
+        """All tasks. The lock is held, but finalizers may remove some meanwhile."""
+        return [task for reference in list(self._by_number.values()) if (task := reference()) is not None]
+
     # Asking.
 
     def ask(self, question: str, timeout: float | None = None, /, **details: Any) -> Any:
         """Asks the cluster, and waits for the answer."""
         return Question(self, question, details).answer(timeout)
 
-    def wait_for(self, event: threading.Event, timeout: float | None = None) -> bool:
+    def wait_for(self, event: threading.Event, timeout: float | None = None, is_for_tasks: bool = True) -> bool:
         """Waits for an event that this session's reader sets. A task that waits lets another one run meanwhile."""
         if event.is_set():
             return True
         thread = threading.get_ident()
-        with self.waiting():
+        with self.waiting(is_for_tasks):
             self._awaited[thread] = event
             try:
                 return event.wait(timeout)
@@ -425,10 +471,10 @@ class Session:
             event.set()
 
     @contextlib.contextmanager
-    def waiting(self) -> Iterator[None]:
+    def waiting(self, is_for_tasks: bool = True) -> Iterator[None]:
         """Tells the node that this task waits inside of the block."""
         self.check()
-        goes_on = self.before_waiting() if self.before_waiting else None
+        goes_on = self.before_waiting(is_for_tasks) if self.before_waiting else None
         try:
             yield
         finally:
@@ -484,9 +530,8 @@ class Session:
             self._over = failure
             while self._asked:
                 self._asked.popitem()[1]._arrive(None, failure)
-            fetches: list[_Fetch] = []
-            references = list(self._by_number.values())
-            for task in [task for reference in references if (task := reference()) is not None]:
+            fetches: list[Fetch] = []
+            for task in self._tasks():
                 fetches += task._fetches or ()
                 task._fetches = None
                 if task.status == PENDING or (task.status == FINISHED and task._value is None):

@@ -22,7 +22,7 @@ import types
 from collections.abc import Callable
 from typing import Any, Final, NoReturn
 
-from starling import _calls, _memory, _profile, _wire, errors
+from starling import _calls, _lifeline, _memory, _profile, _wire, errors
 from starling._session import Session
 from starling._tray import Call, Tray
 from starling._wire import Connection, Frame, Received, Value
@@ -133,6 +133,8 @@ class Slot:
             return frame.number, Value(frame.body, frame.descriptor), inputs
         elif frame.kind == _wire.HELLO:
             self.worker = Worker(json.loads(frame.body))
+        elif frame.kind == _wire.LIFELINE:
+            _lifeline.hold(frame.descriptor)
         elif frame.kind == _wire.PROFILE:
             self._profiles = socket.socket(fileno=frame.descriptor)
             _profile.start(self._profiles, _called)
@@ -149,6 +151,9 @@ class Slot:
                     ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), raised)
                     if self._client is not None:
                         self._client._session.interrupt(thread)
+            # Without an answer the node ends this process.
+            self._connection.put(_wire.GOES_ON, frame.number)
+            self._connection.wake()
         return None
 
     def _run(self, number: int, call: Received, inputs: list[Received]) -> tuple[bytes, int]:
@@ -205,7 +210,7 @@ class Slot:
             calls.put(None)
             session.lose("the node of this task has ended")
 
-    def _waits(self) -> Callable[[], None] | None:
+    def _waits(self, is_for_tasks: bool) -> Callable[[], None] | None:
         """Tells the node that a task waits, so that it sends another one."""
         running = dict(self._running)
         # A thread that a task has started is taken for one of the last task.
@@ -215,7 +220,7 @@ class Slot:
         if not self._free:
             arguments = (self._calls, False)
             threading.Thread(target=self._serve_calls, args=arguments, name="starling-task", daemon=True).start()
-        self._connection.put(_wire.WAITS, task)
+        self._connection.put(_wire.WAITS, task, flags=0 if is_for_tasks else _wire.NOT_FOR_TASKS)
         self._connection.wake()
 
         def goes_on() -> None:
@@ -293,4 +298,6 @@ def serve(connection: Connection) -> None:
     global _slot
     _slot = Slot(connection)
     os.register_at_fork(after_in_child=_slot.forked)
-    _slot.serve()
+    # The node may end while a task runs.
+    with contextlib.suppress(BrokenPipeError):
+        _slot.serve()

@@ -30,7 +30,7 @@ def secede() -> None:
     if before_waiting is None:
         raise ValueError("no task runs here: call secede in a task")
     rejoin()
-    _place.take_back = before_waiting()
+    _place.take_back = before_waiting(True)
 
 
 def rejoin() -> None:
@@ -47,7 +47,8 @@ def worker_client(timeout: float | None = None, separate_thread: bool = True) ->
 
 
 def fire_and_forget(futures: Any) -> None:
-    """Has tasks run to their end, even if no future of them is left. They still end with the program."""
+    """Has tasks run to their end, even if no future of them is left. They still end with the program, or if
+    a task has submitted them, with its process."""
     for future in futures_of(futures):
         _wanted.add(future._task)
         future._task.when_done(functools.partial(_wanted.discard, future._task))

@@ -12,6 +12,7 @@ import itertools
 import mmap
 import os
 import queue
+import resource
 import socket
 import struct
 import threading
@@ -22,7 +23,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from starling import _memfd, _memory
 
-PROTOCOL: Final = 2
+PROTOCOL: Final = 3
 
 # Both ways.
 HELLO: Final = 1
@@ -47,6 +48,7 @@ RUN: Final = 17
 AHEAD: Final = 18
 TRAY: Final = 24
 INPUTS: Final = 25
+LIFELINE: Final = 26
 # From a slot to its node.
 RETURN: Final = 19
 RAISED: Final = 20
@@ -61,6 +63,8 @@ PARTS: Final = 2
 """The flag of a RETURN whose value has several parts, for different tasks."""
 QUIET: Final = 4
 """The flag of a task's first frame in the tray, if the task's output may be left there."""
+NOT_FOR_TASKS: Final = 8
+"""The flag of a WAITS for something else than tasks, such as a lock."""
 
 HEADER: Final = struct.Struct("<IBBHQ")
 _HEADER_BYTES: Final = HEADER.size
@@ -77,8 +81,11 @@ _IN_BODY: Final = 2**64 - 1
 """In place of an offset in shared memory: the piece is in the frame's body."""
 _ALIGNMENT: Final = 64
 _READ_BYTES: Final = 256 * 1024
-_MAPPINGS_MAX: Final = 4096
+_MAPPINGS_MAX: Final = min(4096, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4)
+"""Each mapping takes a descriptor, and one of the process's limited number of mappings."""
 _QUEUED_MAX: Final = 64 * 1024 * 1024
+_DESCRIPTOR_BYTES: Final = 1024 * 1024
+"""What a queued descriptor counts for, so that there are never many."""
 _IOV_MAX: Final = 512
 _RELEASED_MAX: Final = 64 * 1024
 """The largest number of tasks in one RELEASE."""
@@ -150,7 +157,7 @@ class Connection:
 
     def send(self, frame: bytes, descriptor: int = -1) -> None:
         """As :meth:`put` and :meth:`wake`, for a frame with its header. Waits while too much is queued."""
-        self._queued_bytes += len(frame)
+        self._queued_bytes += len(frame) if descriptor < 0 else len(frame) + _DESCRIPTOR_BYTES
         self._queue.append((frame, descriptor))
         self.wake()
         while self._queued_bytes > _QUEUED_MAX and not self._is_over:
@@ -190,6 +197,7 @@ class Connection:
                 data, descriptor = self._queue.popleft()
                 if descriptor >= 0:
                     self._send_with(data, descriptor)
+                    self._queued_bytes -= _DESCRIPTOR_BYTES
                 else:
                     data = self._joined(data) if self._queue else data
                     self._socket.sendall(data)
@@ -446,7 +454,6 @@ def _attach(descriptor: int, places: Sequence[tuple[int, int]]) -> list[memoryvi
     if start + size > os.fstat(descriptor).st_size:
         raise ProtocolError("a value came with less shared memory than it needs")
     if size == 0 or len(_mappings) >= _MAPPINGS_MAX:
-        # Each mapping takes a descriptor and one of the process's limited number of mappings.
         memory, at = memoryview(bytearray(size)), 0
         while at < size:
             at += os.preadv(descriptor, [memory[at:]], start + at)

@@ -6,6 +6,7 @@ import atexit
 import contextlib
 import functools
 import gc
+import inspect
 import itertools
 import json
 import math
@@ -16,17 +17,17 @@ import tempfile
 import threading
 import uuid
 import weakref
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
-from starling import _calls, _pickles, _settings, _versions
+from starling import _calls, _gathering, _pickles, _settings, _versions, _wire
 from starling._companion import Companion
 from starling._datasets import Datasets
 from starling._query import Files, Query
 from starling._session import CANCELLED, ERROR, FINISHED, Question, Session, Task
-from starling.errors import VersionMismatch
-from starling.future import Future, collect, deadline, futures_of, seconds, wait_for
+from starling.errors import KilledWorker, VersionMismatch
+from starling.future import Future, call_when_done, deadline, futures_of, seconds, wait_for
 
 if TYPE_CHECKING:
     import concurrent.futures
@@ -72,6 +73,10 @@ _HELD_BYTES_MIN: Final = 1024
 """From this size on, the function of a `map` is sent once, and not with each call."""
 _HELD_CALLS_MIN: Final = 32
 """The number of calls from which that is worth a task, and a smaller function is compressed."""
+_SHARED_BYTES_MIN: Final = 64 * 1024
+"""From this size on, a keyword argument of a `map` is sent once."""
+_WORKER_LOOK_SECONDS: Final = 1.0
+"""The time between two looks at whether the worker of a `run` is still there."""
 
 
 class LocalCluster:
@@ -276,9 +281,14 @@ class Client:
         if list in map(type, args):
             args = tuple(map(_as_sent, args))
         arguments = _calls.pickle_arguments(args, kwargs)
-        if key is None:
+        is_named = key is not None
+        if not is_named:
             key = function.key(*arguments) if pure else function.new_keys(1)[0]
-        return Future(session.find(key) or session.submit(key, function.call(arguments), options), self)
+        task = session.find(key)
+        # An input that was submitted again has its old key. The old task may fail with the old input.
+        if task and not is_named and task.status != FINISHED and any(its.number > task.number for its in arguments[1]):
+            task = None
+        return Future(task or session.submit(key, function.call(arguments), options), self)
 
     def map(
         self,
@@ -317,6 +327,8 @@ class Client:
             self._hold(function, _options(workers, resources, retries, priority, allow_other_workers, "function"))
         elif len(calls) >= _HELD_CALLS_MIN:
             function.compress()
+        if len(calls) > 1:
+            kwargs = {name: self._shared(value, pure) for name, value in kwargs.items()}
         has_keys = key is not None and not isinstance(key, str)
         futures = [] if has_keys else _without_gc(self._submit_plain, function, calls, kwargs, pure, options)
         for at in range(len(futures), len(calls)):
@@ -346,6 +358,12 @@ class Client:
             futures += [Future(task, self) for task in tasks]
         return futures
 
+    def _shared(self, value: Any, pure: bool) -> Any:
+        """An argument of many calls, or if it is large, the future of a task that returns it."""
+        pieces, inputs = _calls.pickle_arguments(value, None)
+        is_small = inputs or _wire.nbytes(pieces) < _SHARED_BYTES_MIN
+        return value if is_small else self.submit(_argument, value, pure=pure)
+
     def _hold(self, function: _calls.PickledFunction, options: bytes) -> None:
         """Has a task return the function, which its calls then take as an input. Unlike a scattered value, that output
         can be computed again."""
@@ -372,13 +390,13 @@ class Client:
         if isinstance(data, dict):
             futures: Any = {key: self._scatter(value, options, hash, key) for key, value in data.items()}
             all_futures = list(futures.values())
-        elif isinstance(data, (list, tuple, set, frozenset)):
+        elif isinstance(data, (list, tuple, set, frozenset, range, Iterator)):
             all_futures = [self._scatter(value, options, hash) for value in data]
-            futures = type(data)(all_futures)
+            futures = _gathering.like(data, all_futures)
         else:
             futures = self._scatter(data, options, hash)
             all_futures = [futures]
-        wait_for(all_futures, timeout, "ALL_COMPLETED")
+        wait_for(all_futures, timeout, len(all_futures))
         for future in all_futures:
             if future._task.failure is not None:
                 raise future._task.failure.exception()
@@ -390,9 +408,15 @@ class Client:
             name = type(value).__name__
             same = _calls.PickledFunction(name, options, False).key(pieces) if may_share else None
             key = same or f"{name}-{uuid.uuid4()}"
-            if found := self._session.find(key):
+            if (found := self._session.find(key)) and not self._is_lost(found):
                 return Future(found, self)
         return Future(self._session.scatter(key, pieces, options), self)
+
+    def _is_lost(self, scattered: Task) -> bool:
+        """True if no worker has the value any more, or none took it."""
+        if scattered.status != FINISHED:
+            return scattered.status == ERROR
+        return not dict(self._session.ask("who_has", tasks=[scattered.number])).get(scattered.number)
 
     # Results.
 
@@ -401,20 +425,10 @@ class Client:
     ) -> Any:
         """The results of futures in lists, tuples, sets and dicts, however nested, in the same form.
 
-        With `errors="skip"`, futures that have failed are left out of their lists."""
+        With `errors="skip"`, failed futures are left out of the outermost list, and become `None` elsewhere."""
         if errors not in ("raise", "skip"):
             raise ValueError(f"errors is {errors!r}: give 'raise' or 'skip'")
-        found: list[Future] = []
-        collect(futures, found)
-        fetches = {}
-        for task in dict.fromkeys([future._task for future in found]):
-            task.wait()
-            if task.failure is None:
-                fetches[task] = task.fetch()
-            elif errors == "raise":
-                raise task.failure.exception()
-        results = {task: fetch.load(self._session) for task, fetch in fetches.items()}
-        return _replace(futures, results)
+        return _gathering.gather(futures, skips=errors == "skip")
 
     def cancel(
         self,
@@ -536,28 +550,43 @@ class Client:
         **kwargs: Any,
     ) -> Any:
         """Runs a function once on each worker. Returns the results by the workers' addresses."""
+        if on_error not in ("raise", "return", "ignore"):
+            raise ValueError(f"on_error is {on_error!r}: give 'raise', 'return' or 'ignore'")
+        if inspect.isfunction(function) and "dask_worker" in inspect.signature(function).parameters:
+            function = functools.partial(_with_worker, function)
         addresses = list(self.scheduler_info()["workers"]) if workers is None else list(workers)
         futures = {
             address: self.submit(function, *args, workers=[address], pure=False, priority=_PRIORITY_MAX, **kwargs)
             for address in addresses
         }
-        if on_error not in ("raise", "return", "ignore"):
-            raise ValueError(f"on_error is {on_error!r}: give 'raise', 'return' or 'ignore'")
+        if not wait:
+            for future in futures.values():
+                call_when_done(future._task, lambda: None)
+            return None
         results: dict[str, Any] = {}
-        for address, future in futures.items() if wait else ():
-            future._task.wait()
-            error = future._exception()
+        for address, future in futures.items():
+            error = self._end_on(address, future)
             if error is None:
                 results[address] = future._load()
             elif on_error == "raise":
                 raise error
             elif on_error == "return":
                 results[address] = error
-        return results if wait else None
+        return results
+
+    def _end_on(self, worker: str, future: Future) -> BaseException | None:
+        """Waits for a task that only this worker may run, as long as the worker is there. Returns its exception."""
+        while True:
+            with contextlib.suppress(TimeoutError):
+                future._task.wait(_WORKER_LOOK_SECONDS)
+                return future._exception()
+            present = self.scheduler_info()["workers"].items()
+            if not any(address.startswith(worker) or worker in (its["name"], its["host"]) for address, its in present):
+                return KilledWorker(f"there is no worker {worker!r}, or it has left: scheduler_info() lists them")
 
     def restart(self, timeout: float | str | None = None, wait_for_workers: bool = True) -> Client:
         """Cancels all tasks of this client, and drops their results."""
-        self._session.ask("restart", seconds(timeout))
+        self._session.restart(seconds(timeout))
         return self
 
     def get_versions(self, check: bool = False, packages: Iterable[str] = ()) -> dict[str, Any]:
@@ -664,6 +693,16 @@ def _as_sent(argument: Any) -> Any:
     return argument
 
 
+def _argument(value: Any) -> Any:
+    return value
+
+
+def _with_worker(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    from starling._slot import get_worker
+
+    return function(*args, **{"dask_worker": get_worker(), **kwargs})
+
+
 def _refuse_actors(are_asked_for: bool) -> None:
     if are_asked_for:
         raise ValueError("actors are not there in Python: keep the state in a task's result, and pass it on")
@@ -688,11 +727,15 @@ def _options(
     """The options of a task for the cluster, in JSON; nothing if all have their defaults. The cluster counts tasks by
     their labels."""
     named = [workers] if isinstance(workers, str) else list(workers or ())
+    if named and not all(isinstance(worker, str) for worker in named):
+        raise TypeError(f"workers is {workers!r}: give names or addresses, which scheduler_info() lists")
+    if priority and priority != int(priority):
+        raise ValueError(f"priority is {priority!r}: give a whole number")
     options = {
         "workers": named,
         "resources": dict(resources or {}),
-        "retries": retries,
-        "priority": priority,
+        "retries": retries and int(retries),
+        "priority": priority and int(priority),
         "allow_other_workers": allow_other_workers,
         **others,
     }
@@ -706,26 +749,6 @@ def _options(
 def _label_only(label: str) -> bytes:
     """The options of most tasks."""
     return json.dumps({"label": label}).encode()
-
-
-def _replace(futures: Any, results: Mapping[Task, Any]) -> Any:
-    """The nested collection with results in place of futures. Those without a result are left out."""
-    if isinstance(futures, Future):
-        return results.get(futures._task)
-    if isinstance(futures, dict):
-        return {key: _replace(value, results) for key, value in futures.items() if _has(value, results)}
-    if isinstance(futures, (list, tuple, set, frozenset)):
-        kind = type(futures) if type(futures) in (list, tuple, set, frozenset) else list
-        return kind(_replace(value, results) for value in futures if _has(value, results))
-    if isinstance(futures, (str, bytes)) or hasattr(futures, "__dask_graph__"):
-        return futures
-    if isinstance(futures, Collection):
-        return [_replace(value, results) for value in futures if _has(value, results)]
-    return futures
-
-
-def _has(value: Any, results: Mapping[Task, Any]) -> bool:
-    return not isinstance(value, Future) or value._task in results
 
 
 _clients: weakref.WeakSet[Client] = weakref.WeakSet()

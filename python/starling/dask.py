@@ -8,18 +8,19 @@ from __future__ import annotations
 
 import operator
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from dask._expr import FinalizeCompute
+from dask._expr import FinalizeCompute, HLGExpr, _ExprSequence
 from dask._task_spec import Alias, DataNode, GraphNode, TaskRef, convert_legacy_graph, cull
 from dask._task_spec import Task as DaskTask
 from dask.base import collections_to_expr, is_dask_collection
 from dask.core import flatten
+from dask.delayed import delayed
 from dask.utils import key_split
 
 from starling import _calls, _pickles
-from starling._session import Task
+from starling._session import ERROR, SCATTERED_MIN, Task
 from starling.client import Client, _options, _timeout_ms
 from starling.future import Future
 
@@ -27,56 +28,85 @@ _SMALL_MAX: Final = 16 * 1024
 """A value of a graph with at most this size goes into the tasks that take it."""
 _OPTIONS: Final = ("workers", "resources", "retries", "priority", "allow_other_workers", "task_timeout")
 
+_TRAVERSED: Final = (list, set, tuple, dict, Iterator)
+
 Graph = Mapping[Any, GraphNode]
+_Lowered = tuple[Graph, Any, Mapping[str, Any]]
+"""A graph, the wanted keys in it, and the annotations by name and key."""
 _Item = int | tuple[tuple[int, int], ...]
 """A piece of an output: its number, or for a block of an array its begin and end on each axis."""
 
 
-def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, **options: Any) -> Any:
-    """Computes the tasks `keys`, which may be in nested lists. Returns their results in the same form."""
+def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: bool = True, **options: Any) -> Any:
+    """Computes the tasks `keys`, which may be in nested lists. Returns their results in the same form, or without
+    `sync` their futures."""
     graph, keys, annotations = _lower(dsk, keys)
-    wanted = set(flatten([keys]))
-    tasks = _submit(client, graph, wanted, annotations, options)
-    futures = {key: Future(task, client) for key, task in tasks.items()}
-    results = dict(zip(futures, Client.gather(client, list(futures.values())), strict=True))
-    return _map(keys, results.__getitem__)
+    tasks = _submit(client, graph, set(flatten([keys])), annotations, options, are_kept=not sync)
+    futures = _map(keys, lambda key: Future(tasks[key], client, key))
+    return Client.gather(client, futures) if sync else futures
 
 
-def compute(client: Client, collections: Any, optimize_graph: bool = True, **options: Any) -> Any:
-    """A future of the result of each collection, in the form in which these were given. Other values stay."""
+def compute(
+    client: Client, collections: Any, optimize_graph: bool = True, traverse: bool = True, **options: Any
+) -> Any:
+    """A future of the result of each collection, in the form in which these were given. With `traverse`, a list or dict
+    of collections counts as one. Other values stay."""
     if not isinstance(collections, (list, tuple, set, frozenset)):
-        return compute(client, [collections], optimize_graph, **options)[0]
-    futures: list[Any] = []
-    for collection in collections:
-        if not is_dask_collection(collection):
-            futures.append(collection)
-            continue
-        expression = FinalizeCompute(collections_to_expr([collection], optimize_graph)).optimize()
-        graph, keys, annotations = _lower(expression, list(flatten(expression.__dask_keys__())))
-        tasks = _submit(client, graph, set(keys), annotations, options)
-        futures.append(Future(tasks[keys[0]], client))
-    return futures
+        return compute(client, [collections], optimize_graph, traverse, **options)[0]
+    given = [delayed(each) if traverse and isinstance(each, _TRAVERSED) else each for each in collections]
+
+    def lower(expression: Any) -> _Lowered:
+        expression = FinalizeCompute(expression).optimize()
+        return _lower(expression, list(flatten(expression.__dask_keys__())))
+
+    for at, futures in _submit_together(client, given, optimize_graph, lower, options).items():
+        (given[at],) = futures.values()
+    return given
 
 
 def persist(client: Client, collections: Any, optimize_graph: bool = True, **options: Any) -> Any:
     """Equal collections, whose parts are futures."""
     if not isinstance(collections, (list, tuple, set, frozenset)):
         return persist(client, [collections], optimize_graph, **options)[0]
-    collections = list(collections)
-    expression = collections_to_expr(collections, optimize_graph).optimize()
-    keys = expression.__dask_keys__()
-    annotations = _annotations(expression)
-    graph = convert_legacy_graph(expression.__dask_graph__())
-    tasks = _submit(client, graph, set(flatten(keys)), annotations, options, are_kept=True)
-    persisted = []
-    for collection, own in zip(collections, keys, strict=True):
-        rebuild, state = collection.__dask_postpersist__()
-        persisted.append(rebuild({key: Future(tasks[key], client, key) for key in flatten([own])}, *state))
-    return persisted
+    given = list(collections)
+
+    def lower(expression: Any) -> _Lowered:
+        expression = expression.optimize()
+        return convert_legacy_graph(expression.__dask_graph__()), expression.__dask_keys__(), _annotations(expression)
+
+    for at, futures in _submit_together(client, given, optimize_graph, lower, options).items():
+        rebuild, state = given[at].__dask_postpersist__()
+        given[at] = rebuild(futures, *state)
+    return given
 
 
-def _lower(dsk: Any, keys: Any) -> tuple[Graph, Any, Mapping[str, Any]]:
-    """The graph of what Dask hands over, the keys in it, and the annotations by name and key."""
+def _submit_together(
+    client: Client, given: list[Any], optimize_graph: bool, lower: Callable[[Any], _Lowered], options: Mapping[str, Any]
+) -> dict[int, dict[Any, Future]]:
+    """Submits the collections among these values as one graph, so that their common tasks run once. Returns the futures
+    of each by their keys, under its place. `lower` gives the keys of each collection of an expression."""
+    # Dask sorts the collections of an expression by their optimizers, and does not restore their order.
+    kinds: dict[Any, dict[int, Any]] = {}
+    for at, collection in enumerate(given):
+        if is_dask_collection(collection):
+            (expression,) = collections_to_expr([collection], optimize_graph).operands
+            optimizer = expression.low_level_optimizer if isinstance(expression, HLGExpr) else None
+            kinds.setdefault((isinstance(expression, HLGExpr), optimizer), {})[at] = expression
+    graph: dict[Any, GraphNode] = {}
+    keys: dict[int, list[Any]] = {}
+    annotations: dict[str, dict[Any, Any]] = {}
+    for expressions in kinds.values():
+        own_graph, own_keys, own_annotations = lower(_ExprSequence(*expressions.values()))
+        graph.update(own_graph)
+        keys.update({at: list(flatten([each])) for at, each in zip(expressions, own_keys, strict=True)})
+        for name, by_key in own_annotations.items():
+            annotations.setdefault(name, {}).update(by_key)
+    tasks = _submit(client, graph, {key for own in keys.values() for key in own}, annotations, options, are_kept=True)
+    return {at: {key: Future(tasks[key], client, key) for key in own} for at, own in keys.items()}
+
+
+def _lower(dsk: Any, keys: Any) -> _Lowered:
+    """The tasks of what Dask hands over."""
     annotations: Mapping[str, Any] = {}
     if not isinstance(dsk, Mapping):
         dsk, keys = _fuse(dsk, keys)
@@ -87,10 +117,12 @@ def _lower(dsk: Any, keys: Any) -> tuple[Graph, Any, Mapping[str, Any]]:
 
 def _fuse(expression: Any, keys: Any) -> tuple[Any, Any]:
     """Joins chains of steps into single tasks, which Dask itself does only for single data frames. The keys change."""
-    if type(expression).__name__ != "_ExprSequence":
+    frames = sys.modules.get("dask.dataframe.dask_expr._expr")
+    if frames is None or type(expression) is not _ExprSequence:
         return expression, keys
     try:
-        fused = type(expression)(*[operand.fuse() for operand in expression.operands])
+        # All at once, or each result would get copies of the steps that it shares with others.
+        fused = frames.optimize_blockwise_fusion(expression)
         before, after = (list(flatten(each.__dask_keys__())) for each in (expression, fused))
     except Exception:
         # An expression that cannot be fused is computed as it is.
@@ -120,9 +152,9 @@ def _submit(
 ) -> dict[Any, Task]:
     """Submits what the wanted keys need. Returns their tasks."""
     session = client._session
-    # The same collection may be kept already. A second task of its key would hide the first.
-    done = {key: task for key in wanted if are_kept and (task := session.find(key))}
-    culled = cull(dict(graph), wanted - done.keys())
+    # What the program has a future of is not computed again.
+    done = {key: task for key, task in session.find_all(graph).items() if task.status != ERROR}
+    culled = cull({key: node for key, node in graph.items() if key not in done}, wanted - done.keys())
     options_of = _options_of(annotations, options)
     run, split, take = (_calls.PickledFunction("dask", pickled, True) for pickled in (_RUN, _SPLIT, _TAKE))
     # The client has to hear only of the end of these.
@@ -147,6 +179,8 @@ def _submit(
 
     try:
         for key in _in_order(culled, wanted - done.keys()):
+            if key in done:
+                continue
             node = culled.get(key)
             if node is None or (isinstance(node, Alias) and node.target == key):
                 task = session.find(key)
@@ -155,8 +189,8 @@ def _submit(
                 values[key] = task
             elif isinstance(node, Alias):
                 values[key] = values[node.target]
-            elif isinstance(node, DataNode) and key not in told:
-                values[key] = _data(client, node)
+            elif isinstance(node, DataNode) and key not in told and (data := _data(client, node)) is not None:
+                values[key] = data
             elif (item := _item_of(node)) is not None and (source := _end(culled, item[0])) in splits:
                 numbers = splits[source]
                 part = _Part(values[source], numbers[item[1]], len(numbers))
@@ -269,11 +303,11 @@ def _argument(value: Any) -> Any:
 
 
 def _data(client: Client, node: Any) -> Any:
-    """The value of the graph for the tasks that take it."""
+    """The value of the graph for the tasks that take it. `None` if it is to be a task, which outlasts a worker."""
     value = node.value
     pieces = _pickles.dumps(value)
-    if sum(map(len, pieces)) <= _SMALL_MAX:
-        return _Literal(value)
+    if (nbytes := sum(map(len, pieces))) < SCATTERED_MIN:
+        return _Literal(value) if nbytes <= _SMALL_MAX else None
     return client._session.scatter(f"data-{node.key}", pieces, is_listed=False)
 
 

@@ -10,9 +10,11 @@ import traceback
 import types
 from typing import Final
 
-import cloudpickle
+from starling import _exceptions
 
 _PICKLE_MAX: Final = 16 * 1024
+_FRAMING_BYTES: Final = 64
+"""What the pickle of an exception, its places and its cause has besides these."""
 _FRAMES_MAX: Final = 64
 _OURS: Final = os.path.dirname(__file__)
 """The folder of this package, whose places in tracebacks say nothing to users."""
@@ -74,40 +76,34 @@ _BY_REASON: Final[dict[int, type[BaseException]]] = {
 
 
 def pack(error: BaseException) -> tuple[str, bytes]:
-    """The text of a task's exception, and its pickle with the traceback: empty if it cannot be pickled or is too
-    large."""
+    """The text of a task's exception, and a pickle of the exception with its traceback and its cause. What does not fit
+    is left out."""
     text = "".join(traceback.format_exception_only(type(error), error)).strip()
+    return text, _pack(error, _PICKLE_MAX)
+
+
+def _pack(error: BaseException, room: int) -> bytes:
     places = [(place.filename, place.lineno or 0, place.name) for place in traceback.extract_tb(error.__traceback__)]
     places = [place for place in places if os.path.dirname(place[0]) != _OURS][-_FRAMES_MAX:]
-    chain = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
-    try:
-        pickled = cloudpickle.dumps((error, places, None), protocol=5)
-        if chain is not None:
-            with_chain = cloudpickle.dumps((error, places, pack(chain)[1]), protocol=5)
-            pickled = with_chain if len(with_chain) <= _PICKLE_MAX else pickled
-        # An exception whose constructor takes other arguments than `args` cannot be loaded.
-        pickle.loads(pickled)
-    except Exception:
-        pickled = b""
-    return text, pickled if len(pickled) <= _PICKLE_MAX else b""
+    room -= len(pickle.dumps(places, 5)) + _FRAMING_BYTES
+    if room < 0:
+        return b""
+    pickled = _exceptions.dumps(error, room)
+    cause = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
+    return pickle.dumps((pickled, places, _pack(cause, room - len(pickled)) if cause is not None else b""), 5)
 
 
 def unpack(reason: int, text: str, pickled: bytes) -> BaseException:
     """The exception, as it was raised in the task."""
-    if pickled:
-        try:
-            return _load(pickled)
-        except Exception as error:
-            text = f"{text} (the exception itself cannot be loaded here: {error})"
-    return _BY_REASON.get(reason, StarlingError)(text)
-
-
-def _load(pickled: bytes) -> BaseException:
-    error, places, chain = pickle.loads(pickled)
-    if not isinstance(error, BaseException):
-        raise TypeError(f"a {type(error).__qualname__} came in place of an exception")
-    if chain:
-        error.__cause__ = _load(chain)
+    if not pickled:
+        return _BY_REASON.get(reason, StarlingError)(text)
+    own, places, cause = pickle.loads(pickled)
+    try:
+        error: BaseException = pickle.loads(own) if own else TaskError(text)
+    except Exception as failure:
+        error = TaskError(f"{text} (the exception itself cannot be loaded here: {failure})")
+    if cause:
+        error.__cause__ = unpack(reason, "an earlier exception", cause)
     return error.with_traceback(_traceback(places))
 
 

@@ -3,22 +3,33 @@
 from __future__ import annotations
 
 import contextlib
+import datetime
 import functools
 import queue
+import re
 import sys
 import threading
 import time
 import types
-from collections.abc import AsyncIterator, Callable, Collection, Generator, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator, KeysView, ValuesView
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from starling import _pickles
+from starling import _pickles, errors
 from starling._session import CANCELLED, ERROR, PENDING, Released, Session, Task
 
 if TYPE_CHECKING:
-    import asyncio
-
     from starling.client import Client
+
+CONTAINERS: Final = (list, tuple, set, frozenset, deque, KeysView, ValuesView)
+"""The types in which futures are looked for, besides dicts."""
+_UNITS: Final = {
+    **dict.fromkeys(("us", "microsecond", "microseconds"), 1e-6),
+    **dict.fromkeys(("ms", "millisecond", "milliseconds"), 1e-3),
+    **dict.fromkeys(("", "s", "second", "seconds"), 1.0),
+    **dict.fromkeys(("m", "min", "minute", "minutes"), 60.0),
+    **dict.fromkeys(("h", "hour", "hours"), 3600.0),
+}
 
 
 class Future:
@@ -40,6 +51,10 @@ class Future:
         # every process import Dask, which takes longer than all the rest.
         dask = sys.modules.get("dask._task_spec")
         return Future if dask is None else dask.TaskRef
+
+    def substitute(self, subs: dict[Any, Any], key: Any = None) -> Any:
+        """Dask calls this for the futures in the graphs that it rewrites."""
+        return self.__class__.substitute(self, subs, key)
 
     @property
     def status(self) -> str:
@@ -83,16 +98,13 @@ class Future:
         import asyncio
 
         left = deadline(timeout)
-        loop = asyncio.get_running_loop()
-        ended, task = loop.create_future(), self._task
-        task.when_done(lambda: _tell(loop, ended))
         try:
-            await asyncio.wait_for(ended, left())
+            await asyncio.wait_for(called_back(self._task.when_done), left())
         except asyncio.TimeoutError:
             raise TimeoutError(f"{self.key} has not ended in time: it goes on, and can be awaited again") from None
         if self._task._value is not None or self._task.failure is not None:
             return answer(left())
-        return await loop.run_in_executor(None, answer, left())
+        return await asyncio.to_thread(answer, left())
 
     def exception(self, timeout: float | str | None = None) -> BaseException | None:
         """Waits until the task has ended, and returns its exception; `None` if it has a result."""
@@ -147,14 +159,24 @@ class Future:
         return f"<Future: {self.status}, key: {self.key}>"
 
 
-def _tell(loop: asyncio.AbstractEventLoop, ended: asyncio.Future[None]) -> None:
-    def tell() -> None:
-        if not ended.done():
-            ended.set_result(None)
+async def called_back(register: Callable[[Callable[[], None]], object]) -> None:
+    """Gives `register` a function, and waits until any thread has called it. The wait takes no thread."""
+    import asyncio
 
-    # The loop may be closed, and then nobody waits any more.
-    with contextlib.suppress(RuntimeError):
-        loop.call_soon_threadsafe(tell)
+    loop = asyncio.get_running_loop()
+    called = loop.create_future()
+
+    def tell() -> None:
+        if not called.done():
+            called.set_result(None)
+
+    def call() -> None:
+        # The loop may be closed, and then nobody waits any more.
+        with contextlib.suppress(RuntimeError):
+            loop.call_soon_threadsafe(tell)
+
+    register(call)
+    await called
 
 
 _Callback = Callable[[], Any]
@@ -198,17 +220,17 @@ def _call_back(called: queue.SimpleQueue[_Callback]) -> None:
         del function
 
 
-def seconds(timeout: float | str | None) -> float | None:
+def seconds(timeout: float | str | datetime.timedelta | None) -> float | None:
     """A time limit in seconds, which may be written as in `"10s"` or `"100 ms"`."""
+    if isinstance(timeout, datetime.timedelta):
+        return timeout.total_seconds()
     if timeout is not None and not isinstance(timeout, (int, float, str)):
         raise TypeError(f"the timeout is {timeout!r}: give a number of seconds, and several futures in a list")
     if not isinstance(timeout, str):
         return timeout
-    text = timeout.replace(" ", "")
-    for unit, factor in (("ms", 0.001), ("us", 1e-6), ("s", 1.0), ("m", 60.0), ("min", 60.0), ("h", 3600.0), ("", 1.0)):
-        number = text.removesuffix(unit)
-        if text.endswith(unit) and number.replace(".", "", 1).isdigit():
-            return float(number) * factor
+    written = re.fullmatch(r"(\d+\.?\d*|\.\d+)([a-z]*)", timeout.replace(" ", ""))
+    if written and written[2] in _UNITS:
+        return float(written[1]) * _UNITS[written[2]]
     raise ValueError(f"{timeout!r} is no time: write a number of seconds, or such as '100 ms'")
 
 
@@ -238,11 +260,11 @@ def collect(futures: Any, found: list[Future], in_graphs: bool = False) -> None:
     elif isinstance(futures, dict):
         for value in futures.values():
             collect(value, found, in_graphs)
-    elif not isinstance(futures, (str, bytes)) and isinstance(futures, Iterable):
-        if not isinstance(futures, Collection):
-            raise TypeError(f"a {type(futures).__qualname__} can be read only once: make a list of it")
+    elif isinstance(futures, CONTAINERS):
         for value in futures:
             collect(value, found, in_graphs)
+    elif isinstance(futures, Iterator):
+        raise TypeError(f"a {type(futures).__qualname__} can be read only once: make a list of it")
 
 
 class DoneAndNotDoneFutures(NamedTuple):
@@ -251,43 +273,80 @@ class DoneAndNotDoneFutures(NamedTuple):
     done: set[Future]
     not_done: set[Future]
 
+    def __await__(self) -> Generator[Any, None, DoneAndNotDoneFutures]:
+        # Without futures, `wait` cannot tell whether it is awaited.
+        yield from ()
+        return self
+
 
 def wait(fs: Any, timeout: float | str | None = None, return_when: str = "ALL_COMPLETED") -> DoneAndNotDoneFutures:
     """Waits until all futures have ended, or with `return_when="FIRST_COMPLETED"` until one has. They may be those of
-    persisted collections. Raises `TimeoutError` after `timeout` seconds. With an asynchronous client it is to be
-    awaited."""
+    persisted collections. Raises `TimeoutError` after `timeout` seconds, and `FutureCancelledError` if one was
+    cancelled. With an asynchronous client it is to be awaited."""
     futures = futures_of(list(fs) if isinstance(fs, Iterator) else fs)
-    if futures and futures[0].client.asynchronous:
-        import asyncio
-
-        return asyncio.to_thread(wait_for, futures, timeout, return_when)  # type: ignore[return-value]
-    return wait_for(futures, timeout, return_when)
-
-
-def wait_for(futures: list[Future], timeout: float | str | None, return_when: str) -> DoneAndNotDoneFutures:
-    """As :func:`wait`, on this thread."""
     if return_when not in ("ALL_COMPLETED", "FIRST_COMPLETED"):
         raise ValueError(f"return_when is {return_when!r}: give 'ALL_COMPLETED' or 'FIRST_COMPLETED'")
-    left = deadline(timeout)
+    count = len(futures) if return_when == "ALL_COMPLETED" else min(1, len(futures))
+    if futures and futures[0].client.asynchronous:
+        return _wait_async(futures, timeout, count)  # type: ignore[return-value]
+    wait_for(futures, timeout, count)
+    return _sorted_out(futures)
+
+
+def wait_for(futures: list[Future], timeout: float | str | None, count: int) -> None:
+    """Waits on this thread until so many of the futures have ended."""
+    left, ended = deadline(timeout), threading.Event()
+    _when_ended(futures, count, ended.set)
+    if futures and not futures[0]._task._session.wait_for(ended, left()):
+        raise _still_pending(futures, timeout)
+
+
+async def _wait_async(futures: list[Future], timeout: float | str | None, count: int) -> DoneAndNotDoneFutures:
+    import asyncio
+
+    ended = called_back(functools.partial(_when_ended, futures, count))
+    try:
+        await asyncio.wait_for(ended, seconds(timeout))
+    except asyncio.TimeoutError:
+        if sum(future.done() for future in futures) < count:
+            raise _still_pending(futures, timeout) from None
+    return _sorted_out(futures)
+
+
+def _when_ended(futures: list[Future], count: int, callback: Callable[[], None]) -> None:
+    """Calls `callback` once so many of the futures have ended."""
     pending = [future._task for future in futures if not future.done()]
-    if pending and (return_when == "ALL_COMPLETED" or len(pending) == len(futures)):
-        ended = threading.Event()
-        missing = len(pending) if return_when == "ALL_COMPLETED" else 1
-        lock = threading.Lock()
+    missing, lock = count - (len(futures) - len(pending)), threading.Lock()
+    if missing <= 0:
+        return callback()
 
-        def count() -> None:
-            nonlocal missing
-            with lock:
-                missing -= 1
-                if missing == 0:
-                    ended.set()
+    def count_one() -> None:
+        nonlocal missing
+        with lock:
+            missing -= 1
+            if missing == 0:
+                callback()
 
-        for task in pending:
-            task.when_done(count)
-        if not pending[0]._session.wait_for(ended, left()):
-            raise TimeoutError(f"after {timeout} s, {sum(not future.done() for future in futures)} futures are pending")
+    for task in pending:
+        task.when_done(count_one)
+
+
+def _still_pending(futures: list[Future], timeout: float | str | None) -> TimeoutError:
+    return TimeoutError(f"after {timeout} s, {sum(not future.done() for future in futures)} futures are pending")
+
+
+def _sorted_out(futures: list[Future]) -> DoneAndNotDoneFutures:
     done = {future for future in futures if future.done()}
+    if cancelled := [future for future in done if future.cancelled()]:
+        raise errors.FutureCancelledError(f"{len(cancelled)} of the futures were cancelled, such as {cancelled[0].key}")
     return DoneAndNotDoneFutures(done, set(futures) - done)
+
+
+def _wake_all(wakers: deque[Callable[[], None]]) -> None:
+    # Another thread may take the last one.
+    with contextlib.suppress(IndexError):
+        while wakers:
+            wakers.popleft()()
 
 
 class as_completed:  # noqa: N801 - the name that Dask and the standard library give it
@@ -308,6 +367,8 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
     ) -> None:
         self._ended: queue.SimpleQueue[Future] = queue.SimpleQueue()
         self._expected = 0
+        # What wakes those who await the next future.
+        self._wakers: deque[Callable[[], None]] = deque()
         # The caller may have kept no future of these.
         self._pending: set[Task] = set()
         self._session: Session | None = None
@@ -323,11 +384,12 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
             raise TypeError(f"a {type(future).__qualname__} is no future: give what client.submit returns")
         self._expected += 1
         self._session = future._task._session
-        task, pending, ended = future._task, self._pending, self._ended
+        task, pending, ended, wakers = future._task, self._pending, self._ended, self._wakers
 
         def come() -> None:
             pending.discard(task)
             ended.put(future)
+            _wake_all(wakers)
 
         pending.add(task)
         task.when_done(come)
@@ -370,10 +432,12 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
                 try:
                     future = self._ended.get(timeout=self._left())
                 except queue.Empty:
-                    message = f"after {self._timeout} s, {self._expected} futures have not come"
-                    raise TimeoutError(message) from None
+                    raise self._late() from None
         self._expected -= 1
         return future
+
+    def _late(self) -> TimeoutError:
+        return TimeoutError(f"after {self._timeout} s, {self._expected} futures have not come")
 
     def _result_of(self, future: Future) -> Any:
         if not self.with_results:
@@ -402,8 +466,23 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         return self
 
     async def __anext__(self) -> Any:
-        if self._expected == 0:
-            raise StopAsyncIteration
         import asyncio
 
-        return await asyncio.get_running_loop().run_in_executor(None, self.__next__)
+        while self._expected and not self.has_ready():
+            try:
+                await asyncio.wait_for(called_back(self._wake_for_next), self._left())
+            except asyncio.TimeoutError:
+                raise self._late() from None
+        if self._expected == 0:
+            raise StopAsyncIteration
+        future = self._get()
+        try:
+            return await asyncio.to_thread(self._result_of, future) if self.with_results else future
+        except asyncio.CancelledError:
+            self.add(future)
+            raise
+
+    def _wake_for_next(self, wake: Callable[[], None]) -> None:
+        self._wakers.append(wake)
+        if self.has_ready():
+            _wake_all(self._wakers)

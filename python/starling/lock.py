@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import contextlib
+import threading
 import uuid
-from typing import Any
+from typing import Any, TypeVar
 
 from starling import errors
+from starling._asking import ask
 from starling._session import Question
 from starling.client import Client, get_client
 from starling.future import seconds
+
+_Self = TypeVar("_Self", bound="_Leased")
 
 
 class _Leased:
@@ -21,23 +25,23 @@ class _Leased:
         self.name = name or f"{type(self).__name__.lower()}-{uuid.uuid4().hex}"
         self._client = client
         self._tokens: list[int] = []
+        # The thread that has acquired it last.
+        self._thread = 0
+
+    def _own_client(self) -> Client:
+        self._client = self._client or get_client()
+        return self._client
 
     def _acquire(self, limit: float | None) -> bool:
-        self._client = self._client or get_client()
-        details = {"name": self.name, "wait": limit, "leases": self._leases}
-        question, token = Question(self._client._session, "acquire", details), None
-        try:
-            token = question.answer()
-            if token is None:
-                return False
+        client = self._own_client()
+        question = Question(client._session, "acquire", {"name": self.name, "wait": limit, "leases": self._leases})
+        return ask(client, question, self._take, self._give_back)
+
+    def _take(self, token: int | None) -> bool:
+        if token is not None:
             self._tokens.append(token)
-            return True
-        except BaseException:
-            # Ctrl-C, or the end of a cancelled task. Nobody would give back what comes now.
-            if token in self._tokens:
-                self._tokens.remove(token)
-            question.withdraw(self._give_back)
-            raise
+            self._thread = threading.get_ident()
+        return token is not None
 
     def _give_back(self, token: int) -> None:
         assert self._client is not None
@@ -48,7 +52,26 @@ class _Leased:
         """Gives it back."""
         if not self._tokens or self._client is None:
             raise RuntimeError(f"the {type(self).__name__.lower()} {self.name} is not held: acquire it first")
-        self._client._session.ask("release", name=self.name, token=self._tokens.pop())
+        question = Question(self._client._session, "release", {"name": self.name, "token": self._tokens.pop()})
+        return ask(self._client, question, lambda _: None)
+
+    def acquire(self) -> bool:
+        raise NotImplementedError
+
+    def __enter__(self: _Self) -> _Self:
+        if self._own_client().asynchronous:
+            raise TypeError(f"the client of the {type(self).__name__.lower()} is asynchronous: write `async with`")
+        self.acquire()
+        return self
+
+    async def __aenter__(self: _Self) -> _Self:
+        if not self._own_client().asynchronous:
+            raise TypeError(f"the client of the {type(self).__name__.lower()} is not asynchronous: write `with`")
+        await self.acquire()  # type: ignore[misc]
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await self.release()  # type: ignore[func-returns-value, misc]
 
     def __exit__(self, *error: object) -> None:
         self.release()
@@ -69,17 +92,13 @@ class Lock(_Leased):
     def acquire(self, blocking: bool = True, timeout: float | str | None = None) -> bool:
         """Waits until the lock is free, and takes it. Returns false if it was not free within `timeout` seconds, or at
         once if not `blocking`."""
-        if self._tokens:
+        if self._tokens and self._thread == threading.get_ident() and not self._own_client().asynchronous:
             raise RuntimeError(f"the lock {self.name} is held already: release it first")
         return self._acquire(seconds(timeout) if blocking else 0.0)
 
     def locked(self) -> bool:
         """True if this object holds the lock."""
         return bool(self._tokens)
-
-    def __enter__(self) -> Lock:
-        self.acquire()
-        return self
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Lock, (self.name,)
@@ -101,10 +120,6 @@ class Semaphore(_Leased):
     def acquire(self, timeout: float | str | None = None) -> bool:
         """Waits for a lease, and takes it. Returns false if there was none within `timeout` seconds."""
         return self._acquire(seconds(timeout))
-
-    def __enter__(self) -> Semaphore:
-        self.acquire()
-        return self
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Semaphore, (self._leases, self.name)

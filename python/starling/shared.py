@@ -8,12 +8,15 @@ from __future__ import annotations
 import base64
 import uuid
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeVar
 
 from starling import _pickles
+from starling._asking import ask
 from starling._session import Question
 from starling.client import Client, get_client
 from starling.future import seconds
+
+_T = TypeVar("_T")
 
 
 class _Shared:
@@ -23,14 +26,16 @@ class _Shared:
         self.name = name or f"{type(self).__name__.lower()}-{uuid.uuid4().hex}"
         self._client = client
 
-    def _ask(self, request: str, give_back: Callable[[Any], None] = lambda answer: None, **details: Any) -> Any:
+    def _ask(
+        self,
+        request: str,
+        then: Callable[[Any], _T],
+        give_back: Callable[[Any], None] = lambda answer: None,
+        **details: Any,
+    ) -> _T:
         self._client = self._client or get_client()
         question = Question(self._client._session, "shared", {"request": {request: {"name": self.name, **details}}})
-        try:
-            return question.answer()
-        except BaseException:
-            question.withdraw(give_back)
-            raise
+        return ask(self._client, question, then, give_back)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (self.name,)
@@ -54,16 +59,31 @@ def _load(text: str) -> Any:
     return _pickles.loads([base64.b64decode(piece) for piece in text.split(" ")])
 
 
+def _nothing(answer: object) -> None:
+    return None
+
+
+def _in_time(then: Callable[[Any], _T], late: str) -> Callable[[Any], _T]:
+    """As `then`, but raises `TimeoutError` with this text if there is no answer."""
+
+    def take(answer: Any) -> _T:
+        if answer is None:
+            raise TimeoutError(late)
+        return then(answer)
+
+    return take
+
+
 class Event(_Shared):
     """An event, which is set or not."""
 
     def set(self) -> None:
         """Sets the event. All who wait for it go on."""
-        self._ask("set_event")
+        return self._ask("set_event", _nothing)
 
     def clear(self) -> None:
         """Clears the event, so that it can be waited for again."""
-        self._ask("clear_event")
+        return self._ask("clear_event", _nothing)
 
     def is_set(self) -> bool:
         """True if the event is set."""
@@ -71,7 +91,7 @@ class Event(_Shared):
 
     def wait(self, timeout: float | str | None = None) -> bool:
         """Waits until the event is set. Returns false if that took more than `timeout` seconds."""
-        return bool(self._ask("await_event", wait_ms=_milliseconds(timeout)))
+        return self._ask("await_event", bool, wait_ms=_milliseconds(timeout))
 
 
 class Variable(_Shared):
@@ -79,18 +99,16 @@ class Variable(_Shared):
 
     def set(self, value: Any) -> None:
         """Replaces the value."""
-        self._ask("set_variable", value=_dump(value))
+        return self._ask("set_variable", _nothing, value=_dump(value))
 
     def get(self, timeout: float | str | None = None) -> Any:
         """Waits until there is a value, and returns it. Raises `TimeoutError` after `timeout` seconds."""
-        text = self._ask("get_variable", wait_ms=_milliseconds(timeout))
-        if text is None:
-            raise TimeoutError(f"the variable {self.name} has had no value for {timeout} s")
-        return _load(text)
+        load = _in_time(_load, f"the variable {self.name} has had no value for {timeout} s")
+        return self._ask("get_variable", load, wait_ms=_milliseconds(timeout))
 
     def delete(self) -> None:
         """Removes the value."""
-        self._ask("delete_variable")
+        return self._ask("delete_variable", _nothing)
 
 
 class Queue(_Shared):
@@ -103,16 +121,14 @@ class Queue(_Shared):
 
     def put(self, value: Any, timeout: float | str | None = None) -> None:
         """Adds a value at the end. Raises `TimeoutError` if the queue was full for `timeout` seconds."""
-        if self._ask("put", value=_dump(value), maxsize=self.maxsize, wait_ms=_milliseconds(timeout)) is None:
-            raise TimeoutError(f"the queue {self.name} has been full for {timeout} s")
+        check = _in_time(_nothing, f"the queue {self.name} has been full for {timeout} s")
+        return self._ask("put", check, value=_dump(value), maxsize=self.maxsize, wait_ms=_milliseconds(timeout))
 
     def get(self, timeout: float | str | None = None) -> Any:
         """Waits for a value, and takes it out. Raises `TimeoutError` after `timeout` seconds. A value that comes while
         Ctrl-C ends the wait goes back to the end of the queue."""
-        text = self._ask("get", self._give_back, wait_ms=_milliseconds(timeout))
-        if text is None:
-            raise TimeoutError(f"the queue {self.name} has been empty for {timeout} s")
-        return _load(text)
+        load = _in_time(_load, f"the queue {self.name} has been empty for {timeout} s")
+        return self._ask("get", load, self._give_back, wait_ms=_milliseconds(timeout))
 
     def _give_back(self, text: str) -> None:
         assert self._client is not None
@@ -121,7 +137,7 @@ class Queue(_Shared):
 
     def qsize(self) -> int:
         """The number of values in the queue."""
-        return int(self._ask("length"))
+        return self._ask("length", int)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Queue, (self.name, None, self.maxsize)

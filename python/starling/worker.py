@@ -18,7 +18,8 @@ __all__ = ["get_worker", "main"]
 
 
 def _end_with_node(descriptor: int) -> None:
-    """Ends this process, whatever its task does, when the node has closed the connection."""
+    """Ends this process, whatever its task does, when the node has closed the connection. That may be before its
+    lifeline has come."""
     closed = select.poll()
     closed.register(descriptor, 0)
     closed.poll()

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
+from waiting import PATIENCE
 
-from starling import Client, as_completed, wait
+from starling import Client, Lock, Queue, as_completed, wait
 
 pytestmark = pytest.mark.usefixtures("program")
 
@@ -60,7 +63,7 @@ def test_dask_shuffles_by_tasks() -> None:
 
 def test_a_result_has_a_time_limit() -> None:
     async def ask(client: Any) -> Any:
-        future = client.submit(__import__("time").sleep, 600)
+        future = client.submit(time.sleep, 600)
         try:
             return await future.result(timeout=0.01)
         except TimeoutError:
@@ -77,3 +80,46 @@ def test_a_client_that_was_not_awaited_says_so() -> None:
 def test_a_plain_with_is_refused() -> None:
     with pytest.raises(TypeError, match="async with"), Client(asynchronous=True):
         pass
+
+
+def test_nothing_is_awaited() -> None:
+    async def ask(client: Any) -> Any:
+        return await wait([])
+
+    assert answer_of(ask) == (set(), set())
+
+
+def test_a_future_still_comes_after_a_wait_for_it_was_given_up() -> None:
+    async def ask(client: Any) -> Any:
+        coming = as_completed([client.submit(time.sleep, 1)])
+        with contextlib.suppress(asyncio.TimeoutError):
+            await asyncio.wait_for(anext(coming), 0.01)
+        return len([future async for future in coming])
+
+    assert answer_of(ask) == 1
+
+
+def test_many_waits_hold_up_no_other_question() -> None:
+    async def ask(client: Any) -> Any:
+        endless = client.submit(time.sleep, 600)
+        waits = asyncio.gather(*(each([endless]) for each in [client.gather, wait] * 40), return_exceptions=True)
+        await asyncio.sleep(0)
+        threads = await asyncio.wait_for(client.nthreads(), PATIENCE)
+        await endless.cancel()
+        return len(threads), len(await waits)
+
+    assert answer_of(ask) == (1, 80)
+
+
+@pytest.mark.usefixtures("real")
+def test_locks_and_shared_values_are_awaited() -> None:
+    async def ask(client: Any) -> Any:
+        lock: Any = Lock("awaited")
+        queue: Any = Queue("awaited")
+        with contextlib.suppress(asyncio.TimeoutError):
+            await asyncio.wait_for(queue.get(), 0.01)
+        async with lock:
+            await queue.put(7)
+            return await lock.acquire(timeout=0.01), await queue.get(PATIENCE)
+
+    assert answer_of(ask) == (False, 7)

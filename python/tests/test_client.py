@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import datetime
 import gc
 import os
 import signal
@@ -20,6 +21,7 @@ from waiting import is_running, until
 
 import starling
 from starling import Client, Event, Future, Queue, as_completed, get_client, get_worker, wait
+from starling.future import seconds
 
 
 def double(x: Any) -> Any:
@@ -35,17 +37,6 @@ def fibonacci(n: int) -> int:
         return n
     client = get_client()
     return sum(client.gather(client.map(fibonacci, [n - 1, n - 2])))
-
-
-class Odd(Exception):
-    """An exception that cannot be loaded from its pickle."""
-
-    def __init__(self, one: int, two: int) -> None:
-        super().__init__(f"{one} and {two}")
-
-
-def raise_odd() -> None:
-    raise Odd(1, 2)
 
 
 def test_a_call_gives_its_result(client: Client) -> None:
@@ -99,11 +90,6 @@ def test_a_traceback_shows_the_tasks_own_lines(client: Client) -> None:
 def test_a_traceback_shows_the_lines_of_a_function_that_workers_cannot_import(client: Client) -> None:
     (frame,) = traceback.extract_tb(client.submit(lambda: 1 // 0).traceback())
     assert (frame.filename, "1 // 0" in str(frame.line)) == (__file__, True)
-
-
-def test_an_exception_that_cannot_be_sent_keeps_its_text(client: Client) -> None:
-    with pytest.raises(starling.TaskError, match="1 and 2"):
-        client.submit(raise_odd).result()
 
 
 def test_a_failure_reaches_the_tasks_that_need_it(client: Client) -> None:
@@ -482,3 +468,61 @@ def test_a_traceback_has_few_lines_before_the_tasks_own(client: Client) -> None:
     with pytest.raises(ZeroDivisionError) as raised:
         client.submit(divide, 1, 0).result()
     assert [frame.name for frame in traceback.extract_tb(raised.tb)][1:] == ["result", "divide"]
+
+
+def test_a_cancelled_chain_is_submitted_anew(client: Client, tmp_path: Path) -> None:
+    def chain() -> tuple[Future, Future]:
+        first = client.submit(until, (tmp_path / "go").exists)
+        return first, client.submit(str, first)
+
+    cancelled = chain()
+    cancelled[0].cancel()
+    _, again = chain()
+    (tmp_path / "go").touch()
+    assert again.result() == "None"
+
+
+@pytest.mark.usefixtures("real")
+def test_a_task_is_retried_right_after_its_cancellation(client: Client) -> None:
+    for _ in range(10):
+        future = client.submit(time.sleep, 0.05, pure=False)
+        future.cancel()
+        future.retry()
+        assert future.exception() is None
+
+
+@pytest.mark.usefixtures("real")
+def test_after_a_restart_equal_calls_run_again() -> None:
+    with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
+        before = client.submit(double, 1)
+        wait(before)
+        client.restart()
+        assert (before.status, client.submit(double, client.submit(double, 1)).result()) == ("cancelled", 4)
+
+
+def test_waiting_for_a_cancelled_future_raises(client: Client) -> None:
+    future = client.submit(time.sleep, 606)
+    future.cancel()
+    with pytest.raises(starling.FutureCancelledError):
+        wait(future)
+
+
+def test_run_gives_the_worker_to_a_function_that_asks_for_it(client: Client) -> None:
+    addresses = client.run(lambda dask_worker: dask_worker.address)
+    assert list(addresses) == list(addresses.values())
+
+
+def test_run_need_not_be_waited_for(client: Client, tmp_path: Path) -> None:
+    client.run(lambda: (tmp_path / get_worker().address).touch(), wait=False)
+    until(lambda: len(os.listdir(tmp_path)) == 2)
+
+
+@pytest.mark.parametrize("written", ["90 seconds", "1.5min", datetime.timedelta(seconds=90)])
+def test_a_time_may_be_written_as_in_dask(written: Any) -> None:
+    assert seconds(written) == 90
+
+
+@pytest.mark.parametrize("options", [{"priority": 1.5}, {"workers": [0]}])
+def test_an_option_of_a_wrong_kind_says_what_to_give(client: Client, options: dict[str, Any]) -> None:
+    with pytest.raises((TypeError, ValueError), match="give "):
+        client.submit(double, 1, **options)

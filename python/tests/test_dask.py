@@ -6,6 +6,7 @@ import gc
 import os
 import time
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import dask
@@ -231,3 +232,73 @@ def test_a_part_can_be_a_result() -> None:
 def test_a_task_that_is_a_result_has_no_parts() -> None:
     both = halves()
     assert dask.compute(both, both[0], both[1]) == ((3, 2), 3, 2)
+
+
+def note(value: Any, runs: Path) -> Any:
+    with runs.open("a") as file:
+        file.write("x")
+    return value
+
+
+def noted_frame(runs: Path) -> Any:
+    frame = dd.from_pandas(pd.DataFrame({"a": range(8)}), npartitions=4)
+    return frame.map_partitions(note, runs, meta=frame._meta)
+
+
+def test_frames_that_are_computed_together_share_their_steps(tmp_path: Path) -> None:
+    frame = noted_frame(tmp_path / "runs")
+    low, high, whole = dask.compute(frame[frame.a < 3], frame[frame.a >= 3], frame)
+    assert (len(low), len(high), len(whole), (tmp_path / "runs").read_text()) == (3, 5, 8, "x" * 4)
+
+
+def test_the_steps_of_frames_are_fused(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    frame = dd.from_pandas(pd.DataFrame({"a": range(8)}), npartitions=4)
+    assert submitted(client, ((frame.a + 1) * 2 - 3).abs().sum(), monkeypatch) <= 2 * 4 + 2
+
+
+def test_futures_that_are_computed_together_share_their_steps(client: Client, tmp_path: Path) -> None:
+    shared, frame = dask.delayed(note)(1, tmp_path / "calls"), noted_frame(tmp_path / "frames")
+    results = client.compute([shared + 1, frame.a.sum(), shared + 2, frame.a.max()], sync=True)
+    assert (results, [(tmp_path / name).read_text() for name in ("calls", "frames")]) == ([2, 28, 3, 7], ["x", "xxxx"])
+
+
+def mixed() -> list[Any]:
+    call = dask.delayed(abs)(-1)
+    return [da.arange(3).sum(), call, da.arange(4).sum(), call, 5]
+
+
+def test_collections_of_several_kinds_keep_their_order(client: Client) -> None:
+    persisted = client.persist(mixed())
+    assert client.compute(mixed(), sync=True) == [*(each.compute() for each in persisted[:4]), 5] == [3, 1, 6, 1, 5]
+
+
+def test_what_is_kept_is_not_computed_again(tmp_path: Path) -> None:
+    call = dask.delayed(note)(1, tmp_path / "runs")
+    _kept = call.persist()
+    assert ((call + 1).compute(), (tmp_path / "runs").read_text()) == (2, "x")
+
+
+def test_what_has_failed_is_computed_again(client: Client, tmp_path: Path) -> None:
+    call = dask.delayed(os.listdir)(tmp_path / "later")
+    failed = client.compute(call)
+    assert isinstance(failed.exception(), FileNotFoundError)
+    (tmp_path / "later").mkdir()
+    assert call.compute() == []
+
+
+def test_a_dict_of_collections_is_computed(client: Client) -> None:
+    assert client.compute({"a": [dask.delayed(abs)(-1)]}).result() == {"a": [1]}
+
+
+def test_a_graph_gives_futures(client: Client) -> None:
+    assert client.get({"unsynced": (abs, -1)}, "unsynced", sync=False).result() == 1
+
+
+def test_the_future_of_a_collection_is_an_argument_of_others(client: Client) -> None:
+    computed = client.compute(da.ones(4, chunks=2))
+    assert da.from_delayed(computed, (4,), float).sum().compute() == 4
+
+
+def test_a_future_is_an_argument_of_each_block(client: Client) -> None:
+    five = client.scatter(5)
+    assert da.ones(4, chunks=2).map_blocks(add, five, dtype=float).sum().compute() == 24

@@ -23,7 +23,7 @@ def program(text: str) -> dict[str, Any]:
 
 def result(variables: dict[str, Any]) -> Any:
     """What `f` returns after it was sent."""
-    return pickle.loads(_functions.dumps(variables["f"]))()
+    return pickle.loads(_functions.dumps(variables["f"])[0])()
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ def test_a_function_that_stays_the_same_is_pickled_once(text: str) -> None:
     function = program(text)["f"]
     # The first pickle may import modules.
     _functions.dumps(function)
-    assert _functions.dumps(function) is _functions.dumps(function)
+    assert _functions.dumps(function)[0] is _functions.dumps(function)[0]
 
 
 @pytest.mark.parametrize(
@@ -92,3 +92,18 @@ def test_a_registered_module_is_sent_with_its_code(
         cloudpickle.unregister_pickle_by_value(module)
         del sys.modules["sent_along"]
     assert client.gather(futures) == [4, 6]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "seen = []\ndef f(x): seen.append(x); return len(seen)",
+        "def f(x, seen=[]): seen.append(x); return len(seen)",
+        "count = 0\ndef f(x):\n global count\n count += 1\n return count",
+        "class Seen: count = 0\ndef f(x): Seen.count += 1; return Seen.count",
+    ],
+)
+def test_a_task_does_not_see_what_another_has_changed(client: Client, text: str) -> None:
+    variables: dict[str, Any] = {"__name__": "__main__"}
+    exec(text, variables)
+    assert client.gather(client.map(variables["f"], range(40))) == [1] * 40

@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -62,3 +63,8 @@ def test_a_lock_that_comes_too_late_is_given_back(client: Client, name: str) -> 
     question.answer()
     question.withdraw(late._give_back)
     assert late.acquire(timeout=10)
+
+
+def test_another_thread_waits_for_the_same_object(client: Client, name: str) -> None:
+    with Lock(name, client) as lock, ThreadPoolExecutor() as threads:
+        assert threads.submit(lock.acquire, timeout=0.05).result() is False

@@ -99,3 +99,10 @@ def test_an_interrupted_call_can_be_submitted_again(
             client.map(bool, items)
     assert client.map(bool, items)[0].result(timeout=60)
     assert kept.tb
+
+
+def test_a_large_keyword_argument_is_sent_once(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    calls: list[bytes] = []
+    on_submit(client, monkeypatch, calls.append)
+    futures = client.map(lambda at, text: text[at], range(20), text="ab" * 50_000)
+    assert ("".join(client.gather(futures)), sum(map(len, calls)) < 200_000) == ("ab" * 10, True)

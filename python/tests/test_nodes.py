@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 from waiting import PATIENCE, until
 
@@ -174,3 +175,32 @@ def test_a_worker_with_another_python_refuses_tasks(
         assert re.search(f"the worker new refuses tasks: {refusal}", warning(recwarn))
         with pytest.raises(starling.VersionMismatch, match=refusal):
             client.submit(abs, 1).result(PATIENCE)
+
+
+def test_the_data_of_calls_and_graphs_outlasts_a_worker(nodes: Nodes, tmp_path: Path) -> None:
+    nodes.start_worker("first")
+    ones = np.ones(500_000)
+    with nodes.client() as client:
+        call = client.submit(hold, ones, tmp_path)
+        graph = client.compute(da.from_array(ones, chunks=250_000).map_blocks(hold, tmp_path, meta=ones[:0]).sum())
+        until((tmp_path / "runs-on-first").exists)
+        nodes.kill("first")
+        nodes.start_worker("second")
+        (tmp_path / "go").touch()
+        assert (call.result(PATIENCE).sum(), graph.result(PATIENCE)) == (500_000, 500_000)
+
+
+def test_a_value_waits_for_a_worker_and_can_be_scattered_again_once_it_is_lost(nodes: Nodes) -> None:
+    with nodes.client() as client:
+        nodes.start_worker("first")
+        lost = client.scatter(-7)
+        nodes.kill("first")
+        until(lambda: not client.nthreads())
+        nodes.start_worker("second")
+        again = client.scatter(-7)
+        assert (client.submit(abs, again).result(PATIENCE), again == lost) == (7, False)
+
+
+def test_run_does_not_wait_for_a_worker_that_is_not_there(nodes: Nodes) -> None:
+    with nodes.client() as client, pytest.raises(starling.KilledWorker, match="no worker 'nobody'"):
+        client.run(os.getpid, workers=["nobody"])

@@ -47,7 +47,7 @@ def test_a_full_queue_ends_the_wait_in_time(client: Client, name: str) -> None:
 def test_a_value_that_comes_too_late_goes_back(client: Client, name: str) -> None:
     queue = Queue(name, client)
     queue.put("late")
-    queue._give_back(queue._ask("get", wait_ms=None))
+    queue._give_back(queue._ask("get", str, wait_ms=None))
     assert queue.get(timeout=60) == "late"
 
 

@@ -251,7 +251,12 @@ impl Session {
             }
         };
         let coming = self.find(async move {
-            let scattered = cluster.scatter_with(value, options).await.map_err(|error| Failure::from(&error));
+            // Without workers a value waits, as a task does.
+            let scattering = async {
+                cluster.wait_for_workers(1).await?;
+                cluster.scatter_with(value, options).await
+            };
+            let scattered = scattering.await.map_err(|error| Failure::from(&error));
             let reply = match &scattered {
                 Ok(_) => Reply::Ended { number },
                 Err(failure) => Reply::Failed { number, failure: failure.clone() },

@@ -72,6 +72,10 @@ impl Session {
             }
             Question::Retry { tasks } => {
                 let futures = Arc::clone(&self).futures(tasks.clone()).await?;
+                for future in &futures {
+                    // The client knows of its own cancellation before the cluster confirms it.
+                    let _ = future.wait().await;
+                }
                 cluster.retry(&futures).map_err(text)?;
                 for (number, future) in tasks.into_iter().zip(futures) {
                     self.watch_again(number, future);

@@ -1,0 +1,40 @@
+"""Questions that may wait for long, which an asynchronous client awaits."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeVar, cast
+
+from starling._session import Question
+from starling.client import Client
+from starling.future import called_back
+
+_T = TypeVar("_T")
+
+
+def ask(
+    client: Client, question: Question, then: Callable[[Any], _T], give_back: Callable[[Any], None] = lambda _: None
+) -> _T:
+    """What `then` makes of the answer; with an asynchronous client, that is to be awaited. If Ctrl-C or a cancellation
+    ends the wait, the answer goes to `give_back`."""
+    if client.asynchronous:
+        return cast(_T, _ask_async(question, then, give_back))
+    try:
+        answer = question.answer()
+    except BaseException:
+        question.withdraw(give_back)
+        raise
+    return then(answer)
+
+
+async def _ask_async(question: Question, then: Callable[[Any], _T], give_back: Callable[[Any], None]) -> _T:
+    def register(callback: Callable[[], None]) -> None:
+        question.on_arrival = callback
+        question.ask()
+
+    try:
+        await called_back(register)
+    except BaseException:
+        question.withdraw(give_back)
+        raise
+    return then(question.told())

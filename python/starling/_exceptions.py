@@ -1,0 +1,71 @@
+"""The pickles of exceptions.
+
+Python loads an exception by calling its class with its `args`. That goes wrong for a class whose constructor takes
+other arguments. Such an exception is put together without its constructor.
+"""
+
+from __future__ import annotations
+
+import pickle
+import types
+from collections.abc import Callable
+from typing import Any, Final
+
+import cloudpickle
+
+_VALUE_BYTES_MAX: Final = 2048
+"""The size to which arguments and attributes are cut if the whole exception is too large."""
+
+
+def dumps(error: BaseException, room: int) -> bytes:
+    """A pickle of at most `room` bytes, or nothing if there is none."""
+    for form in (error, _InParts(error, lambda value: value), _InParts(error, _shortened)):
+        try:
+            pickled: bytes = cloudpickle.dumps(form, protocol=5)
+            if len(pickled) <= room and isinstance(loaded := pickle.loads(pickled), BaseException):
+                has_constructor = isinstance(type(error).__init__, types.FunctionType)
+                if form is not error or not has_constructor or str(loaded) == str(error):
+                    return pickled
+        except Exception:
+            # The next form may do.
+            pass
+    return b""
+
+
+class _InParts:
+    """Is loaded as an exception with the class of this one, and with its arguments and attributes after `change`."""
+
+    def __init__(self, error: BaseException, change: Callable[[Any], Any]) -> None:
+        self._error, self._change = error, change
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        kind, change = type(self._error), self._change
+        _, args, *state = _built_in(kind).__reduce__(self._error)
+        attributes = {name: change(value) for name, value in (state[0] if state else {}).items()}
+        return _assemble, (kind, tuple(map(change, args)), attributes)
+
+
+def _built_in(kind: type[BaseException]) -> Any:
+    return next(base for base in kind.__mro__ if base.__module__ == "builtins" and issubclass(base, BaseException))
+
+
+def _assemble(kind: type[BaseException], args: tuple[Any, ...], attributes: dict[str, Any]) -> BaseException:
+    """Called by pickles."""
+    error: BaseException = _built_in(kind).__new__(kind, *args)
+    _built_in(kind).__init__(error, *args)
+    for name, value in attributes.items():
+        # The class may be frozen.
+        object.__setattr__(error, name, value)
+    return error
+
+
+def _shortened(value: Any) -> Any:
+    """The value if it is small and can be sent, or else its beginning or that of its `repr`."""
+    if isinstance(value, (str, bytes)):
+        return value[:_VALUE_BYTES_MAX]
+    try:
+        if len(cloudpickle.dumps(value, protocol=5)) <= _VALUE_BYTES_MAX:
+            return value
+    except Exception:
+        pass
+    return repr(value)[:_VALUE_BYTES_MAX]

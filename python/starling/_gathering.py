@@ -1,0 +1,81 @@
+"""The results of futures in nested lists, tuples, sets and dicts."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from starling._session import PENDING, Fetch, Task
+from starling.future import CONTAINERS, Future, called_back, collect
+
+_FETCHES_MAX: Final = 64
+"""The number of results that are on their way at a time. Each may take a descriptor."""
+
+
+def tasks_of(futures: Any) -> list[Task]:
+    """The tasks of the futures, each once."""
+    found: list[Future] = []
+    collect(futures, found)
+    return list(dict.fromkeys([future._task for future in found]))
+
+
+def gather(futures: Any, skips: bool) -> Any:
+    """Waits for the results. Unless it `skips` failed tasks, the first one to fail raises its exception."""
+    tasks = tasks_of(futures)
+    results: dict[Task, Any] = {}
+    fetches: deque[tuple[Task, Fetch]] = deque()
+    # The number of the session's failures when these tasks were last looked through.
+    failures = 0
+    for task in tasks:
+        while task.status == PENDING:
+            if failures != (failures := task._session.failures) and not skips:
+                _raise_first(tasks)
+            task.wait_or_fail(failures)
+        if task.failure is None:
+            fetches.append((task, task.fetch()))
+        elif not skips:
+            raise task.failure.exception()
+        if len(fetches) > _FETCHES_MAX:
+            first, fetch = fetches.popleft()
+            results[first] = fetch.load(first._session)
+    results.update({task: fetch.load(task._session) for task, fetch in fetches})
+    if isinstance(futures, list) and len(results) < len(tasks):
+        futures = [each for each in futures if not isinstance(each, Future) or each._task in results]
+    return _replace(futures, results)
+
+
+async def until_ended(futures: Any, skips: bool) -> None:
+    """Waits until :func:`gather` has to wait for no task."""
+    for task in tasks_of(futures):
+        if task.status == PENDING:
+            await called_back(task.when_done)
+        if task.failure is not None and not skips:
+            return
+
+
+def _raise_first(tasks: Sequence[Task]) -> None:
+    for task in tasks:
+        if task.failure is not None:
+            raise task.failure.exception()
+
+
+def _replace(value: Any, results: Mapping[Task, Any]) -> Any:
+    """The value with results in place of futures, and with `None` for those that have none."""
+    if isinstance(value, Future):
+        return results.get(value._task)
+    kind = type(value)
+    if kind in (list, tuple, set, frozenset):
+        return kind([_replace(each, results) for each in value])
+    if not isinstance(value, (dict, *CONTAINERS)) or (kind is not dict and not tasks_of(value)):
+        return value
+    if isinstance(value, dict):
+        return {key: _replace(each, results) for key, each in value.items()}
+    return like(value, [_replace(each, results) for each in value])
+
+
+def like(container: Any, items: list[Any]) -> Any:
+    """The items in a container of the same built-in type, or in the same named tuple. Otherwise they stay a list."""
+    if isinstance(container, tuple) and hasattr(container, "_make"):
+        return container._make(items)
+    return type(container)(items) if type(container) in (tuple, set, frozenset) else items

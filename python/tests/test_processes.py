@@ -1,0 +1,101 @@
+"""The ends of the processes that run tasks."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+from waiting import PATIENCE, until
+
+import starling
+from starling import Client, Lock, get_client
+
+pytestmark = pytest.mark.usefixtures("real")
+
+
+def never_let_go(told: Path | None = None) -> None:
+    """Keeps the interpreter's lock for years."""
+    if told is not None:
+        told.write_text(str(os.getpid()))
+    re.fullmatch("(a+)+b", "a" * 80)
+
+
+def start_a_command(told: Path, crashes: bool) -> None:
+    told.write_text(str(subprocess.Popen(["sleep", "600"]).pid))
+    if crashes:
+        os._exit(3)
+    time.sleep(600)
+
+
+def process_in(told: Path) -> int:
+    until(lambda: told.exists() and told.read_text())
+    return int(told.read_text())
+
+
+def has_ended(process: int) -> bool:
+    """True also for a process whose end no parent has noticed."""
+    try:
+        return ") Z " in Path(f"/proc/{process}/stat").read_text()
+    except OSError:
+        return True
+
+
+def test_a_task_that_keeps_the_interpreters_lock_ends_with_its_killed_node(tmp_path: Path) -> None:
+    with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
+        node = client.submit(os.getppid).result()
+        _running = client.submit(never_let_go, tmp_path / "process")
+        process = process_in(tmp_path / "process")
+        os.kill(node, signal.SIGKILL)
+        until(lambda: has_ended(process))
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_command_ends_with_the_process_of_its_task(client: Client, tmp_path: Path, crashes: bool) -> None:
+    future = client.submit(start_a_command, tmp_path / "process", crashes)
+    command = process_in(tmp_path / "process")
+    future.cancel()
+    until(lambda: has_ended(command))
+
+
+def wait_for_one_that_never_lets_go() -> str:
+    return type(get_client().submit(never_let_go, task_timeout=1, pure=False).exception()).__name__
+
+
+def test_a_timeout_ends_a_task_that_holds_up_the_one_beside_it() -> None:
+    with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
+        assert client.submit(wait_for_one_that_never_lets_go).result(PATIENCE) == starling.TaskTimeout.__name__
+
+
+def go_on_after_a_cancellation(runs: Path) -> None:
+    with runs.open("a") as file:
+        file.write("x")
+    get_client().submit(time.sleep, 600, task_timeout=0.1, pure=False).exception()
+    # Longer than the node waits for an answer.
+    time.sleep(4)
+
+
+def test_a_process_that_answers_a_cancellation_goes_on(tmp_path: Path) -> None:
+    with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
+        client.submit(go_on_after_a_cancellation, tmp_path / "runs").result(PATIENCE)
+    assert (tmp_path / "runs").read_text() == "x"
+
+
+def pass_the_lock(number: int, folder: Path) -> int:
+    (folder / str(number)).touch()
+    with Lock("passed"):
+        return number
+
+
+def test_more_tasks_wait_for_a_lock_than_a_node_has_room_for(tmp_path: Path) -> None:
+    with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
+        with Lock("passed", client):
+            futures = client.map(pass_the_lock, range(300), folder=tmp_path)
+            until(lambda: len(os.listdir(tmp_path)) >= 128)
+            with pytest.raises(TimeoutError):
+                starling.wait(futures, timeout=2, return_when="FIRST_COMPLETED")
+        assert client.gather(futures) == list(range(300))
