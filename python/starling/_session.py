@@ -29,9 +29,10 @@ LOST: Final = "lost"
 _SUBMIT: Final = struct.Struct("<II")
 _FAILED: Final = struct.Struct("<BI")
 _ENDS: Final = (_wire.VALUE, _wire.ENDED, _wire.FAILED)
-SCATTERED_MIN: Final = 8 * 1024 * 1024
-"""From this size on, a call's arguments go to a worker by themselves, and are lost with it. The scheduler keeps smaller
-ones."""
+_SCATTERED_MIN: Final = 1024 * 1024
+"""From this size on, a call's arguments go to a worker by themselves, and not through the scheduler."""
+_WITH_BACKUP: Final = b'{"backup": true}'
+
 
 _sessions: weakref.WeakSet[Session] = weakref.WeakSet()
 
@@ -311,9 +312,9 @@ class Session:
     ) -> Task:
         """Submits a call without waiting. If it is listed, :meth:`find` finds it."""
         pieces, inputs = call
-        if sum(map(len, pieces)) >= SCATTERED_MIN:
+        if sum(map(len, pieces)) >= _SCATTERED_MIN:
             # The scheduler takes only small calls. This one becomes the task's last input.
-            pieces, inputs = [], [*inputs, self.scatter(f"call-{key}", pieces, is_listed=False)]
+            pieces, inputs = [], [*inputs, self.send_ahead(f"call-{key}", pieces)]
         before = _SUBMIT.pack(len(options), len(inputs)) + options
         if inputs:
             before += self._numbers_of(inputs)
@@ -362,6 +363,10 @@ class Session:
         if is_listed:
             self.name(key, task)
         return task
+
+    def send_ahead(self, key: Any, pieces: Sequence[Buffer]) -> Task:
+        """Scatters a value for tasks to come. Since the program has not asked for that, it has to outlast a worker."""
+        return self.scatter(key, pieces, _WITH_BACKUP, is_listed=False)
 
     def query(self, query: bytes) -> Task:
         """Runs a query without waiting. Its value has one piece: the rows."""

@@ -6,6 +6,7 @@ of the cluster, but for those that only name another one.
 
 from __future__ import annotations
 
+import functools
 import operator
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -20,7 +21,7 @@ from dask.delayed import delayed
 from dask.utils import key_split
 
 from starling import _calls, _pickles
-from starling._session import ERROR, SCATTERED_MIN, Task
+from starling._session import ERROR, Task
 from starling.client import Client, _options, _timeout_ms
 from starling.future import Future
 
@@ -161,6 +162,7 @@ def _submit(
     told = {_end(culled, key) for key in wanted}
     splits = _splits(culled, told)
     values: dict[Any, Any] = dict(done)
+    data: list[Any] = []
 
     def send(key: Any, function: _calls.PickledFunction, *args: Any, taken: Mapping[Any, Any]) -> Task:
         """Submits a call whose last argument is the values that it takes, by their keys."""
@@ -189,8 +191,9 @@ def _submit(
                 values[key] = task
             elif isinstance(node, Alias):
                 values[key] = values[node.target]
-            elif isinstance(node, DataNode) and key not in told and (data := _data(client, node)) is not None:
-                values[key] = data
+            elif isinstance(node, DataNode) and key not in told:
+                values[key] = _data(client, node)
+                data.append(values[key])
             elif (item := _item_of(node)) is not None and (source := _end(culled, item[0])) in splits:
                 numbers = splits[source]
                 part = _Part(values[source], numbers[item[1]], len(numbers))
@@ -201,6 +204,10 @@ def _submit(
                 )
             else:
                 values[key] = send(key, run, node, taken={name: values[name] for name in node.dependencies})
+        if scattered := [value for value in data if isinstance(value, Task)]:
+            # They stay until the end, since the outputs of their tasks may be lost.
+            for key in wanted - done.keys():
+                values[key].when_done(functools.partial(_keep, scattered))
         if are_kept:
             for key in wanted:
                 session.name(key, values[key])
@@ -208,6 +215,10 @@ def _submit(
     finally:
         # `send` refers to itself and to these. The cluster would keep all outputs until the garbage collector runs.
         values.clear()
+
+
+def _keep(tasks: list[Task]) -> None:
+    """A callback that keeps its tasks until it is called."""
 
 
 def _end(graph: Graph, key: Any) -> Any:
@@ -303,12 +314,12 @@ def _argument(value: Any) -> Any:
 
 
 def _data(client: Client, node: Any) -> Any:
-    """The value of the graph for the tasks that take it. `None` if it is to be a task, which outlasts a worker."""
+    """The value of the graph for the tasks that take it."""
     value = node.value
     pieces = _pickles.dumps(value)
-    if (nbytes := sum(map(len, pieces))) < SCATTERED_MIN:
-        return _Literal(value) if nbytes <= _SMALL_MAX else None
-    return client._session.scatter(f"data-{node.key}", pieces, is_listed=False)
+    if sum(map(len, pieces)) <= _SMALL_MAX:
+        return _Literal(value)
+    return client._session.send_ahead(f"data-{node.key}", pieces)
 
 
 def _run(node: Any, values: Mapping[Any, Any]) -> Any:

@@ -16,7 +16,7 @@ import pytest
 from waiting import PATIENCE, until
 
 import starling
-from starling import Client, get_worker
+from starling import Client, Future, get_worker
 
 da = pytest.importorskip("dask.array")
 
@@ -177,17 +177,30 @@ def test_a_worker_with_another_python_refuses_tasks(
             client.submit(abs, 1).result(PATIENCE)
 
 
-def test_the_data_of_calls_and_graphs_outlasts_a_worker(nodes: Nodes, tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_graph", [False, True])
+def test_the_data_of_a_call_or_graph_outlasts_a_worker(
+    nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_graph: bool
+) -> None:
     nodes.start_worker("first")
+    nodes.start_worker("second")
     ones = np.ones(500_000)
     with nodes.client() as client:
-        call = client.submit(hold, ones, tmp_path)
-        graph = client.compute(da.from_array(ones, chunks=250_000).map_blocks(hold, tmp_path, meta=ones[:0]).sum())
-        until((tmp_path / "runs-on-first").exists)
-        nodes.kill("first")
-        nodes.start_worker("second")
+        client.wait_for_workers(2)
+        sent, send = [], client._session.send_ahead
+        monkeypatch.setattr(client._session, "send_ahead", lambda *given: sent.append(send(*given)) or sent[-1])
+        if is_graph:
+            blocks = da.from_array(ones, chunks=250_000).map_blocks(np.copy)
+            future = client.compute(blocks.map_blocks(hold, tmp_path, meta=ones[:0]), optimize_graph=False)
+        else:
+            future = client.submit(hold, ones, tmp_path)
+        until(
+            lambda: sent and all(len(its) == 2 for its in client.who_has([Future(it, client) for it in sent]).values())
+        )
+        sent.clear()
+        until(lambda: list(tmp_path.glob("runs-on-*")))
+        nodes.kill(next(tmp_path.glob("runs-on-*")).name.removeprefix("runs-on-"))
         (tmp_path / "go").touch()
-        assert (call.result(PATIENCE).sum(), graph.result(PATIENCE)) == (500_000, 500_000)
+        assert future.result(PATIENCE).sum() == 500_000
 
 
 def test_a_value_waits_for_a_worker_and_can_be_scattered_again_once_it_is_lost(nodes: Nodes) -> None:

@@ -242,8 +242,8 @@ impl Session {
         let number = frame.number;
         let Request { options, value, .. } = Request::read(frame.body, frame.descriptor)?;
         let (cluster, replies) = (self.cluster(), self.replies.clone());
-        let options = match options {
-            Ok(options) => options.for_scatter(),
+        let (has_backup, options) = match options {
+            Ok(options) => (options.backup, options.for_scatter()),
             Err(failure) => {
                 self.reply(Reply::Failed { number, failure: failure.clone() });
                 self.keep(number, Output { state: OutputState::Refused(failure), watch: None });
@@ -257,6 +257,10 @@ impl Session {
                 cluster.scatter_with(value, options).await
             };
             let scattered = scattering.await.map_err(|error| Failure::from(&error));
+            if has_backup && let Ok(future) = scattered.clone() {
+                // If this fails, the value has one copy.
+                tokio::spawn(async move { cluster.replicate(&[future], 2).await });
+            }
             let reply = match &scattered {
                 Ok(_) => Reply::Ended { number },
                 Err(failure) => Reply::Failed { number, failure: failure.clone() },

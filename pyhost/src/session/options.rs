@@ -53,6 +53,8 @@ pub(super) struct Options {
     /// The name of the function, or the beginning that a key shares with others.
     label: String,
     broadcast: bool,
+    /// True if a scattered value gets a second copy, for which nobody waits.
+    pub(super) backup: bool,
     /// The part of some inputs that the task takes, the number of parts that they have, and the number of these inputs,
     /// which are the first ones.
     part: Option<(u32, u32, usize)>,
