@@ -63,9 +63,9 @@ impl PythonHost {
         TASKS_MAX.max(self.idle_max.saturating_mul(2))
     }
 
-    /// True if half as many tasks run or wait as may.
+    /// True if the limit of tasks leaves room for no more than one in each slot.
     pub(crate) fn is_crowded(&self) -> bool {
-        self.processes().busy >= self.tasks_max() / 2
+        self.processes().busy + self.idle_max >= self.tasks_max()
     }
 
     /// Counts one more task, until the returned value is dropped.

@@ -12,12 +12,25 @@ from starling.future import called_back
 _T = TypeVar("_T")
 
 
+def is_awaited(client: Client) -> bool:
+    """True for an asynchronous client on the thread of an event loop. Other threads wait themselves."""
+    if not client.asynchronous:
+        return False
+    import asyncio
+
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
+
+
 def ask(
     client: Client, question: Question, then: Callable[[Any], _T], give_back: Callable[[Any], None] = lambda _: None
 ) -> _T:
-    """What `then` makes of the answer; with an asynchronous client, that is to be awaited. If Ctrl-C or a cancellation
+    """What `then` makes of the answer; if :func:`is_awaited`, an awaitable of that. If Ctrl-C or a cancellation
     ends the wait, the answer goes to `give_back`."""
-    if client.asynchronous:
+    if is_awaited(client):
         return cast(_T, _ask_async(question, then, give_back))
     try:
         answer = question.answer()

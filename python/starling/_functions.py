@@ -112,7 +112,7 @@ class _Parts:
         return False
 
     def _add_function(self, function: types.FunctionType) -> bool:
-        if function.__closure__ or function.__dict__ or _sets_globals(function.__code__):
+        if function.__closure__ or function.__dict__ or _may_change_itself(function.__code__):
             return False
         found, variables = self.found, function.__globals__
         at = len(found)
@@ -138,10 +138,12 @@ def _is_imported(value: Any) -> bool:
 
 
 @functools.lru_cache(_KEPT_MAX)
-def _sets_globals(code: types.CodeType) -> bool:
+def _may_change_itself(code: types.CodeType) -> bool:
+    """True if the code may set a global variable, or an attribute of a function."""
     inner = (each for each in code.co_consts if isinstance(each, types.CodeType))
     steps = {step.opname for step in dis.get_instructions(code)}
-    return "STORE_GLOBAL" in steps or "DELETE_GLOBAL" in steps or any(map(_sets_globals, inner))
+    sets = steps & {"STORE_GLOBAL", "DELETE_GLOBAL", "STORE_ATTR"} or {"globals", "setattr"} & set(code.co_names)
+    return bool(sets) or any(map(_may_change_itself, inner))
 
 
 @functools.lru_cache(_KEPT_MAX)

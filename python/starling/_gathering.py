@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from starling._session import PENDING, Fetch, Task
-from starling.future import CONTAINERS, Future, called_back, collect
+from starling.future import Future, called_back, collect
 
 _FETCHES_MAX: Final = 64
 """The number of results that are on their way at a time. Each may take a descriptor."""
@@ -67,7 +67,7 @@ def _replace(value: Any, results: Mapping[Task, Any]) -> Any:
     kind = type(value)
     if kind in (list, tuple, set, frozenset):
         return kind([_replace(each, results) for each in value])
-    if not isinstance(value, (dict, *CONTAINERS)) or (kind is not dict and not tasks_of(value)):
+    if kind is not dict and not tasks_of(value):
         return value
     if isinstance(value, dict):
         return {key: _replace(each, results) for key, each in value.items()}

@@ -13,7 +13,7 @@ import struct
 import threading
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from starling import _pickles, _wire, errors
@@ -69,12 +69,16 @@ class Task:
         "_fetches",
         "_has_stale_end",
         "_session",
+        "_successor",
         "_value",
         "failure",
         "key",
         "number",
         "status",
     )
+
+    _successor: Task
+    """The task that has taken over the key, if one has. Graphs with a future of this one find that."""
 
     def __init__(self, session: Session, number: int, key: Any) -> None:
         self._session = session
@@ -294,6 +298,8 @@ class Session:
         self._asked: dict[int, Question] = {}
         # The events for which threads wait, by the threads.
         self._awaited: dict[int, threading.Event] = {}
+        # A number between those of the tasks before the last cancellation and those after it.
+        self._last_cancellation = 0
         self.failures = 0
         """The number of times that a task has failed or was cancelled."""
         self._wait_for_failure: set[threading.Event] = set()
@@ -390,6 +396,8 @@ class Session:
     def name(self, key: Any, task: Task) -> None:
         """Lets :meth:`find` find the task by this key."""
         with self._lock:
+            if key in self._by_key and (before := self.find(key)) and before.number < task.number:
+                before._successor = task
             self._by_key[key] = weakref.ref(task)
 
     def _forget_gone(self) -> None:
@@ -410,6 +418,18 @@ class Session:
         """The tasks that :meth:`find` finds for these keys."""
         return {key: task for key in keys if key in self._by_key and (task := self.find(key))}
 
+    def may_fail(self, task: Task) -> bool:
+        """True if the task has failed, or may be about to, since one that it needs was cancelled."""
+        return task.status == ERROR or (task.status == PENDING and task.number < self._last_cancellation)
+
+    def usable(self, tasks: Mapping[Any, Task]) -> dict[Any, Task]:
+        """Those of the tasks that have an output on some worker, or can be expected to make one."""
+        finished = [task.number for task in tasks.values() if task.status == FINISHED]
+        lost = set(finished)
+        if finished:
+            lost -= {number for number, holders in self.ask("who_has", tasks=finished) if holders}
+        return {key: task for key, task in tasks.items() if task.number not in lost and not self.may_fail(task)}
+
     def listed(self) -> dict[Any, Task]:
         """The tasks that :meth:`find` finds, by their keys."""
         with self._lock:
@@ -420,6 +440,7 @@ class Session:
         """Cancels tasks and all that need them. Does not wait."""
         callbacks: list[Callable[[], None]] = []
         with self._lock:
+            self._last_cancellation = next(self._numbers)
             for task in tasks:
                 self._connection.put(_wire.CANCEL, task.number)
                 task._has_stale_end |= task.status == PENDING

@@ -81,8 +81,7 @@ _IN_BODY: Final = 2**64 - 1
 """In place of an offset in shared memory: the piece is in the frame's body."""
 _ALIGNMENT: Final = 64
 _READ_BYTES: Final = 256 * 1024
-_MAPPINGS_MAX: Final = min(4096, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4)
-"""Each mapping takes a descriptor, and one of the process's limited number of mappings."""
+_MAPPINGS_MAX: Final = 4096
 _QUEUED_MAX: Final = 64 * 1024 * 1024
 _DESCRIPTOR_BYTES: Final = 1024 * 1024
 """What a queued descriptor counts for, so that there are never many."""
@@ -453,7 +452,8 @@ def _attach(descriptor: int, places: Sequence[tuple[int, int]]) -> list[memoryvi
     size = max(offset + length for offset, length in places) - start
     if start + size > os.fstat(descriptor).st_size:
         raise ProtocolError("a value came with less shared memory than it needs")
-    if size == 0 or len(_mappings) >= _MAPPINGS_MAX:
+    if size == 0 or len(_mappings) >= min(_MAPPINGS_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4):
+        # Each mapping takes a descriptor and one of the process's limited number of mappings.
         memory, at = memoryview(bytearray(size)), 0
         while at < size:
             at += os.preadv(descriptor, [memory[at:]], start + at)

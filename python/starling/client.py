@@ -25,7 +25,7 @@ from starling import _calls, _gathering, _pickles, _settings, _versions, _wire
 from starling._companion import Companion
 from starling._datasets import Datasets
 from starling._query import Files, Query
-from starling._session import CANCELLED, ERROR, FINISHED, Question, Session, Task
+from starling._session import CANCELLED, ERROR, FINISHED, Question, Session
 from starling.errors import KilledWorker, VersionMismatch
 from starling.future import Future, call_when_done, deadline, futures_of, seconds, wait_for
 
@@ -286,7 +286,7 @@ class Client:
             key = function.key(*arguments) if pure else function.new_keys(1)[0]
         task = session.find(key)
         # An input that was submitted again has its old key. The old task may fail with the old input.
-        if task and not is_named and task.status != FINISHED and any(its.number > task.number for its in arguments[1]):
+        if task and not is_named and session.may_fail(task) and any(its.number > task.number for its in arguments[1]):
             task = None
         return Future(task or session.submit(key, function.call(arguments), options), self)
 
@@ -314,9 +314,9 @@ class Client:
         function = _calls.pickle_function(func)
         if isinstance(key, str):
             function.name = key
-        limit = _timeout_ms(task_timeout)
         workers = [workers] if isinstance(workers, str) else list(workers or ())
-        options = _options(workers, resources, retries, priority, allow_other_workers, function.name, timeout_ms=limit)
+        options_of = functools.partial(_options, workers, resources, retries, priority, allow_other_workers)
+        options = options_of(function.name, timeout_ms=_timeout_ms(task_timeout))
         calls = list(zip(*iterables, strict=False))
         keys: list[Any] = [None] * len(calls)
         if key is not None and not isinstance(key, str):
@@ -324,11 +324,11 @@ class Client:
             if len(keys) != len(calls):
                 raise ValueError(f"there are {len(keys)} keys for {len(calls)} calls: give as many")
         if len(function.head) >= _HELD_BYTES_MIN and len(calls) >= _HELD_CALLS_MIN:
-            self._hold(function, _options(workers, resources, retries, priority, allow_other_workers, "function"))
+            self._hold(function, options_of("function"))
         elif len(calls) >= _HELD_CALLS_MIN:
             function.compress()
-        if len(calls) > 1:
-            kwargs = {name: self._shared(value, pure) for name, value in kwargs.items()}
+        if kwargs and len(calls) > 1:
+            kwargs = {name: self._shared(value, pure, options_of("argument")) for name, value in kwargs.items()}
         has_keys = key is not None and not isinstance(key, str)
         futures = [] if has_keys else _without_gc(self._submit_plain, function, calls, kwargs, pure, options)
         for at in range(len(futures), len(calls)):
@@ -358,11 +358,11 @@ class Client:
             futures += [Future(task, self) for task in tasks]
         return futures
 
-    def _shared(self, value: Any, pure: bool) -> Any:
+    def _shared(self, value: Any, pure: bool, options: bytes) -> Any:
         """An argument of many calls, or if it is large, the future of a task that returns it."""
         pieces, inputs = _calls.pickle_arguments(value, None)
         is_small = inputs or _wire.nbytes(pieces) < _SHARED_BYTES_MIN
-        return value if is_small else self.submit(_argument, value, pure=pure)
+        return value if is_small else self._submit(_calls.pickle_function(_argument), (value,), {}, None, pure, options)
 
     def _hold(self, function: _calls.PickledFunction, options: bytes) -> None:
         """Has a task return the function, which its calls then take as an input. Unlike a scattered value, that output
@@ -408,15 +408,9 @@ class Client:
             name = type(value).__name__
             same = _calls.PickledFunction(name, options, False).key(pieces) if may_share else None
             key = same or f"{name}-{uuid.uuid4()}"
-            if (found := self._session.find(key)) and not self._is_lost(found):
-                return Future(found, self)
+            if found := self._session.usable(self._session.find_all([key])):
+                return Future(found[key], self)
         return Future(self._session.scatter(key, pieces, options), self)
-
-    def _is_lost(self, scattered: Task) -> bool:
-        """True if no worker has the value any more, or none took it."""
-        if scattered.status != FINISHED:
-            return scattered.status == ERROR
-        return not dict(self._session.ask("who_has", tasks=[scattered.number])).get(scattered.number)
 
     # Results.
 

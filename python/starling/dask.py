@@ -21,7 +21,7 @@ from dask.delayed import delayed
 from dask.utils import key_split
 
 from starling import _calls, _pickles
-from starling._session import ERROR, Task
+from starling._session import Task
 from starling.client import Client, _options, _timeout_ms
 from starling.future import Future
 
@@ -154,7 +154,8 @@ def _submit(
     """Submits what the wanted keys need. Returns their tasks."""
     session = client._session
     # What the program has a future of is not computed again.
-    done = {key: task for key, task in session.find_all(graph).items() if task.status != ERROR}
+    found = session.find_all(graph)
+    done = session.usable({key: task for key, task in found.items() if not _is_future(key, graph[key])})
     culled = cull({key: node for key, node in graph.items() if key not in done}, wanted - done.keys())
     options_of = _options_of(annotations, options)
     run, split, take = (_calls.PickledFunction("dask", pickled, True) for pickled in (_RUN, _SPLIT, _TAKE))
@@ -184,7 +185,7 @@ def _submit(
             if key in done:
                 continue
             node = culled.get(key)
-            if node is None or (isinstance(node, Alias) and node.target == key):
+            if node is None or _is_future(key, node):
                 task = session.find(key)
                 if task is None:
                     raise KeyError(f"the graph has no task {key!r}, and no future has this key")
@@ -215,6 +216,11 @@ def _submit(
     finally:
         # `send` refers to itself and to these. The cluster would keep all outputs until the garbage collector runs.
         values.clear()
+
+
+def _is_future(key: Any, node: GraphNode) -> bool:
+    """True if the graph has only a future under this key, and nothing to compute."""
+    return isinstance(node, Alias) and node.target == key
 
 
 def _keep(tasks: list[Task]) -> None:

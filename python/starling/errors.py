@@ -103,7 +103,8 @@ def unpack(reason: int, text: str, pickled: bytes) -> BaseException:
     except Exception as failure:
         error = TaskError(f"{text} (the exception itself cannot be loaded here: {failure})")
     if cause:
-        error.__cause__ = unpack(reason, "an earlier exception", cause)
+        # The class may be frozen.
+        object.__setattr__(error, "__cause__", unpack(reason, "an earlier exception", cause))
     return error.with_traceback(_traceback(places))
 
 

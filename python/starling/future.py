@@ -12,7 +12,7 @@ import threading
 import time
 import types
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator, KeysView, ValuesView
+from collections.abc import AsyncIterator, Callable, Collection, Generator, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling import _pickles, errors
@@ -21,8 +21,6 @@ from starling._session import CANCELLED, ERROR, PENDING, Released, Session, Task
 if TYPE_CHECKING:
     from starling.client import Client
 
-CONTAINERS: Final = (list, tuple, set, frozenset, deque, KeysView, ValuesView)
-"""The types in which futures are looked for, besides dicts."""
 _UNITS: Final = {
     **dict.fromkeys(("us", "microsecond", "microseconds"), 1e-6),
     **dict.fromkeys(("ms", "millisecond", "milliseconds"), 1e-3),
@@ -260,11 +258,18 @@ def collect(futures: Any, found: list[Future], in_graphs: bool = False) -> None:
     elif isinstance(futures, dict):
         for value in futures.values():
             collect(value, found, in_graphs)
-    elif isinstance(futures, CONTAINERS):
+    elif _may_hold_futures(futures):
         for value in futures:
             collect(value, found, in_graphs)
     elif isinstance(futures, Iterator):
         raise TypeError(f"a {type(futures).__qualname__} can be read only once: make a list of it")
+
+
+def _may_hold_futures(value: Any) -> bool:
+    if not isinstance(value, Collection) or isinstance(value, (str, bytes, bytearray, memoryview, range)):
+        return False
+    # Of arrays and series, only those of objects can.
+    return str(getattr(value, "dtype", "object")) == "object" and getattr(value, "ndim", 1) > 0
 
 
 class DoneAndNotDoneFutures(NamedTuple):

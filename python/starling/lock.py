@@ -8,7 +8,7 @@ import uuid
 from typing import Any, TypeVar
 
 from starling import errors
-from starling._asking import ask
+from starling._asking import ask, is_awaited
 from starling._session import Question
 from starling.client import Client, get_client
 from starling.future import seconds
@@ -59,13 +59,13 @@ class _Leased:
         raise NotImplementedError
 
     def __enter__(self: _Self) -> _Self:
-        if self._own_client().asynchronous:
+        if is_awaited(self._own_client()):
             raise TypeError(f"the client of the {type(self).__name__.lower()} is asynchronous: write `async with`")
         self.acquire()
         return self
 
     async def __aenter__(self: _Self) -> _Self:
-        if not self._own_client().asynchronous:
+        if not is_awaited(self._own_client()):
             raise TypeError(f"the client of the {type(self).__name__.lower()} is not asynchronous: write `with`")
         await self.acquire()  # type: ignore[misc]
         return self
@@ -92,7 +92,7 @@ class Lock(_Leased):
     def acquire(self, blocking: bool = True, timeout: float | str | None = None) -> bool:
         """Waits until the lock is free, and takes it. Returns false if it was not free within `timeout` seconds, or at
         once if not `blocking`."""
-        if self._tokens and self._thread == threading.get_ident() and not self._own_client().asynchronous:
+        if self._tokens and self._thread == threading.get_ident() and not is_awaited(self._own_client()):
             raise RuntimeError(f"the lock {self.name} is held already: release it first")
         return self._acquire(seconds(timeout) if blocking else 0.0)
 

@@ -123,3 +123,10 @@ def test_locks_and_shared_values_are_awaited() -> None:
             return await lock.acquire(timeout=0.01), await queue.get(PATIENCE)
 
     assert answer_of(ask) == (False, 7)
+
+
+def test_another_thread_waits_for_a_lock_by_itself() -> None:
+    async def ask(client: Any) -> Any:
+        return [await asyncio.to_thread(Lock("threads").acquire, timeout=limit) for limit in (PATIENCE, 0.01)]
+
+    assert answer_of(ask) == [True, False]

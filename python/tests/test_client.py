@@ -526,3 +526,9 @@ def test_a_time_may_be_written_as_in_dask(written: Any) -> None:
 def test_an_option_of_a_wrong_kind_says_what_to_give(client: Client, options: dict[str, Any]) -> None:
     with pytest.raises((TypeError, ValueError), match="give "):
         client.submit(double, 1, **options)
+
+
+def test_equal_calls_share_a_task_though_the_future_of_their_input_is_gone(client: Client) -> None:
+    first, second = (client.submit(time.sleep, client.submit(abs, -607)) for _ in range(2))
+    first.cancel()
+    assert first == second

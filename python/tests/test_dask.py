@@ -302,3 +302,22 @@ def test_the_future_of_a_collection_is_an_argument_of_others(client: Client) -> 
 def test_a_future_is_an_argument_of_each_block(client: Client) -> None:
     five = client.scatter(5)
     assert da.ones(4, chunks=2).map_blocks(add, five, dtype=float).sum().compute() == 24
+
+
+def test_what_needs_a_cancelled_task_is_computed_again(client: Client, tmp_path: Path) -> None:
+    first = dask.delayed(until)((tmp_path / "go").exists)
+    second = dask.delayed(str)(first)
+    kept, _doomed = first.persist(), client.compute(second)
+    client.cancel(kept)
+    again = client.compute(second)
+    (tmp_path / "go").touch()
+    assert again.result() == "None"
+
+
+def test_a_failed_collection_that_was_persisted_twice_keeps_its_exception() -> None:
+    call = dask.delayed(divmod)(1, 0)
+    first = call.persist()
+    wait(first)
+    call.persist()
+    with pytest.raises(ZeroDivisionError):
+        first.compute()

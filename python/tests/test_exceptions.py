@@ -70,3 +70,10 @@ def test_an_exception_may_be_its_own_cause(client: Client) -> None:
         raise error from error
 
     assert isinstance(client.submit(fail_in_a_circle).exception(), ValueError)
+
+
+def test_a_frozen_exception_has_its_cause(client: Client) -> None:
+    def fail_in_turn() -> None:
+        raise Frozen(1) from KeyError()
+
+    assert isinstance(client.submit(fail_in_turn).exception().__cause__, KeyError)

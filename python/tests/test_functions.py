@@ -100,6 +100,7 @@ def test_a_registered_module_is_sent_with_its_code(
         "seen = []\ndef f(x): seen.append(x); return len(seen)",
         "def f(x, seen=[]): seen.append(x); return len(seen)",
         "count = 0\ndef f(x):\n global count\n count += 1\n return count",
+        "def f(x): f.count = getattr(f, 'count', 0) + 1; return f.count",
         "class Seen: count = 0\ndef f(x): Seen.count += 1; return Seen.count",
     ],
 )

@@ -106,3 +106,13 @@ def test_a_large_keyword_argument_is_sent_once(client: Client, monkeypatch: pyte
     on_submit(client, monkeypatch, calls.append)
     futures = client.map(lambda at, text: text[at], range(20), text="ab" * 50_000)
     assert ("".join(client.gather(futures)), sum(map(len, calls)) < 200_000) == ("ab" * 10, True)
+
+
+def test_a_large_keyword_argument_is_loaded_only_where_the_calls_run(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    calls: list[bytes] = []
+    worker = next(iter(client.nthreads()))
+    on_submit(client, monkeypatch, calls.append)
+    client.gather(client.map(lambda at, text: text[at], range(2), text="c" * 100_000, workers=worker))
+    assert [worker.encode() in call for call in calls] == [True] * 3

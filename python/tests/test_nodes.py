@@ -217,3 +217,15 @@ def test_a_value_waits_for_a_worker_and_can_be_scattered_again_once_it_is_lost(n
 def test_run_does_not_wait_for_a_worker_that_is_not_there(nodes: Nodes) -> None:
     with nodes.client() as client, pytest.raises(starling.KilledWorker, match="no worker 'nobody'"):
         client.run(os.getpid, workers=["nobody"])
+
+
+def test_a_persisted_collection_whose_data_is_lost_is_computed_again(nodes: Nodes) -> None:
+    nodes.start_worker("first")
+    array = da.from_array(np.ones(10_000), chunks=5_000) + 1
+    with nodes.client() as client:
+        kept = array.persist()
+        starling.wait(kept)
+        nodes.kill("first")
+        until(lambda: not client.nthreads())
+        nodes.start_worker("second")
+        assert array.persist().sum().compute() == 20_000

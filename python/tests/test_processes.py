@@ -95,7 +95,7 @@ def test_more_tasks_wait_for_a_lock_than_a_node_has_room_for(tmp_path: Path) -> 
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         with Lock("passed", client):
             futures = client.map(pass_the_lock, range(300), folder=tmp_path)
-            until(lambda: len(os.listdir(tmp_path)) >= 128)
+            until(lambda: len(os.listdir(tmp_path)) >= 255)
             with pytest.raises(TimeoutError):
                 starling.wait(futures, timeout=2, return_when="FIRST_COMPLETED")
         assert client.gather(futures) == list(range(300))
