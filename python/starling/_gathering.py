@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any, Final
 
 from starling._session import PENDING, Fetch, Task
@@ -21,7 +21,7 @@ def tasks_of(futures: Any) -> list[Task]:
 
 
 def gather(futures: Any, skips: bool) -> Any:
-    """Waits for the results. Unless it `skips` failed tasks, the first one to fail raises its exception."""
+    """Waits for the results. Unless it `skips` failed tasks, it returns the `Failure` of the first one to fail."""
     tasks = tasks_of(futures)
     results: dict[Task, Any] = {}
     fetches: deque[tuple[Task, Fetch]] = deque()
@@ -29,13 +29,14 @@ def gather(futures: Any, skips: bool) -> Any:
     failures = 0
     for task in tasks:
         while task.status == PENDING:
-            if failures != (failures := task._session.failures) and not skips:
-                _raise_first(tasks)
+            has_news = failures != (failures := task._session.failures)
+            if has_news and not skips and (failure := next((it.failure for it in tasks if it.failure), None)):
+                return failure
             task.wait_or_fail(failures)
         if task.failure is None:
             fetches.append((task, task.fetch()))
         elif not skips:
-            raise task.failure.exception()
+            return task.failure
         if len(fetches) > _FETCHES_MAX:
             first, fetch = fetches.popleft()
             results[first] = fetch.load(first._session)
@@ -52,12 +53,6 @@ async def until_ended(futures: Any, skips: bool) -> None:
             await called_back(task.when_done)
         if task.failure is not None and not skips:
             return
-
-
-def _raise_first(tasks: Sequence[Task]) -> None:
-    for task in tasks:
-        if task.failure is not None:
-            raise task.failure.exception()
 
 
 def _replace(value: Any, results: Mapping[Task, Any]) -> Any:

@@ -25,7 +25,7 @@ from starling import _calls, _gathering, _pickles, _settings, _versions, _wire
 from starling._companion import Companion
 from starling._datasets import Datasets
 from starling._query import Files, Query
-from starling._session import CANCELLED, ERROR, FINISHED, Question, Session
+from starling._session import CANCELLED, ERROR, FINISHED, Failure, Question, Session
 from starling.errors import KilledWorker, VersionMismatch
 from starling.future import Future, call_when_done, deadline, futures_of, seconds, wait_for
 
@@ -422,7 +422,11 @@ class Client:
         With `errors="skip"`, failed futures are left out of the outermost list, and become `None` elsewhere."""
         if errors not in ("raise", "skip"):
             raise ValueError(f"errors is {errors!r}: give 'raise' or 'skip'")
-        return _gathering.gather(futures, skips=errors == "skip")
+        gathered = _gathering.gather(futures, skips=errors == "skip")
+        if isinstance(gathered, Failure):
+            # Raised here, so that the traceback is short.
+            raise gathered.exception()
+        return gathered
 
     def cancel(
         self,
