@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import operator
+import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
@@ -29,6 +30,8 @@ _SMALL_MAX: Final = 16 * 1024
 """A value of a graph with at most this size goes into the tasks that take it."""
 _OPTIONS: Final = ("workers", "resources", "retries", "priority", "allow_other_workers", "task_timeout")
 
+_TOKEN: Final = re.compile("[0-9a-f]{12}")
+"""A piece of the hashes and UUIDs in the keys that Dask makes."""
 _TRAVERSED: Final = (list, set, tuple, dict, Iterator)
 
 Graph = Mapping[Any, GraphNode]
@@ -155,7 +158,7 @@ def _submit(
     session = client._session
     # What the program has a future of is not computed again.
     found = session.find_all(graph)
-    done = session.usable({key: task for key, task in found.items() if not _is_future(key, graph[key])})
+    done = session.usable({key: task for key, task in found.items() if _names_its_work(key, graph[key])})
     culled = cull({key: node for key, node in graph.items() if key not in done}, wanted - done.keys())
     options_of = _options_of(annotations, options)
     run, split, take = (_calls.PickledFunction("dask", pickled, True) for pickled in (_RUN, _SPLIT, _TAKE))
@@ -221,6 +224,11 @@ def _submit(
 def _is_future(key: Any, node: GraphNode) -> bool:
     """True if the graph has only a future under this key, and nothing to compute."""
     return isinstance(node, Alias) and node.target == key
+
+
+def _names_its_work(key: Any, node: GraphNode) -> bool:
+    """True if any task of this key does what the node does. A name without a token may be given to other work."""
+    return not _is_future(key, node) and _TOKEN.search(str(key)) is not None
 
 
 def _keep(tasks: list[Task]) -> None:

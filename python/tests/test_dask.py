@@ -321,3 +321,8 @@ def test_a_failed_collection_that_was_persisted_twice_keeps_its_exception() -> N
     call.persist()
     with pytest.raises(ZeroDivisionError):
         first.compute()
+
+
+def test_a_key_that_is_given_by_hand_may_name_other_work(client: Client) -> None:
+    _kept = client.get({"by hand": (abs, -1)}, "by hand", sync=False)
+    assert client.get({"by hand": (abs, -2)}, "by hand") == 2
