@@ -1,6 +1,6 @@
 // Plays a cluster with very many workers and short tasks, whose messages are as large as those of a node.
 //
-// The limits are those of `observe/`: a row for each worker, bars of up to a quarter of a second, 100 transfers.
+// The limits are those of `crates/observe/`: a row for each worker, bars of up to a quarter of a second, 100 transfers.
 // Workers and jobs come and go, so that whatever a page keeps of them shows in its memory.
 
 const TICK_MS = 500;

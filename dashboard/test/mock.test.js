@@ -1,4 +1,4 @@
-// Tests that the nodes of the mock answer as observe/openapi.json says, as real ones do.
+// Tests that the nodes of the mock answer as crates/observe/openapi.json says, as real ones do.
 
 import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
@@ -6,7 +6,7 @@ import { test } from "node:test";
 
 import { start } from "../mock/server.js";
 
-const api = JSON.parse(await readFile(new URL("../../observe/openapi.json", import.meta.url), "utf8"));
+const api = JSON.parse(await readFile(new URL("../../crates/observe/openapi.json", import.meta.url), "utf8"));
 
 function kindOf(value) {
   if (value === null) return "null";

@@ -1,6 +1,6 @@
 """Ends a slot with its node, even if a task never lets go of the interpreter's lock.
 
-The node's side is `Lifeline` in `pyhost/src/process.rs`.
+The node's side is `Lifeline` in `crates/pyhost/src/process.rs`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The tasks that a node gives a slot ahead. The node's side is `pyhost/src/tray.rs`."""
+"""The tasks that a node gives a slot ahead. The node's side is `crates/pyhost/src/tray.rs`."""
 
 from __future__ import annotations
 

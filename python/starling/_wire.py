@@ -1,6 +1,6 @@
 """Frames over a Unix socket, between a Python process and the Starling process beside it.
 
-`docs/internals/python.md` describes the protocol. The Rust side is `pyhost/src/frame.rs`.
+`docs/internals/python.md` describes the protocol. The Rust side is `crates/pyhost/src/frame.rs`.
 """
 
 from __future__ import annotations

@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn the_grafana_dashboard_asks_for_figures_that_exist() {
-        const BOARD: &str = include_str!("../../deploy/grafana/starling.json");
+        const BOARD: &str = include_str!("../../../deploy/grafana/starling.json");
         let text = text(&Overview::default());
         let words = BOARD.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         let unknown: Vec<&str> =

@@ -3,7 +3,7 @@
 Run it in an environment of its own:
 
     python3 -m venv /tmp/numpy && /tmp/numpy/bin/pip install numpy==2.4.6
-    /tmp/numpy/bin/python -B arrays/tests/numpy/record.py
+    /tmp/numpy/bin/python -B crates/arrays/tests/numpy/record.py
 
 The file is compressed. It has a line of JSON with the cases, and behind it the elements of all arrays.
 """

@@ -20,7 +20,7 @@ pub(crate) struct KnownPosts {
 /// The posts in `tests/posts`, and those of a real site if they lie next to the repository.
 pub(crate) fn known_posts() -> Vec<KnownPosts> {
     let mut folders = vec![concat!(env!("CARGO_MANIFEST_DIR"), "/tests/posts")];
-    let real = concat!(env!("CARGO_MANIFEST_DIR"), "/../../shared/data");
+    let real = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data");
     if Path::new(real).is_dir() {
         folders.push(real);
     } else {
