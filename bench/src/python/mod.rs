@@ -174,8 +174,8 @@ impl PythonDriver {
     fn start(plan: &BenchPlan) -> anyhow::Result<PythonDriver> {
         let (directory, _) = directory_with_secret()?;
         let script = directory.path().join("driver.py");
-        fs::write(&script, include_str!("python/driver.py"))?;
-        fs::write(directory.path().join("protocol.py"), include_str!("../peers/protocol.py"))?;
+        fs::write(&script, include_str!("driver.py"))?;
+        fs::write(directory.path().join("protocol.py"), include_str!("../../peers/protocol.py"))?;
         let python = interpreter(directory.path())?;
         let interpreter = python.to_str().context("the temporary directory's name is not in UTF-8")?;
 
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn every_case_has_its_function() {
-        let driver = include_str!("python/driver.py");
+        let driver = include_str!("driver.py");
         assert!(CASES.iter().all(|case| driver.contains(&format!("\ndef {}(", case.function))));
     }
 }

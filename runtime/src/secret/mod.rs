@@ -388,5 +388,4 @@ fn write_private(path: &Path, text: &str) -> io::Result<()> {
 }
 
 #[cfg(test)]
-#[path = "secret_tests.rs"]
 mod tests;

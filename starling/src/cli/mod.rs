@@ -20,7 +20,7 @@ mod ask;
 mod client;
 mod config;
 mod connection;
-#[cfg_attr(not(feature = "dashboard"), path = "cli/no_dashboard.rs")]
+#[cfg_attr(not(feature = "dashboard"), path = "no_dashboard.rs")]
 mod dashboard;
 mod data;
 mod doctor;
@@ -52,7 +52,7 @@ mod submit;
 mod survival;
 #[cfg(feature = "dashboard")]
 mod top;
-#[cfg_attr(not(feature = "traces"), path = "cli/no_traces.rs")]
+#[cfg_attr(not(feature = "traces"), path = "no_traces.rs")]
 mod traces;
 mod units;
 

@@ -407,5 +407,4 @@ impl SetTable {
 }
 
 #[cfg(test)]
-#[path = "registry_tests.rs"]
 mod tests;

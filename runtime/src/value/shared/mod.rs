@@ -7,7 +7,7 @@
 #[cfg(target_os = "linux")]
 mod mapping;
 #[cfg(not(target_os = "linux"))]
-#[path = "shared/no_mapping.rs"]
+#[path = "no_mapping.rs"]
 mod mapping;
 
 use std::collections::BTreeMap;
