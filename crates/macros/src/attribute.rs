@@ -6,8 +6,8 @@ use syn::ext::IdentExt;
 use syn::parse::Parser;
 use syn::spanned::Spanned;
 use syn::{
-    Error, FnArg, GenericArgument, Item, ItemFn, LitBool, LitInt, Pat, Path, PathArguments, Result, ReturnType, Type,
-    parse_quote,
+    Error, FnArg, GenericArgument, Item, ItemFn, LitBool, LitInt, LitStr, Pat, Path, PathArguments, Result, ReturnType,
+    Type, parse_quote,
 };
 
 /// The options in the attribute's parentheses.
@@ -15,6 +15,8 @@ struct TaskAttributeOptions {
     krate: Path,
     version: u32,
     json: bool,
+    /// The module path in the task's name, if that is not the path of the module where the task stands.
+    module: Option<LitStr>,
 }
 
 pub(crate) fn expand(attributes: TokenStream, item: TokenStream) -> Result<TokenStream> {
@@ -33,7 +35,7 @@ pub(crate) fn expand(attributes: TokenStream, item: TokenStream) -> Result<Token
 const NO_FUNCTION: &str = "a task must be a function outside of any `impl` or `trait`";
 
 fn parse_options(attributes: TokenStream) -> Result<TaskAttributeOptions> {
-    let mut options = TaskAttributeOptions { krate: parse_quote!(::starling), version: 0, json: true };
+    let mut options = TaskAttributeOptions { krate: parse_quote!(::starling), version: 0, json: true, module: None };
     let parser = syn::meta::parser(|meta| {
         if meta.path.is_ident("crate") {
             options.krate = meta.value()?.call(Path::parse_mod_style)?;
@@ -41,8 +43,12 @@ fn parse_options(attributes: TokenStream) -> Result<TaskAttributeOptions> {
             options.version = meta.value()?.parse::<LitInt>()?.base10_parse()?;
         } else if meta.path.is_ident("json") {
             options.json = meta.value()?.parse::<LitBool>()?.value;
+        } else if meta.path.is_ident("module") {
+            options.module = Some(meta.value()?.parse()?);
         } else {
-            return Err(meta.error("a task takes `version = NUMBER`, `json = false` and `crate = PATH`"));
+            return Err(
+                meta.error("a task takes `version = NUMBER`, `json = false`, `module = \"PATH\"` and `crate = PATH`")
+            );
         }
         Ok(())
     });
@@ -193,6 +199,7 @@ fn is_result(ty: &Type) -> bool {
 fn generate(options: &TaskAttributeOptions, function: &ItemFn, parameters: &[TaskParameter]) -> TokenStream {
     let krate = &options.krate;
     let version = options.version;
+    let module = options.module.as_ref().map_or_else(|| quote!(::std::module_path!()), ToTokens::to_token_stream);
     let private = quote!(#krate::__private);
     let name = &function.sig.ident;
     let visibility = &function.vis;
@@ -248,7 +255,7 @@ fn generate(options: &TaskAttributeOptions, function: &ItemFn, parameters: &[Tas
 
         const _: () = {
             static DEF: #private::TaskDef = #private::TaskDef {
-                name: ::std::concat!(::std::module_path!(), "::", ::std::stringify!(#name)),
+                name: ::std::concat!(#module, "::", ::std::stringify!(#name)),
                 signature: #signature,
                 version: #version,
                 json: #json,
@@ -309,7 +316,10 @@ mod tests {
             fn f() {}
         );
         let error = expand(quote!(retries = 3), function.clone()).unwrap_err();
-        assert_eq!(error.to_string(), "a task takes `version = NUMBER`, `json = false` and `crate = PATH`");
+        assert_eq!(
+            error.to_string(),
+            "a task takes `version = NUMBER`, `json = false`, `module = \"PATH\"` and `crate = PATH`"
+        );
         let generated = |attributes| expand(attributes, function.clone()).unwrap().to_string();
         assert!(generated(quote!()).contains("JsonEntry"));
         assert!(!generated(quote!(json = false)).contains("JsonEntry"));

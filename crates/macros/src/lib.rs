@@ -34,6 +34,9 @@ mod unlisted;
 /// `#[task(version = 2)]` gives the function a new id although its signature is the same. Raise the version when the
 /// meaning changes, so that nodes with the old and the new function do not mix.
 ///
+/// The id also depends on the function's module, and detached jobs and data sets store ids. When the function moves,
+/// `#[task(module = "my_crate::old_module")]` keeps its name and id.
+///
 /// `node submit` calls the function by its name, with arguments in JSON. `#[task(json = false)]` excludes a function
 /// whose arguments nobody would write by hand.
 #[proc_macro_attribute]
