@@ -1,23 +1,19 @@
-//! The configuration of a node, and the reasons why a node does not start or has stopped. The errors of clients use
-//! these reasons, so this module is not in the folder of the node. It imports only `data_dir` and `link`.
+//! The configuration of a node, and the reasons why a node has stopped.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
+use starling_client::embed::TASKS_MAX;
 use starling_core::spec::Resources;
-use starling_quorum::QuorumError;
-use starling_runtime::mesh::{MeshError, Multiaddr};
-use starling_runtime::recorder::RecordError;
+use starling_runtime::mesh::Multiaddr;
 use starling_runtime::secret::ClusterSecret;
-use starling_runtime::store::{MemoryConfig, StoreStartError};
+use starling_runtime::store::MemoryConfig;
 
-use crate::data_dir::{DataDir, DataError};
-use crate::link::LinkRefusal;
+use crate::data_dir::DataDir;
+use starling_link::LinkRefusal;
 
 /// The largest number of threads of a worker.
 pub(crate) const NTHREADS_MAX: u32 = 4096;
-/// The default limit of known tasks. Their records take 6 GB.
-const TASKS_MAX: u64 = 20_000_000;
 
 /// The role of a node in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,41 +119,6 @@ impl NodeConfig {
             voters: 3,
         }
     }
-}
-
-/// The reasons why a node could not be started. Nothing of it is left running.
-#[derive(Debug, thiserror::Error)]
-pub enum NodeError {
-    /// The mesh could not be started or joined.
-    #[error(transparent)]
-    Mesh(#[from] MeshError),
-    /// A thread could not be started.
-    #[error("a thread could not be started: {0}")]
-    Thread(#[from] std::io::Error),
-    /// Nobody leads the mesh that was joined at this address.
-    #[error(
-        "joined the mesh at {0}, but nobody leads it: start a scheduler with `node --role scheduler`, or again the voters that \
-         `node status` shows as down"
-    )]
-    NoScheduler(Multiaddr),
-    /// The scheduler's events cannot be recorded in this file.
-    #[error(transparent)]
-    Record(#[from] RecordError),
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    Data(#[from] DataError),
-    /// The node cannot take part in the quorum.
-    #[error(transparent)]
-    Quorum(#[from] QuorumError),
-    /// A worker has no address to join.
-    #[error("a worker needs a node to join: give --join ADDRESS, such as --join 10.12.0.10:8786")]
-    NoJoin,
-    /// The scheduler refused the worker.
-    #[error("the scheduler refused this node: {0}")]
-    Refused(#[from] LinkRefusal),
-    /// The worker's memory options cannot be used.
-    #[error(transparent)]
-    Store(#[from] StoreStartError),
 }
 
 /// The reasons why a node has stopped.

@@ -1,4 +1,4 @@
-//! The `node` command.
+//! The `node` command. The Python wheel has it under the name `starling`, since Node.js has the other one.
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

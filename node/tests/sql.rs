@@ -215,7 +215,7 @@ fn known_posts_are_counted() {
         let query = "SELECT \"PostTypeId\", count(*) AS n, sum(\"Score\") AS score FROM posts GROUP BY 1 ORDER BY 1";
         home.sql(&[query, "--table", &format!("posts={folder}/posts.csv"), "--output", "csv"]).good()
     };
-    let made_up = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/collections/tests/posts");
+    let made_up = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/bag/tests/posts");
     assert_eq!(count(made_up), "PostTypeId,n,score\n1,23,148\n2,34,164\n4,1,0\n5,2,0\n");
     let real = concat!(env!("CARGO_MANIFEST_DIR"), "/../../shared/data");
     if !Path::new(real).is_dir() {

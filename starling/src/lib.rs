@@ -44,8 +44,6 @@
 //! typed [`Future`]s. [`Bag`](bag::Bag) builds on it, as do data frames (feature `frame`) and arrays (feature `array`).
 //! [`Node`] embeds a node in your program, and [`main`] makes your program a full `node` with your tasks.
 
-pub mod cli;
-
 pub use starling_actors::blocking;
 pub use starling_actors::{
     Cluster, ClusterError, ConnectOptions, DataDir, DataError, DataReport, Detached, LocalOptions, MemberStatus, Node,
@@ -86,10 +84,35 @@ pub use ndarray;
 /// # Ok(())
 /// # }
 /// ```
+#[cfg_attr(
+    feature = "frame",
+    doc = r#"
+Columns of data frames become arrays, and arrays become tables:
+
+```no_run
+use starling::array::Nulls;
+use starling::frame::Frames;
+use starling::prelude::*;
+
+# async fn run(frames: Frames) -> Result<(), Box<dyn std::error::Error>> {
+let frame = frames.sql("SELECT CAST(score AS DOUBLE) AS score FROM posts").await?;
+let scores = Array::<f64>::from_frame_column(frame, "score", Nulls::Nan).await?;
+
+let frame = frames.sql("SELECT * FROM places").await?;
+let points = Array::<f64>::from_frame_columns(frame, &["x", "y", "z"], Nulls::Error).await?; // [place, 3]
+
+let frame = points.to_frame(&["x", "y", "z"]).await?;
+frames.context().register_table("points", frame.into_view())?;
+frames.sql("SELECT max(x) FROM points WHERE z > 0").await?.show().await?;
+# Ok(())
+# }
+```"#
+)]
 #[cfg(feature = "array")]
 pub use starling_arrays as array;
 #[cfg(feature = "array")]
 pub use starling_arrays::{Array, ArrayError};
+pub use starling_cli as cli;
 pub use starling_collections::{Bag, BagError, bag, csv, files, stackexchange};
 #[cfg(feature = "frame")]
 pub use starling_collections::{frame, functions};

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Instant;
 
-use super::{AGAIN_AFTER, DataError, IN_USE_FOR, lock};
+use super::{DataError, LOCK_RETRY_INTERVAL, LOCK_TIMEOUT, lock};
 
 /// The name of the file with the machine's name.
 const FILE: &str = "machine";
@@ -62,7 +62,7 @@ fn lock_soon(directory: &Path) -> Result<File, DataError> {
     let began = Instant::now();
     loop {
         match lock(directory) {
-            Err(DataError::InUse(_)) if began.elapsed() < IN_USE_FOR => sleep(AGAIN_AFTER),
+            Err(DataError::InUse(_)) if began.elapsed() < LOCK_TIMEOUT => sleep(LOCK_RETRY_INTERVAL),
             outcome => return outcome,
         }
     }
@@ -158,7 +158,7 @@ mod tests {
         std::thread::scope(|scope| {
             let starting = scope.spawn(move || start(folder, "alpha"));
             // The old node ends while the next one starts.
-            sleep(2 * AGAIN_AFTER);
+            sleep(2 * LOCK_RETRY_INTERVAL);
             drop(in_use);
             assert_eq!(starting.join().unwrap(), old);
         });

@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use starling_client::DataError;
 use starling_runtime::mesh::identity::Keypair;
 use starling_runtime::whole_file;
 use tokio::time::{Instant, sleep};
@@ -41,35 +42,11 @@ impl DataDir {
 }
 
 /// The longest wait for a directory that is in use.
-pub(crate) const IN_USE_FOR: Duration = Duration::from_secs(1);
+pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two tries to lock a directory.
-pub(crate) const AGAIN_AFTER: Duration = Duration::from_millis(50);
+pub(crate) const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The largest number of folders that are tried.
 const FOLDERS_MAX: u32 = 256;
-
-/// The reasons why a data directory cannot be used. Nothing in it was changed.
-#[derive(Debug, thiserror::Error)]
-pub enum DataError {
-    /// A file could not be read or written.
-    #[error("{}: {source}: the data directory cannot be used; choose another with --data-dir", .path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The system's error.
-        source: io::Error,
-    },
-    /// The file with the node's identity is damaged.
-    #[error(
-        "{} is damaged and holds no node's identity: restore it, or start the node as a new one with another --data-dir",
-        .0.display()
-    )]
-    Identity(PathBuf),
-    /// Another node uses the directory.
-    #[error(
-        "the data directory {} is in use by another node: stop that, or start this one with another --data-dir", .0.display()
-    )]
-    InUse(PathBuf),
-}
 
 /// A directory that no other node can use before this value is dropped.
 #[derive(Debug)]
@@ -83,10 +60,10 @@ pub(crate) struct ClaimedDirectory {
 
 /// Claims a directory. If it is in use, this waits a moment, because a killed process may not have ended yet.
 pub(crate) async fn claim_soon(directory: &DataDir) -> Result<ClaimedDirectory, DataError> {
-    let deadline = Instant::now() + IN_USE_FOR;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match claim(directory) {
-            Err(DataError::InUse(_)) if Instant::now() < deadline => sleep(AGAIN_AFTER).await,
+            Err(DataError::InUse(_)) if Instant::now() < deadline => sleep(LOCK_RETRY_INTERVAL).await,
             outcome => return outcome,
         }
     }

@@ -21,7 +21,7 @@ const FORMAT: u32 = 1;
 /// The largest number of peers in the file.
 pub(crate) const PEERS_MAX: usize = 32;
 /// The time until a failed write is tried again.
-const AGAIN_AFTER: Duration = Duration::from_secs(10);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Serialize, Deserialize)]
 struct PeersFile {
@@ -84,7 +84,7 @@ pub(crate) async fn keep(directory: PathBuf, mut peers: watch::Receiver<Vec<Memb
             let written = tokio::task::spawn_blocking(move || write(&directory, &known)).await;
             let Ok(Err(error)) = written else { break };
             tracing::warn!(path = %path.display(), %error, "the file of peers could not be written; trying again");
-            sleep(AGAIN_AFTER).await;
+            sleep(LOCK_RETRY_INTERVAL).await;
         }
     }
 }

@@ -5,11 +5,11 @@
 //! ends, and then the worker ends, too.
 
 use std::io::{BufRead, Write};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use futures::future::BoxFuture;
+use starling_client::{LocalOptions, ProcessesError};
 use starling_runtime::executor::current_task;
 use starling_runtime::mesh::{Multiaddr, parse_addr};
 use starling_runtime::secret::{ClusterSecret, SecretSource};
@@ -17,11 +17,11 @@ use starling_runtime::store::MemoryConfig;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::{LOOPBACK, LocalOptions};
-use crate::client::cluster::Cluster;
-use crate::client::cluster_error::ClusterError;
+use super::LOOPBACK;
 use crate::node::Node;
 use crate::node_config::{NodeConfig, NodeRole};
+use starling_client::Cluster;
+use starling_client::ClusterError;
 
 /// The environment variable that tells a process to become a worker.
 const WORKER_ENV: &str = "STARLING_LOCAL_WORKER";
@@ -32,64 +32,7 @@ const END_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time between two looks at the processes.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// The reasons why a cluster of processes could not be started. None of the processes is left running.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ProcessesError {
-    /// The scheduler could not be started or connected to.
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    /// The program could not be started again.
-    #[error("this program could not be started again as a worker: {0}")]
-    Start(#[from] std::io::Error),
-    /// A process has ended before it became a worker.
-    #[error(
-        "a worker's process has ended at its start ({0}): it runs this program up to `local_processes`, so call that first in \
-         `main`"
-    )]
-    Ended(ExitStatus),
-    /// Some processes have not become workers in time.
-    #[error(
-        "only {there} of {wanted} processes have become workers in a minute: each runs this program up to `local_processes`, so \
-         call that first in `main`"
-    )]
-    Late {
-        /// The number of processes that have become workers.
-        there: usize,
-        /// The number of processes that were started.
-        wanted: usize,
-    },
-    /// The call was made by a task of such a worker.
-    #[error("a worker that was started by this call starts no others: use the cluster that the task runs on")]
-    InWorker,
-}
-
-impl Cluster {
-    /// As [`Cluster::local`], with each worker in a process of its own. So a crash ends only one worker, and the
-    /// workers share no memory. The processes end with the cluster.
-    ///
-    /// Each process runs this program again with the same arguments, and becomes a worker at this call. Everything
-    /// before the call runs in all processes, so the call should come first in `main`. A test that uses it needs a test
-    /// file of its own.
-    ///
-    /// ```no_run
-    /// # use starling_actors::Cluster;
-    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-    /// let cluster = Cluster::local_processes(4).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn local_processes(workers: usize) -> Result<Cluster, ProcessesError> {
-        starting(workers).await
-    }
-}
-
-#[inline(never)]
-fn starting(workers: usize) -> BoxFuture<'static, Result<Cluster, ProcessesError>> {
-    Box::pin(start(workers))
-}
-
-async fn start(workers: usize) -> Result<Cluster, ProcessesError> {
+pub(super) async fn start(workers: usize) -> Result<Cluster, ProcessesError> {
     if std::env::var_os(WORKER_ENV).is_some() {
         if current_task().is_some() {
             return Err(ProcessesError::InWorker);
@@ -105,7 +48,7 @@ async fn start(workers: usize) -> Result<Cluster, ProcessesError> {
     let options = LocalOptions { workers: 0, ..LocalOptions::new(workers) };
     // The client keeps the processes, so that they end with it in any case.
     let processes: Arc<WorkerProcesses> = Arc::default();
-    let cluster = Cluster::start(options, secret.clone(), Arc::clone(&processes)).await?;
+    let cluster = super::start(options, secret.clone(), Arc::clone(&processes)).await?;
     let join = cluster.nodes().iter().flat_map(Node::listen_addrs).next().ok_or(ClusterError::NoAddress)?;
     for number in 0..workers {
         let child = start_process(&secret, &join, workers, number)?;

@@ -22,8 +22,8 @@ use tokio::time::sleep;
 use super::actor_host::NodeActor;
 use super::leader_term::LeaderTerm;
 use super::serving;
-use crate::background::spawn_on;
-use crate::link::{LinkRefusal, Outbox, Welcome, encode_one};
+use starling_link::background::spawn_on;
+use starling_link::{LinkRefusal, Outbox, Welcome, encode_one};
 
 /// The time between two requests for the agreed state.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);

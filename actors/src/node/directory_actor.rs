@@ -15,8 +15,8 @@ use tokio::sync::{mpsc, oneshot};
 use super::actor_host::NodeActor;
 use super::leader_term::LeaderTerm;
 use super::serving;
-use crate::background::spawn_on;
-use crate::link::{Outbox, Welcome};
+use starling_link::background::spawn_on;
+use starling_link::{Outbox, Welcome};
 
 /// The largest number of lists of entries that wait for the quorum. Each of the node's actors limits its own requests
 /// further.

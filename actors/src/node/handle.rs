@@ -7,10 +7,10 @@ use starling_core::ids::NodeId;
 use starling_runtime::mesh::Mesh;
 
 use super::quorum_member::QuorumMember;
-use crate::client::cluster::Cluster;
-use crate::client::cluster_error::ClusterError;
-use crate::client::node_client::NodeClient;
-use crate::link::{Leaders, NodeLog, NodeStatus};
+use starling_client::Cluster;
+use starling_client::ClusterError;
+use starling_client::NodeClient;
+use starling_link::{Leaders, NodeLog, NodeStatus};
 
 /// A handle on a node, from [`Node::handle`](super::Node::handle). It does not keep the node running: once that has
 /// stopped, its questions fail.

@@ -21,9 +21,9 @@ use tokio::time::{sleep, timeout};
 use super::leader_term::LeaderTerm;
 use super::quorum_member::QuorumMember;
 use super::{coordination_actor, directory_actor, scheduler_actor};
-use crate::background::spawn;
-use crate::link::{Hello, Leaders, encode_one};
 use crate::node_config::RecordConfig;
+use starling_link::background::spawn;
+use starling_link::{Hello, Leaders, encode_one};
 
 /// The longest time for telling one node that this node leads.
 const TELL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -15,8 +15,8 @@ use super::quorum_member::QuorumMember;
 use super::registry_actor::{self, Locator};
 use super::vitals::VitalsTeller;
 use super::{coordination_actor, directory_actor, mesh_transport, scheduler_actor};
-use crate::background::spawn;
-use crate::link::{
+use starling_link::background::spawn;
+use starling_link::{
     Hello, Leaders, LinkRefusal, NodeLog, NodeStatus, Welcome, compare_kinds, encode_one, member_may_lead, question,
 };
 

@@ -48,13 +48,14 @@ pub use self::handle::NodeHandle;
 use self::quorum_member::QuorumMember;
 use self::registry_actor::Locations;
 use self::spawning::Spawner;
-use crate::client::cluster::Cluster;
-use crate::client::cluster_error::ClusterError;
-use crate::client::node_client::NodeClient;
-use crate::client::spawning::{ActorsError, RemoteActor, Spawning, list_actors, stop_actor};
 use crate::data_dir::ClaimedDirectory;
-use crate::link::{DataReport, Leaders, NodeStatus};
-use crate::node_config::{NodeConfig, NodeError, NodeRole, Stopped};
+use crate::node_config::{NodeConfig, NodeRole, Stopped};
+use starling_client::Cluster;
+use starling_client::ClusterError;
+use starling_client::NodeClient;
+use starling_client::NodeError;
+use starling_client::{ActorsError, RemoteActor, Spawning, list_actors, stop_actor};
+use starling_link::{DataReport, Leaders, NodeStatus};
 
 /// The longest time that a leaving worker waits for a new scheduler.
 const LEAVE_WITHOUT_SCHEDULER: Duration = Duration::from_secs(10);

@@ -13,10 +13,10 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::mesh_transport::MeshTransport;
-use crate::background::spawn;
 use crate::data_dir::peers::{self, PEERS_MAX};
-use crate::link::Leaders;
 use crate::node_config::NodeRole;
+use starling_link::Leaders;
+use starling_link::background::spawn;
 
 /// The largest number of candidates that the quorum is told of.
 const CANDIDATES_MAX: usize = 16;

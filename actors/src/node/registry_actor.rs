@@ -18,8 +18,8 @@ use starling_runtime::mesh::{Link, Mesh, Role};
 use tokio::runtime::Handle;
 
 use super::actor_host::NodeActor;
-use crate::background::spawn_on;
-use crate::link::{DataReport, Hello, MessageReceiver, Outbox, encode_one};
+use starling_link::background::spawn_on;
+use starling_link::{DataReport, Hello, MessageReceiver, Outbox, encode_one};
 
 /// The time between two rounds while there are changes.
 const ROUND: Duration = Duration::from_millis(200);

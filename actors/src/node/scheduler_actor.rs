@@ -27,9 +27,9 @@ use super::actor_host::NodeActor;
 use super::leader_term::LeaderTerm;
 use super::serving;
 use super::spans::SchedulerSpans;
-use crate::background::spawn_on;
-use crate::link::{Outbox, Welcome};
 use crate::node_config::NTHREADS_MAX;
+use starling_link::background::spawn_on;
+use starling_link::{Outbox, Welcome};
 
 /// The time in which a client may come back after its link was lost, as long as its node is alive.
 const CLIENT_GRACE: Duration = Duration::from_secs(15);

@@ -6,7 +6,7 @@ use starling_core::ids::Term;
 use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::Link;
 
-use crate::link::{MessageReceiver, Outbox, Welcome, encode_one, next_messages};
+use starling_link::{MessageReceiver, Outbox, Welcome, encode_one, next_messages};
 
 /// Answers the first message of a link with `welcome`, and then serves both directions until the link is closed. It
 /// sends the messages of `outbox`, and puts received messages into `inbox` as `input` wraps them. The caller has to

@@ -35,11 +35,12 @@ use super::vitals::VitalsTeller;
 use super::worker_actor::WorkerActor;
 use super::worker_loop::WorkerLoop;
 use super::{LeaveHandle, Node, NodeParts, limits, worker_actor};
-use crate::background::spawn;
-use crate::client::node_client::NodeClient;
 use crate::data_dir::{self, ClaimedDirectory, peers};
-use crate::link::{DirectoryLink, Leaders, join_any, remote_actors};
-use crate::node_config::{NTHREADS_MAX, NodeConfig, NodeError, NodeRole, Stopped};
+use crate::node_config::{NTHREADS_MAX, NodeConfig, NodeRole, Stopped};
+use starling_client::NodeClient;
+use starling_client::NodeError;
+use starling_link::background::spawn;
+use starling_link::{DirectoryLink, Leaders, join_any, remote_actors};
 
 /// The number of waiting inputs at which an actor's peers have to wait.
 const INBOX_FULL: usize = 4096;

@@ -6,7 +6,7 @@ use starling_core::ids::NodeId;
 use starling_runtime::mesh::{Member, Mesh};
 
 use super::quorum_member::QuorumMember;
-use crate::link::{Leaders, MemberStatus, NodeStatus, QuorumStatus};
+use starling_link::{Leaders, MemberStatus, NodeStatus, QuorumStatus};
 
 impl NodeStatus {
     /// Asks the voters whether they can vote, and returns everything that this node knows.

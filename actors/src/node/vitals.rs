@@ -8,8 +8,8 @@ use starling_runtime::store::{MemoryConfig, Store};
 use tokio::sync::Mutex;
 
 use super::tally::ExecutionTally;
-use crate::link::{WorkerVitals, question};
 use crate::node_config::NodeConfig;
+use starling_link::{WorkerVitals, question};
 
 /// Answers questions for a node's [`WorkerVitals`]. Clones belong to the same node.
 #[derive(Clone)]

@@ -24,8 +24,8 @@ use tokio::sync::Notify;
 use super::actor_host::NodeActor;
 use super::registry_actor::{self, Locator};
 use super::spans::WorkerSpans;
-use crate::background::spawn_on;
-use crate::link::{Outbox, find};
+use starling_link::background::spawn_on;
+use starling_link::{Outbox, find};
 
 /// The longest time for which completions wait for others while tasks run here.
 const GATHER: Duration = Duration::from_millis(2);

@@ -13,8 +13,9 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
 use super::worker_actor;
-use crate::link::{Hello, Leaders, LinkRefusal, MessageReceiver, Outbox, Welcome, join_any, next_messages};
-use crate::node_config::{NodeError, Stopped};
+use crate::node_config::Stopped;
+use starling_client::NodeError;
+use starling_link::{Hello, Leaders, LinkRefusal, MessageReceiver, Outbox, Welcome, join_any, next_messages};
 
 /// The longest time of one search for a scheduler, after one was lost.
 const LOOK_FOR: Duration = Duration::from_secs(1);
@@ -169,8 +170,8 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::link::encode_one;
     use crate::node::served_store::ServedStore;
+    use starling_link::encode_one;
 
     async fn mesh(role: Role) -> (Mesh, mpsc::Receiver<MeshEvent>) {
         let member = MemberInfo { name: "node".into(), role, room: 0, keeps: false };

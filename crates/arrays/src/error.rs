@@ -4,10 +4,10 @@ use std::fmt;
 use std::panic::Location;
 use std::sync::Arc;
 
-use starling_collections::BagError;
-use starling_collections::bag::ReadError;
+use starling_bag::BagError;
+use starling_bag::ReadError;
 #[cfg(feature = "frame")]
-use starling_collections::frame::FrameError;
+use starling_frame_common::FrameError;
 use starling_kernels::{DType, Dims, KernelError};
 use starling_runtime::task::ClientError;
 use starling_runtime::value::CodecError;

@@ -38,6 +38,10 @@ mod tasks;
 mod types;
 mod view;
 
+// `Cluster::local` needs the nodes of this crate.
+#[cfg(test)]
+use starling_actors as _;
+
 pub use arrange::PadMode;
 pub use block::{AnyBlock, Block};
 pub use compute::{ArrayTypes, IntoArrays, TypeTuple, compute_all};

@@ -217,7 +217,7 @@ impl<T: Element> Array<T> {
 #[cfg(test)]
 mod tests {
     use ndarray::{ArrayD, Axis, IxDyn};
-    use starling_actors::Cluster;
+    use starling_client::Cluster;
 
     use super::*;
     use crate::grid::Cuts;

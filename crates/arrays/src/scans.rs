@@ -209,7 +209,7 @@ fn continued(
 #[cfg(test)]
 mod tests {
     use ndarray::{Array2, Axis, arr1, arr2};
-    use starling_actors::Cluster;
+    use starling_client::Cluster;
 
     use crate::{Array, Blocks};
 

@@ -13,7 +13,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_core::failure::FailureCause;
 use starling_kernels::reduce::Partial;
 use starling_kernels::{DType, Dims, KernelError, Reduction};

@@ -57,7 +57,7 @@ impl<T: Data> Bag<T> {
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
-    /// # async fn longest(words: starling_collections::Bag<String>) -> Result<usize, starling_collections::BagError> {
+    /// # async fn longest(words: starling_bag::Bag<String>) -> Result<usize, starling_bag::BagError> {
     /// let longest = task!(|words: &[String]| words.iter().map(String::len).max().unwrap_or(0));
     /// words.reduction(longest, task!(|longest: Vec<usize>| longest.into_iter().max().unwrap_or(0))).await
     /// # }
@@ -159,7 +159,7 @@ impl<T: Number> Bag<T> {
     /// One pass computes it (Welford; Chan, Golub and LeVeque), without the rounding errors of large squares.
     ///
     /// ```no_run
-    /// # async fn spread(heights: starling_collections::Bag<f64>) -> Result<Option<f64>, starling_collections::BagError> {
+    /// # async fn spread(heights: starling_bag::Bag<f64>) -> Result<Option<f64>, starling_bag::BagError> {
     /// heights.var(1).await
     /// # }
     /// ```

@@ -13,7 +13,7 @@ use serde_json::Value;
 /// JSON, a `Json` is the value itself.
 ///
 /// ```
-/// use starling_collections::bag::Json;
+/// use starling_bag::Json;
 ///
 /// let json = Json(serde_json::json!({"name": "Ada", "age": 36}));
 /// assert_eq!(json["name"], "Ada");

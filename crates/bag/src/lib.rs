@@ -6,7 +6,7 @@
 //! so that tasks which regroup them (`frequencies`, `distinct`, `join`) need no types. This module decides which tasks
 //! a bag needs; it never reads data itself.
 //!
-//! The modules `reading` and `source` read files, `writing` and `render` write them, and the crate's module `csv` cuts
+//! The modules `reading` and `source` read files, `writing` and `render` write them, and `csv` cuts
 //! CSV files into blocks.
 //!
 //! | method | how partitions meet |
@@ -35,7 +35,7 @@
 //! # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
 //! use futures::future::try_join_all;
 //! use starling_actors::Cluster;
-//! use starling_collections::{Bag, files};
+//! use starling_bag::{Bag, files};
 //! use starling_runtime::task::{Call, ClientError, Future};
 //!
 //! type Failed = Box<dyn std::error::Error + Send + Sync>;
@@ -79,14 +79,15 @@
 //! ```
 
 mod aggregate;
+mod combine;
+pub mod csv;
 mod error;
+mod frame_row;
 mod json;
-mod meet;
-mod meet_tasks;
-#[cfg(test)]
-mod meet_tests;
 #[cfg(test)]
 mod operation_tests;
+#[doc(hidden)]
+pub mod partition_size;
 mod places;
 mod plan;
 mod pluck;
@@ -99,6 +100,7 @@ mod render_avro;
 mod run;
 mod scalar;
 mod source;
+pub mod stackexchange;
 mod stage;
 mod statistics;
 mod steps;
@@ -107,12 +109,17 @@ mod targets;
 mod tests;
 mod writing;
 
-pub use crate::files::input::{Compression, ReadError};
+// `Cluster::local` needs the nodes of this crate.
+#[cfg(test)]
+use starling_actors as _;
+
 pub use error::BagError;
+pub use frame_row::FrameRow;
 pub use json::Json;
 pub use pluck::{Field, JsonItem, Plucked};
 pub use reading::{JsonErrors, JsonOptions, Paths, TextErrors, TextOptions};
 pub use scalar::{Number, Scalar};
+pub use starling_files::input::{Compression, ReadError};
 pub use targets::WrittenFile;
 pub use writing::WriteOptions;
 
@@ -123,7 +130,7 @@ use std::sync::Arc;
 
 use csv::ByteRecord;
 use serde::de::DeserializeOwned;
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_core::failure::FailureCause;
 use starling_runtime::task::Future;
 use starling_runtime::task::items::{
@@ -132,10 +139,10 @@ use starling_runtime::task::items::{
 use starling_runtime::value::{CodecError, Data};
 
 use crate::csv::{CsvError, CsvFiles, WantedColumns};
-use crate::files::intake::NOT_UTF8;
 use plan::{BagPlan, BagStep, Grouping, Source, StageEnd};
 use run::{BagRun, Only, ProgressHook, Retries};
 use source::{SourceFiles, Unfit};
+use starling_files::csv_parse::NOT_UTF8;
 
 /// Items of type `T`, spread over a cluster. Cloning costs nothing. Each clone computes the items again, unless
 /// [`persist`](Bag::persist) has stored them.
@@ -149,13 +156,13 @@ use source::{SourceFiles, Unfit};
 ///
 /// ```no_run
 /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
-/// # fn by_bits(floats: starling_collections::Bag<f64>) -> starling_collections::Bag<(u64, u64)> {
+/// # fn by_bits(floats: starling_bag::Bag<f64>) -> starling_bag::Bag<(u64, u64)> {
 /// floats.map(task!(|x: f64| x.to_bits())).frequencies()
 /// # }
 /// ```
 ///
 /// ```compile_fail,E0277
-/// # fn by_itself(floats: starling_collections::Bag<f64>) -> starling_collections::Bag<(f64, u64)> {
+/// # fn by_itself(floats: starling_bag::Bag<f64>) -> starling_bag::Bag<(f64, u64)> {
 /// floats.frequencies()
 /// # }
 /// ```
@@ -289,7 +296,7 @@ impl<T> Bag<T> {
         run.gather(outputs).await
     }
 
-    /// Computes all partitions up to `end`, and combines their outputs in a tree by `meet`.
+    /// Computes all partitions up to `end`, and combines their outputs in a tree by `combine`.
     async fn combined(&self, end: &StageEnd, meet: &StageEnd) -> Result<Option<Buckets>, BagError> {
         let mut attempts = Retries::new();
         loop {
@@ -345,7 +352,7 @@ impl<T: Data> Bag<T> {
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
-    /// # fn doubled(numbers: starling_collections::Bag<u64>) -> starling_collections::Bag<u64> {
+    /// # fn doubled(numbers: starling_bag::Bag<u64>) -> starling_bag::Bag<u64> {
     /// numbers.map(task!(|n: u64| n * 2))
     /// # }
     /// ```
@@ -353,7 +360,7 @@ impl<T: Data> Bag<T> {
     /// Without `task!` the closure would stay in this process:
     ///
     /// ```compile_fail,E0277
-    /// # fn doubled(numbers: starling_collections::Bag<u64>) -> starling_collections::Bag<u64> {
+    /// # fn doubled(numbers: starling_bag::Bag<u64>) -> starling_bag::Bag<u64> {
     /// numbers.map(|n: u64| n * 2)
     /// # }
     /// ```
@@ -379,7 +386,7 @@ impl<T: Data> Bag<T> {
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
-    /// # fn of(lines: starling_collections::Bag<String>) -> starling_collections::Bag<(String, u64)> {
+    /// # fn of(lines: starling_bag::Bag<String>) -> starling_bag::Bag<(String, u64)> {
     /// lines.flat_map(task!(|line: &str| -> impl Iterator<Item = &str> { line.split_whitespace() })).frequencies()
     /// # }
     /// ```

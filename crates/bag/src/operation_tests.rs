@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 
 use super::{Bag, BagError, Json};
 

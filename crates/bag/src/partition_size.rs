@@ -1,6 +1,6 @@
 //! The largest size of a partition that a worker's thread can hold.
 
-use starling_actors::Cluster;
+use starling_client::Cluster;
 
 /// The memory that a worker's process itself takes. It is not available for data.
 const PROCESS_BYTES: u64 = 24 << 20;

@@ -16,7 +16,7 @@ use super::render::Rendering;
 use super::source::{FileRange, SourceFiles};
 use super::statistics::Statistic;
 use crate::csv::{CsvFiles, FileStamp, Range, WantedColumns};
-use crate::files::intake::{CsvLayout, Given};
+use starling_files::csv_parse::{CsvLayout, Given};
 
 /// The source and steps of a bag, without the type of its items.
 #[derive(Clone)]

@@ -20,7 +20,7 @@ const SHOWN_CHARS_MAX: usize = 200;
 /// several parts.
 ///
 /// ```
-/// use starling_collections::bag::Field;
+/// use starling_bag::Field;
 ///
 /// let fields = [Field::from("name"), Field::from(0), Field::from(["id", "name"])];
 /// assert_eq!(fields.map(|field| field.to_string()), ["\"name\"", "0", "[\"id\",\"name\"]"]);
@@ -240,7 +240,7 @@ impl<J: JsonItem> Bag<J> {
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
-    /// use starling_collections::bag::{Bag, Json};
+    /// use starling_bag::{Bag, Json};
     ///
     /// # async fn run(cluster: starling_actors::Cluster) -> Result<(), Box<dyn std::error::Error>> {
     /// let posts = Bag::read_text(&cluster, "posts/*.jsonl").try_map(task!(|line: &str| serde_json::from_str::<Json>(line)));

@@ -1,7 +1,7 @@
 //! Bags of files: the options for reading, and the methods for each format.
 
 use serde::de::DeserializeOwned;
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_runtime::value::Data;
 
 use super::Bag;
@@ -9,11 +9,11 @@ use super::plan::Source;
 pub use super::source::TextErrors;
 use super::source::{Reading, SourceFiles, SourceFormat, Unfit};
 use crate::csv::{CsvFileOptions, CsvFiles, CsvOptions, OnBadRow, WantedColumns};
-pub use crate::files::Paths;
-use crate::files::input::Compression;
-use crate::files::intake::Given;
-use crate::files::paths::is_url;
 use crate::stackexchange::Post;
+pub use starling_files::Paths;
+use starling_files::csv_parse::Given;
+use starling_files::input::Compression;
+use starling_files::paths::is_url;
 
 /// The default limit for the length of a line.
 const LINE_BYTES_MAX: u64 = 256 << 20;
@@ -129,8 +129,8 @@ impl Bag<String> {
     /// Files named `.gz`, `.zst`, `.bz2` or `.xz` are unpacked.
     ///
     /// ```no_run
-    /// # use starling_collections::Bag;
-    /// # async fn run(cluster: starling_actors::Cluster) -> Result<(), starling_collections::BagError> {
+    /// # use starling_bag::Bag;
+    /// # async fn run(cluster: starling_actors::Cluster) -> Result<(), starling_bag::BagError> {
     /// let lines = Bag::read_text(&cluster, ["logs/*.txt", "logs/old/*.txt.gz"]).count().await?;
     /// # Ok(())
     /// # }
@@ -205,11 +205,11 @@ impl<T: Data> Bag<T> {
     /// | `block_bytes` | the size of a partition in bytes | 16 MiB |
     ///
     /// ```no_run
-    /// # use starling_collections::Bag;
-    /// # use starling_collections::csv::CsvFileOptions;
+    /// # use starling_bag::Bag;
+    /// # use starling_bag::csv::CsvFileOptions;
     /// # #[derive(Clone, serde::Serialize, serde::Deserialize)]
     /// # struct Price { article: String, price: Option<f64> }
-    /// # async fn run(cluster: starling_actors::Cluster) -> Result<(), starling_collections::BagError> {
+    /// # async fn run(cluster: starling_actors::Cluster) -> Result<(), starling_bag::BagError> {
     /// let null_values = vec!["N/A".to_owned(), "-".to_owned()];
     /// let options = CsvFileOptions { delimiter: Some(b';'), null_values, ..CsvFileOptions::default() };
     /// let prices = Bag::<Price>::read_csv_with(&cluster, "prices/*.csv", options).collect().await?;
@@ -238,11 +238,11 @@ impl<T: Data> Bag<T> {
     /// [`Json`](super::Json) takes any value.
     ///
     /// ```no_run
-    /// # use starling_collections::Bag;
-    /// # use starling_collections::bag::{JsonErrors, JsonOptions};
+    /// # use starling_bag::Bag;
+    /// # use starling_bag::{JsonErrors, JsonOptions};
     /// # #[derive(Clone, serde::Serialize, serde::Deserialize)]
     /// # struct Account { id: u64, balance: i64 }
-    /// # async fn run(cluster: starling_actors::Cluster) -> Result<(), starling_collections::BagError> {
+    /// # async fn run(cluster: starling_actors::Cluster) -> Result<(), starling_bag::BagError> {
     /// let options = JsonOptions { errors: JsonErrors::Skip, ..JsonOptions::default() };
     /// let accounts = Bag::<Account>::read_json_lines(&cluster, "accounts/*.jsonl.gz", options).collect().await?;
     /// # Ok(())
@@ -260,11 +260,11 @@ impl<T: Data> Bag<T> {
     /// computation always fails. An item may have at most `options.line_bytes_max` bytes.
     ///
     /// ```no_run
-    /// # use starling_collections::Bag;
-    /// # use starling_collections::bag::{JsonErrors, JsonOptions};
+    /// # use starling_bag::Bag;
+    /// # use starling_bag::{JsonErrors, JsonOptions};
     /// # #[derive(Clone, serde::Serialize, serde::Deserialize)]
     /// # struct Account { id: u64, balance: i64 }
-    /// # async fn run(cluster: starling_actors::Cluster) -> Result<(), starling_collections::BagError> {
+    /// # async fn run(cluster: starling_actors::Cluster) -> Result<(), starling_bag::BagError> {
     /// let options = JsonOptions { errors: JsonErrors::Skip, ..JsonOptions::default() };
     /// let accounts = Bag::<Account>::read_json_array(&cluster, "accounts.json", options).collect().await?;
     /// # Ok(())

@@ -2,14 +2,14 @@
 
 use std::hash::Hash;
 
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_runtime::task::Future;
 use starling_runtime::task::items::{Param, Ref, TaskFn};
 use starling_runtime::value::Data;
 
-use super::meet_tasks::list_call;
 use super::plan::{BagPlan, BagStep, Grouping, Repartition, Source};
 use super::{Bag, BagError, encode_zero};
+use crate::combine::tasks::list_call;
 
 impl<T> Bag<T> {
     /// The number of partitions. Looks for the bag's files, if it has any. Computes items only if their sizes decide
@@ -80,7 +80,7 @@ impl<T: Data> Bag<T> {
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
-    /// # fn by_length(words: starling_collections::Bag<String>) -> starling_collections::Bag<(usize, Vec<String>)> {
+    /// # fn by_length(words: starling_bag::Bag<String>) -> starling_bag::Bag<(usize, Vec<String>)> {
     /// words.groupby(task!(|word: &str| word.len()))
     /// # }
     /// ```
@@ -119,7 +119,7 @@ impl<T: Data> Bag<T> {
     /// empty.
     ///
     /// ```no_run
-    /// # use starling_collections::Bag;
+    /// # use starling_bag::Bag;
     /// # fn logs(cluster: &starling_actors::Cluster) -> Bag<String> {
     /// Bag::concat(cluster, ["a.log", "b.log"].map(|path| Bag::read_text(cluster, path)))
     /// # }
@@ -159,7 +159,7 @@ impl<T: Data> Bag<T> {
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
-    /// # fn running_totals(bag: starling_collections::Bag<u64>) -> starling_collections::Bag<u64> {
+    /// # fn running_totals(bag: starling_bag::Bag<u64>) -> starling_bag::Bag<u64> {
     /// bag.accumulate(task!(|sum: u64, n: u64| sum + n)) // 1, 2, 3 gives 1, 3, 6
     /// # }
     /// ```
@@ -179,7 +179,7 @@ impl<T: Data> Bag<T> {
     /// A future of each partition's items, for tasks of your own. Returns as soon as the tasks are submitted.
     ///
     /// ```no_run
-    /// # async fn run(bag: starling_collections::Bag<u64>) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn run(bag: starling_bag::Bag<u64>) -> Result<(), Box<dyn std::error::Error>> {
     /// let partitions = bag.to_futures().await?;
     /// let first: Vec<u64> = partitions[0].result().await?;
     /// # Ok(())
@@ -196,7 +196,7 @@ impl<T: Data> Bag<T> {
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
-    /// # use starling_collections::Bag;
+    /// # use starling_bag::Bag;
     /// # use starling_runtime::task::Future;
     /// # fn bag(cluster: &starling_actors::Cluster, months: &[Future<Vec<f64>>]) -> Bag<f64> {
     /// Bag::from_futures(cluster, months, task!(|prices: Vec<f64>| prices))

@@ -10,7 +10,7 @@ use super::Json;
 #[cfg(feature = "avro")]
 use super::render_avro::AvroFile;
 use super::source::cause;
-use crate::files::input::{Compression, Packer, ReadError};
+use starling_files::input::{Compression, Packer, ReadError};
 
 /// The largest size of an item in a block. Larger contents take several items.
 const PIECE_BYTES_MAX: usize = 1 << 30;

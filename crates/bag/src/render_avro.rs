@@ -3,7 +3,7 @@
 use apache_avro::types::Value;
 use apache_avro::{Codec, DeflateSettings, Schema, Writer, ZstandardSettings, read_marker, to_value};
 
-use crate::files::input::{Compression, ReadError};
+use starling_files::input::{Compression, ReadError};
 
 /// The number of records in a block.
 const BLOCK_RECORDS: usize = 4096;

@@ -7,17 +7,17 @@ use std::sync::Arc;
 
 use futures::future::{BoxFuture, Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_runtime::task::items::{Buckets, ItemBlock};
 use starling_runtime::task::{ArgList, Call, ClientError, Future, IntoArg};
 
 use super::BagError;
-use super::meet_tasks::{pick, unkeyed};
 use super::plan::{
     BagPlan, BagStep, CsvRange, Grouping, MergeSpec, Program, Source, StageEnd, StagePartition, StageSource,
 };
 use super::stage::{merge_call, program, stage_call, value_call};
+use crate::combine::tasks::{pick, unkeyed};
 use crate::csv::KnownFiles;
 
 /// The default number of outputs that meet in one task of a tree.

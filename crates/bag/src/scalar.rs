@@ -244,7 +244,7 @@ macro_rules! with_scalar {
             ScalarKind::Bool => of_text!(bool),
             ScalarKind::Char => of_text!(char),
             ScalarKind::String => of_text!(String),
-            _ => $crate::bag::scalar::with_number!(kind, $ty => $body, else of_text!(bool)),
+            _ => $crate::scalar::with_number!(kind, $ty => $body, else of_text!(bool)),
         }
     }};
 }

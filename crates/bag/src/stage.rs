@@ -15,14 +15,14 @@ use starling_runtime::task::items::{
 use starling_runtime::task::{Call, Entries, Future, IntoArg, Linked, TaskArgs, TaskDef, inventory};
 use starling_runtime::value::Value;
 
-use super::meet_tasks::firsts;
 use super::places::{Gated, ItemsAtPlaces};
 use super::plan::{BagStep, CsvRange, MergeSpec, Program, StageEnd, StagePartition, StageSource};
 use super::render::render_sink;
 use super::source::Skipped;
 use super::statistics::statistic_sink;
+use crate::combine::tasks::firsts;
 use crate::csv::{ColumnMask, CsvError, fault, open_records};
-use crate::files::intake::Given;
+use starling_files::csv_parse::Given;
 
 /// Runs a program over one partition. `inputs` hold its items if the source says so. If the program splits items by
 /// key, the output is `Parts` of `Buckets`, so that other tasks can take one part each.
@@ -50,7 +50,7 @@ pub(crate) fn merge_call(spec: MergeSpec, inputs: Vec<Future<Buckets>>) -> Call<
 
 // The attribute cannot express the failure causes of these tasks.
 static STAGE: TaskDef = TaskDef {
-    name: concat!(module_path!(), "::stage"),
+    name: "starling_collections::bag::stage::stage",
     signature: "(Share,Program,Vec<Buckets>) -> Buckets",
     version: 1,
     json: None,
@@ -64,7 +64,7 @@ static STAGE: TaskDef = TaskDef {
 };
 
 static VALUE: TaskDef = TaskDef {
-    name: concat!(module_path!(), "::value"),
+    name: "starling_collections::bag::stage::value",
     signature: "(Share,Program,Value) -> Buckets",
     version: 0,
     json: None,
@@ -78,7 +78,7 @@ static VALUE: TaskDef = TaskDef {
 };
 
 static MERGE: TaskDef = TaskDef {
-    name: concat!(module_path!(), "::merge"),
+    name: "starling_collections::bag::stage::merge",
     signature: "(MergeSpec,Vec<Buckets>) -> Buckets",
     version: 0,
     json: None,
@@ -98,7 +98,7 @@ fn value_entries(run: fn(&mut TaskArgs) -> Result<Value, FailureCause>) -> Entri
 }
 
 /// Holds a program with large captures, so that each worker fetches it once and not with each task.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::bag::stage")]
 pub(crate) fn program(program: Program) -> Program {
     program
 }

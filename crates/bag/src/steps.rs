@@ -31,7 +31,7 @@ impl<T: Data> Bag<T> {
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
-    /// # fn lines(counts: starling_collections::Bag<(String, u64)>) -> starling_collections::Bag<String> {
+    /// # fn lines(counts: starling_bag::Bag<(String, u64)>) -> starling_bag::Bag<String> {
     /// counts.starmap(task!(|word: String, count: u64| format!("{word} {count}")))
     /// # }
     /// ```
@@ -44,7 +44,7 @@ impl<T: Data> Bag<T> {
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
-    /// # fn sorted(bag: starling_collections::Bag<u64>) -> starling_collections::Bag<u64> {
+    /// # fn sorted(bag: starling_bag::Bag<u64>) -> starling_bag::Bag<u64> {
     /// bag.map_partitions(task!(|mut items: Vec<u64>| { items.sort_unstable(); items }))
     /// # }
     /// ```

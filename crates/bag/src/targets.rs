@@ -2,7 +2,7 @@
 //!
 //! Readers take all files that a path matches. So after a run only its own files may match. Earlier files that it would
 //! not replace stop it. On nodes' disks the files get their names once all of them are whole (see
-//! [`crate::files::drafts`]). Objects in stores have their names as soon as each is whole.
+//! [`starling_files::drafts`]). Objects in stores have their names as soon as each is whole.
 
 use std::collections::HashSet;
 use std::io;
@@ -10,20 +10,20 @@ use std::path::Path;
 
 use futures::future::{BoxFuture, join_all, try_join_all};
 use serde::{Deserialize, Serialize};
-use starling_actors::{Cluster, CurrentNode};
+use starling_client::{Cluster, CurrentNode};
 use starling_macros::task;
 use starling_runtime::task::items::Buckets;
 use starling_runtime::task::{ClientError, Future};
 
 use super::render::rendered;
 use super::{Bag, BagError};
-use crate::files::drafts::{
+use starling_files::drafts::{
     ByNode, Draft, RunningWrite, WriteCleanup, WriteError, Writes, draft_name, on, publish_all, random, remove_all,
 };
 #[cfg(feature = "object-store")]
-use crate::files::input::remote;
-use crate::files::input::{Compression, ReadError, write_new};
-use crate::files::paths::{absolute, is_url, shown_url};
+use starling_files::input::remote;
+use starling_files::input::{Compression, ReadError, write_new};
+use starling_files::paths::{absolute, is_url, shown_url};
 
 /// A file that a bag was written to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -239,7 +239,7 @@ impl EarlierFiles {
 }
 
 /// The id of this node, and the paths of its files that readers would take together with the new ones.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::bag::targets")]
 fn files_there(targets: Targets) -> Result<(String, Vec<String>), ReadError> {
     let node = CurrentNode::get().map_or_else(String::new, |node| node.node().hex());
     let failed = |source| ReadError::Write { path: targets.folder.clone(), source };
@@ -263,7 +263,7 @@ fn files_there(targets: Targets) -> Result<(String, Vec<String>), ReadError> {
 }
 
 /// The URLs of the objects that readers would take together with the new ones.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::bag::targets")]
 fn objects_there(targets: Targets) -> Result<Vec<String>, ReadError> {
     #[cfg(feature = "object-store")]
     {
@@ -275,7 +275,7 @@ fn objects_there(targets: Targets) -> Result<Vec<String>, ReadError> {
     Err(ReadError::NoFeature { what: format!("writing {}", shown_url(&targets.folder)), feature: "object-store" })
 }
 
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::bag::targets")]
 fn remove_objects(urls: Vec<String>) -> Result<(), ReadError> {
     #[cfg(feature = "object-store")]
     return remote::remove(&urls);
@@ -294,7 +294,7 @@ struct Written {
 }
 
 /// Writes the rendered content of a partition.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::bag::targets")]
 fn write_one(output: &Buckets, path: String, write: u64) -> Result<Written, ReadError> {
     let format = |message| ReadError::Format { path: path.clone(), format: "a partition's file", message };
     let (items, bytes) = rendered(output).map_err(format)?;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use starling_actors::{Cluster, LocalOptions};
+use starling_client::{Cluster, LocalOptions};
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::ids::{JobId, TaskId};
 use starling_runtime::task::ClientError;

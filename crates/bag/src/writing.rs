@@ -9,8 +9,8 @@ use super::render::{EncodedItem, OutputFormat, Rendering};
 use super::run::Retries;
 use super::targets::{Targets, WrittenFile};
 use super::{Bag, BagError, Json};
-use crate::files::drafts::WriteError;
-use crate::files::input::{Compression, ReadError};
+use starling_files::drafts::WriteError;
+use starling_files::input::{Compression, ReadError};
 
 /// The number of times that all partitions are computed and written, if files are lost with their nodes before they get
 /// their names.
@@ -43,8 +43,8 @@ impl Bag<String> {
     /// write.
     ///
     /// ```no_run
-    /// # use starling_collections::Bag;
-    /// # async fn run(lines: Bag<String>) -> Result<(), starling_collections::BagError> {
+    /// # use starling_bag::Bag;
+    /// # async fn run(lines: Bag<String>) -> Result<(), starling_bag::BagError> {
     /// let files = lines.to_text_files("out/*.txt.gz", Default::default()).await?;
     /// # Ok(())
     /// # }
@@ -60,8 +60,8 @@ impl<T> Bag<T> {
     /// are more of them. Files that no bag wrote stay.
     ///
     /// ```no_run
-    /// # use starling_collections::Bag;
-    /// # async fn run(lines: Bag<String>) -> Result<(), starling_collections::BagError> {
+    /// # use starling_bag::Bag;
+    /// # async fn run(lines: Bag<String>) -> Result<(), starling_bag::BagError> {
     /// lines.replace_files().to_text_files("out/*.txt", Default::default()).await?;
     /// # Ok(())
     /// # }
@@ -79,7 +79,7 @@ impl<T: Data> Bag<T> {
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
-    /// # async fn run(lengths: starling_collections::Bag<u64>) -> Result<(), starling_collections::BagError> {
+    /// # async fn run(lengths: starling_bag::Bag<u64>) -> Result<(), starling_bag::BagError> {
     /// let kept = lengths.persist().await?;
     /// kept.map(task!(|length: u64| length)).to_json_lines("out/*.jsonl", Default::default()).await?;
     /// # Ok(())

@@ -289,17 +289,16 @@ mod tests {
 
     use clap::Parser;
 
-    use crate as starling;
-    use crate::cli::FAILURE;
+    use crate::FAILURE;
 
     use super::*;
 
-    #[crate::task(crate = starling)]
+    #[starling_macros::task(crate = starling_runtime)]
     fn doubled(n: u64) -> u64 {
         2 * n
     }
 
-    const DOUBLED: &str = "starling::cli::jobs::tests::doubled";
+    const DOUBLED: &str = "starling_cli::jobs::tests::doubled";
 
     /// A cluster with these jobs, of which job 7 is detached and has `done` of its 2 results.
     #[derive(Default)]

@@ -8,9 +8,9 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use starling_actors::{ActorsError, ClusterError, NodeError};
-use starling_collections::files::FilesError;
 use starling_core::ids::{JobId, TaskId};
 use starling_core::record::ReadError;
+use starling_files::FilesError;
 use starling_runtime::secret::{SecretError, take_from_environment};
 use starling_runtime::store::MemoryConfigError;
 use starling_runtime::task::{ClientError, JsonCallError, JsonResultError};
@@ -358,6 +358,8 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
     };
     log::init(cli.command.as_ref().map_or(LOG_OF_NODE, NodeCommand::log), cli.launch.log_format);
+    #[cfg(feature = "frame")]
+    starling_pyhost::answer_queries_with(sql::python::rows);
     let outcome = match cli.command {
         None => launch::launch(&cli.launch, &cli.node, &matches, &args),
         Some(NodeCommand::Explain(options)) => ask::explain(&options),

@@ -34,7 +34,7 @@ impl LogFormat {
 }
 
 /// Lets the command's own messages into a log in JSON, whatever `STARLING_LOG` says. Texts are printed in any case.
-const OWN_MESSAGES: &str = "starling::cli::log=info";
+const OWN_MESSAGES: &str = "starling_cli::log=info";
 
 /// The importance of a message, which its first word tells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +44,26 @@ enum Importance {
     Info,
 }
 
+/// Targets of the log that stand for other crates, too.
+const PARTS: [(&str, &[&str]); 3] = [
+    ("starling_actors", &["starling_client", "starling_link"]),
+    ("starling_collections", &["starling_bag", "starling_files", "starling_frame"]),
+    ("starling::cli", &["starling_cli"]),
+];
+
+/// Repeats the directives of a filter for the [`PARTS`] of their targets. The repetitions come first, so that a directive
+/// for a part itself overrides them.
+fn with_parts(filter: &str) -> String {
+    let mut directives = Vec::new();
+    for directive in filter.split(',') {
+        let (target, level) = directive.split_at(directive.find('=').unwrap_or(directive.len()));
+        let parts = PARTS.iter().filter(|(whole, _)| *whole == target).flat_map(|(_, parts)| *parts);
+        directives.extend(parts.map(|part| format!("{part}{level}")));
+    }
+    directives.push(filter.to_owned());
+    directives.join(",")
+}
+
 /// Logs to standard error, in the `given` form or that of the environment. `STARLING_LOG` chooses the content, as
 /// `RUST_LOG` does elsewhere.
 pub(super) fn init(default: &str, given: Option<LogFormat>) {
@@ -51,7 +71,8 @@ pub(super) fn init(default: &str, given: Option<LogFormat>) {
         // A program that runs several commands keeps the first form, as it keeps the first log.
         let _ = FORMAT.set(format);
     }
-    let filter = EnvFilter::try_from_env("STARLING_LOG").unwrap_or_else(|_| EnvFilter::new(default));
+    let chosen = std::env::var("STARLING_LOG").ok().and_then(|chosen| EnvFilter::try_new(with_parts(&chosen)).ok());
+    let filter = chosen.unwrap_or_else(|| EnvFilter::new(with_parts(default)));
     let log = tracing_subscriber::fmt().with_writer(|| StderrAside).with_target(false);
     // The program may have set up a logger of its own.
     let _ = if is_json() {
@@ -144,6 +165,14 @@ mod tests {
     #[test]
     fn other_messages_are_for_information() {
         assert_eq!(importance("node 7 is ready"), (Importance::Info, "node 7 is ready"));
+    }
+
+    #[test]
+    fn a_target_stands_for_its_parts_unless_they_have_a_level_of_their_own() {
+        let filter = with_parts("warn,starling_actors=debug,starling_link=off");
+        assert_eq!(filter, "starling_client=debug,starling_link=debug,warn,starling_actors=debug,starling_link=off");
+        let read = EnvFilter::try_new(filter).unwrap().to_string();
+        assert!(read.contains("starling_link=off") && !read.contains("starling_link=debug"), "{read}");
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Parsers for the values of options.
 
 use starling_actors::RecordConfig;
-use starling_collections::files::Targets;
 use starling_core::ids::{JobId, TaskId};
 use starling_core::spec::{Amount, NAME_BYTES_MAX, REQUIREMENTS_MAX, Resources};
+use starling_files::Targets;
 use starling_runtime::mesh::{Multiaddr, parse_addr};
 
 use super::CliError;

@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
-use starling_collections::files::CopyProgress;
+use starling_files::CopyProgress;
 use starling_runtime::task::Future;
 use starling_runtime::value::Value;
 use tokio::task::JoinSet;
@@ -171,11 +171,9 @@ mod tests {
     use starling_actors::Cluster;
     use starling_runtime::task::Call;
 
-    use crate as starling;
-
     use super::*;
 
-    #[crate::task(crate = starling)]
+    #[starling_macros::task(crate = starling_runtime)]
     fn counted(is_good: bool) -> Result<(), String> {
         if is_good { Ok(()) } else { Err("it is not good".to_owned()) }
     }

@@ -92,12 +92,11 @@ mod tests {
     use starling_runtime::task::ClientError;
     use tokio::sync::Notify;
 
-    use crate as starling;
-    use crate::cli::{Cli, NodeCommand, USAGE};
+    use crate::{Cli, NodeCommand, USAGE};
 
     use super::*;
 
-    #[crate::task(crate = starling)]
+    #[starling_macros::task(crate = starling_runtime)]
     fn lengths(texts: &[String], times: usize) -> Result<Vec<usize>, String> {
         if times == 0 {
             return Err("no times are none".to_owned());
@@ -109,7 +108,7 @@ mod tests {
     static MAY_END: (Mutex<bool>, Condvar) = (Mutex::new(false), Condvar::new());
 
     /// Notifies the test when it starts, and runs until the test lets it end.
-    #[crate::task(crate = starling)]
+    #[starling_macros::task(crate = starling_runtime)]
     fn long() {
         BEGUN.notify_one();
         let may_end = MAY_END.0.lock().unwrap();
@@ -141,9 +140,9 @@ mod tests {
     #[test]
     fn a_wrong_name_or_argument_is_a_wrong_use_and_told_before_a_cluster_is_looked_for() {
         for (args, told) in [
-            (["lenghts", "[]"], "did you mean starling::cli::submit::tests::lengths?"),
+            (["lenghts", "[]"], "did you mean starling_cli::submit::tests::lengths?"),
             (["lengths", "[]"], "takes 2 arguments, not 0"),
-            (["lengths", r#"[["a"], -1]"#], "argument 2 of starling::cli::submit::tests::lengths("),
+            (["lengths", r#"[["a"], -1]"#], "argument 2 of starling_cli::submit::tests::lengths("),
             (["lengths", "{}"], "are no array in JSON"),
         ] {
             let error = submit(&options(&args)).unwrap_err();
@@ -163,7 +162,7 @@ mod tests {
         match run(&cluster, call("[[], 0]"), pending()).await {
             Err(CliError::Client(error)) => {
                 let ClientError::Failed(failure) = *error else { panic!("not a failure: {error}") };
-                assert_eq!(failure.name, "starling::cli::submit::tests::lengths");
+                assert_eq!(failure.name, "starling_cli::submit::tests::lengths");
                 let cause = FailureCause::Error { message: "no times are none".to_owned(), sources: Vec::new() };
                 assert_eq!(failure.cause, cause);
             }

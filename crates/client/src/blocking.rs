@@ -19,9 +19,9 @@ use starling_runtime::task::{Call, ClientError, Delayed, Future, Graph, IntoCall
 use starling_runtime::value::Data;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use crate::client::cluster::{Cluster as AsyncCluster, ConnectOptions, Detached};
-use crate::client::cluster_error::ClusterError;
-use crate::embedded::LocalOptions;
+use crate::cluster::{Cluster as AsyncCluster, ConnectOptions, Detached};
+use crate::cluster_error::ClusterError;
+use crate::embed::{Embed, LocalOptions};
 
 /// The longest time for leaving the cluster when the last handle is dropped.
 const LEAVE: Duration = Duration::from_secs(5);
@@ -55,9 +55,9 @@ pub enum BlockingError {
 ///
 /// ```no_run
 /// # use starling_runtime::task::Call;
-/// use starling_actors::blocking::Cluster;
+/// use starling_client::blocking::Cluster;
 ///
-/// # fn run(square: fn(i64) -> Call<i64>) -> Result<(), starling_actors::blocking::BlockingError> {
+/// # fn run(square: fn(i64) -> Call<i64>) -> Result<(), starling_client::blocking::BlockingError> {
 /// let cluster = Cluster::local(2)?;
 /// let squares = cluster.map((0..10).map(square));
 /// println!("{:?}", cluster.gather(&squares)?);
@@ -105,12 +105,18 @@ fn wait_for(runtime: &Runtime, future: LocalBoxFuture<'_, ()>) {
 impl Cluster {
     /// As [`local`](AsyncCluster::local): starts a cluster inside this process, one scheduler node and `workers` worker
     /// nodes.
-    pub fn local(workers: usize) -> Result<Cluster, BlockingError> {
+    pub fn local<N>(workers: usize) -> Result<Cluster, BlockingError>
+    where
+        AsyncCluster: Embed<N>,
+    {
         Cluster::local_with(LocalOptions::new(workers))
     }
 
     /// As [`Cluster::local`], with options.
-    pub fn local_with(options: LocalOptions) -> Result<Cluster, BlockingError> {
+    pub fn local_with<N>(options: LocalOptions) -> Result<Cluster, BlockingError>
+    where
+        AsyncCluster: Embed<N>,
+    {
         Cluster::start(AsyncCluster::local_with(options))
     }
 
@@ -140,7 +146,7 @@ impl Cluster {
     /// the blocking client lacks.
     ///
     /// ```no_run
-    /// # use starling_actors::blocking::{BlockingError, Cluster};
+    /// # use starling_client::blocking::{BlockingError, Cluster};
     /// # fn run(cluster: Cluster) -> Result<(), BlockingError> {
     /// let moved = cluster.run(|cluster| async move { cluster.retire_workers(["worker-1"]).await })??;
     /// # Ok(())
@@ -248,7 +254,7 @@ impl Cluster {
     ///
     /// ```no_run
     /// # use starling_runtime::task::Call;
-    /// # use starling_actors::blocking::{BlockingError, Cluster};
+    /// # use starling_client::blocking::{BlockingError, Cluster};
     /// # fn run(cluster: Cluster, calls: Vec<Call<i64>>) -> Result<(), BlockingError> {
     /// for (number, result) in cluster.as_completed(cluster.map(calls)) {
     ///     println!("call {number} gave {}", result?);

@@ -4,8 +4,8 @@ use starling_runtime::mesh::MeshError;
 use starling_runtime::secret::SecretError;
 use starling_runtime::task::ClientError;
 
-use crate::link::LinkRefusal;
-use crate::node_config::NodeError;
+use crate::node_error::NodeError;
+use starling_link::LinkRefusal;
 
 /// The reasons why a cluster could not be started or connected to. Nothing of the attempt is left running.
 #[derive(Debug, thiserror::Error)]

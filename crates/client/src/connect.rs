@@ -15,8 +15,8 @@ use tokio::time::timeout;
 
 use super::cluster_error::ClusterError;
 use super::job::{Connection, EmbeddedNodes, JobClient};
-use crate::background::spawn;
-use crate::link::{
+use starling_link::background::spawn;
+use starling_link::{
     DirectoryLink, Hello, LeaderRoute, Leaders, LinkRefusal, MessageReceiver, Welcome, frame_with, remote_actors,
     why_nobody_leads,
 };
@@ -275,7 +275,7 @@ async fn listen(mesh: Mesh, mut events: mpsc::Receiver<MeshEvent>, leaders: Lead
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::cluster::{Cluster, ConnectOptions};
+    use crate::cluster::{Cluster, ConnectOptions};
 
     #[tokio::test]
     async fn no_address_is_no_cluster() {

@@ -1,19 +1,38 @@
-//! The client of a cluster.
+//! The client of a cluster. [`Cluster`] is its handle, and [`blocking::Cluster`] the same without async.
 //!
-//! - `cluster`: the handle that programs have. `coordination`, `report` and `spawning` add methods to it.
+//! - `cluster`: the handle. `coordination`, `embed`, `report` and `spawning` add methods to it.
 //! - `job`: the submitted tasks with their outcomes. `connect`: the link to the scheduler.
 //! - `node_client`: the client that the tasks and actors of a node share.
 //!
-//! Nodes have clients, but clients know nothing of nodes. This folder imports only `background`, `link` and
-//! `node_config`.
+//! Nodes have clients, but clients know nothing of nodes. Hidden items are for Starling's own crates.
 
-pub(crate) mod cluster;
-pub(crate) mod cluster_error;
-pub(crate) mod connect;
+pub mod blocking;
+mod cluster;
+mod cluster_error;
+mod connect;
 pub mod coordination;
-pub(crate) mod job;
+#[doc(hidden)]
+pub mod embed;
+mod job;
 mod locked;
-pub(crate) mod no_outputs;
-pub(crate) mod node_client;
-pub(crate) mod report;
-pub(crate) mod spawning;
+mod node_client;
+mod node_error;
+mod report;
+mod spawning;
+
+pub use cluster::{
+    Cluster, ConnectOptions, Detached, ProfileError, ScatterOptions, SchedulerInfo, Scope, TaskRecording, TaskStream,
+    WeakCluster,
+};
+pub use cluster_error::ClusterError;
+pub use embed::{LocalOptions, ProcessesError};
+#[doc(hidden)]
+pub use job::{EndListener, TaskEnd};
+pub use node_client::CurrentNode;
+#[doc(hidden)]
+pub use node_client::NodeClient;
+pub use node_error::{DataError, NodeError};
+pub use report::ReportError;
+pub use spawning::{ActorEnv, ActorsError, BoxError, RemoteActor, Snapshot, SpawnError, Spawning};
+#[doc(hidden)]
+pub use spawning::{list_actors, stop_actor};

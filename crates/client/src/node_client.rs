@@ -15,8 +15,8 @@ use super::cluster::Cluster;
 use super::cluster_error::ClusterError;
 use super::connect::{MeshHold, PATIENCE, open};
 use super::job::JobClient;
-use crate::background::spawn_on;
-use crate::link::Leaders;
+use starling_link::Leaders;
+use starling_link::background::spawn_on;
 
 /// The client that the tasks and actors of a node share. It connects when it is used for the first time.
 pub(crate) struct NodeClient {
@@ -149,7 +149,7 @@ impl Cluster {
     /// the tasks that it waits for. Any other way to wait may leave no slot for them.
     ///
     /// ```
-    /// use starling_actors::{Cluster, ClusterError};
+    /// use starling_client::{Cluster, ClusterError};
     /// assert!(matches!(Cluster::current(), Err(ClusterError::NotInTask)));
     /// ```
     ///

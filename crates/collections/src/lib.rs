@@ -1,15 +1,10 @@
-//! Bags, data frames and files, spread over a cluster.
-//!
-//! Each collection turns into tasks, which it submits through the public client, `starling_actors::Cluster`. This crate
-//! does not know the actor runtime or the mesh.
+//! Bags, data frames and files under one name. The code is in the crates that this one re-exports.
 
-pub mod bag;
-pub mod csv;
-pub mod files;
+pub use starling_bag as bag;
+pub use starling_bag::{Bag, BagError, csv, stackexchange};
+pub use starling_files as files;
+pub use starling_files::input;
 #[cfg(feature = "frame")]
-pub mod frame;
-mod room;
-pub mod stackexchange;
-
-pub use bag::{Bag, BagError};
-pub use files::input;
+pub use starling_frame as frame;
+#[cfg(feature = "frame")]
+pub use starling_frame::{functions, row};

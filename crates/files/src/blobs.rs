@@ -10,8 +10,8 @@ use std::path::Path;
 use bytes::Bytes;
 use starling_runtime::whole_file;
 
+use super::csv_parse::CsvError;
 use super::input::{ReadError, remote};
-use super::intake::CsvError;
 use super::paths::{is_url, shown_url};
 
 fn unread(name: &str) -> impl FnOnce(io::Error) -> ReadError {
@@ -130,8 +130,8 @@ pub fn remove_folder(folder: &str) -> Result<(), ReadError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files::input::set_environment;
-    use crate::files::stores::server::{KEY, Server};
+    use crate::input::set_environment;
+    use crate::stores::server::{KEY, Server};
 
     #[test]
     fn files_come_and_go_with_their_folders() {

@@ -19,7 +19,7 @@ use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use futures::future::{join_all, try_join_all};
-use starling_actors::{Cluster, CurrentNode};
+use starling_client::{Cluster, CurrentNode};
 use starling_macros::task;
 use starling_runtime::task::{Call, ClientError};
 use starling_runtime::whole_file::sync_directory;
@@ -173,7 +173,7 @@ impl Drop for RunningWrite {
 }
 
 /// Gives files their names. Returns the number of files that were not found.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::files::drafts")]
 fn publish(files: Vec<(String, String)>, are_new: bool) -> Result<u32, WriteError> {
     let mut lost = 0;
     let mut directories = BTreeSet::new();
@@ -198,7 +198,7 @@ fn publish(files: Vec<(String, String)>, are_new: bool) -> Result<u32, WriteErro
 
 /// Ends a write on this node. Stops its tasks and removes its files from the directory. After a successful write
 /// (`is_good`) the files with final names stay.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::files::drafts")]
 fn finish(write: u64, directory: Option<String>, is_good: bool) -> Result<(), WriteError> {
     if let Some(node) = CurrentNode::get() {
         Writes::of(&node).end(write);
@@ -234,7 +234,7 @@ pub(crate) fn is_of(name: &str, write: u64, only_drafts: bool) -> bool {
 }
 
 /// Removes files, if they still exist.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::files::drafts")]
 fn remove_files(paths: Vec<String>) -> Result<(), WriteError> {
     paths.iter().try_for_each(|path| remove(Path::new(path)))
 }

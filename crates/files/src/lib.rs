@@ -2,7 +2,7 @@
 //!
 //! - [`input`] finds and opens files on disks and in stores, and unpacks them.
 //! - `stores` reaches `http://`, `https://`, `s3://` and `hdfs://`.
-//! - `intake` detects the dialect of CSV files and finds their fields.
+//! - `csv_parse` detects the dialect of CSV files and finds their fields.
 //!
 //! The other modules handle files on the workers' disks. The client has only paths. [`list`] asks each worker for its
 //! files under a path and merges the answers. [`put`] and [`get`] copy files over the mesh, in pieces and with a
@@ -11,31 +11,43 @@
 //!
 //! Only copying compares the content of files. Elsewhere two copies are the same if their sizes are. Their times may
 //! differ, since many tools copy files without them.
+//!
+//! Hidden items are for Starling's own crates.
 
 #[cfg(feature = "object-store")]
 #[doc(hidden)]
 pub mod blobs;
-pub(crate) mod drafts;
+#[doc(hidden)]
+pub mod csv_parse;
+#[doc(hidden)]
+pub mod drafts;
 mod error;
 pub mod input;
-pub(crate) mod intake;
 mod listing;
 mod mesh;
-pub(crate) mod paths;
+#[doc(hidden)]
+pub mod paths;
 #[doc(hidden)]
 pub mod plain;
 mod progress;
 mod read;
-pub(crate) mod scratch;
-pub(crate) mod stamp;
+#[doc(hidden)]
+pub mod scratch;
+#[doc(hidden)]
+pub mod stamp;
 #[cfg(feature = "object-store")]
-pub(crate) mod stores;
+#[doc(hidden)]
+pub mod stores;
 mod tasks;
 mod transfer;
 mod write;
 
 #[cfg(test)]
 mod tests;
+
+// `Cluster::local` needs the nodes of this crate.
+#[cfg(test)]
+use starling_actors as _;
 
 pub use error::FilesError;
 pub use listing::{Copy, FileEntry, Found, Listing, MeshFile};

@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 use futures::future::{BoxFuture, try_join_all};
 use futures::{StreamExt, TryStreamExt, stream};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_core::ids::NodeId;
 use starling_runtime::task::{Call, ClientError};
 

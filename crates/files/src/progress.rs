@@ -37,7 +37,7 @@ impl CopyProgress {
 
 #[cfg(test)]
 mod tests {
-    use starling_actors::Cluster;
+    use starling_client::Cluster;
 
     use super::super::{GetOptions, PutOptions, Targets, get_counted, put_counted};
     use super::CopyProgress;

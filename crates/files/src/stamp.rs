@@ -10,7 +10,7 @@ use std::time::UNIX_EPOCH;
 use serde::{Deserialize, Serialize};
 use starling_runtime::executor::stop_if_cancelled;
 
-use super::intake::CsvError;
+use super::csv_parse::CsvError;
 use super::scratch::{self, READ_BYTES};
 
 /// The identity of a file at the time when it was found. Reading it fails if its size or its time of change is another

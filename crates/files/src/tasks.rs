@@ -1,7 +1,7 @@
 //! Tasks that handle a node's files for a client. Each is meant for one node. If that has left and another one runs the
 //! task, the result says so.
 
-use starling_actors::CurrentNode;
+use starling_client::CurrentNode;
 use starling_core::ids::NodeId;
 use starling_macros::task;
 use starling_runtime::value::Buffer;
@@ -12,7 +12,7 @@ use super::read;
 use super::write::{self, Begun};
 
 /// The id of the node that runs this, and its files under `path`.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::files::tasks")]
 pub(super) fn find(path: &str) -> Result<(Option<NodeId>, Found), FilesError> {
     Ok((CurrentNode::get().map(|node| node.node()), read::find(path)?))
 }
@@ -25,7 +25,7 @@ fn check_node(wanted: NodeId) -> Result<(), FilesError> {
 }
 
 /// The bytes `start..end` of a file; `None` if the file has changed since it was found.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::files::tasks")]
 pub(super) fn read_range(node: NodeId, file: &FileEntry, start: u64, end: u64) -> Result<Option<Buffer>, FilesError> {
     check_node(node)?;
     let Some(open) = read::open_same(file)? else { return Ok(None) };
@@ -35,7 +35,7 @@ pub(super) fn read_range(node: NodeId, file: &FileEntry, start: u64, end: u64) -
 }
 
 /// The SHA-256 of a file; `None` if the file has changed since it was found.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::files::tasks")]
 pub(super) fn digest(node: NodeId, file: &FileEntry) -> Result<Option<[u8; 32]>, FilesError> {
     check_node(node)?;
     let Some(open) = read::open_same(file)? else { return Ok(None) };
@@ -43,7 +43,7 @@ pub(super) fn digest(node: NodeId, file: &FileEntry) -> Result<Option<[u8; 32]>,
 }
 
 /// Prepares the node for a file of `size` bytes.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::files::tasks")]
 pub(super) fn put_begin(
     node: NodeId,
     path: &str,
@@ -57,21 +57,21 @@ pub(super) fn put_begin(
 }
 
 /// Writes a piece of the file.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::files::tasks")]
 pub(super) fn put_piece(node: NodeId, path: &str, transfer: u64, at: u64, bytes: &Buffer) -> Result<(), FilesError> {
     check_node(node)?;
     write::piece(path, transfer, at, bytes)
 }
 
 /// Checks the file's SHA-256 and gives the file its name. Returns false if the SHA-256 is wrong.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::files::tasks")]
 pub(super) fn put_end(node: NodeId, path: &str, transfer: u64, sent: [u8; 32], time: u64) -> Result<bool, FilesError> {
     check_node(node)?;
     write::end(path, transfer, sent, time)
 }
 
 /// Removes the pieces that have arrived.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::files::tasks")]
 pub(super) fn put_abort(node: NodeId, path: &str, transfer: u64) -> Result<(), FilesError> {
     check_node(node)?;
     write::abort(path, transfer);

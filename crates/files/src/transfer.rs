@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use futures::future::{join_all, try_join_all};
 use futures::{StreamExt, TryStreamExt, stream};
 use sha2::{Digest, Sha256};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_core::ids::NodeId;
 use starling_runtime::value::Buffer;
 

@@ -27,7 +27,7 @@ use futures::future::{Either, select};
 use futures::{Stream, StreamExt};
 use starling_runtime::executor::Cancellation;
 
-use super::tight::owned::owned;
+use super::low_memory::owned::owned;
 
 /// Wraps all operators of a plan, so that they stop when the current task is cancelled.
 pub(super) fn watched(plan: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {

@@ -10,7 +10,7 @@ use datafusion::error::{DataFusionError, Result};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 
-use crate::files::input::{self, Compression, ReadError};
+use starling_files::input::{self, Compression, ReadError};
 
 fn compression_of(file_type: FileCompressionType) -> Compression {
     match file_type.get_variant() {

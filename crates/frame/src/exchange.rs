@@ -15,8 +15,8 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Pla
 use futures::stream;
 use starling_runtime::parts::Parts;
 
-use super::batches::Batches;
 use super::plan_methods::unchanging;
+use starling_frame_common::batches::Batches;
 
 /// The way in which the partitions of an [`ExchangeSourceExec`] are put together from a stage's outputs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

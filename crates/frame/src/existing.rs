@@ -30,7 +30,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
-use starling_actors::{Cluster, WeakCluster};
+use starling_client::{Cluster, WeakCluster};
 use starling_macros::task;
 
 use super::mesh_exec::MeshSession;
@@ -38,8 +38,8 @@ use super::node;
 use super::plan_methods::one_input;
 use super::tables::{FileKind, TableFormat};
 use super::write::with_config;
-use crate::files::drafts::{ByNode, remove_all};
-use crate::files::{self, FilesError};
+use starling_files::drafts::{ByNode, remove_all};
+use starling_files::{self, FilesError};
 
 /// The name of the option of `COPY`.
 const OPTION: &str = "existing_files";
@@ -77,7 +77,7 @@ pub trait WriteExt {
     /// directory. By default the write fails.
     ///
     /// ```no_run
-    /// # use starling_collections::frame::{ExistingFiles, FrameError, Frames, WriteExt};
+    /// # use starling_frame::{ExistingFiles, FrameError, Frames, WriteExt};
     /// # use datafusion::dataframe::DataFrameWriteOptions;
     /// # async fn run(frames: Frames) -> Result<(), FrameError> {
     /// let totals = frames.sql("SELECT * FROM totals").await?;
@@ -205,7 +205,7 @@ async fn remove_from(store: &Arc<dyn ObjectStore>, objects: &[Path]) -> Result<(
     Ok(())
 }
 
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::frame::existing")]
 fn objects_below(store: String, prefix: String) -> Result<Vec<String>> {
     let store = node::environment()?.object_store(ObjectStoreUrl::parse(store)?)?;
     let prefix = Path::parse(prefix)?;
@@ -213,7 +213,7 @@ fn objects_below(store: String, prefix: String) -> Result<Vec<String>> {
     Ok(found.iter().map(Path::to_string).collect())
 }
 
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::frame::existing")]
 fn remove_objects(store: String, paths: Vec<String>) -> Result<()> {
     let store = node::environment()?.object_store(ObjectStoreUrl::parse(store)?)?;
     let paths = paths.iter().map(|path| Ok(Path::parse(path)?)).collect::<Result<Vec<_>>>()?;

@@ -73,9 +73,9 @@ pub(super) fn node_context(config: SessionConfig, runtime: Arc<RuntimeEnv>) -> R
 /// use std::sync::Arc;
 /// use datafusion::arrow::datatypes::DataType;
 /// use datafusion::logical_expr::{ColumnarValue, Volatility, create_udf};
-/// # use starling_collections::frame::datafusion;
+/// # use starling_frame::datafusion;
 ///
-/// starling_collections::functions!(|registry| {
+/// starling_frame::functions!(|registry| {
 ///     let same = Arc::new(|args: &[ColumnarValue]| Ok(args[0].clone()));
 ///     let udf = create_udf("same", vec![DataType::Int64], DataType::Int64, Volatility::Immutable, same);
 ///     registry.register_udf(Arc::new(udf))?;
@@ -86,8 +86,8 @@ pub(super) fn node_context(config: SessionConfig, runtime: Arc<RuntimeEnv>) -> R
 macro_rules! functions {
     ($register:expr) => {
         const _: () = {
-            use $crate::frame::__inventory as inventory;
-            inventory::submit! { $crate::frame::LinkedFunctions($register) }
+            use $crate::__inventory as inventory;
+            inventory::submit! { $crate::LinkedFunctions($register) }
         };
     };
 }

@@ -150,7 +150,7 @@ fn name_of_files(mut paths: impl Iterator<Item = String>) -> String {
 #[cfg(test)]
 mod tests {
     use datafusion::prelude::SessionContext;
-    use starling_actors::{Cluster, Scope};
+    use starling_client::{Cluster, Scope};
 
     use super::super::{FrameExt, TableSource};
     use super::*;

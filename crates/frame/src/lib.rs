@@ -11,21 +11,21 @@
 //!
 //! Tasks write files too (`write`). The client gives them their names when all are complete (`write_exec`), and
 //! protects existing files (`existing`). CSV, JSON and most Parquet files have readers of their own (`csv`, `json`,
-//! `sieve`). Joins are ordered by guesses of their rows (`estimate`), and tell scans their keys (`keys`).
+//! `parquet_scan`). Joins are ordered by guesses of their rows (`estimate`), and tell scans their keys (`keys`).
 //!
 //! A task's inputs are the outputs of other stages' tasks, which a leaf of its plan reads (`exchange`). They lie in the
 //! store of the worker that made them, are spilled when memory is short, and are computed again if the worker is lost.
 //! Each reader fetches only its part.
 
-mod batches;
+mod cancellation;
 mod casts;
 mod cells;
 mod codec;
 mod converter;
 pub mod csv;
 mod cut;
+mod decompress;
 mod deep;
-mod error;
 mod estimate;
 mod exchange;
 mod existing;
@@ -37,7 +37,7 @@ mod idle_filters;
 mod json;
 mod keys;
 mod labels;
-mod left_out;
+mod low_memory;
 mod memory;
 mod mesh_exec;
 mod messages;
@@ -46,7 +46,7 @@ mod movable;
 mod node;
 #[doc(hidden)]
 pub mod outputs;
-mod packed;
+mod parquet_scan;
 mod persist;
 mod plan_methods;
 mod planner;
@@ -55,27 +55,27 @@ mod progress;
 mod repeatable;
 mod row;
 mod rows;
-mod rows_error;
 mod scan;
 mod session;
 mod shown;
-mod sieve;
 mod single;
 mod sink;
+mod skipped_rows;
 mod slice;
 mod stage;
 mod statement;
 mod stored;
 mod tables;
-mod tight;
 mod utf8;
 mod values;
-mod watched;
 mod write;
 mod write_exec;
 
+// `Cluster::local` needs the nodes of this crate.
+#[cfg(test)]
+use starling_actors as _;
+
 pub use csv::OnBadRow;
-pub use error::FrameError;
 pub use existing::{ExistingFiles, WriteExt};
 pub use functions::LinkedFunctions;
 pub use json::JsonTableError;
@@ -83,11 +83,9 @@ pub use persist::Persist;
 pub use progress::{QueryProgress, StageProgress};
 pub use row::{Cell, FromCell, Row, RowError, Unit};
 pub use rows::{ColumnItem, RowsExt};
-pub use rows_error::RowsError;
 pub use session::{FrameExt, Frames};
+pub use starling_frame_common::{FrameError, RowsError};
 pub use tables::{TableError, TableFormat, TableOptions, TableSource};
-
-pub use crate::row;
 
 /// The version of DataFusion that sessions use.
 pub use datafusion;

@@ -16,8 +16,8 @@ use futures::{Stream, stream};
 use starling_runtime::store::{MemoryConfig, ScratchFile, Store};
 
 use super::files;
+use super::low_memory::merge_join::is_exhausted;
 use super::pool::OperatorPool;
-use super::tight::merge_join::is_exhausted;
 
 /// The fraction of a node's memory limit for its operators. The rest is for outputs.
 const OPERATORS_FRACTION: f64 = 0.4;

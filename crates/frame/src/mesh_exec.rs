@@ -18,7 +18,7 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Exe
 use datafusion::prelude::SessionConfig;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt, stream};
-use starling_actors::{Cluster, WeakCluster};
+use starling_client::{Cluster, WeakCluster};
 use starling_core::ids::NodeId;
 use starling_macros::task;
 use starling_runtime::parts::Parts;
@@ -27,7 +27,6 @@ use starling_runtime::value::Buffer;
 use tokio::sync::{OnceCell, watch};
 use tokio::task::JoinHandle;
 
-use super::batches::Batches;
 use super::csv::CsvScanExec;
 use super::cut::cut;
 use super::exchange::{ExchangeRead, ExchangeSourceExec};
@@ -36,16 +35,17 @@ use super::files::MeshFiles;
 use super::functions::node_context;
 use super::json::JsonRows;
 use super::labels::{QueryTitle, label_of};
-use super::left_out::SkippedRows;
 use super::metrics::StageMetrics;
 use super::plan_methods::unchanging;
 use super::progress::{QueryProgress, StageProgress};
 use super::scan::config_of;
 use super::shown;
+use super::skipped_rows::SkippedRows;
 use super::slice::{leaves, slice_leaf};
 use super::stage::{ExchangeInputs, StageCall, stage};
 use super::statement::{PlanStages, QueryStage, StageOutputs, Statement};
 use super::write::WriteTask;
+use starling_frame_common::batches::Batches;
 
 /// The largest total size of a plan's copies in the arguments of a stage's tasks. Beyond it the plan is sent once, and
 /// each worker fetches it.
@@ -415,13 +415,13 @@ fn skips_bad_rows(plan: &Arc<dyn ExecutionPlan>) -> bool {
 }
 
 /// Keeps a stage's plan as an output, which the tasks fetch.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::frame::mesh_exec")]
 fn hold_plan(plan: Buffer) -> Buffer {
     plan
 }
 
 /// Adds up the metrics of a stage's tasks. They are part `part` of the tasks' outputs.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::frame::mesh_exec")]
 fn gather_metrics(outputs: Vec<Arc<Parts>>, part: u32) -> Result<StageMetrics> {
     let mut all = StageMetrics::default();
     for output in outputs {

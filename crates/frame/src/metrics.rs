@@ -9,8 +9,8 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::metrics::{Count, Gauge, Metric, MetricValue, MetricsSet, Time};
 use serde::{Deserialize, Serialize};
 
-use super::batches::Batches;
-use super::left_out::is_of_file;
+use super::skipped_rows::is_of_file;
+use starling_frame_common::batches::Batches;
 
 /// The metrics of one task, or the sum of several.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

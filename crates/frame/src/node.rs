@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::runtime_env::RuntimeEnv;
-use starling_actors::CurrentNode;
+use starling_client::CurrentNode;
 
 use super::memory::FrameNode;
 

@@ -3,18 +3,35 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::SchemaRef;
-use datafusion::arrow::record_batch::RecordBatch;
 use datafusion::prelude::DataFrame;
-use starling_actors::Cluster;
+use futures::future::BoxFuture;
+use starling_client::Cluster;
+pub use starling_frame_common::outputs::{batches, output_of};
+use starling_frame_common::{FrameError, Partitions, QueryEngine};
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
-use super::batches::Batches;
-use super::error::FrameError;
-use super::rows::{self, batches_in};
-use super::rows_error::RowsError;
+use super::rows;
 use super::session::Frames;
 use super::stored::StoredTable;
+
+impl QueryEngine<Frames> for Cluster {
+    type Frame = DataFrame;
+
+    fn select_columns(frame: DataFrame, columns: &[&str]) -> Result<(DataFrame, SchemaRef), FrameError> {
+        let frame = frame.select_columns(columns)?;
+        let schema = Arc::clone(frame.schema().inner());
+        Ok((frame, schema))
+    }
+
+    fn compute_partitions(frame: DataFrame) -> BoxFuture<'static, Result<Partitions, FrameError>> {
+        Box::pin(outputs(frame))
+    }
+
+    fn frame_of(&self, schema: SchemaRef, partitions: Vec<Future<Parts>>) -> Result<DataFrame, FrameError> {
+        frame_of(&Frames::of(self), schema, partitions)
+    }
+}
 
 /// Computes the frame on the workers of its session, and returns a future of each partition.
 ///
@@ -22,19 +39,6 @@ use super::stored::StoredTable;
 /// If the frame cannot be planned, or its session has no cluster.
 pub async fn outputs(frame: DataFrame) -> Result<(Cluster, Vec<Future<Parts>>), FrameError> {
     rows::outputs(frame).await
-}
-
-/// The batches of a partition.
-///
-/// # Errors
-/// If they are damaged.
-pub fn batches(output: &Parts) -> Result<Vec<RecordBatch>, RowsError> {
-    batches_in(output)?.iter().collect::<Result<_, _>>().map_err(RowsError::Batch)
-}
-
-/// A partition of these batches.
-pub fn output_of(batches: Vec<RecordBatch>) -> Parts {
-    Parts::live([Batches::new(batches)])
 }
 
 /// A frame of partitions that the cluster holds, until nobody uses it. There is at least one.

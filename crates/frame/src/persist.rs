@@ -14,11 +14,11 @@ use futures::TryStreamExt;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
-use super::batches::Batches;
-use super::error::FrameError;
 use super::labels::QueryTitle;
 use super::mesh_exec::{MeshExec, MeshSession};
 use super::stored::StoredTable;
+use starling_frame_common::FrameError;
+use starling_frame_common::batches::Batches;
 
 /// Keeps the rows of a frame in the cluster.
 pub trait Persist {
@@ -30,7 +30,7 @@ pub trait Persist {
     /// client's own session keeps the client alive until it is deregistered or the cluster is shut down.
     ///
     /// ```no_run
-    /// # use starling_collections::frame::{Frames, FrameError, Persist};
+    /// # use starling_frame::{Frames, FrameError, Persist};
     /// # async fn run(frames: Frames) -> Result<(), FrameError> {
     /// let big = frames.sql("SELECT * FROM posts WHERE score > 10").await?.persist("popular").await?;
     /// let tags = frames.sql("SELECT tags, count(*) FROM popular GROUP BY tags").await?;

@@ -9,12 +9,13 @@ use std::sync::Arc;
 
 use serde::de::{DeserializeSeed, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use starling_frame_common::listed;
 use starling_runtime::value::Buffer;
 
 /// A row of a frame.
 ///
 /// ```
-/// use starling_collections::frame::{Row, row};
+/// use starling_frame::{Row, row};
 ///
 /// let row: Row = row!["name" => "ada", "score" => 36, "height" => None::<f64>];
 /// assert_eq!(row.get::<i64>("score")?, 36);
@@ -22,7 +23,7 @@ use starling_runtime::value::Buffer;
 /// assert_eq!(row.get::<Option<f64>>("height")?, None);
 /// let error = row.get::<i64>("name").unwrap_err();
 /// assert_eq!(error.to_string(), "column \"name\" is text (\"ada\"), but i64 was asked for");
-/// # Ok::<(), starling_collections::frame::RowError>(())
+/// # Ok::<(), starling_frame::RowError>(())
 /// ```
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Row {
@@ -157,14 +158,6 @@ pub enum RowError {
     },
 }
 
-/// The names in quotes, for an error text.
-pub(super) fn listed<S: AsRef<str>>(names: &[S]) -> String {
-    if names.is_empty() {
-        return "none".to_owned();
-    }
-    names.iter().map(|name| format!("{:?}", name.as_ref())).collect::<Vec<_>>().join(", ")
-}
-
 impl Row {
     /// Makes a row of these cells. The macro [`row!`](crate::row!) is shorter. If two cells have the same name, the
     /// second cannot be found.
@@ -221,7 +214,7 @@ impl Row {
 #[macro_export]
 macro_rules! row {
     ($($name:expr => $value:expr),* $(,)?) => {
-        $crate::frame::Row::of_names(&[$($name),*], ::std::vec![$($crate::frame::Cell::from($value)),*])
+        $crate::Row::of_names(&[$($name),*], ::std::vec![$($crate::Cell::from($value)),*])
     };
 }
 

@@ -16,23 +16,25 @@ use datafusion::datasource::MemTable;
 use datafusion::logical_expr::Expr;
 use datafusion::prelude::DataFrame;
 use serde::{Deserialize, Serialize};
-use starling_actors::Cluster;
+use starling_bag::FrameRow;
+use starling_client::Cluster;
+use starling_frame_common::outputs::batches_in;
 use starling_macros::task;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 use starling_runtime::task::items::{BlockBuilder, Buckets, decode};
 use starling_runtime::value::Data;
 
-use super::batches::Batches;
 use super::cells::{self, CellMisfit, is_supported};
-use super::error::FrameError;
 use super::mesh_exec::MeshSession;
 use super::persist::{no_cluster, store};
 use super::row::{Cell, FromCell, Row};
-use super::rows_error::RowsError;
 use super::session::Frames;
 use super::stored::StoredTable;
-use crate::Bag;
+use starling_bag::Bag;
+use starling_frame_common::FrameError;
+use starling_frame_common::RowsError;
+use starling_frame_common::batches::Batches;
 
 /// The largest number of rows in a batch that is made of items.
 const BATCH_ROWS: usize = 8192;
@@ -126,7 +128,7 @@ pub trait RowsExt {
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
-    /// use starling_collections::frame::{Frames, Row, RowError, RowsExt};
+    /// use starling_frame::{Frames, Row, RowError, RowsExt};
     ///
     /// # async fn run(frames: Frames) -> Result<(), Box<dyn std::error::Error>> {
     /// let posts = frames.sql("SELECT title, score FROM posts WHERE title IS NOT NULL").await?.to_bag().await?;
@@ -150,7 +152,7 @@ pub trait RowsExt {
     /// is computed.
     ///
     /// ```no_run
-    /// # use starling_collections::frame::{Frames, RowsExt};
+    /// # use starling_frame::{Frames, RowsExt};
     /// # async fn run(frames: Frames) -> Result<(), Box<dyn std::error::Error>> {
     /// let scores = frames.sql("SELECT * FROM posts").await?.column::<Option<i64>>("score").await?;
     /// println!("{} different scores", scores.distinct().count().await?);
@@ -193,13 +195,14 @@ pub(super) async fn outputs(frame: DataFrame) -> Result<(Cluster, Vec<Future<Par
     Ok((cluster, outputs))
 }
 
-impl Bag<Row> {
-    /// Makes a frame with these columns from the rows: see [`Frames::from_bag`].
-    ///
-    /// # Errors
-    /// As [`from_bag`](Frames::from_bag).
-    pub async fn to_frame(self, frames: &Frames, schema: SchemaRef) -> Result<DataFrame, FrameError> {
-        frames.from_bag(self, schema).await
+impl FrameRow for Row {
+    type Frames = Frames;
+    type Schema = SchemaRef;
+    type Frame = DataFrame;
+    type Error = FrameError;
+
+    async fn frame_of(rows: Bag<Row>, frames: &Frames, schema: SchemaRef) -> Result<DataFrame, FrameError> {
+        frames.from_bag(rows, schema).await
     }
 }
 
@@ -215,9 +218,9 @@ impl Frames {
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
     /// use std::sync::Arc;
     ///
-    /// use starling_collections::Bag;
-    /// use starling_collections::frame::datafusion::arrow::datatypes::{DataType, Field, Schema};
-    /// use starling_collections::frame::{Frames, Row, row};
+    /// use starling_bag::Bag;
+    /// use starling_frame::datafusion::arrow::datatypes::{DataType, Field, Schema};
+    /// use starling_frame::{Frames, Row, row};
     ///
     /// # async fn run(frames: Frames) -> Result<(), Box<dyn std::error::Error>> {
     /// let lines = Bag::read_text(frames.cluster(), "logs/*.txt");
@@ -263,17 +266,12 @@ fn check<'a>(columns: impl Iterator<Item = (&'a str, &'a DataType)>) -> Result<(
     Ok(())
 }
 
-/// The batches in an output of a frame.
-pub(super) fn batches_in(output: &Parts) -> Result<Arc<Batches>, RowsError> {
-    Ok(output.get::<Batches>(0)?.unwrap_or_default())
-}
-
 fn cells_of(schema: &Schema, number: usize, column: &ArrayRef) -> Result<Vec<Cell>, RowsError> {
     cells::cells(column).map_err(|source| RowsError::Arrow { column: schema.field(number).name().clone(), source })
 }
 
 /// Converts an output of a frame to rows.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::frame::rows")]
 fn rows_of(output: &Parts) -> Result<Buckets, RowsError> {
     let mut rows = BlockBuilder::default();
     for batch in batches_in(output)?.iter() {
@@ -320,7 +318,7 @@ impl Wanted {
 }
 
 /// Converts the only column of an output to items.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::frame::rows")]
 fn items_of(output: &Parts, wanted: Wanted, partition: u64) -> Result<Buckets, RowsError> {
     let mut items = BlockBuilder::default();
     for batch in batches_in(output)?.iter() {
@@ -360,7 +358,7 @@ fn push<'a, T: FromCell<'a> + Serialize>(
 }
 
 /// Converts the rows of a bag's partition to an output of a frame. The batches in `like` have the schema.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::frame::rows")]
 fn batches_of(rows: &Buckets, like: &Batches, partition: u64) -> Result<Parts, RowsError> {
     let schema = match like.iter().next().transpose().map_err(RowsError::Batch)? {
         Some(batch) => batch.schema(),

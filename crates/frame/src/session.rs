@@ -5,12 +5,11 @@ use std::sync::Arc;
 use datafusion::error::DataFusionError;
 use datafusion::execution::SessionStateBuilder;
 use datafusion::prelude::{DataFrame, SessionConfig, SessionContext};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use tokio::sync::watch;
 
 use super::csv::CsvTableFactory;
 use super::deep;
-use super::error::FrameError;
 use super::files::{MeshFiles, runtime_env};
 use super::functions::register_linked;
 use super::json::JsonTablesFactory;
@@ -19,6 +18,7 @@ use super::mesh_exec::MeshSession;
 use super::planner;
 use super::progress::QueryProgress;
 use super::tables::StatementTables;
+use starling_frame_common::FrameError;
 
 /// The largest size of a join's smaller side that is sent whole to every worker, if the size is known.
 const BROADCAST_BYTES_MAX: usize = 16 << 20;

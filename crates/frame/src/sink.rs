@@ -11,9 +11,9 @@ use datafusion::physical_plan::metrics::Time;
 use datafusion::physical_plan::repartition::BatchPartitioner;
 use starling_runtime::store::ScratchFile;
 
-use super::batches::{Batches, OutputBatch, SpilledBatch, nbytes_of};
+use super::low_memory::owned::is_owned;
 use super::memory::OutputRoom;
-use super::tight::owned::is_owned;
+use starling_frame_common::batches::{Batches, OutputBatch, SpilledBatch, nbytes_of};
 
 /// Collects the rows of each part in full batches. This also copies strings out of large buffers, which otherwise every
 /// part would keep. If there is one part, large batches with buffers of their own are not copied.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use datafusion::physical_plan::metrics::{Count, ExecutionPlanMetricsSet, MetricBuilder};
-use starling_actors::CurrentNode;
+use starling_client::CurrentNode;
 
 use super::metrics::StageMetrics;
 

@@ -9,26 +9,26 @@ use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 use futures::StreamExt;
 use serde::{Deserialize, Serialize};
-use starling_actors::CurrentNode;
+use starling_client::CurrentNode;
 use starling_macros::task;
 use starling_runtime::parts::Parts;
 use starling_runtime::value::{Buffer, Value};
 
+use super::cancellation::{unless_cancelled, watched};
 use super::casts::with_named_casts;
 use super::codec;
 use super::cut::body;
 use super::exchange::TaskInputs;
 use super::files;
 use super::functions::node_context;
+use super::low_memory::merge_join::{is_exhausted, with_merge_joins};
 use super::memory::{FrameNode, OutputRoom, with_remedy};
 use super::metrics::StageMetrics;
 use super::node::with_shared;
 pub(super) use super::node::{environment, with_runtime};
-use super::sieve::with_sieves;
+use super::parquet_scan::with_sieves;
 use super::sink::OutputSink;
 use super::slice::{Slice, slice};
-use super::tight::merge_join::{is_exhausted, with_merge_joins};
-use super::watched::{unless_cancelled, watched};
 use super::write::WriteTask;
 
 /// The arguments of a stage's task, apart from its inputs.
@@ -84,7 +84,7 @@ impl FrameNode {
 /// The version of the task is DataFusion's, followed by two digits for our own encoding of plans and batches. Nodes with
 /// another version must not run stages of the same query: they could hash rows to other partitions, and would misread
 /// plans.
-#[task(crate = starling_runtime, json = false, version = 55_02_00_03)]
+#[task(crate = starling_runtime, json = false, version = 55_02_00_03, module = "starling_collections::frame::stage")]
 pub(super) fn stage(
     call: &StageCall,
     plan: Vec<Arc<Buffer>>,

@@ -5,7 +5,7 @@ use datafusion::arrow::datatypes::Int64Type;
 use datafusion::datasource::MemTable;
 use datafusion::physical_plan::{collect, displayable, execute_stream};
 use futures::{FutureExt, StreamExt};
-use starling_actors::{Cluster, Scope};
+use starling_client::{Cluster, Scope};
 
 use super::super::mesh_exec::MeshExec;
 use super::super::{Frames, Persist};

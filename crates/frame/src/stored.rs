@@ -21,8 +21,8 @@ use futures::{TryStreamExt, stream};
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
-use super::batches::Batches;
 use super::plan_methods::unchanging;
+use starling_frame_common::batches::Batches;
 
 /// A table with one output for each partition. The outputs are released when the last user drops the table.
 pub(super) struct StoredTable {

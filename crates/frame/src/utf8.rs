@@ -5,7 +5,7 @@ use datafusion::error::Result;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 
-use crate::files::intake::Transcoder;
+use starling_files::csv_parse::Transcoder;
 
 /// Converts the bytes of a file with `transcoder`. Without one they are in UTF-8 already.
 pub(super) fn in_utf8(

@@ -1,7 +1,7 @@
 //! Writes files for `COPY ... TO`, `INSERT INTO` and `DataFrame::write_*`. Each partition becomes one file, written by
 //! the task that computes it. A write that fails leaves no files.
 //!
-//! On a node's disk the files are hidden until all are complete, and [`crate::files::drafts`] then gives all of them
+//! On a node's disk the files are hidden until all are complete, and [`starling_files::drafts`] then gives all of them
 //! their names, or none. In an object store a file appears only when it is complete, so tasks write it under its name,
 //! and a failure deletes it. Nodes without a common disk each keep the files of a directory that they wrote.
 //!
@@ -36,13 +36,13 @@ use object_store::ObjectStoreExt;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
 use serde::{Deserialize, Serialize};
-use starling_actors::CurrentNode;
+use starling_client::CurrentNode;
 use starling_macros::task;
 use url::Url;
 
 use super::node;
 use super::plan_methods::one_input;
-use crate::files::drafts::{Draft, WriteError, Writes, draft_name, is_of};
+use starling_files::drafts::{Draft, WriteError, Writes, draft_name, is_of};
 
 impl From<WriteError> for DataFusionError {
     fn from(error: WriteError) -> DataFusionError {
@@ -370,7 +370,7 @@ impl ExecutionPlan for WriteFilesExec {
 }
 
 /// Deletes the files of a failed write from an object store.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::frame::write")]
 pub(super) fn remove(write: u64, target: Target) -> Result<()> {
     let store = node::environment()?.object_store(&ObjectStoreUrl::parse(&target.store)?)?;
     let directory = ObjectPath::parse(&target.directory)?;

@@ -15,14 +15,14 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties};
 use futures::future::try_join_all;
 use futures::{TryStreamExt, stream};
-use starling_actors::{Cluster, WeakCluster};
+use starling_client::{Cluster, WeakCluster};
 use starling_runtime::task::ClientError;
 
 use super::mesh_exec::{MeshExec, MeshSession};
 use super::plan_methods::one_input;
 use super::statement::Statement;
 use super::write::{Target, WriteFilesExec, WriteTask, remove};
-use crate::files::drafts::{ByNode, WriteCleanup, WriteError, publish_all, random};
+use starling_files::drafts::{ByNode, WriteCleanup, WriteError, publish_all, random};
 
 /// The number of attempts, if files are lost with their nodes before they have their names. Each attempt computes
 /// everything again.

@@ -14,13 +14,13 @@ use datafusion::logical_expr::{ColumnarValue, ScalarFunctionImplementation, Vola
 use datafusion::prelude::SessionContext;
 use object_store::ObjectStore;
 use object_store::memory::InMemory;
-use starling_actors::{Cluster, LocalOptions};
+use starling_client::{Cluster, LocalOptions};
 use starling_core::ids::NodeId;
 use starling_runtime::executor::Cancellation;
 use tempfile::TempDir;
 
 use super::*;
-use crate::frame::{ExistingFiles, Frames, TableSource, WriteExt};
+use crate::{ExistingFiles, Frames, TableSource, WriteExt};
 
 /// The gates of the function `gate` by their numbers. A task stops at a closed gate.
 static GATES: Mutex<Option<HashMap<i64, Gate>>> = Mutex::new(None);

@@ -18,8 +18,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::{Hello, Leaders, MessageReceiver, Outbox, Welcome, next_messages};
 use crate::background::spawn_on;
+use crate::{Hello, Leaders, MessageReceiver, Outbox, Welcome, next_messages};
 
 /// The time without a link after which a node's actors stop answering under their names. The directory waits longer
 /// before it gives these names to others.
@@ -43,7 +43,7 @@ const NAMES_TOGETHER: usize = 500;
 const REPORTS_MAX: usize = 4_096;
 
 /// Makes actors on a node when the directory orders it.
-pub(crate) trait ActorSpawner: Send + Sync {
+pub trait ActorSpawner: Send + Sync {
     /// Makes an actor, and reports the outcome to the directory. If the actor runs already, that is reported again.
     fn start(
         self: Arc<Self>,
@@ -59,7 +59,7 @@ pub(crate) trait ActorSpawner: Send + Sync {
 
 /// A link to the directory, which is opened again whenever it is lost. Clones share it.
 #[derive(Clone)]
-pub(crate) struct DirectoryLink {
+pub struct DirectoryLink {
     shared: Arc<DirectoryLinkShared>,
 }
 
@@ -86,7 +86,7 @@ struct DirectoryLinkShared {
 
 impl DirectoryLink {
     /// Creates the link on the current tokio runtime, without opening it.
-    pub(crate) fn new(
+    pub fn new(
         mesh: &Mesh,
         leaders: &Leaders,
         info: NodeInfo,
@@ -111,7 +111,7 @@ impl DirectoryLink {
     }
 
     /// Opens the link, and keeps it open until the mesh ends.
-    pub(crate) fn start(&self, actors: &Actors) {
+    pub fn start(&self, actors: &Actors) {
         if !self.shared.is_started.swap(true, Ordering::AcqRel) {
             spawn_on(&self.shared.runtime, self.clone().keep(actors.clone()));
         }
@@ -119,7 +119,7 @@ impl DirectoryLink {
 
     /// Waits until the directory knows this node for the first time. Returns at once if no node may lead, and after
     /// [`KNOWN_TIMEOUT`] in any case.
-    pub(crate) async fn known(&self) {
+    pub async fn known(&self) {
         let mut is_confirmed = self.shared.is_confirmed.subscribe();
         if self.is_there() {
             // After a timeout the node goes on, and becomes known a little later.
@@ -128,7 +128,7 @@ impl DirectoryLink {
     }
 
     /// Reports the start or end of an actor that was spawned here, over this link or the next one.
-    pub(crate) fn report(&self, report: FromNode) {
+    pub fn report(&self, report: FromNode) {
         let mut reports = self.shared.reports();
         if let Some(outbox) = &*self.shared.outbox.borrow() {
             // If the outbox is closed, the next link begins with the names that are held then.

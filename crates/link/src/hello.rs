@@ -8,7 +8,7 @@ use starling_core::wire::{KindInfo, WorkerInfo};
 
 /// The first message on a link. It names the link's purpose.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Hello {
+pub enum Hello {
     /// To the scheduler: a worker registers. It must have the same tasks as the scheduler.
     Worker { info: WorkerInfo, kinds: Vec<KindInfo> },
     /// To the scheduler: a client wants to submit tasks.
@@ -23,31 +23,31 @@ pub(crate) enum Hello {
     /// To any node: the sender leads in this term. Has no answer.
     Leads { term: Term },
     /// To any node but a client: a question about the cluster's state. The answer is a
-    /// [`NodeStatus`](super::NodeStatus).
+    /// [`NodeStatus`](crate::NodeStatus).
     Status,
     /// To any node but a client: messages to actors follow.
     Actors,
     /// To the scheduler's node: the names that the sender's actors hold, and questions about names.
     Directory,
     /// To any node but a client: a question about the cluster's data. The answer is a
-    /// [`DataReport`](super::DataReport).
+    /// [`DataReport`](crate::DataReport).
     Data,
     /// To any node but a client: a question for the holders of an output. The answer is a list of nodes.
     WhoHas { task: TaskId, attempt: Attempt },
     /// To any node but a client: a question about the node's process, transfers and disk. The answer is a
-    /// [`WorkerVitals`](super::WorkerVitals).
+    /// [`WorkerVitals`](crate::WorkerVitals).
     Vitals,
     /// To any node but a client: a question for the functions in which the node's tasks spend their time, during the
     /// next milliseconds. The answer is a [`ProfileTable`](starling_runtime::profile::ProfileTable).
     Profile { ms: u32 },
     /// To any node but a client: a question for the last warnings and errors. The answer is a list of
-    /// [`LogLine`](super::LogLine)s.
+    /// [`LogLine`](crate::LogLine)s.
     Log { lines_max: u32 },
 }
 
 /// The answer to a [`Hello`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Welcome {
+pub enum Welcome {
     Worker { worker: WorkerId, term: Term },
     Client { client: ClientId, term: Term, kinds: Vec<KindInfo> },
     Session { term: Term },
@@ -57,7 +57,7 @@ pub(crate) enum Welcome {
 
 impl Welcome {
     /// The term of the scheduler that answers. `None` in a refusal.
-    pub(crate) fn term(&self) -> Option<Term> {
+    pub fn term(&self) -> Option<Term> {
         match self {
             Welcome::Worker { term, .. }
             | Welcome::Client { term, .. }
@@ -98,7 +98,7 @@ pub enum LinkRefusal {
 }
 
 /// Fails if a worker's tasks differ from those of this program.
-pub(crate) fn compare_kinds(theirs: &[KindInfo], ours: &[KindInfo]) -> Result<(), LinkRefusal> {
+pub fn compare_kinds(theirs: &[KindInfo], ours: &[KindInfo]) -> Result<(), LinkRefusal> {
     let only_in = |these: &[KindInfo], those: &[KindInfo]| -> Vec<String> {
         let known: std::collections::BTreeSet<_> = those.iter().map(|kind| kind.kind).collect();
         let missing = these.iter().filter(|kind| !known.contains(&kind.kind));
@@ -112,7 +112,7 @@ pub(crate) fn compare_kinds(theirs: &[KindInfo], ours: &[KindInfo]) -> Result<()
 }
 
 /// Encodes a message as a frame of its own.
-pub(crate) fn encode_one<M: Serialize>(message: &M) -> Result<Bytes, postcard::Error> {
+pub fn encode_one<M: Serialize>(message: &M) -> Result<Bytes, postcard::Error> {
     postcard::to_stdvec(message).map(Bytes::from)
 }
 

@@ -12,7 +12,7 @@ use starling_runtime::mesh::{Link, Mesh, MeshError, Multiaddr};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
-use super::{Hello, Leaders, Welcome, encode_one, why_nobody_leads};
+use crate::{Hello, Leaders, Welcome, encode_one, why_nobody_leads};
 
 /// The longest time of one try to find the leader.
 const TRY: Duration = Duration::from_secs(1);
@@ -21,25 +21,25 @@ const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 /// Everything that a client needs to find the leader.
 #[derive(Clone)]
-pub(crate) struct LeaderRoute {
-    pub(crate) mesh: Mesh,
-    pub(crate) leaders: Leaders,
+pub struct LeaderRoute {
+    pub mesh: Mesh,
+    pub leaders: Leaders,
     /// The longest time of a search.
-    pub(crate) patience: Duration,
+    pub patience: Duration,
     /// Runs the links.
-    pub(crate) runtime: Handle,
+    pub runtime: Handle,
 }
 
 impl LeaderRoute {
     /// Begins a search for the leader.
-    pub(crate) fn search(&self) -> LeaderSearch<'_> {
+    pub fn search(&self) -> LeaderSearch<'_> {
         let deadline = Instant::now() + self.patience;
         LeaderSearch { route: self, deadline, why: "no other scheduler was found".to_owned() }
     }
 }
 
 /// A client's search for the leader. It goes on until its time is over, or until nobody can be found any more.
-pub(crate) struct LeaderSearch<'a> {
+pub struct LeaderSearch<'a> {
     route: &'a LeaderRoute,
     deadline: Instant,
     /// The reason why the last try has failed.
@@ -49,7 +49,7 @@ pub(crate) struct LeaderSearch<'a> {
 impl LeaderSearch<'_> {
     /// Makes one try, and returns the leader's answer unless it is a refusal. The caller has to check that the answer
     /// is useful.
-    pub(crate) async fn ask(&mut self, hello: &Hello) -> Option<(Link, Welcome)> {
+    pub async fn ask(&mut self, hello: &Hello) -> Option<(Link, Welcome)> {
         let left = self.deadline.saturating_duration_since(Instant::now());
         match self.route.leaders.open(&self.route.mesh, hello, TRY.min(left)).await {
             Ok(Some((_, Welcome::Refused(refusal)))) => self.why = refusal.to_string(),
@@ -61,7 +61,7 @@ impl LeaderSearch<'_> {
     }
 
     /// Records that the answer of the last try was of no use, and why.
-    pub(crate) fn has_failed(&mut self, why: String) {
+    pub fn has_failed(&mut self, why: String) {
         self.why = why;
     }
 
@@ -70,7 +70,7 @@ impl LeaderSearch<'_> {
     /// # Errors
     /// The search is over, because the mesh or the cluster has ended, because the time is over, or because `is_wanted`
     /// is false. The text gives the reason.
-    pub(crate) async fn next_try(&self, is_wanted: bool) -> Result<(), String> {
+    pub async fn next_try(&self, is_wanted: bool) -> Result<(), String> {
         let LeaderRoute { mesh, leaders, .. } = self.route;
         if mesh.is_closed() {
             return Err(MeshError::Closed.to_string());
@@ -91,7 +91,7 @@ impl LeaderSearch<'_> {
 
 /// Joins the first address that answers, and has the mesh dial the others later. The error is that of the first
 /// address.
-pub(crate) async fn join_any(mesh: &Mesh, addrs: &[Multiaddr]) -> Result<Option<Multiaddr>, MeshError> {
+pub async fn join_any(mesh: &Mesh, addrs: &[Multiaddr]) -> Result<Option<Multiaddr>, MeshError> {
     let mut first_error = None;
     for (at, addr) in addrs.iter().enumerate() {
         match mesh.join(addr).await {
@@ -112,7 +112,7 @@ pub(crate) async fn join_any(mesh: &Mesh, addrs: &[Multiaddr]) -> Result<Option<
 }
 
 /// Creates a node's or client's handle on remote actors.
-pub(crate) fn remote_actors(mesh: &Mesh) -> Result<Actors, MeshError> {
+pub fn remote_actors(mesh: &Mesh) -> Result<Actors, MeshError> {
     // This message has no data, so it can always be encoded.
     let hello = encode_one(&Hello::Actors).map_err(|_| MeshError::Closed)?;
     Ok(Actors::new(mesh.clone(), hello))
@@ -125,7 +125,7 @@ mod tests {
     use starling_runtime::mesh::{MemberInfo, MeshConfig, MeshLimits, Role};
 
     use super::*;
-    use crate::client::no_outputs::NoOutputs;
+    use crate::no_outputs::NoOutputs;
 
     #[tokio::test]
     async fn a_search_ends_with_patience_and_says_what_stood_in_the_way_last() {

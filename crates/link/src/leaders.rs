@@ -11,7 +11,7 @@ use starling_runtime::mesh::{DownReason, Link, Member, Mesh, MeshError, Role};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::{Hello, LinkRefusal, Welcome, encode_one};
+use crate::{Hello, LinkRefusal, Welcome, encode_one};
 
 /// The longest wait for the answer to the first message of a link.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,7 +24,7 @@ const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 /// The last known leader. Clones share this knowledge.
 #[derive(Clone, Debug)]
-pub(crate) struct Leaders {
+pub struct Leaders {
     known: Arc<watch::Sender<Option<(Term, NodeId)>>>,
     /// The former leaders that have left the mesh.
     left: Arc<Mutex<BTreeSet<NodeId>>>,
@@ -33,15 +33,15 @@ pub(crate) struct Leaders {
 }
 
 impl Leaders {
-    pub(crate) fn new() -> Leaders {
+    pub fn new() -> Leaders {
         Leaders { known: Arc::new(watch::Sender::new(None)), left: Arc::default(), may_return: Arc::default() }
     }
 
-    pub(crate) fn is_up(&self, member: &Member) {
+    pub fn is_up(&self, member: &Member) {
         self.left.lock().unwrap_or_else(PoisonError::into_inner).remove(&member.node);
     }
 
-    pub(crate) fn is_down(&self, node: NodeId, reason: DownReason) {
+    pub fn is_down(&self, node: NodeId, reason: DownReason) {
         let is_leader = self.known().is_some_and(|(_, leader)| leader == node);
         if reason == DownReason::Left && is_leader {
             self.left.lock().unwrap_or_else(PoisonError::into_inner).insert(node);
@@ -49,7 +49,7 @@ impl Leaders {
     }
 
     /// True if the last leader has left, and no other node could lead.
-    pub(crate) fn have_left(&self, mesh: &Mesh) -> bool {
+    pub fn have_left(&self, mesh: &Mesh) -> bool {
         let left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
         // The mesh reports nothing of a member that has left before it was reported, or that was taken for silent first.
         let has_left = self.known().is_some_and(|(_, leader)| left.contains(&leader) || mesh.has_left(leader));
@@ -58,13 +58,13 @@ impl Leaders {
 
     /// True if the leaders [have left](Leaders::have_left) for good. One with a data directory is expected back while
     /// its workers wait for it, as during an upgrade.
-    pub(crate) fn are_shut_down(&self, mesh: &Mesh) -> bool {
+    pub fn are_shut_down(&self, mesh: &Mesh) -> bool {
         let has_workers = || mesh.members().iter().any(|member| member.info.role == Role::Worker);
         self.have_left(mesh) && !(self.may_return.load(Ordering::Relaxed) && has_workers())
     }
 
     /// Records that a node leads, or has led, in this term. Older terms than the known one are ignored.
-    pub(crate) fn hear(&self, term: Term, node: NodeId) {
+    pub fn hear(&self, term: Term, node: NodeId) {
         self.known.send_if_modified(|known| {
             let is_news = known.is_none_or(|(known, _)| known < term);
             if is_news {
@@ -75,7 +75,7 @@ impl Leaders {
     }
 
     /// Records a member's claim that it leads, if the member may lead.
-    pub(crate) fn hear_from(&self, mesh: &Mesh, term: Term, node: NodeId) {
+    pub fn hear_from(&self, mesh: &Mesh, term: Term, node: NodeId) {
         if member_may_lead(mesh, node) {
             self.hear(term, node);
         } else {
@@ -84,24 +84,24 @@ impl Leaders {
     }
 
     /// The last known leader with its term.
-    pub(crate) fn known(&self) -> Option<(Term, NodeId)> {
+    pub fn known(&self) -> Option<(Term, NodeId)> {
         *self.known.borrow()
     }
 
     /// True if no later term is known.
-    pub(crate) fn is_current(&self, term: Term) -> bool {
+    pub fn is_current(&self, term: Term) -> bool {
         self.known().is_none_or(|(known, _)| known <= term)
     }
 
     /// Returns when a later term is known.
-    pub(crate) async fn later_than(&self, term: Term) {
+    pub async fn later_than(&self, term: Term) {
         let mut known = self.known.subscribe();
         // The sender lives as long as `self`.
         let _ = known.wait_for(|known| known.is_some_and(|(known, _)| known > term)).await;
     }
 
     /// Waits for a later term, but not longer than `pause`. Returns true if a later term is known.
-    pub(crate) async fn later_within(&self, term: Term, pause: Duration) -> bool {
+    pub async fn later_within(&self, term: Term, pause: Duration) -> bool {
         timeout(pause, self.later_than(term)).await.is_ok()
     }
 
@@ -113,7 +113,7 @@ impl Leaders {
     /// # Errors
     /// The error of the last node that could not be asked. Any refusal except [`LinkRefusal::NotScheduler`] is an
     /// answer, not an error.
-    pub(crate) async fn open(
+    pub async fn open(
         &self,
         mesh: &Mesh,
         hello: &Hello,
@@ -194,7 +194,7 @@ impl Leaders {
 }
 
 /// True if the mesh knows this node as one that may lead.
-pub(crate) fn member_may_lead(mesh: &Mesh, node: NodeId) -> bool {
+pub fn member_may_lead(mesh: &Mesh, node: NodeId) -> bool {
     mesh.members().iter().any(|member| member.node == node && may_lead(member))
 }
 
@@ -218,7 +218,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::client::no_outputs::NoOutputs;
+    use crate::no_outputs::NoOutputs;
 
     async fn mesh(role: Role) -> (Mesh, mpsc::Receiver<MeshEvent>) {
         let listen = vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()];

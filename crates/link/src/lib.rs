@@ -1,7 +1,6 @@
 //! Control links, the search for the leader, and questions that any node answers. Both clients and nodes use these.
-//!
-//! This folder imports only `background`.
 
+pub mod background;
 mod data_report;
 mod directory_link;
 mod hello;
@@ -10,21 +9,23 @@ mod leaders;
 mod locating;
 mod message_receiver;
 mod no_leader;
+mod no_outputs;
 mod node_log;
 mod node_status;
 mod outbox;
-pub(crate) mod question;
+pub mod question;
 mod worker_vitals;
 
 pub use self::data_report::DataReport;
-pub(crate) use self::directory_link::{ActorSpawner, DirectoryLink};
-pub(crate) use self::hello::{Hello, LinkRefusal, Welcome, compare_kinds, encode_one};
-pub(crate) use self::leader_route::{LeaderRoute, join_any, remote_actors};
-pub(crate) use self::leaders::{Leaders, member_may_lead};
-pub(crate) use self::locating::{ask_holders, find};
-pub(crate) use self::message_receiver::{MessageReceiver, next_messages};
-pub(crate) use self::no_leader::why_nobody_leads;
+pub use self::directory_link::{ActorSpawner, DirectoryLink};
+pub use self::hello::{Hello, LinkRefusal, Welcome, compare_kinds, encode_one};
+pub use self::leader_route::{LeaderRoute, join_any, remote_actors};
+pub use self::leaders::{Leaders, member_may_lead};
+pub use self::locating::{ask_holders, find};
+pub use self::message_receiver::{MessageReceiver, next_messages};
+pub use self::no_leader::why_nobody_leads;
+pub use self::no_outputs::NoOutputs;
 pub use self::node_log::{LogLine, NodeLog};
 pub use self::node_status::{MemberStatus, NodeStatus, QuorumStatus};
-pub(crate) use self::outbox::{Outbox, frame_with};
+pub use self::outbox::{Outbox, frame_with};
 pub use self::worker_vitals::WorkerVitals;

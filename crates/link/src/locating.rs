@@ -4,20 +4,15 @@ use starling_core::ids::{Attempt, NodeId, TaskId};
 use starling_runtime::mesh::{Mesh, MeshError};
 use starling_runtime::value::Encoded;
 
-use super::{Hello, question};
+use crate::{Hello, question};
 
 /// Asks a node for the holders of an attempt's output.
-pub(crate) async fn ask_holders(
-    mesh: &Mesh,
-    node: NodeId,
-    task: TaskId,
-    attempt: Attempt,
-) -> Result<Vec<NodeId>, MeshError> {
+pub async fn ask_holders(mesh: &Mesh, node: NodeId, task: TaskId, attempt: Attempt) -> Result<Vec<NodeId>, MeshError> {
     question::ask(mesh, node, &Hello::WhoHas { task, attempt }).await
 }
 
 /// Fetches an attempt's output from the first of these nodes that has it.
-pub(crate) async fn find(mesh: &Mesh, nodes: &[NodeId], task: TaskId, attempt: Attempt) -> Option<Encoded> {
+pub async fn find(mesh: &Mesh, nodes: &[NodeId], task: TaskId, attempt: Attempt) -> Option<Encoded> {
     for node in nodes {
         match mesh.fetch_try(*node, task, attempt).await {
             Ok(Some(found)) => {

@@ -11,7 +11,7 @@ use starling_runtime::mesh::LinkReceiver;
 const DECODED_MAX: usize = 256;
 
 /// Reads the messages of a link.
-pub(crate) struct MessageReceiver<M> {
+pub struct MessageReceiver<M> {
     frames: LinkReceiver,
     term: Term,
     /// The bytes of the last frame that are not decoded yet.
@@ -21,7 +21,7 @@ pub(crate) struct MessageReceiver<M> {
 
 /// The errors of a frame that cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BadFrame {
+pub enum BadFrame {
     #[error("node {peer} sent a frame that cannot be read: {source}")]
     NoMessage { peer: NodeId, source: postcard::Error },
     #[error("node {peer} sent a frame of term {}, on a link of term {}", .said.number(), .term.number())]
@@ -31,12 +31,12 @@ pub(crate) enum BadFrame {
 impl<M: DeserializeOwned> MessageReceiver<M> {
     /// Creates a receiver for messages of this term. A frame of another term comes from a former scheduler, or was
     /// meant for one.
-    pub(crate) fn new(frames: LinkReceiver, term: Term) -> MessageReceiver<M> {
+    pub fn new(frames: LinkReceiver, term: Term) -> MessageReceiver<M> {
         MessageReceiver { frames, term, rest: Bytes::new(), messages: PhantomData }
     }
 
     /// Returns the next messages, or `None` when the link is closed. Cancel safe.
-    pub(crate) async fn recv(&mut self, peer: NodeId) -> Result<Option<Vec<M>>, BadFrame> {
+    pub async fn recv(&mut self, peer: NodeId) -> Result<Option<Vec<M>>, BadFrame> {
         if self.rest.is_empty() {
             let Some(frame) = self.frames.recv().await else { return Ok(None) };
             let (said, messages) =
@@ -61,10 +61,7 @@ impl<M: DeserializeOwned> MessageReceiver<M> {
 }
 
 /// Returns the next messages, or `None` when the link is closed or has sent a bad frame.
-pub(crate) async fn next_messages<M: DeserializeOwned>(
-    messages: &mut MessageReceiver<M>,
-    peer: NodeId,
-) -> Option<Vec<M>> {
+pub async fn next_messages<M: DeserializeOwned>(messages: &mut MessageReceiver<M>, peer: NodeId) -> Option<Vec<M>> {
     match messages.recv(peer).await {
         Ok(messages) => messages,
         Err(error) => {

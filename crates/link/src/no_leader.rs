@@ -7,7 +7,7 @@ use starling_core::ids::NodeId;
 use starling_runtime::mesh::{Mesh, Role};
 use tokio::time::timeout;
 
-use super::{Hello, NodeStatus, question};
+use crate::{Hello, NodeStatus, question};
 
 /// The longest wait for the nodes' answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -16,7 +16,7 @@ const ASKED_MAX: usize = 8;
 
 /// Asks the nodes that may lead why none of them does. `None` if no answer names a reason, as in a cluster without
 /// voters.
-pub(crate) async fn why_nobody_leads(mesh: &Mesh) -> Option<String> {
+pub async fn why_nobody_leads(mesh: &Mesh) -> Option<String> {
     let hello = Hello::Status;
     let members = mesh.members().into_iter();
     let candidates = members.filter(|member| matches!(member.info.role, Role::Scheduler | Role::Auto));
@@ -65,7 +65,7 @@ fn reason_of(status: &NodeStatus) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::link::{MemberStatus, QuorumStatus};
+    use crate::{MemberStatus, QuorumStatus};
 
     /// The status of a cluster with these voters. A voter whose name ends with `-` is down.
     fn status(voters: &[&str], problem: Option<&str>) -> NodeStatus {

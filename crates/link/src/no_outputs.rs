@@ -5,7 +5,7 @@ use starling_runtime::mesh::BlockStore;
 use starling_runtime::value::Encoded;
 
 /// A store without values, which accepts none.
-pub(crate) struct NoOutputs;
+pub struct NoOutputs;
 
 impl BlockStore for NoOutputs {
     fn get(&self, _: TaskId) -> Option<Encoded> {

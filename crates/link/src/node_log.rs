@@ -13,7 +13,7 @@ use starling_core::ids::NodeId;
 use starling_runtime::mesh::Mesh;
 use tokio::time::timeout;
 
-use super::{Hello, encode_one};
+use crate::{Hello, encode_one};
 
 /// The number of lines that a process keeps.
 const LINES_MAX: usize = 100;
@@ -62,13 +62,13 @@ impl NodeLog {
     }
 
     /// The last lines of this process, oldest first.
-    pub(crate) fn last_lines(lines_max: u32) -> Vec<LogLine> {
+    pub fn last_lines(lines_max: u32) -> Vec<LogLine> {
         let kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
         kept.iter().skip(kept.len().saturating_sub(lines_max as usize)).cloned().collect()
     }
 
     /// Asks nodes for their last lines. Those that do not answer in time are left out.
-    pub(crate) fn ask_all<'a>(mesh: &'a Mesh, nodes: &[NodeId], lines_max: u32) -> BoxFuture<'a, Vec<NodeLog>> {
+    pub fn ask_all<'a>(mesh: &'a Mesh, nodes: &[NodeId], lines_max: u32) -> BoxFuture<'a, Vec<NodeLog>> {
         let asking = |node: &NodeId| in_time(ask(mesh, *node, lines_max)).boxed();
         let questions: Vec<BoxFuture<'a, Option<NodeLog>>> = nodes.iter().map(asking).collect();
         let answers = stream::iter(questions).buffer_unordered(ASKED_MAX).collect::<Vec<_>>();

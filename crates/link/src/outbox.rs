@@ -22,7 +22,7 @@ const MESSAGE_BYTES: usize = 64;
 const OUTBOX_MESSAGES_MAX: usize = 4_000_000;
 
 /// Messages on their way to a peer. Those that come while a frame is written go into the next frame.
-pub(crate) struct Outbox<M> {
+pub struct Outbox<M> {
     shared: Arc<OutboxShared<M>>,
 }
 
@@ -39,17 +39,17 @@ struct OutboxState<M> {
 /// The error of sending to a peer that is gone, or that does not read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the peer is gone, or does not read what it is sent")]
-pub(crate) struct OutboxClosed;
+pub struct OutboxClosed;
 
 impl<M: Serialize + Send + 'static> Outbox<M> {
     /// Creates an outbox that gathers messages until it is started.
-    pub(crate) fn new() -> Outbox<M> {
+    pub fn new() -> Outbox<M> {
         let state = OutboxState { gathered: Vec::new(), open: true };
         Outbox { shared: Arc::new(OutboxShared { state: Mutex::new(state), changed: Notify::new() }) }
     }
 
     /// Writes the messages to `link` until the outbox is closed. Runs as a task on the current tokio runtime.
-    pub(crate) fn start(&self, link: LinkSender, term: Term) {
+    pub fn start(&self, link: LinkSender, term: Term) {
         let shared = Arc::clone(&self.shared);
         spawn(async move {
             if let Err(error) = write(&shared, &link, term).await {
@@ -60,7 +60,7 @@ impl<M: Serialize + Send + 'static> Outbox<M> {
     }
 
     /// Adds messages. If the peer has left too many unread, this closes the outbox and fails.
-    pub(crate) fn send(&self, messages: impl IntoIterator<Item = M>) -> Result<(), OutboxClosed> {
+    pub fn send(&self, messages: impl IntoIterator<Item = M>) -> Result<(), OutboxClosed> {
         let mut state = self.shared.lock();
         if !state.open {
             return Err(OutboxClosed);
@@ -81,7 +81,7 @@ impl<M: Serialize + Send + 'static> Outbox<M> {
     }
 
     /// Closes the outbox, and drops the messages that were not sent.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.shared.close();
     }
 }
@@ -151,7 +151,7 @@ fn frame_of(term: Term, capacity: usize) -> Result<Vec<u8>, postcard::Error> {
 }
 
 /// Encodes a message of this term as a frame of its own.
-pub(crate) fn frame_with<M: Serialize>(term: Term, message: &M) -> Result<Bytes, postcard::Error> {
+pub fn frame_with<M: Serialize>(term: Term, message: &M) -> Result<Bytes, postcard::Error> {
     let mut frame = frame_of(term, MESSAGE_BYTES)?;
     append(message, &mut frame).map(|()| frame.into())
 }

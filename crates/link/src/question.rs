@@ -11,13 +11,13 @@ use starling_core::ids::NodeId;
 use starling_runtime::mesh::{Link, Mesh, MeshError};
 use tokio::time::timeout;
 
-use super::{Hello, encode_one};
+use crate::{Hello, encode_one};
 
 /// The longest wait for an answer that the node has at hand.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends the answer to the question that has opened this link.
-pub(crate) async fn answer(link: Link, answer: &impl Serialize) {
+pub async fn answer(link: Link, answer: &impl Serialize) {
     if let Ok(frame) = encode_one(answer) {
         // An error means that the peer has gone.
         let _ = link.tx.send(frame).await;
@@ -26,12 +26,12 @@ pub(crate) async fn answer(link: Link, answer: &impl Serialize) {
 }
 
 /// Asks a node a question that it can answer without a scheduler.
-pub(crate) async fn ask<T: DeserializeOwned>(mesh: &Mesh, node: NodeId, hello: &Hello) -> Result<T, MeshError> {
+pub async fn ask<T: DeserializeOwned>(mesh: &Mesh, node: NodeId, hello: &Hello) -> Result<T, MeshError> {
     ask_within(ANSWER_TIMEOUT, mesh, node, hello).await
 }
 
 /// As [`ask`], for an answer that may take as long as `patience`.
-pub(crate) async fn ask_within<T: DeserializeOwned>(
+pub async fn ask_within<T: DeserializeOwned>(
     patience: Duration,
     mesh: &Mesh,
     node: NodeId,

@@ -13,10 +13,10 @@ use starling_runtime::executor::TakesAhead;
 use starling_runtime::task::TaskArgs;
 
 use crate::frame::{Frame, Header, Kind, QUIET};
+use crate::prefetch::{Ticket, Tray, TrayFiles};
 use crate::process::Process;
 use crate::socket::{append, task_frames};
 use crate::task::arguments;
-use crate::tray::{Ticket, Tray, TrayFiles};
 use crate::value::PyValue;
 
 /// The largest number of tasks that a process has ahead.

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
 
 use serde_json::json;
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use tokio::runtime::Handle;
 
 use crate::error::HostError;

@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 
-use starling_actors::ClusterError;
+use starling_client::ClusterError;
 use starling_core::failure::FailureCause;
 
 /// Errors of talking to a Python process.

@@ -10,14 +10,19 @@ mod error;
 mod frame;
 mod outcome;
 mod pool;
+mod prefetch;
 mod process;
 mod profile;
 mod session;
 mod slot;
 mod socket;
 mod task;
-mod tray;
 mod value;
+
+// `Cluster::local` needs the nodes of this crate.
+#[cfg(test)]
+use starling_actors as _;
 
 pub use error::HostError;
 pub use pool::{beside_program, host};
+pub use session::query::{AnswerQuery, answer_queries_with};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
-use starling_actors::CurrentNode;
+use starling_client::CurrentNode;
 use starling_core::ids::{Attempt, NodeId, TaskId};
 use starling_runtime::executor::preparing;
 

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use starling_actors::{Cluster, CurrentNode};
+use starling_client::{Cluster, CurrentNode};
 use starling_core::ids::{Attempt, NodeId, TaskId};
 use starling_runtime::executor::{TakesAhead, block_on, is_cancelled, pass_on, take_all_back};
 use tokio::runtime::Handle;
@@ -28,12 +28,12 @@ use crate::error::HostError;
 use crate::frame::{Frame, Kind, NOT_FOR_TASKS, PROTOCOL};
 use crate::outcome::Outcome;
 use crate::pool::PythonHost;
+use crate::prefetch::TrayFiles;
 use crate::process::{Lifeline, Process, Router};
 use crate::profile::ProfileSocket;
 use crate::session::Session;
 use crate::socket::{FrameReader, FrameWriter, Received, task_frames};
 use crate::task::PYTHON;
-use crate::tray::TrayFiles;
 use crate::value::PyValue;
 
 /// The time between two looks at whether the task was cancelled.

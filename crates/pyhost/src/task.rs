@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use starling_actors::CurrentNode;
+use starling_client::CurrentNode;
 use starling_core::failure::FailureCause;
 use starling_runtime::executor::current_task;
 use starling_runtime::parts::Parts;

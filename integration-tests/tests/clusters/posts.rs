@@ -11,7 +11,7 @@ pub(crate) struct KnownPosts {
 
 /// The posts in the tests of `collections`, and those of a real site if they lie beside the repository.
 pub(crate) fn known_posts() -> Vec<KnownPosts> {
-    let mut folders = vec![concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/collections/tests/posts")];
+    let mut folders = vec![concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/bag/tests/posts")];
     let real = concat!(env!("CARGO_MANIFEST_DIR"), "/../../shared/data");
     if Path::new(real).is_dir() {
         folders.push(real);

@@ -2,6 +2,8 @@
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
 
+#[cfg(all(feature = "array", feature = "frame"))]
+mod array_frames;
 mod blocking;
 mod common;
 mod delayed;

@@ -15,8 +15,8 @@ use starling_core::directory::{ActorSpec, Incarnation};
 use starling_remote::{Actors, SNAPSHOT_BYTES_MAX};
 use tokio::sync::watch;
 
-use crate::client::node_client::NodeClient;
-use crate::client::spawning::{ActorEnv, BoxError, RemoteActor, Snapshot};
+use starling_client::NodeClient;
+use starling_client::{ActorEnv, BoxError, RemoteActor, Snapshot};
 
 /// The shortest time between two snapshots.
 const EVERY_MIN: Duration = Duration::from_millis(10);

@@ -15,10 +15,10 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 use super::actor_def::{ActorDef, ActorInit, StartedActor};
-use crate::background::spawn_on;
-use crate::client::node_client::NodeClient;
-use crate::link::{ActorSpawner, DirectoryLink};
 use crate::node::actor_host::Arbiters;
+use starling_client::NodeClient;
+use starling_link::background::spawn_on;
+use starling_link::{ActorSpawner, DirectoryLink};
 
 /// The longest time in which an actor may end after it was told to. After that it is left alone.
 const END_TIMEOUT: Duration = Duration::from_secs(5);

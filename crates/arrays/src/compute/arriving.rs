@@ -6,7 +6,7 @@ use std::pin::pin;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use ndarray::{ArrayD, ArrayViewD, IxDyn, Slice};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{Chunk, DType, Dims, Element, with_element};
 use starling_runtime::task::{ClientError, Future};
 use tokio::sync::mpsc;

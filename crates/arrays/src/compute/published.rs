@@ -3,7 +3,7 @@
 //! A published array is a data set whose first output is a [`Head`], and whose others are its blocks.
 
 use serde::{Deserialize, Serialize};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{DType, Element};
 use starling_macros::task;
 use starling_runtime::task::{ClientError, Future};

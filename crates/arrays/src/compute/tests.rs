@@ -1,7 +1,7 @@
 //! Ways to compute arrays, on an embedded cluster.
 
 use ndarray::{Array2, arr0, arr1};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::ids::{JobId, TaskId};
 use starling_runtime::task::ClientError;

@@ -1,6 +1,6 @@
 //! Arrays of a bag's items, and bags of an array's elements or blocks.
 
-use starling_collections::Bag;
+use starling_bag::Bag;
 use starling_core::failure::FailureCause;
 use starling_kernels::copy::{Piece, Target, assemble};
 use starling_kernels::{Chunk, DType, Dims, Element, Scalar, with_element};
@@ -26,7 +26,7 @@ impl<T: Element + Data> Array<T> {
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
     /// use starling_arrays::Array;
-    /// use starling_collections::Bag;
+    /// use starling_bag::Bag;
     ///
     /// # async fn run(cluster: starling_actors::Cluster) -> Result<(), starling_arrays::ArrayError> {
     /// let lengths = Bag::read_text(&cluster, "logs/*.txt").map(task!(|line: String| line.len() as u64));
@@ -79,7 +79,7 @@ impl<T: Element> Array<T> {
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
     /// use starling_arrays::{Array, Block};
-    /// use starling_collections::Bag;
+    /// use starling_bag::Bag;
     ///
     /// # async fn run(names: Bag<String>) -> Result<(), starling_arrays::ArrayError> {
     /// let images: Bag<Block<u8>> = names.map(task!(|name: String| -> Block<u8> { decoded(&name) }));

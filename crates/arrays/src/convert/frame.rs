@@ -3,16 +3,16 @@
 use std::iter::once;
 use std::sync::Arc;
 
+use arrow::array::{Array as _, ArrayData, ArrayRef, AsArray, BooleanArray, make_array};
+use arrow::buffer::Buffer;
+use arrow::datatypes::{DataType, Field, Float32Type, Float64Type, Schema, SchemaRef};
+use arrow::error::ArrowError;
+use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
-use datafusion::arrow::array::{Array as _, ArrayData, ArrayRef, AsArray, BooleanArray, make_array};
-use datafusion::arrow::buffer::Buffer;
-use datafusion::arrow::datatypes::{DataType, Field, Float32Type, Float64Type, Schema, SchemaRef};
-use datafusion::arrow::error::ArrowError;
-use datafusion::arrow::record_batch::RecordBatch;
-use datafusion::prelude::DataFrame;
 use serde::{Deserialize, Serialize};
-use starling_collections::frame::outputs::{batches, frame_of, output_of, outputs};
-use starling_collections::frame::{FrameError, Frames};
+use starling_client::Cluster;
+use starling_frame_common::outputs::{batches, output_of};
+use starling_frame_common::{FrameError, FrameOf, QueryEngine};
 use starling_kernels::copy::{Piece, Target, assemble};
 use starling_kernels::{Chunk, DType, Dims, Element, Scalar};
 use starling_macros::task;
@@ -45,39 +45,30 @@ impl<T: Element> Array<T> {
     /// The frame is computed now, and the workers keep the elements until the array is dropped. The rows have the order
     /// of the frame, which only `ORDER BY` determines.
     ///
-    /// ```no_run
-    /// use starling_arrays::{Array, Nulls};
-    /// use starling_collections::frame::Frames;
-    ///
-    /// # async fn run(frames: Frames) -> Result<(), Box<dyn std::error::Error>> {
-    /// let frame = frames.sql("SELECT CAST(score AS DOUBLE) AS score FROM posts").await?;
-    /// let scores = Array::<f64>::from_frame_column(frame, "score", Nulls::Nan).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
+    /// `frame` is a `DataFrame`, and the compiler infers `E`. The documentation of `starling::array` has examples.
     ///
     /// # Errors
     /// If there is no such column, it has another type, or the frame cannot be computed.
-    pub async fn from_frame_column(frame: DataFrame, column: &str, nulls: Nulls) -> Result<Array<T>, ArrayError> {
+    pub async fn from_frame_column<E>(frame: FrameOf<E>, column: &str, nulls: Nulls) -> Result<Array<T>, ArrayError>
+    where
+        Cluster: QueryEngine<E>,
+    {
         Ok(Array::of(columns_as_array(frame, &[column], true, nulls, Some(T::DTYPE)).await?))
     }
 
     /// Columns of a data frame, all of the same type, as an array of rows and columns. Otherwise as
     /// [`from_frame_column`](Array::from_frame_column).
     ///
-    /// ```no_run
-    /// # use starling_arrays::{Array, Nulls};
-    /// # use starling_collections::frame::Frames;
-    /// # async fn run(frames: Frames) -> Result<(), Box<dyn std::error::Error>> {
-    /// let frame = frames.sql("SELECT * FROM places").await?;
-    /// let points = Array::<f64>::from_frame_columns(frame, &["x", "y", "z"], Nulls::Error).await?; // [place, 3]
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
     /// # Errors
     /// As [`from_frame_column`](Array::from_frame_column).
-    pub async fn from_frame_columns(frame: DataFrame, columns: &[&str], nulls: Nulls) -> Result<Array<T>, ArrayError> {
+    pub async fn from_frame_columns<E>(
+        frame: FrameOf<E>,
+        columns: &[&str],
+        nulls: Nulls,
+    ) -> Result<Array<T>, ArrayError>
+    where
+        Cluster: QueryEngine<E>,
+    {
         Ok(Array::of(columns_as_array(frame, columns, false, nulls, Some(T::DTYPE)).await?))
     }
 }
@@ -87,7 +78,10 @@ impl AnyArray {
     ///
     /// # Errors
     /// As [`Array::from_frame_column`].
-    pub async fn from_frame_column(frame: DataFrame, column: &str, nulls: Nulls) -> Result<AnyArray, ArrayError> {
+    pub async fn from_frame_column<E>(frame: FrameOf<E>, column: &str, nulls: Nulls) -> Result<AnyArray, ArrayError>
+    where
+        Cluster: QueryEngine<E>,
+    {
         columns_as_array(frame, &[column], true, nulls, None).await
     }
 
@@ -95,7 +89,14 @@ impl AnyArray {
     ///
     /// # Errors
     /// As [`Array::from_frame_column`].
-    pub async fn from_frame_columns(frame: DataFrame, columns: &[&str], nulls: Nulls) -> Result<AnyArray, ArrayError> {
+    pub async fn from_frame_columns<E>(
+        frame: FrameOf<E>,
+        columns: &[&str],
+        nulls: Nulls,
+    ) -> Result<AnyArray, ArrayError>
+    where
+        Cluster: QueryEngine<E>,
+    {
         columns_as_array(frame, columns, false, nulls, None).await
     }
 
@@ -105,21 +106,12 @@ impl AnyArray {
     /// The array is computed once, and the workers keep the table until no frame uses it. The call returns as soon as
     /// the tasks are submitted; their errors show when the frame is used.
     ///
-    /// ```no_run
-    /// use starling_collections::frame::Frames;
-    ///
-    /// # async fn run(points: starling_arrays::Array<f64>) -> Result<(), Box<dyn std::error::Error>> {
-    /// let frame = points.to_frame(&["x", "y", "z"]).await?;
-    /// let frames = Frames::of(points.cluster());
-    /// frames.context().register_table("points", frame.into_view())?;
-    /// frames.sql("SELECT max(x) FROM points WHERE z > 0").await?.show().await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
     /// # Errors
     /// If the names do not fit the array, or it has complex elements.
-    pub async fn to_frame(&self, names: &[&str]) -> Result<DataFrame, ArrayError> {
+    pub async fn to_frame<E>(&self, names: &[&str]) -> Result<FrameOf<E>, ArrayError>
+    where
+        Cluster: QueryEngine<E>,
+    {
         let node = self.node()?;
         let shape = node.shape();
         let columns = match shape[..] {
@@ -142,7 +134,7 @@ impl AnyArray {
         let held = Run::new(self.cluster()).held(&node).await?;
         let tables =
             self.cluster().submit_all(held.blocks.iter().cloned().map(|block| table_of::task(block, &names))).await;
-        Ok(frame_of(&Frames::of(self.cluster()), schema, tables)?)
+        Ok(self.cluster().frame_of(schema, tables)?)
     }
 }
 
@@ -170,15 +162,18 @@ fn data_type_of(dtype: DType) -> Option<DataType> {
 }
 
 /// The columns as an array. A single column may be `is_flat`, so that the array has one axis.
-async fn columns_as_array(
-    frame: DataFrame,
+async fn columns_as_array<E>(
+    frame: FrameOf<E>,
     columns: &[&str],
     is_flat: bool,
     nulls: Nulls,
     mut wanted: Option<DType>,
-) -> Result<AnyArray, ArrayError> {
-    let frame = frame.select_columns(columns).map_err(FrameError::from)?;
-    let fields = frame.schema().fields();
+) -> Result<AnyArray, ArrayError>
+where
+    Cluster: QueryEngine<E>,
+{
+    let (frame, schema) = Cluster::select_columns(frame, columns)?;
+    let fields = schema.fields();
     if fields.len() != columns.len() {
         let reason =
             format!("several columns have the same name among {columns:?}: give them others, as by AS in the query");
@@ -200,7 +195,7 @@ async fn columns_as_array(
         return Err(ArrayError::Data("no column was named: name at least one".to_owned()));
     };
     let width = (!is_flat).then_some(columns.len());
-    let (cluster, outputs) = outputs(frame).await?;
+    let (cluster, outputs) = Cluster::compute_partitions(frame).await?;
     let calls = outputs.into_iter().map(|output| block_of_table::task(output, dtype, nulls, width));
     let blocks = cluster.submit_all(calls).await;
     joined(&cluster, dtype, Some(width.into_iter().collect()), blocks).await

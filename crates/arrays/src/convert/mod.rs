@@ -14,7 +14,7 @@ pub use frame::Nulls;
 
 use std::iter::once;
 
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{DType, Dims, Scalar};
 use starling_macros::task;
 use starling_runtime::task::Future;

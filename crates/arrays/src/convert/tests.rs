@@ -1,5 +1,5 @@
-use starling_actors::Cluster;
-use starling_collections::Bag;
+use starling_bag::Bag;
+use starling_client::Cluster;
 use starling_kernels::{Chunk, DType};
 
 use crate::compute::chunk_of;
@@ -45,37 +45,4 @@ async fn blocks_are_items_and_come_back() {
     let columns = Array::<i32>::of(spread(&cluster, &whole, Grid::regular(&[5, 3], &[5, 2])).await);
     let error = Array::from_bag_of_blocks(&columns.to_bag_of_blocks().await.unwrap()).await.unwrap_err().to_string();
     assert!(error.contains("all axes but the first must be equal"), "{error}");
-}
-
-#[cfg(feature = "frame")]
-#[tokio::test(flavor = "multi_thread")]
-async fn columns_of_a_frame_are_arrays_and_come_back() {
-    use starling_collections::frame::Frames;
-
-    use super::Nulls;
-    use crate::handle::AnyArray;
-
-    let cluster = Cluster::local(2).await.unwrap();
-    let frames = Frames::of(&cluster);
-    let whole = numbers(DType::Float64, &[10, 3]);
-    let array = spread(&cluster, &whole, Grid::regular(&[10, 3], &[4, 2])).await;
-    let frame = array.to_frame(&["x", "y", "z"]).await.unwrap();
-    let back = AnyArray::from_frame_columns(frame.clone(), &["x", "y", "z"], Nulls::Error).await.unwrap();
-    assert_eq!(chunk_of(&back).await.unwrap(), whole);
-    let column = Array::<f64>::from_frame_column(frame.clone(), "y", Nulls::Error).await.unwrap();
-    assert_eq!(chunk_of(&column).await.unwrap(), whole.at(1, 1).unwrap());
-    let error = Array::<i64>::from_frame_column(frame, "y", Nulls::Error).await.unwrap_err().to_string();
-    assert!(error.contains("column \"y\" has float64, not int64"), "{error}");
-    assert!(array.to_frame(&["x"]).await.is_err());
-
-    let query = "SELECT * FROM (VALUES (1, 1.5, true), (2, NULL, false)) AS t (a, b, c) ORDER BY a";
-    let frame = frames.sql(query).await.unwrap();
-    let flags = Array::<bool>::from_frame_column(frame.clone(), "c", Nulls::Error).await.unwrap();
-    assert_eq!(chunk_of(&flags).await.unwrap(), Chunk::new::<bool>(&[2], vec![1, 0]).unwrap());
-    let with_nan = Array::<f64>::from_frame_column(frame.clone(), "b", Nulls::Nan).await.unwrap();
-    let elements = chunk_of(&with_nan).await.unwrap();
-    let elements = elements.elements::<f64>().unwrap();
-    assert!(elements[0] == 1.5 && elements[1].is_nan());
-    let error = Array::<f64>::from_frame_column(frame, "b", Nulls::Error).await.unwrap_err().to_string();
-    assert!(error.contains("1 values are NULL"), "{error}");
 }

@@ -3,7 +3,7 @@
 use std::borrow::Borrow;
 
 use ndarray::{ArrayBase, Data, Dimension};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::Element;
 
 use crate::handle::Array;

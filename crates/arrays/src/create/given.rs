@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use ndarray::{ArrayBase, Data, Dimension};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{Chunk, DType, Dims, Element, KernelError};
 use starling_macros::task;
 use starling_runtime::task::{Call, Entries, Future, Linked, TaskDef, TaskResult, inventory};

@@ -7,7 +7,7 @@ mod squares;
 #[cfg(test)]
 mod tests;
 
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{DType, Element, KernelError, Kind, Scalar};
 
 pub use self::defaults::NewArrays;

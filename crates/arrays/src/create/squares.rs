@@ -1,6 +1,6 @@
 //! Arrays of which rows and columns mean the same, and the coordinates of grids.
 
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{DType, Dims, Element};
 
 use super::places;

@@ -1,7 +1,7 @@
 //! New arrays, as they are when they are computed.
 
 use ndarray::{Array2, ArrayD, arr0, arr1, arr2};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_macros::task;
 
 use super::steps_between;

@@ -10,7 +10,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{DType, Element, KernelError, Op, Scalar};
 
 use crate::handle::{AnyArray, Array};

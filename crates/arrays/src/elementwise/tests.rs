@@ -1,7 +1,7 @@
 //! Compares elementwise operations with plain loops, under several blocks.
 
 use ndarray::{Array2, ArrayD, arr1};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 
 use crate::{Array, Blocks, Complex64};
 

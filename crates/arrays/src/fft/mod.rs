@@ -12,7 +12,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{Complex32, Complex64};
 
 use self::lines::{Transform, transformed};

@@ -1,7 +1,7 @@
 //! Compares transforms with the sums that define them, under several blocks.
 
 use ndarray::{Array2, ArrayD, Axis, IxDyn, arr1};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 
 use super::*;
 use crate::{All, DType};

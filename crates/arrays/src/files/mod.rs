@@ -12,7 +12,7 @@
 //!
 //! URLs begin with `http://`, `https://`, `s3://` or `hdfs://`, and need the feature `zarr`, or `object-store` of
 //! `starling-collections`. Nothing is written to `http://` and `https://`. The environment of each node has the keys
-//! and the server's name, as for [bags](starling_collections::files::Paths).
+//! and the server's name, as for [bags](starling_files::Paths).
 
 mod npy;
 #[cfg(test)]
@@ -26,7 +26,7 @@ pub use zarr::{ZarrCompression, ZarrOptions, ZarrVersion, zarr_attributes};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_collections::files::plain::shown_url;
+use starling_files::plain::shown_url;
 use starling_kernels::{Chunk, DType, Dims, Element};
 
 use crate::error::ArrayError;

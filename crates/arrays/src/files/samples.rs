@@ -1,6 +1,6 @@
 //! Arrays for the tests of files and conversions.
 
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{Chunk, DType, Element, with_element};
 
 use crate::block::AnyBlock;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_macros::task;
 use starling_runtime::task::{Call, Future};
 

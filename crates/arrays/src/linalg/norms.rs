@@ -158,7 +158,7 @@ impl<T: Number> Array<T> {
 #[cfg(test)]
 mod tests {
     use ndarray::{arr0, arr1, arr2};
-    use starling_actors::Cluster;
+    use starling_client::Cluster;
 
     use super::*;
     use crate::Complex64;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use faer::Mat;
 use futures::future::BoxFuture;
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{Chunk, KernelError};
 use starling_macros::task;
 use starling_runtime::parts::Parts;

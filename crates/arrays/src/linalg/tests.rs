@@ -1,7 +1,7 @@
 //! Compares decompositions with what they must give when they are multiplied again, for several types and blocks.
 
 use ndarray::{Array2, ArrayD, IxDyn, arr1, arr2, arr3};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 
 use super::panels::{PanelOp, in_panels};
 use super::tall::{TallOp, tall_in_blocks};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ndarray::{Array2, Array3, ArrayD, IxDyn, arr0, arr1, arr2};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 
 use crate::{All, Array, Blocks, Complex64, Number};
 

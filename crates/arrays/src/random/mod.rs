@@ -19,7 +19,7 @@ mod tests;
 
 use std::hash::{BuildHasher, RandomState};
 
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::order::argsort;
 use starling_kernels::random::{Distribution, Source};
 use starling_kernels::{Chunk, Element, Kernel, KernelError, Operand, Program, Src};

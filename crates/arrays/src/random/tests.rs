@@ -1,7 +1,7 @@
 //! Random arrays, under several blocks.
 
 use ndarray::Array2;
-use starling_actors::Cluster;
+use starling_client::Cluster;
 
 use super::{binomial, choice, integers, normal, permutation, poisson, shuffle, uniform};
 use crate::{All, Array, Blocks};

@@ -1,7 +1,7 @@
 //! Compares reductions with those of ndarray, under several blocks.
 
 use ndarray::{Array2, Array3, Axis, arr1, arr2};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 
 use crate::{All, Array, Blocks};
 

@@ -20,7 +20,7 @@ mod tests;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_runtime::task::{Call, Future};
 
 pub(crate) use self::plan::{Merging, Plan, Step, Surroundings, plan};

@@ -1,7 +1,7 @@
 //! The texts are those that NumPy 2.4 prints for the same elements.
 
 use ndarray::{Array1, Array2, ArrayD};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{Chunk, Complex64, Element};
 
 use super::text;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::copy::{Piece, Target, assemble};
 use starling_kernels::{Chunk, DType, Dims, KernelError, Scalar};
 use starling_macros::task;

@@ -14,7 +14,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::copy::take;
 use starling_kernels::{Chunk, DType, Element, KernelError, Scalar, order, with_element};
 use starling_macros::task;

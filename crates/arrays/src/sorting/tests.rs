@@ -1,7 +1,7 @@
 //! Compares sorting, searching and choosing with plain Rust, under several blocks.
 
 use ndarray::{Array1, Array2, ArrayD, Axis, arr0, arr1, arr2};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 
 use super::*;
 use crate::{Array, Blocks};

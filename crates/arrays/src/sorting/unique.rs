@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{DType, KernelError, order};
 use starling_macros::task;
 use starling_runtime::parts::Parts;

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::fmt::Write;
 
-use starling_collections::files::plain::shown_url;
+use starling_files::plain::shown_url;
 use starling_kernels::{Instr, Op, Program, Reduction, Src};
 
 use super::{End, Stage};

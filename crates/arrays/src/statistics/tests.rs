@@ -1,7 +1,7 @@
 //! Compares quantiles, histograms and reductions by group with plain Rust, under several blocks.
 
 use ndarray::{Array1, Array2, Array3, ArrayD, Axis, arr1, arr2};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::Reduction;
 
 use crate::{All, Array, ArrayError, Bins, Blocks, Fold};

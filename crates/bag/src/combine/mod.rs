@@ -1,14 +1,18 @@
 //! Turns a plan into tasks where bags or partitions meet.
 
+pub(crate) mod tasks;
+#[cfg(test)]
+mod tests;
+
 use futures::future::BoxFuture;
 use starling_runtime::task::Future;
 use starling_runtime::task::items::{Buckets, FnRef};
 
-use super::BagError;
-use super::meet_tasks::{accumulate_call, cut_call, gather_call, join_call, pick, product_call, size, zip_call};
-use super::plan::{BagPlan, BagStep, Repartition, Source, StageEnd, StageSource};
-use super::run::{BagRun, Only};
-use super::stage::stage_call;
+use crate::BagError;
+use crate::combine::tasks::{accumulate_call, cut_call, gather_call, join_call, pick, product_call, size, zip_call};
+use crate::plan::{BagPlan, BagStep, Repartition, Source, StageEnd, StageSource};
+use crate::run::{BagRun, Only};
+use crate::stage::stage_call;
 
 /// Keeps all items.
 const ALL: StageEnd = StageEnd::Collect { limit: u64::MAX };
@@ -304,7 +308,7 @@ fn by_size(sizes: &[(u64, u64)], limit: u64) -> Vec<Regroup> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::*;
 
     #[test]
     fn partitions_meet_or_are_cut_evenly() {

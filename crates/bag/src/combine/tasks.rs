@@ -10,9 +10,9 @@ use starling_runtime::task::items::{BlockBuilder, Bucket, Buckets, ItemBlock, Ke
 use starling_runtime::task::{Call, Entries, Future, IntoArg, Linked, TaskDef, inventory};
 use starling_runtime::value::{Encoded, Value};
 
-use super::plan::{Program, StageEnd};
-use super::run::SharedProgram;
-use super::stage::{ended, entries, feed_inputs, fold_fns, unable};
+use crate::plan::{Program, StageEnd};
+use crate::run::SharedProgram;
+use crate::stage::{ended, entries, feed_inputs, fold_fns, unable};
 
 /// Joins part `part` of the items of two lists of outputs that are split by key.
 pub(crate) fn join_call(left: Vec<Future<Buckets>>, right: Vec<Future<Buckets>>, part: u32, of: u32) -> Call<Buckets> {
@@ -58,19 +58,19 @@ pub(crate) fn list_call<T>(items: impl IntoArg<Buckets>) -> Call<Vec<T>> {
 }
 
 /// Picks one bucket of a split output, so that its reader need not fetch the others.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::bag::meet_tasks")]
 pub(crate) fn pick(buckets: &Buckets, number: u32) -> Buckets {
     Buckets(buckets.0.get(number as usize).cloned().into_iter().collect())
 }
 
 /// Removes the keys of the items.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::bag::meet_tasks")]
 pub(crate) fn unkeyed(buckets: &Buckets) -> Buckets {
     Buckets(buckets.0.iter().map(|bucket| Bucket { keys: None, items: bucket.items.clone() }).collect())
 }
 
 /// The number of items, and their size in bytes.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::bag::meet_tasks")]
 pub(crate) fn size(buckets: &Buckets) -> (u64, u64) {
     let keys = |bucket: &Bucket| bucket.keys.as_ref().map_or(0, ItemBlock::nbytes);
     (count(buckets), buckets.0.iter().map(|bucket| bucket.items.nbytes() + keys(bucket)).sum())
@@ -78,7 +78,7 @@ pub(crate) fn size(buckets: &Buckets) -> (u64, u64) {
 
 // The attribute cannot express the failure causes of these tasks.
 static JOIN: TaskDef = TaskDef {
-    name: concat!(module_path!(), "::join"),
+    name: "starling_collections::bag::meet_tasks::join",
     signature: "(Vec<Parts>,Vec<Parts>,u32) -> Buckets",
     version: 1,
     json: None,
@@ -86,7 +86,7 @@ static JOIN: TaskDef = TaskDef {
 };
 
 static GATHER: TaskDef = TaskDef {
-    name: concat!(module_path!(), "::gather"),
+    name: "starling_collections::bag::meet_tasks::gather",
     signature: "(Vec<Parts>,u32) -> Buckets",
     version: 0,
     json: None,
@@ -94,7 +94,7 @@ static GATHER: TaskDef = TaskDef {
 };
 
 static ZIP: TaskDef = TaskDef {
-    name: concat!(module_path!(), "::zip"),
+    name: "starling_collections::bag::meet_tasks::zip",
     signature: "(Buckets,Buckets,u64) -> Buckets",
     version: 0,
     json: None,
@@ -102,7 +102,7 @@ static ZIP: TaskDef = TaskDef {
 };
 
 static PRODUCT: TaskDef = TaskDef {
-    name: concat!(module_path!(), "::product"),
+    name: "starling_collections::bag::meet_tasks::product",
     signature: "(Buckets,Buckets) -> Buckets",
     version: 0,
     json: None,
@@ -110,7 +110,7 @@ static PRODUCT: TaskDef = TaskDef {
 };
 
 static CUT: TaskDef = TaskDef {
-    name: concat!(module_path!(), "::cut"),
+    name: "starling_collections::bag::meet_tasks::cut",
     signature: "(Buckets,u64) -> Buckets",
     version: 0,
     json: None,
@@ -118,7 +118,7 @@ static CUT: TaskDef = TaskDef {
 };
 
 static ACCUMULATE: TaskDef = TaskDef {
-    name: concat!(module_path!(), "::accumulate"),
+    name: "starling_collections::bag::meet_tasks::accumulate",
     signature: "(Program,Vec<Buckets>) -> Buckets",
     version: 0,
     json: None,
@@ -126,7 +126,7 @@ static ACCUMULATE: TaskDef = TaskDef {
 };
 
 static LIST: TaskDef = TaskDef {
-    name: concat!(module_path!(), "::list"),
+    name: "starling_collections::bag::meet_tasks::list",
     signature: "(Buckets) -> Vec<T>",
     version: 0,
     json: None,
@@ -208,7 +208,7 @@ fn gather(outputs: &[Arc<Parts>], part: u32) -> Result<Buckets, FailureCause> {
 }
 
 /// The first item of each key, bucket by bucket.
-pub(super) fn firsts(outputs: &[Arc<Buckets>]) -> Result<Buckets, FailureCause> {
+pub(crate) fn firsts(outputs: &[Arc<Buckets>]) -> Result<Buckets, FailureCause> {
     let count = outputs.iter().map(|buckets| buckets.0.len()).max().unwrap_or(0);
     let first = |number: usize| {
         let mut by_key: KeyTable<&[u8]> = KeyTable::default();

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use starling_actors::{Cluster, LocalOptions};
+use starling_client::{Cluster, LocalOptions};
 use starling_runtime::store::MemoryConfig;
 use starling_runtime::value::Buffer;
 
-use super::operation_tests::{bag, cluster, shapes};
-use super::{Bag, BagError};
+use crate::operation_tests::{bag, cluster, shapes};
+use crate::{Bag, BagError};
 
 macro_rules! task {
     ($($input:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($input)*) };

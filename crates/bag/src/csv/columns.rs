@@ -4,7 +4,7 @@ use serde::de::value::Error as Stopped;
 use serde::de::{DeserializeOwned, Deserializer, Error, Visitor};
 use serde::forward_to_deserialize_any;
 
-use crate::files::intake::{CsvError, find_column, find_columns};
+use starling_files::csv_parse::{CsvError, find_column, find_columns};
 
 /// The columns that a row's type needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

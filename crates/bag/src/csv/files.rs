@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use futures::future::{BoxFuture, try_join_all};
 use futures::lock::Mutex;
-use starling_actors::Cluster;
+use starling_client::Cluster;
 
 use super::options::{CsvFileOptions, CsvOptions, OnBadRow};
 use super::split::{Split, ranges, split, trusted_ends};
 use super::tasks;
-use crate::bag::BagError;
-use crate::files::intake::{
+use crate::BagError;
+use starling_files::csv_parse::{
     Beginning, CsvError, CsvLayout, Dialect, Given, LOOK_BYTES, Marks, find_column, numbered, unique, western_note,
 };
-use crate::files::paths::absolute;
-use crate::files::stamp::FileStamp;
+use starling_files::paths::absolute;
+use starling_files::stamp::FileStamp;
 
 /// Small blocks share a task of pass one until they have this many bytes together.
 const SCAN_BYTES: u64 = 4 << 20;

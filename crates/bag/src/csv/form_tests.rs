@@ -5,12 +5,12 @@ use std::fs;
 use std::io::Write;
 
 use serde::{Deserialize, Serialize};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use tempfile::TempDir;
 
 use super::{CsvFileOptions, CsvFiles, CsvOptions, OnBadRow};
-use crate::bag::Bag;
-use crate::files::input::Compression;
+use crate::Bag;
+use starling_files::input::Compression;
 
 macro_rules! task {
     ($($input:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($input)*) };

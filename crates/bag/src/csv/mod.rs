@@ -6,7 +6,7 @@
 //! quote that is never closed and a record with another number of fields are errors that name the line. A stray quote
 //! hides where records end. So the file is read in one range, with a warning.
 //!
-//! The beginning of each file shows its dialect (`crate::files::intake`). Files in UTF-8 with commas that have the
+//! The beginning of each file shows its dialect (`starling_files::csv_parse`). Files in UTF-8 with commas that have the
 //! columns of all files are read by `records`. Files in other encodings, or with escapes or comments, are one range.
 
 mod columns;
@@ -19,6 +19,9 @@ mod tasks;
 
 #[cfg(test)]
 mod form_tests;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+mod testing;
 #[cfg(test)]
 mod tests;
 
@@ -27,19 +30,15 @@ pub(crate) use files::KnownFiles;
 pub use files::{CsvFiles, Scanned};
 pub use options::{CsvFileOptions, CsvOptions, OnBadRow};
 pub(crate) use records::ColumnMask;
-#[cfg(feature = "frame")]
 pub(crate) use scan::{BlockScan, BlocksScanner};
-#[cfg(feature = "frame")]
 pub(crate) use split::trusted_ends;
 pub use split::{Range, Split};
-#[cfg(feature = "frame")]
 pub(crate) use tasks::scan as scan_task;
 pub(crate) use tasks::{fault, open_records};
-#[cfg(all(test, feature = "frame"))]
-pub(crate) use tests::written;
-#[cfg(test)]
-pub(crate) use tests::{KnownPosts, known_posts};
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub use testing::{KnownPosts, known_posts, written};
 
-pub(crate) use crate::files::intake::BYTE_ORDER_MARK;
-pub use crate::files::intake::CsvError;
-pub use crate::files::stamp::FileStamp;
+pub(crate) use starling_files::csv_parse::BYTE_ORDER_MARK;
+pub use starling_files::csv_parse::CsvError;
+pub use starling_files::stamp::FileStamp;

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::files::input::Compression;
-use crate::files::intake::{Encoding, Given};
+use starling_files::csv_parse::{Encoding, Given};
+use starling_files::input::Compression;
 
 /// Options for reading CSV files that show their dialect.
 #[derive(Clone, Debug)]

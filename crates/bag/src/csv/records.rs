@@ -10,8 +10,8 @@ use csv_core::ReadRecordResult;
 use memchr::memchr;
 use starling_runtime::executor::stop_if_cancelled;
 
-use crate::files::intake::{Malformed, RecordFault, RowReader};
-use crate::files::scratch::{self, READ_BYTES};
+use starling_files::csv_parse::{Malformed, RecordFault, RowReader};
+use starling_files::scratch::{self, READ_BYTES};
 
 /// Marks the wanted columns of a file.
 #[derive(Clone, Debug)]

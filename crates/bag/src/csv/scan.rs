@@ -11,7 +11,7 @@ use std::ops::Range;
 use memchr::{memchr, memchr_iter, memchr2};
 use serde::{Deserialize, Serialize};
 
-use crate::files::intake::{BYTE_ORDER_MARK, Marks, WINDOW, mask};
+use starling_files::csv_parse::{BYTE_ORDER_MARK, Marks, WINDOW, mask};
 
 /// The result of pass one for a block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

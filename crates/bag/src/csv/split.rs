@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::scan::BlockScan;
-use crate::files::intake::Marks;
+use starling_files::csv_parse::Marks;
 
 /// The bytes `start..end` of a file, which hold whole records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

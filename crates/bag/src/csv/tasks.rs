@@ -7,23 +7,23 @@ use starling_macros::task;
 
 use super::records::{AnyRecords, ColumnMask, PlainRecords};
 use super::scan::{BlockScan, BlocksScanner};
-use crate::files::intake::{
+use starling_files::csv_parse::{
     BYTE_ORDER_MARK, Beginning, CsvError, CsvLayout, Dialect, Encoding, Given, InspectedFile, Malformed, Marks,
     RecordFault, RowReader, could_be_western, unique,
 };
-use crate::files::stamp::{FileStamp, for_each_piece};
+use starling_files::stamp::{FileStamp, for_each_piece};
 
 /// The largest size of a file that is inspected as a whole, in bytes.
 const WHOLE_BYTES_MAX: u64 = 16 << 20;
 
 /// Finds the files at a path or pattern.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::csv::tasks")]
 pub(super) fn find(pattern: &str) -> Result<Vec<FileStamp>, CsvError> {
     FileStamp::find(pattern)
 }
 
 /// Runs pass one over `count` blocks, starting with the block of number `first`. Small blocks share a task.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::csv::tasks")]
 pub(crate) fn scan(
     file: &FileStamp,
     marks: Marks,
@@ -51,7 +51,7 @@ pub(crate) fn scan_blocks(
 
 /// Detects the dialect of a file. Also returns its columns, unless the file is in UTF-8 with commas and begins with its
 /// header.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::csv::tasks")]
 pub(super) fn look(file: &FileStamp) -> Result<(Dialect, Option<Beginning>), CsvError> {
     let InspectedFile { first, dialect, beginning } = look_at(file, &Given::default())?;
     // Pass one would take the end of an empty line for that of the header. It also does not see lines that end in a
@@ -63,7 +63,7 @@ pub(super) fn look(file: &FileStamp) -> Result<(Dialect, Option<Beginning>), Csv
 }
 
 /// Detects the dialect and the columns of a file for which the user has set options.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::csv::tasks")]
 pub(super) fn look_as(file: &FileStamp, given: &Given) -> Result<(Dialect, Beginning), CsvError> {
     look_at(file, given).map(|looked| (looked.dialect, looked.beginning))
 }
@@ -90,7 +90,7 @@ fn look_at(file: &FileStamp, given: &Given) -> Result<InspectedFile, CsvError> {
 }
 
 /// The column names of a header record that ends at `end`.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::csv::tasks")]
 pub(super) fn header(file: &FileStamp, end: u64) -> Result<Vec<String>, CsvError> {
     let mut records = open_records(file, None, &Given::default(), 0, end, None)?;
     if !records.advance().map_err(|malformed| fault(file, malformed))? {

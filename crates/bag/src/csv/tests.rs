@@ -1,7 +1,6 @@
 //! However a file is cut, its records must be those of a file read in one piece, or an error if that gives one.
 
 use std::fs;
-use std::path::Path;
 
 use proptest::prelude::*;
 
@@ -9,29 +8,8 @@ use super::FileStamp;
 use super::records::{ColumnMask, PlainRecords};
 use super::scan::BlockScan;
 use super::split::{OddQuotes, Split, record_ends, split, trusted_ends};
-use crate::files::intake::{Malformed, Marks, RecordFault};
-
-/// A posts file, and the facts that `counts.json` beside it lists.
-pub(crate) struct KnownPosts {
-    pub(crate) path: String,
-    pub(crate) truths: serde_json::Value,
-}
-
-/// The posts in `tests/posts`, and those of a real site if they lie next to the repository.
-pub(crate) fn known_posts() -> Vec<KnownPosts> {
-    let mut folders = vec![concat!(env!("CARGO_MANIFEST_DIR"), "/tests/posts")];
-    let real = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data");
-    if Path::new(real).is_dir() {
-        folders.push(real);
-    } else {
-        eprintln!("skipped: the posts of a real site, since there is no {real}");
-    }
-    let known = |folder: &str| {
-        let truths = fs::read(format!("{folder}/counts.json")).unwrap();
-        KnownPosts { path: format!("{folder}/posts.csv"), truths: serde_json::from_slice(&truths).unwrap() }
-    };
-    folders.into_iter().map(known).collect()
-}
+use super::testing::{KnownPosts, known_posts, written};
+use starling_files::csv_parse::{Malformed, Marks, RecordFault};
 
 fn scan_blocks(bytes: &[u8], block_bytes: usize, read_bytes: usize) -> Vec<BlockScan> {
     bytes
@@ -80,20 +58,6 @@ fn read_in_blocks(bytes: &[u8], block_bytes: usize, read_bytes: usize) -> Result
 fn oracle(bytes: &[u8]) -> Rows {
     let mut reader = csv::ReaderBuilder::new().has_headers(false).flexible(true).from_reader(bytes);
     reader.byte_records().map(|record| record.unwrap().iter().map(<[u8]>::to_vec).collect()).collect()
-}
-
-/// The rows as a CSV file.
-pub(crate) fn written(rows: &[Vec<String>], crlf: bool, last_newline: bool) -> Vec<u8> {
-    let terminator = if crlf { csv::Terminator::CRLF } else { csv::Terminator::Any(b'\n') };
-    let mut writer = csv::WriterBuilder::new().terminator(terminator).from_writer(Vec::new());
-    for row in rows {
-        writer.write_record(row).unwrap();
-    }
-    let mut bytes = writer.into_inner().unwrap();
-    if !last_newline {
-        bytes.truncate(bytes.len() - if crlf { 2 } else { 1 });
-    }
-    bytes
 }
 
 proptest! {

@@ -8,7 +8,7 @@ use starling_runtime::task::items::{Content, RawSink, Record, RecordPlace, Stop}
 use super::read::{Halt, Skipped};
 use super::{FileRange, Unfit};
 use crate::csv::BYTE_ORDER_MARK;
-use crate::files::input::{ItemEnd, ItemScan};
+use starling_files::input::{ItemEnd, ItemScan};
 
 const REMEDY: &str = "; correct the item, or set JsonOptions::errors to JsonErrors::Skip to leave such items out";
 
@@ -149,10 +149,10 @@ impl<R: Read> ArrayItems<R> {
 #[cfg(test)]
 mod tests {
     use serde::{Deserialize, Serialize};
-    use starling_actors::Cluster;
+    use starling_client::Cluster;
 
     use super::*;
-    use crate::bag::{Bag, JsonErrors, JsonOptions};
+    use crate::{Bag, JsonErrors, JsonOptions};
 
     /// A reader that returns at most three bytes at a time.
     struct Slowly<'a>(&'a [u8]);

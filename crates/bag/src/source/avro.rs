@@ -6,7 +6,7 @@ use starling_runtime::task::items::{Cell, RawSink, RecordPlace};
 
 use super::FileRange;
 use super::read::Halt;
-use crate::files::input::ReadError;
+use starling_files::input::ReadError;
 
 /// Pushes each record to `sink`, as it is read.
 pub(super) fn feed(range: &FileRange, sink: &mut dyn RawSink) -> Result<(), Halt> {

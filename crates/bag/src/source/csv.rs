@@ -6,7 +6,7 @@ use csv::ByteRecord;
 use starling_runtime::task::items::Cell;
 
 use super::read::Halt;
-use crate::files::intake::{
+use starling_files::csv_parse::{
     Beginning, CsvError, CsvLayout, Dialect, Given, InspectedFile, Malformed, NOT_UTF8, RecordFault, RowReader,
     find_column, find_columns, numbered, unique, western_note,
 };

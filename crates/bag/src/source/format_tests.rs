@@ -3,12 +3,12 @@
 use std::fs;
 
 use serde::{Deserialize, Serialize};
-use starling_actors::{Cluster, ConnectOptions, Node, NodeConfig, NodeRole};
+use starling_client::{Cluster, ConnectOptions, Node, NodeConfig, NodeRole};
 use starling_runtime::mesh::parse_addr;
 use tempfile::TempDir;
 
-use crate::bag::{Bag, Json, JsonOptions, WriteOptions};
-use crate::files::input::Compression;
+use crate::{Bag, Json, JsonOptions, WriteOptions};
+use starling_files::input::Compression;
 
 macro_rules! task {
     ($($input:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($input)*) };

@@ -25,16 +25,16 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use futures::lock::Mutex;
 use serde::{Deserialize, Serialize};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_macros::task;
 
 pub(super) use read::{Skipped, cause};
 
 use super::BagError;
-use crate::files::Paths;
-use crate::files::input::{Compression, InputFile, ReadError};
-use crate::files::intake::Given;
-use crate::room::partition_bytes_max;
+use crate::partition_size::partition_bytes_max;
+use starling_files::Paths;
+use starling_files::csv_parse::Given;
+use starling_files::input::{Compression, InputFile, ReadError};
 
 /// The smallest and largest size of a partition in bytes. Each partition makes a table or list that must be merged with
 /// the others, so there are only as many as keep the cluster's threads evenly busy. Workers with little memory get
@@ -166,7 +166,7 @@ impl SourceFiles {
 }
 
 /// Finds the files at paths, patterns or URLs, and cuts each into partitions.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::bag::source")]
 fn find(names: Vec<String>, mut reading: Reading, nthreads: u32) -> Result<Vec<(InputFile, Vec<Span>)>, ReadError> {
     let mut files = Vec::new();
     for name in names {

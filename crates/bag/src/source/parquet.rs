@@ -12,7 +12,7 @@ use starling_runtime::task::items::{Cell, RawSink, RecordPlace};
 
 use super::read::Halt;
 use super::{FileRange, Span};
-use crate::files::input::{InputFile, ReadError};
+use starling_files::input::{InputFile, ReadError};
 
 /// A file, as the parquet crate reads it.
 struct Chunks(InputFile);

@@ -8,8 +8,8 @@ use starling_runtime::task::items::{Cell, Content, RawSink, Record, RecordPlace,
 
 use super::{FileRange, SourceFormat, Span, TextErrors, Unfit, xml};
 use crate::csv::{BYTE_ORDER_MARK, CsvError};
-use crate::files::input::{LineRead, LineReader, ReadError};
-use crate::files::intake::{Given, RecordFault};
+use starling_files::csv_parse::{Given, RecordFault};
+use starling_files::input::{LineRead, LineReader, ReadError};
 
 const JSON_REMEDY: &str = "; correct the line, or set JsonOptions::errors to JsonErrors::Skip to leave such lines out, or keep \
                            them by read_json_lines_kept; a file that is one array is read by read_json_array";
@@ -48,20 +48,20 @@ impl From<FailureCause> for Halt {
 
 /// The number of records that were left out of a partition, and a description of the first.
 #[derive(Default)]
-pub(in crate::bag) struct Skipped {
+pub(crate) struct Skipped {
     count: u64,
     first: String,
 }
 
 impl Skipped {
-    pub(in crate::bag) fn add(&mut self, first: impl FnOnce() -> String) {
+    pub(crate) fn add(&mut self, first: impl FnOnce() -> String) {
         if self.count == 0 {
             self.first = first();
         }
         self.count += 1;
     }
 
-    pub(in crate::bag) fn log(&self, path: &str) {
+    pub(crate) fn log(&self, path: &str) {
         if self.count > 0 {
             tracing::warn!(
                 path,

@@ -4,12 +4,12 @@ use std::io::Write;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use starling_actors::{Cluster, LocalOptions};
+use starling_client::{Cluster, LocalOptions};
 
-use crate::bag::{Bag, JsonOptions, TextOptions, WriteOptions};
 use crate::csv::CsvOptions;
-use crate::files::input::{Compression, set_environment};
-use crate::files::stores::server::{KEY, Manner, Server, Tags};
+use crate::{Bag, JsonOptions, TextOptions, WriteOptions};
+use starling_files::input::{Compression, set_environment};
+use starling_files::stores::server::{KEY, Manner, Server, Tags};
 
 macro_rules! task {
     ($($input:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($input)*) };

@@ -6,13 +6,13 @@ use std::io::Write;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use tempfile::TempDir;
 
-use crate::bag::{Bag, BagError, Json, JsonErrors, JsonOptions, TextErrors, TextOptions};
 use crate::csv::{CsvOptions, KnownPosts, known_posts};
-use crate::files::input::Compression;
 use crate::stackexchange::{GenerateOptions, Post, generate};
+use crate::{Bag, BagError, Json, JsonErrors, JsonOptions, TextErrors, TextOptions};
+use starling_files::input::Compression;
 
 macro_rules! task {
     ($($input:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($input)*) };

@@ -11,12 +11,12 @@ use std::time::Instant;
 
 use serde::de::{DeserializeOwned, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 
 use super::post::{ANSWER, QUESTION, tags};
 use super::time::Moment;
-use crate::bag::{Bag, BagError};
 use crate::csv::{CsvFiles, CsvOptions};
+use crate::{Bag, BagError};
 
 macro_rules! task {
     ($($input:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($input)*) };

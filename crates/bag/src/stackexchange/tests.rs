@@ -1,6 +1,6 @@
 //! Compares reports with known facts, and tests the generator of posts files.
 
-use starling_actors::Cluster;
+use starling_client::Cluster;
 
 use super::time::{Moment, Month};
 use super::*;

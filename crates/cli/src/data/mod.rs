@@ -5,7 +5,7 @@ mod sets;
 use std::path::PathBuf;
 
 use clap::Args;
-use starling_collections::files::{self, CopyProgress, Listing, MeshFile, Targets};
+use starling_files::{self, CopyProgress, Listing, MeshFile, Targets};
 
 use super::ask::{connect, resolve_connection};
 use super::connection::ConnectionOptions;

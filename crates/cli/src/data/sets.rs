@@ -8,8 +8,8 @@ use starling_core::ids::NodeId;
 use starling_core::registry::{DataName, DataSet};
 use starling_core::wire::KeptName;
 
-use crate::cli::CliError;
-use crate::cli::listing::{Align, ListFormat, printable, table};
+use crate::CliError;
+use crate::listing::{Align, ListFormat, printable, table};
 
 /// The report of the first node that answers. If none does, the error is that of the first address.
 pub(super) async fn ask_first(addrs: &[String], connect: &ConnectOptions) -> Result<DataReport, CliError> {

@@ -172,7 +172,7 @@ struct Answer {
 }
 
 /// Tells about the worker's machine, and connects to `asker`.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling::cli::doctor")]
 fn look(asker: Option<SocketAddr>) -> Answer {
     let machine = Machine::read(&[std::env::temp_dir()]);
     let connects = |addr: SocketAddr| TcpStream::connect_timeout(&addr, network::CONNECT_TIMEOUT).is_ok();

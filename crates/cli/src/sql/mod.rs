@@ -10,7 +10,7 @@ use datafusion::sql::parser::{DFParser, Statement as ParsedStatement};
 use datafusion::sql::sqlparser::ast::Statement as SqlStatement;
 use futures::StreamExt;
 use starling_actors::{Cluster, LocalOptions};
-use starling_collections::frame::{FrameError, FrameExt, Frames, OnBadRow, TableError, TableFormat};
+use starling_frame::{FrameError, FrameExt, Frames, OnBadRow, TableError, TableFormat};
 
 use super::config::ConfigFile;
 use super::connection::ConnectionOptions;
@@ -21,6 +21,7 @@ mod names;
 mod output;
 mod problem;
 mod progress;
+pub(crate) mod python;
 mod shell;
 mod statements;
 mod tables;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use starling_collections::frame::Frames;
+use starling_frame::Frames;
 
 /// The names in a session at one moment.
 #[derive(Clone, Debug, Default)]

@@ -47,7 +47,7 @@ impl RowFormat {
 
 /// Rows that could not be written. An existing file of this name is unchanged.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::cli) enum OutputError {
+pub(crate) enum OutputError {
     #[error("the rows could not be printed: {0}")]
     Print(#[source] io::Error),
     #[error("{} could not be written: {source}", .path.display())]

@@ -4,7 +4,7 @@ use std::fmt;
 
 use datafusion::common::{Diagnostic, SchemaError, Span};
 use datafusion::error::DataFusionError;
-use starling_collections::frame::FrameError;
+use starling_frame::FrameError;
 use starling_runtime::near::nearest;
 
 use super::names::{SessionNames, quoted};
@@ -12,7 +12,7 @@ use super::statements::StatementText;
 
 /// An error of a statement, with its place and hints, if they are known.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::cli) struct Problem {
+pub(crate) struct Problem {
     message: String,
     place: Option<StatementPlace>,
     hints: Vec<String>,

@@ -4,7 +4,7 @@ use std::io::{IsTerminal, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use starling_collections::frame::{Frames, QueryProgress};
+use starling_frame::{Frames, QueryProgress};
 use tokio::task::JoinHandle;
 
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -87,7 +87,7 @@ fn line(progress: &QueryProgress, elapsed: Duration) -> String {
 
 #[cfg(test)]
 mod tests {
-    use starling_collections::frame::StageProgress;
+    use starling_frame::StageProgress;
 
     use super::*;
 

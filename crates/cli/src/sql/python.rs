@@ -1,20 +1,19 @@
-//! SQL queries of a client. Their rows go back in Arrow's stream format, in shared memory.
+//! SQL queries of Python clients. Their rows go back in Arrow's stream format, in shared memory.
 
 use std::collections::BTreeMap;
 use std::io::BufWriter;
 
+use bytes::Bytes;
+use datafusion::arrow::ipc::writer::StreamWriter;
+use datafusion::error::DataFusionError;
+use datafusion::prelude::DataFrame;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use serde::Deserialize;
 use starling_actors::Cluster;
-use starling_collections::frame::datafusion::arrow::ipc::writer::StreamWriter;
-use starling_collections::frame::datafusion::error::DataFusionError;
-use starling_collections::frame::datafusion::prelude::DataFrame;
-use starling_collections::frame::{FrameError, FrameExt, TableSource};
+use starling_frame::{FrameError, FrameExt, TableSource};
 use starling_runtime::value::shared::SharedWriter;
 use tokio::sync::Mutex;
-
-use super::replies::Failure;
-use crate::value::PyValue;
 
 /// Held while a query's tables are registered and it is planned, so that another query with tables of the same names
 /// does not come between.
@@ -29,25 +28,27 @@ struct Query {
     tables: BTreeMap<String, Vec<String>>,
 }
 
-/// The rows of the query, which `_query.py` writes in JSON.
-pub(super) async fn rows(cluster: &Cluster, query: &[u8]) -> Result<PyValue, Failure> {
-    let query: Query = serde_json::from_slice(query)
-        .map_err(|error| Failure::other(format!("this release cannot read the query: {error}")))?;
-    let frame = plan(cluster, query).await?;
-    collect(frame).await.map_err(|error| Failure::other(error.strip_backtrace()))
+/// The rows of a query that the Python package has written in JSON.
+pub(crate) fn rows(cluster: Cluster, query: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+    Box::pin(async move {
+        let query: Query =
+            serde_json::from_slice(&query).map_err(|error| format!("this release cannot read the query: {error}"))?;
+        let frame = plan(&cluster, query).await?;
+        collect(frame).await.map_err(|error| error.strip_backtrace())
+    })
 }
 
-async fn plan(cluster: &Cluster, query: Query) -> Result<DataFrame, Failure> {
+async fn plan(cluster: &Cluster, query: Query) -> Result<DataFrame, String> {
     let frames = cluster.frames();
     let _planning = PLANNING.lock().await;
     for (name, locations) in query.tables {
         let registered = frames.register(&name, TableSource::of(locations)).await;
-        registered.map_err(|error| Failure::other(format!("table {name}: {}", text(&error))))?;
+        registered.map_err(|error| format!("table {name}: {}", text(&error)))?;
     }
-    frames.sql(&query.sql).await.map_err(|error| Failure::other(text(&error)))
+    frames.sql(&query.sql).await.map_err(|error| text(&error))
 }
 
-async fn collect(frame: DataFrame) -> Result<PyValue, DataFusionError> {
+async fn collect(frame: DataFrame) -> Result<Bytes, DataFusionError> {
     let mut batches = frame.execute_stream().await?;
     let mut memory = SharedWriter::create()?;
     let mut writer = StreamWriter::try_new(BufWriter::new(&mut memory), &batches.schema())?;
@@ -56,7 +57,7 @@ async fn collect(frame: DataFrame) -> Result<PyValue, DataFusionError> {
     }
     writer.finish()?;
     drop(writer);
-    Ok(PyValue::of(memory.finish()?))
+    Ok(memory.finish()?)
 }
 
 fn text(error: &FrameError) -> String {
@@ -70,10 +71,10 @@ fn text(error: &FrameError) -> String {
 mod tests {
     use super::*;
 
-    async fn answer(sql: &str) -> Result<PyValue, Failure> {
+    async fn answer(sql: &str) -> Result<Bytes, String> {
         let cluster = Cluster::local(1).await.unwrap();
         let query = serde_json::json!({ "sql": sql }).to_string();
-        let rows = Box::pin(rows(&cluster, query.as_bytes())).await;
+        let rows = rows(cluster.clone(), query.into()).await;
         cluster.shutdown().await;
         rows
     }
@@ -81,14 +82,12 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn rows_come_as_an_arrow_stream() {
         let rows = answer("SELECT 1 AS one").await.unwrap();
-        let mut body = Vec::new();
-        rows.write(&mut body).unwrap();
-        // The marker with which a message begins follows the number of pieces and the length of the only piece.
-        assert_eq!(body[12..16], [0xFF; 4]);
+        // The marker with which a message begins.
+        assert_eq!(rows[..4], [0xFF; 4]);
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_wrong_query_is_told() {
-        assert!(answer("SELEC 1").await.unwrap_err().text.contains("SELEC"));
+        assert!(answer("SELEC 1").await.unwrap_err().contains("SELEC"));
     }
 }

@@ -1,6 +1,6 @@
 //! The tables that `--table` and `--option` describe.
 
-use starling_collections::frame::{OnBadRow, TableFormat, TableOptions, TableSource};
+use starling_frame::{OnBadRow, TableFormat, TableOptions, TableSource};
 
 /// A table of `--table`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ impl NamedTable {
 
 /// A wrong value of `--table` or `--option`.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(in crate::cli) enum TableArgError {
+pub(crate) enum TableArgError {
     #[error("--table {0:?} has no name: write it as --table posts={0}")]
     NoName(String),
     #[error(

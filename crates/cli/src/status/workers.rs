@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use starling_actors::{Cluster, ConnectOptions, WorkerVitals};
 
-use crate::cli::listing::{Align, ListFormat, table};
-use crate::cli::parse::parse_addrs;
-use crate::cli::units::bytes;
-use crate::cli::{CliError, print_text};
+use crate::listing::{Align, ListFormat, table};
+use crate::parse::parse_addrs;
+use crate::units::bytes;
+use crate::{CliError, print_text};
 
 /// A worker in the JSON output. Sizes are in bytes.
 #[derive(Serialize)]

@@ -9,7 +9,7 @@ use starling_core::wire::{JobSummary, KeptName};
 use starling_runtime::task::{Call, ClientError, Future, Graph, ResultSource};
 
 use super::Cluster;
-use crate::client::job::KeptResults;
+use crate::job::KeptResults;
 
 /// A job that goes on without its client. The cluster keeps the results, each an `R`, until the job is forgotten.
 /// Dropping this value changes nothing: [`Cluster::detached`] gives the results to any client that knows the job's id.
@@ -51,7 +51,7 @@ impl Cluster {
     /// meanwhile, the whole job is submitted again at the next one.
     ///
     /// ```no_run
-    /// # use starling_actors::{Cluster, ClusterError};
+    /// # use starling_client::{Cluster, ClusterError};
     /// # use starling_runtime::task::Call;
     /// # async fn run(count: fn(&str) -> Call<u64>) -> Result<(), ClusterError> {
     /// let cluster = Cluster::connect("10.12.0.10:8786").await?;
@@ -91,7 +91,7 @@ impl Cluster {
     /// task needs them any more.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
+    /// # use starling_client::Cluster;
     /// # use starling_runtime::task::{Call, ClientError, Graph, Key, key};
     /// # async fn run(
     /// #     cluster: Cluster,
@@ -121,7 +121,7 @@ impl Cluster {
     /// [`Cluster::job`], detached jobs, and jobs that data sets belong to.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
+    /// # use starling_client::Cluster;
     /// # use starling_runtime::task::ClientError;
     /// # async fn run(cluster: Cluster) -> Result<(), ClientError> {
     /// for job in cluster.jobs().await?.iter().filter(|job| job.is_detached) {
@@ -172,7 +172,7 @@ impl Cluster {
     /// not finished. A scattered value lasts as long as one of its workers.
     ///
     /// ```no_run
-    /// # use starling_actors::{Cluster, ClusterError};
+    /// # use starling_client::{Cluster, ClusterError};
     /// # use starling_runtime::task::Call;
     /// # async fn run(load: fn(i64) -> Call<Vec<f64>>) -> Result<(), ClusterError> {
     /// let cluster = Cluster::connect("10.12.0.10:8786").await?;

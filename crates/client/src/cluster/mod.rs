@@ -16,12 +16,12 @@ use starling_runtime::task::{
     Call, CallParts, ClientError, Delayed, Future, Graph, GraphClient, Input, IntoCall, ResultSource,
 };
 
-use crate::background::spawn;
-use crate::client::cluster_error::ClusterError;
-use crate::client::connect::{MeshHold, PATIENCE, connect};
-use crate::client::job::{ClientHandle, EmbeddedNodes, EndListener, JobClient};
-use crate::client::no_outputs::NoOutputs;
-use crate::link::{DataReport, Hello, LeaderRoute, NodeStatus, question};
+use crate::cluster_error::ClusterError;
+use crate::connect::{MeshHold, PATIENCE, connect};
+use crate::job::{ClientHandle, EmbeddedNodes, EndListener, JobClient};
+use starling_link::NoOutputs;
+use starling_link::background::spawn;
+use starling_link::{DataReport, Hello, LeaderRoute, NodeStatus, question};
 
 mod keeping;
 mod nested;
@@ -219,7 +219,7 @@ impl Cluster {
     /// submitted.
     ///
     /// ```no_run
-    /// # use starling_actors::{Cluster, ClusterError};
+    /// # use starling_client::{Cluster, ClusterError};
     /// # use starling_runtime::task::{Call, ClientError};
     /// # async fn run(cluster: Cluster, square: fn(i64) -> Call<i64>) -> Result<(), ClientError> {
     /// let squares = cluster.submit_all((0..10_000_000).map(square)).await;
@@ -326,7 +326,7 @@ impl Cluster {
     /// Explains the current state of a task: what it waits for, or which workers are full.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
+    /// # use starling_client::Cluster;
     /// # use starling_runtime::task::{Call, ClientError};
     /// # async fn run(cluster: Cluster, call: Call<i64>) -> Result<(), ClientError> {
     /// let future = cluster.submit(call.resource("gpu", 1.0));
@@ -382,7 +382,7 @@ impl Cluster {
     /// the number of moved outputs.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
+    /// # use starling_client::Cluster;
     /// # use starling_runtime::task::ClientError;
     /// # async fn run(cluster: Cluster) -> Result<(), ClientError> {
     /// let moved = cluster.retire_workers(["rack1-a", "9f3c"]).await?;

@@ -52,7 +52,7 @@ impl Cluster {
     /// as long as they do. It does not wait for detached jobs. It runs a small task on every worker at least twice.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
+    /// # use starling_client::Cluster;
     /// # use starling_runtime::task::{Call, ClientError};
     /// # async fn run(cluster: Cluster, visit: fn(&str) -> Call<()>) -> Result<(), ClientError> {
     /// // Each visit submits visits of the pages that it finds, by `fire_and_forget`.

@@ -8,7 +8,7 @@ use starling_runtime::profile::{DURATION_MAX, Profile, ProfileTable};
 use starling_runtime::task::ClientError;
 
 use super::Cluster;
-use crate::link::{Hello, question};
+use starling_link::{Hello, question};
 
 /// The longest time that a worker may take to name the functions after the last sample.
 const NAMING_MAX: Duration = Duration::from_secs(60);
@@ -35,8 +35,8 @@ impl Cluster {
     /// longer or end earlier.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
-    /// # async fn run(cluster: Cluster) -> Result<(), starling_actors::ProfileError> {
+    /// # use starling_client::Cluster;
+    /// # async fn run(cluster: Cluster) -> Result<(), starling_client::ProfileError> {
     /// for stack in cluster.profile(None, 5.0).await?.stacks {
     ///     println!("{} samples of {}: {}", stack.samples, stack.function, stack.frames.join(" > "));
     /// }

@@ -7,7 +7,7 @@ use starling_core::task_stream::{StreamFailure, StreamPage, StreamWorker, TaskRe
 use starling_runtime::task::ClientError;
 
 use super::Cluster;
-use crate::client::job::PendingPage;
+use crate::job::PendingPage;
 
 /// The tasks of all clients that ended during a recording.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,7 +59,7 @@ impl Cluster {
     /// clients, and only while somebody records. Does not wait.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
+    /// # use starling_client::Cluster;
     /// # use starling_runtime::task::{Call, ClientError};
     /// # async fn run(cluster: Cluster, call: Call<i64>) -> Result<(), ClientError> {
     /// let recording = cluster.record_tasks();

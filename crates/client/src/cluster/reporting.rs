@@ -36,7 +36,7 @@ impl Cluster {
     /// The outputs that each worker holds, by its node, with their sizes in bytes.
     ///
     /// ```no_run
-    /// # use starling_actors::{Cluster, Scope};
+    /// # use starling_client::{Cluster, Scope};
     /// # use starling_runtime::task::ClientError;
     /// # async fn run(cluster: Cluster) -> Result<(), ClientError> {
     /// for (node, outputs) in cluster.has_what(Scope::Own).await? {
@@ -139,7 +139,7 @@ impl Cluster {
     /// priority goes before all queued tasks. It needs a thread, and waits for one if all threads of a worker are busy.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
+    /// # use starling_client::Cluster;
     /// # use starling_runtime::task::{Call, ClientError};
     /// # async fn run(cluster: Cluster, free_disk: fn() -> Call<u64>) -> Result<(), ClientError> {
     /// for (node, bytes) in cluster.run(free_disk()).await? {

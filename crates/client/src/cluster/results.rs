@@ -8,7 +8,7 @@ use starling_runtime::task::{Call, ClientError, Future, batches};
 use starling_runtime::value::{Data, Value};
 
 use super::Cluster;
-use crate::client::job::FutureOrigin;
+use crate::job::FutureOrigin;
 
 impl Cluster {
     /// Waits for the results of all these futures, and returns them in order. The first failure ends the wait, but not
@@ -27,7 +27,7 @@ impl Cluster {
     /// As [`Cluster::gather`], but waits until all futures have ended, and returns each one's result or error.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
+    /// # use starling_client::Cluster;
     /// # use starling_runtime::task::Future;
     /// # async fn run(cluster: Cluster, parts: Vec<Future<i64>>) {
     /// for (part, result) in parts.iter().zip(cluster.gather_all(&parts).await) {
@@ -87,7 +87,7 @@ impl Cluster {
     /// followed by [`Cluster::gather`].
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
+    /// # use starling_client::Cluster;
     /// # use starling_runtime::task::{Call, ClientError};
     /// # async fn run(cluster: Cluster, square: fn(i64) -> Call<i64>) -> Result<(), ClientError> {
     /// let squares = cluster.compute((0..100).map(square)).await?;
@@ -112,7 +112,7 @@ impl Cluster {
     /// of 16 MiB.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
+    /// # use starling_client::Cluster;
     /// # use starling_runtime::task::{Call, ClientError};
     /// # async fn run(cluster: Cluster, square: fn(i64) -> Call<i64>) -> Result<(), ClientError> {
     /// let batches = cluster.map_batched((0..1_000_000).map(square), 1_000);
@@ -134,7 +134,7 @@ impl Cluster {
     /// do other tasks that have failed because of these.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
+    /// # use starling_client::Cluster;
     /// # use starling_runtime::task::{ClientError, Future};
     /// # async fn run(cluster: Cluster, parts: Vec<Future<i64>>) -> Result<Vec<i64>, ClientError> {
     /// if cluster.gather(&parts).await.is_err() {

@@ -59,7 +59,7 @@ impl Cluster {
     /// [`Cluster::replicate`].
     ///
     /// ```no_run
-    /// # use starling_actors::{Cluster, ScatterOptions};
+    /// # use starling_client::{Cluster, ScatterOptions};
     /// # use starling_runtime::task::ClientError;
     /// # async fn run(cluster: Cluster, table: Vec<f64>) -> Result<(), ClientError> {
     /// let everywhere = cluster.scatter_with(table.clone(), ScatterOptions::new().broadcast()).await?;

@@ -10,7 +10,7 @@ use starling_runtime::task::ClientError;
 use tokio::time::timeout;
 
 use super::Cluster;
-use crate::link::{Hello, WorkerVitals, question};
+use starling_link::{Hello, WorkerVitals, question};
 
 /// The largest number of workers that are asked at the same time.
 const ASKED_MAX: usize = 64;
@@ -23,7 +23,7 @@ impl Cluster {
     /// answer within 3 seconds are left out.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
+    /// # use starling_client::Cluster;
     /// # use starling_runtime::task::ClientError;
     /// # async fn run(cluster: Cluster) -> Result<(), ClientError> {
     /// for worker in cluster.vitals().await? {

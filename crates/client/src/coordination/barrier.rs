@@ -6,7 +6,7 @@ use std::time::Duration;
 use starling_core::coordination::{Ask, Outcome};
 
 use super::CoordinationError;
-use crate::client::cluster::Cluster;
+use crate::cluster::Cluster;
 
 /// A barrier of the cluster, at which a number of parties wait for each other, again and again: [`Cluster::barrier`].
 #[derive(Clone)]

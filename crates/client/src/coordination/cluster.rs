@@ -9,7 +9,7 @@ use super::{
     Barrier, ClientSession, ClientSessions, CoordinationError, Event, Lock, LoggedEvent, Metadata, Queue, Semaphore,
     Subscription, Variable, events, log_event, subscribe, topics,
 };
-use crate::client::cluster::Cluster;
+use crate::cluster::Cluster;
 
 impl Cluster {
     /// The client's session at the coordinator, which is opened if there is none.
@@ -21,8 +21,8 @@ impl Cluster {
     /// is free when its lease ends: after 30 s, unless [`Lock::lease`] sets another time.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
-    /// # use starling_actors::coordination::CoordinationError;
+    /// # use starling_client::Cluster;
+    /// # use starling_client::coordination::CoordinationError;
     /// # async fn run(cluster: Cluster) -> Result<(), CoordinationError> {
     /// let guard = cluster.lock("index").acquire().await?;
     /// println!("writing with token {}", guard.token());
@@ -38,8 +38,8 @@ impl Cluster {
     /// must give the same number.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
-    /// # use starling_actors::coordination::CoordinationError;
+    /// # use starling_client::Cluster;
+    /// # use starling_client::coordination::CoordinationError;
     /// # async fn run(cluster: Cluster) -> Result<(), CoordinationError> {
     /// let connections = cluster.semaphore("database", 4);
     /// let connection = connections.acquire().await?;
@@ -53,8 +53,8 @@ impl Cluster {
     /// The event of this name, which is set or not.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
-    /// # use starling_actors::coordination::CoordinationError;
+    /// # use starling_client::Cluster;
+    /// # use starling_client::coordination::CoordinationError;
     /// # async fn run(cluster: Cluster) -> Result<(), CoordinationError> {
     /// cluster.event("loaded").wait().await?; // until somebody has said cluster.event("loaded").set().await?
     /// # Ok(())
@@ -68,8 +68,8 @@ impl Cluster {
     /// limit of all queues together, 64 MiB.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
-    /// # use starling_actors::coordination::CoordinationError;
+    /// # use starling_client::Cluster;
+    /// # use starling_client::coordination::CoordinationError;
     /// # async fn run(cluster: Cluster) -> Result<(), CoordinationError> {
     /// let found = cluster.queue::<String>("found", 100);
     /// found.put(&"a.csv".to_owned()).await?;
@@ -84,8 +84,8 @@ impl Cluster {
     /// The variable of this name.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
-    /// # use starling_actors::coordination::CoordinationError;
+    /// # use starling_client::Cluster;
+    /// # use starling_client::coordination::CoordinationError;
     /// # async fn run(cluster: Cluster) -> Result<(), CoordinationError> {
     /// let rate = cluster.variable::<f64>("rate");
     /// rate.set(&0.5).await?;
@@ -100,8 +100,8 @@ impl Cluster {
     /// The barrier of this name, at which `parties` parties wait for each other.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
-    /// # use starling_actors::coordination::CoordinationError;
+    /// # use starling_client::Cluster;
+    /// # use starling_client::coordination::CoordinationError;
     /// # async fn run(cluster: Cluster) -> Result<(), CoordinationError> {
     /// let passed = cluster.barrier("epoch", 3).wait().await?;
     /// if passed.index == 0 {
@@ -117,8 +117,8 @@ impl Cluster {
     /// The cluster's metadata, a tree of JSON.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
-    /// # use starling_actors::coordination::CoordinationError;
+    /// # use starling_client::Cluster;
+    /// # use starling_client::coordination::CoordinationError;
     /// # async fn run(cluster: Cluster) -> Result<(), CoordinationError> {
     /// cluster.metadata().set("run.rate", &0.5).await?;
     /// assert_eq!(cluster.metadata().get::<f64>(["run", "rate"]).await?, Some(0.5));
@@ -163,8 +163,8 @@ impl Cluster {
     /// Subscribes to the events of a topic that are logged from now on.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
-    /// # use starling_actors::coordination::CoordinationError;
+    /// # use starling_client::Cluster;
+    /// # use starling_client::coordination::CoordinationError;
     /// # async fn run(cluster: Cluster) -> Result<(), CoordinationError> {
     /// let mut steps = cluster.subscribe("steps").await?;
     /// cluster.log_event("steps", &"loaded").await?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use starling_core::coordination::{Ask, Change, Outcome, Read};
 
 use super::CoordinationError;
-use crate::client::cluster::Cluster;
+use crate::cluster::Cluster;
 
 /// An event of the cluster, which is set or not: [`Cluster::event`].
 #[derive(Clone)]

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::CoordinationError;
 use super::session::ClientSession;
-use crate::link::{Hello, LeaderRoute, MessageReceiver, Welcome, frame_with};
+use starling_link::{Hello, LeaderRoute, MessageReceiver, Welcome, frame_with};
 
 /// The longest time in which the scheduler has to open a session.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);

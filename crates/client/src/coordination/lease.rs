@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::CoordinationError;
 use super::session::ClientSession;
-use crate::client::cluster::Cluster;
+use crate::cluster::Cluster;
 
 /// The time after which a lease ends if the scheduler has not heard from its client. The default is 30 s.
 pub const LEASE_DEFAULT: Duration = Duration::from_secs(30);

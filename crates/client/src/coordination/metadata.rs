@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use starling_core::coordination::{Ask, Change, Outcome, Path, Read};
 
 use super::CoordinationError;
-use crate::client::cluster::Cluster;
+use crate::cluster::Cluster;
 
 /// The cluster's metadata: [`Cluster::metadata`].
 #[derive(Clone)]

@@ -9,7 +9,7 @@ use starling_core::coordination::{Ask, Change, Outcome, Read};
 use starling_runtime::value::{CodecError, Data, Encoded};
 
 use super::CoordinationError;
-use crate::client::cluster::Cluster;
+use crate::cluster::Cluster;
 
 /// A queue of the cluster: [`Cluster::queue`]. Each value is taken out once. All who use the name must use the same
 /// type `T`.

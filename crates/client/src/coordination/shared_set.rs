@@ -12,7 +12,7 @@ use starling_core::coordination::{Ask, Change, NAME_BYTES_MAX, Outcome, PATH_PAR
 
 use super::CoordinationError;
 use super::metadata::no_json;
-use crate::client::cluster::Cluster;
+use crate::cluster::Cluster;
 
 /// The metadata key above all sets. The names of the sets' locks begin with it, too.
 const SETS: &str = "$sets";
@@ -41,8 +41,8 @@ impl Cluster {
     /// thousand short texts.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
-    /// # use starling_actors::coordination::CoordinationError;
+    /// # use starling_client::Cluster;
+    /// # use starling_client::coordination::CoordinationError;
     /// # async fn run(cluster: Cluster) -> Result<(), CoordinationError> {
     /// let seen = cluster.shared_set::<String>("seen");
     /// if seen.insert(&"https://example.org".to_owned()).await? {

@@ -11,7 +11,7 @@ use starling_core::coordination::{Ask, Change, Logged, Outcome, Read};
 use super::CoordinationError;
 use super::metadata::no_json;
 use super::queue::count;
-use crate::client::cluster::Cluster;
+use crate::cluster::Cluster;
 
 /// An event of a topic.
 #[derive(Clone, Debug, PartialEq)]

@@ -9,7 +9,7 @@ use starling_runtime::value::Data;
 
 use super::CoordinationError;
 use super::queue::{decode, encode};
-use crate::client::cluster::Cluster;
+use crate::cluster::Cluster;
 
 /// A variable of the cluster: [`Cluster::variable`]. All who use the name must use the same type `T`.
 pub struct Variable<T> {

@@ -17,7 +17,7 @@ use starling_runtime::value::Value;
 
 use super::sending::Queued;
 use super::{JobClient, JobState, KeptResults};
-use crate::client::node_client::CurrentNode;
+use crate::node_client::CurrentNode;
 
 /// The largest number of holders near which the copying task may run.
 const HOLDERS_MAX: usize = 8;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use starling_runtime::mesh::Mesh;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-use crate::background::spawn_on;
+use starling_link::background::spawn_on;
 
 /// The longest delay of a program's end. Telling the others takes some milliseconds, unless nobody answers.
 const HELD_UP_MAX: Duration = Duration::from_millis(300);

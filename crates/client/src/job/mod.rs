@@ -4,7 +4,7 @@
 //! The scheduler receives messages in the order of the queue, so that it knows a task's inputs before the task, and
 //! hears of a release after the last use.
 //!
-//! After a link is lost, another one is opened to the current leader ([`connect`](crate::client::connect)). The job
+//! After a link is lost, another one is opened to the current leader ([`connect`](crate::connect)). The job
 //! continues there (`resuming`), and everything of it that may still be needed is sent again (`open_graph`).
 //!
 //! Work that outlives the client is submitted as a job of its own (`detaching`), or kept from this job (`keeping`).
@@ -56,8 +56,8 @@ use starling_runtime::value::Value;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::JoinHandle;
 
-use crate::client::locked::{Locked, Notifications, Notifies};
-use crate::link::LeaderRoute;
+use crate::locked::{Locked, Notifications, Notifies};
+use starling_link::LeaderRoute;
 
 pub(crate) use self::fetching::FutureOrigin;
 pub(crate) use self::hold::ClientHandle;

@@ -15,7 +15,7 @@ use starling_core::spec::TaskSpec;
 use starling_core::wire::FromClient;
 
 use super::IDS_MAX;
-use crate::link::frame_with;
+use starling_link::frame_with;
 
 /// The least size in bytes at which unneeded messages are dropped. Otherwise that happens when the size has doubled.
 const LOOKED_THROUGH_MIN: usize = 32 * 1024 * 1024;

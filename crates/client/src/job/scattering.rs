@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::JobClient;
 use super::sending::Queued;
-use crate::background::spawn;
+use starling_link::background::spawn;
 
 impl JobClient {
     /// Puts a value on `copies` workers, in turn: on those in `among`, or on any if that is empty. If a worker refuses

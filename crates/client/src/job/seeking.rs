@@ -9,7 +9,7 @@ use starling_runtime::value::Encoded;
 use tokio::time::timeout;
 
 use super::JobClient;
-use crate::link::{ask_holders, find};
+use starling_link::{ask_holders, find};
 
 /// The largest number of nodes that are asked for the place of an output. The first answer counts.
 const ASKED_MAX: usize = 3;

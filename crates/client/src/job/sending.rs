@@ -10,7 +10,7 @@ use starling_runtime::mesh::{LinkError, LinkSender};
 use tokio::sync::oneshot;
 
 use super::{IDS_MAX, JobClient, JobState};
-use crate::link::frame_with;
+use starling_link::frame_with;
 
 /// The largest number of tasks in one submission.
 const SUBMIT_TASKS: usize = 2048;

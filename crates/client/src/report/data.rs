@@ -9,7 +9,7 @@ use starling_page::api::{
 
 use super::lanes;
 use super::workers::WorkersPast;
-use crate::client::cluster::TaskStream;
+use crate::cluster::TaskStream;
 
 /// The number of moments for which there are figures.
 const SAMPLES: u64 = 300;

@@ -7,8 +7,8 @@ use tokio::time::sleep;
 
 use super::unix_ms;
 use super::workers::WorkersPast;
-use crate::background::spawn_on;
-use crate::client::cluster::Cluster;
+use crate::cluster::Cluster;
+use starling_link::background::spawn_on;
 
 /// A task that asks the workers again and again. Dropping this ends it.
 pub(super) struct Following {

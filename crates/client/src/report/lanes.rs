@@ -11,7 +11,7 @@ use starling_core::ids::WorkerId;
 use starling_core::task_stream::{TaskOutcome, TaskRecord};
 use starling_page::api::Bar;
 
-use crate::client::cluster::TaskStream;
+use crate::cluster::TaskStream;
 
 /// The largest number of lanes of a worker.
 const LANES_MAX: usize = 256;

@@ -19,7 +19,7 @@ use starling_runtime::task::ClientError;
 use starling_runtime::whole_file;
 
 use self::following::Following;
-use crate::client::cluster::Cluster;
+use crate::cluster::Cluster;
 
 /// The reasons why there is no report. No file is left of it.
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +43,7 @@ impl Cluster {
     /// transfers between them, and the failures. Returns the output of `work`.
     ///
     /// ```no_run
-    /// # use starling_actors::Cluster;
+    /// # use starling_client::Cluster;
     /// # use starling_runtime::task::{Call, ClientError};
     /// # async fn run(cluster: Cluster, calls: Vec<Call<i64>>) -> Result<(), Box<dyn std::error::Error>> {
     /// let work = async { cluster.gather(&cluster.map(calls)).await };

@@ -4,7 +4,7 @@ use starling_page::api::Bar;
 
 use super::workers::WorkersPast;
 use super::*;
-use crate::client::cluster::TaskStream;
+use crate::cluster::TaskStream;
 
 fn record(index: u32, kind: u64, ended: u64, run_us: u64, outcome: TaskOutcome) -> TaskRecord {
     TaskRecord {

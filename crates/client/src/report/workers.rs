@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use starling_core::ids::{NodeId, WorkerId};
 use starling_page::api::{EventView, Level, Move, Sample, Transfer, VitalsView, WorkerView};
 
-use crate::link::WorkerVitals;
+use starling_link::WorkerVitals;
 
 /// The shortest and the longest pause between two questions, in milliseconds.
 const PAUSE_MS: (u64, u64) = (100, 1_000);

@@ -11,9 +11,9 @@ use starling_core::directory::Holder;
 use starling_core::ids::NodeId;
 use starling_remote::{Actors, RemoteAddr};
 
-use crate::client::cluster::Cluster;
-use crate::client::cluster_error::ClusterError;
-use crate::client::node_client::NodeClient;
+use crate::cluster::Cluster;
+use crate::cluster_error::ClusterError;
+use crate::node_client::NodeClient;
 
 /// Any error.
 pub type BoxError = Box<dyn Error + Send + Sync>;

@@ -11,7 +11,7 @@ use starling_core::ids::NodeId;
 use starling_remote::{Actors, RemoteAddr};
 
 use super::remote_actor::{ActorEnv, RemoteActor};
-use crate::client::cluster::Cluster;
+use crate::cluster::Cluster;
 
 /// The reasons why an actor was not spawned.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -15,18 +15,14 @@ mod rows;
 mod values;
 
 pub(crate) use dialect::{Beginning, Dialect, Given, InspectedFile, LOOK_BYTES};
-#[cfg(feature = "frame")]
 pub(crate) use encoding::{ENCODING_NAMES, Transcoder};
 pub(crate) use encoding::{Encoding, NOT_UTF8, could_be_western, western_note};
 pub use error::CsvError;
 pub(crate) use error::{Malformed, RecordFault};
-#[cfg(feature = "frame")]
 pub(crate) use fields::{FieldSpan, Form, FoundRecord, Splitter, fields_but_trailing, is_blank};
 pub(crate) use marks::{BYTE_ORDER_MARK, Marks};
 pub(crate) use mask::{WINDOW, mask};
-#[cfg(feature = "frame")]
 pub(crate) use names::trimmed;
 pub(crate) use names::{find_column, find_columns, numbered, unique};
 pub(crate) use rows::{CsvLayout, RowReader};
-#[cfg(feature = "frame")]
 pub(crate) use values::{Commas, commas, respelled, with_point, without_thousands};

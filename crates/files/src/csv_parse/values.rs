@@ -1,7 +1,6 @@
 //! Numbers, dates and times in notations that people use: with a comma before the decimals, with separators between
 //! thousands, or with typographic signs.
 
-#[cfg(feature = "frame")]
 use std::borrow::Cow;
 
 /// The meaning of a comma in a number.
@@ -77,7 +76,6 @@ pub(crate) fn without_thousands(text: &[u8], separator: u8, decimal: u8, number:
 /// Converts a number, date or time to the usual notation, if it is not ambiguous. The result has a plain minus sign,
 /// plain spaces and apostrophes between thousands, hyphens in dates, and seconds in times. White space around any text
 /// is removed.
-#[cfg(feature = "frame")]
 pub(crate) fn respelled(text: &str) -> Cow<'_, str> {
     const NUMBER_BYTES_MAX: usize = 64;
     let text = text.trim();
@@ -102,7 +100,6 @@ pub(crate) fn respelled(text: &str) -> Cow<'_, str> {
 
 /// Turns `2024/2/1` into `2024-02-01`, and `2024-02-01 8:30` into `2024-02-01 08:30:00`. A date that does not begin
 /// with the year is ambiguous.
-#[cfg(feature = "frame")]
 fn iso_8601(text: &str) -> Option<String> {
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let (date, time) = match text.split_once([' ', 'T']) {
@@ -183,7 +180,6 @@ mod tests {
         }
     }
 
-    #[cfg(feature = "frame")]
     #[test]
     fn numbers_and_times_are_respelled_if_there_is_no_doubt() {
         let spelled = [

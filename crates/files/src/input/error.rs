@@ -3,7 +3,7 @@
 
 use std::io;
 
-use crate::files::intake::CsvError;
+use crate::csv_parse::CsvError;
 
 /// The reason why a bag's files cannot be read or written.
 #[derive(Debug, thiserror::Error)]

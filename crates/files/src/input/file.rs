@@ -8,10 +8,10 @@ use super::compression::Compression;
 use super::error::ReadError;
 #[cfg(feature = "object-store")]
 use super::remote::RemoteStamp;
-use crate::files::paths::is_url;
+use crate::paths::is_url;
 #[cfg(not(feature = "object-store"))]
-use crate::files::paths::shown_url;
-use crate::files::stamp::{FileStamp, for_each_piece};
+use crate::paths::shown_url;
+use crate::stamp::{FileStamp, for_each_piece};
 
 /// To find the line of a fault, the file is read again up to the fault, unless that is further away than this many
 /// bytes.

@@ -21,8 +21,7 @@ pub use error::ReadError;
 pub(crate) use file::InputFile;
 pub(crate) use items::{ItemEnd, ItemScan};
 pub(crate) use lines::{LineRead, LineReader};
-#[cfg(all(test, feature = "object-store"))]
+#[cfg(all(feature = "testing", feature = "object-store"))]
 pub(crate) use stores::set_environment;
-#[cfg(feature = "frame")]
 pub(crate) use unpack::unpacked;
 pub(crate) use write::write_new;

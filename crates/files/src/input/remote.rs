@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use super::error::ReadError;
 use super::stores::{Located, locate, parts, wait};
-use crate::files::FILES_MAX;
-use crate::files::intake::CsvError;
-use crate::files::paths::shown_url;
-use crate::files::stores::is_same_tag;
+use crate::FILES_MAX;
+use crate::csv_parse::CsvError;
+use crate::paths::shown_url;
+use crate::stores::is_same_tag;
 
 /// The number of bytes in a request beyond those that are needed for sure.
 const TAIL_BYTES: u64 = 256 << 10;

@@ -10,8 +10,8 @@ use object_store::path::Path;
 use starling_runtime::executor::stop_if_cancelled;
 
 use super::error::ReadError;
-use crate::files::paths::shown_url;
-use crate::files::stores::{AbortOnDrop, MakeError, Remote, environment, open, threads};
+use crate::paths::shown_url;
+use crate::stores::{AbortOnDrop, MakeError, Remote, environment, open, threads};
 
 /// The interval at which a thread that waits for a store checks if its task was cancelled.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -93,7 +93,8 @@ pub(super) fn locate(url: &str) -> Result<Located, ReadError> {
 }
 
 /// Makes the store of a bucket with this environment.
-#[cfg(test)]
+#[cfg(feature = "testing")]
+#[allow(clippy::unwrap_used)]
 pub(crate) fn set_environment(bucket: &str, environment: &[(&str, &str)]) {
     let environment: Vec<_> = environment.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     let made = open("s3", bucket, &environment).unwrap();

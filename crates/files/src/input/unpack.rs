@@ -1,19 +1,15 @@
 //! Unpacks compressed files piece by piece, from a reader or from a stream.
 
 use std::io::{self, BufRead, Read};
-#[cfg(feature = "frame")]
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-#[cfg(feature = "frame")]
 use bytes::{Buf, Bytes, BytesMut};
-#[cfg(feature = "frame")]
 use futures::StreamExt;
-#[cfg(feature = "frame")]
 use futures::stream::{self, BoxStream};
 
 use super::compression::Compression;
 use super::error::ReadError;
-use crate::files::intake::CsvError;
+use crate::csv_parse::CsvError;
 
 impl Compression {
     /// Unpacks `input`. If `input` returns [`io::ErrorKind::WouldBlock`], so does the result, and reading can go on
@@ -145,7 +141,7 @@ struct LongWindow {
 /// memory limit, and at least what `zstd` itself accepts by default.
 #[cfg(feature = "compression")]
 fn window_log_max() -> u32 {
-    let limit = starling_actors::CurrentNode::get().map(|node| node.memory().limit);
+    let limit = starling_client::CurrentNode::get().map(|node| node.memory().limit);
     let memory = limit.filter(|limit| *limit > 0).unwrap_or_else(starling_runtime::memory::of_machine);
     (memory / 4).checked_ilog2().unwrap_or(0).clamp(27, 31)
 }
@@ -172,7 +168,6 @@ impl Read for LazyZstdDecoder<'_> {
 }
 
 /// Unpacks a stream as its pieces arrive, without blocking the thread.
-#[cfg(feature = "frame")]
 pub(crate) fn unpacked<E: From<io::Error> + Send + 'static>(
     compression: Compression,
     packed: BoxStream<'static, Result<Bytes, E>>,
@@ -204,11 +199,9 @@ pub(crate) fn unpacked<E: From<io::Error> + Send + 'static>(
 }
 
 /// The next piece for the decoder: `None` until there is one, and an empty piece at the end of the stream.
-#[cfg(feature = "frame")]
 #[derive(Clone, Default)]
 struct PackedPiece(Arc<Mutex<Option<Bytes>>>);
 
-#[cfg(feature = "frame")]
 impl PackedPiece {
     fn lock(&self) -> MutexGuard<'_, Option<Bytes>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -224,13 +217,11 @@ impl PackedPiece {
 }
 
 /// The decoder's input, which takes the pieces of a [`PackedPiece`].
-#[cfg(feature = "frame")]
 struct PackedInput {
     next_piece: PackedPiece,
     piece: Bytes,
 }
 
-#[cfg(feature = "frame")]
 impl BufRead for PackedInput {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         if self.piece.is_empty() {
@@ -249,7 +240,6 @@ impl BufRead for PackedInput {
     }
 }
 
-#[cfg(feature = "frame")]
 impl Read for PackedInput {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let nread = self.fill_buf()?.read(buffer)?;

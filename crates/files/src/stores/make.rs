@@ -24,7 +24,6 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Remote {
     pub(crate) store: Arc<Ranged>,
     /// The name of the service in errors of tables.
-    #[cfg_attr(not(feature = "frame"), allow(dead_code))]
     pub(crate) name: &'static str,
     /// The remedy if a file cannot be read or written.
     pub(crate) remedy: Arc<str>,

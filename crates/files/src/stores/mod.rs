@@ -11,8 +11,9 @@ mod answers;
 mod connection;
 mod make;
 mod ranges;
-#[cfg(test)]
-pub(crate) mod server;
+#[cfg(any(test, feature = "testing"))]
+#[allow(clippy::unwrap_used)]
+pub mod server;
 #[cfg(test)]
 mod tests;
 mod upload;

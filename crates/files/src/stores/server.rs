@@ -219,7 +219,6 @@ impl Server {
         self.state(|state| put(state, path, ObjectContent::Made(nbytes), 10));
     }
 
-    #[cfg(feature = "frame")]
     pub(crate) fn remove(&self, path: &str) {
         self.state(|state| state.objects.remove(path)).unwrap();
     }

@@ -7,13 +7,13 @@ mod flat;
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, ArrayData, MAX_INLINE_VIEW_LEN};
-use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef};
-use datafusion::arrow::error::ArrowError;
-use datafusion::arrow::ipc::reader::StreamDecoder;
-use datafusion::arrow::ipc::writer::StreamWriter;
-use datafusion::arrow::record_batch::RecordBatch;
-use datafusion_proto::protobuf;
+use arrow::array::{Array, ArrayData, MAX_INLINE_VIEW_LEN};
+use arrow::datatypes::{DataType, Schema, SchemaRef};
+use arrow::error::ArrowError;
+use arrow::ipc::reader::StreamDecoder;
+use arrow::ipc::writer::StreamWriter;
+use arrow::record_batch::RecordBatch;
+use datafusion_proto_common as protobuf;
 use flat::{cast_to, flat_schema};
 use prost::Message;
 use serde::de::Error as _;
@@ -26,7 +26,7 @@ use starling_runtime::value::Buffer;
 /// Record batches of one schema, perhaps none. They are encoded as an Arrow IPC stream, out of band, which is decoded
 /// without a copy, also from memory that another worker of the host has written. Without batches the encoding is empty.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Batches {
+pub struct Batches {
     batches: Vec<OutputBatch>,
     /// The approximate size of the encoding in bytes.
     nbytes: u64,
@@ -34,7 +34,7 @@ pub(super) struct Batches {
 
 /// One batch of an output, in memory or on disk.
 #[derive(Clone, Debug)]
-pub(super) enum OutputBatch {
+pub enum OutputBatch {
     InMemory(RecordBatch),
     /// In a scratch file of the node that made the batch.
     Spilled(SpilledBatch),
@@ -42,7 +42,7 @@ pub(super) enum OutputBatch {
 
 /// A batch on disk: an Arrow IPC stream of its own.
 #[derive(Clone, Debug)]
-pub(super) struct SpilledBatch {
+pub struct SpilledBatch {
     file: Arc<ScratchFile>,
     block: ScratchBlock,
     /// The batch's schema, if Arrow IPC cannot encode its types.
@@ -53,7 +53,7 @@ pub(super) struct SpilledBatch {
 
 impl SpilledBatch {
     /// Appends a batch to the scratch file.
-    pub(super) fn write(file: &Arc<ScratchFile>, batch: &RecordBatch) -> Result<SpilledBatch, ArrowError> {
+    pub fn write(file: &Arc<ScratchFile>, batch: &RecordBatch) -> Result<SpilledBatch, ArrowError> {
         let nbytes = nbytes_of(batch);
         let flat = flat_schema(batch.schema_ref()).map(|flat| cast_to(batch, &flat)).transpose()?;
         let written = flat.as_ref().unwrap_or(batch);
@@ -67,7 +67,7 @@ impl SpilledBatch {
     }
 
     fn read(&self) -> Result<RecordBatch, ArrowError> {
-        let mut message = datafusion::arrow::buffer::Buffer::from(self.file.read_block(&self.block)?);
+        let mut message = arrow::buffer::Buffer::from(self.file.read_block(&self.block)?);
         let mut decoder = StreamDecoder::new();
         while !message.is_empty() {
             if let Some(batch) = decoder.decode(&mut message)? {
@@ -95,32 +95,30 @@ impl OutputBatch {
 }
 
 impl Batches {
-    pub(super) fn new(batches: Vec<RecordBatch>) -> Batches {
+    pub fn new(batches: Vec<RecordBatch>) -> Batches {
         Batches::with_spilled(batches.into_iter().map(OutputBatch::InMemory).collect())
     }
 
-    pub(super) fn with_spilled(batches: Vec<OutputBatch>) -> Batches {
+    pub fn with_spilled(batches: Vec<OutputBatch>) -> Batches {
         let nbytes = batches.iter().map(OutputBatch::nbytes).sum();
         Batches { batches, nbytes }
     }
 
     /// The batches. Those on disk are read one at a time.
-    pub(super) fn iter(&self) -> impl Iterator<Item = Result<RecordBatch, ArrowError>> + '_ {
+    pub fn iter(&self) -> impl Iterator<Item = Result<RecordBatch, ArrowError>> + '_ {
         self.batches.iter().map(OutputBatch::get)
     }
 
     /// The same batches for callers that share ownership of them.
-    pub(super) fn into_iter(
-        self: Arc<Batches>,
-    ) -> impl Iterator<Item = Result<RecordBatch, ArrowError>> + Send + 'static {
+    pub fn into_iter(self: Arc<Batches>) -> impl Iterator<Item = Result<RecordBatch, ArrowError>> + Send + 'static {
         (0..self.batches.len()).map(move |number| self.batches[number].get())
     }
 
-    pub(super) fn size(&self) -> u64 {
+    pub fn size(&self) -> u64 {
         self.nbytes
     }
 
-    pub(super) fn rows(&self) -> u64 {
+    pub fn rows(&self) -> u64 {
         let rows = |batch: &OutputBatch| match batch {
             OutputBatch::InMemory(batch) => batch.num_rows() as u64,
             OutputBatch::Spilled(spilled) => spilled.rows,
@@ -172,7 +170,7 @@ impl Batches {
         for length in lengths {
             let length = usize::try_from(length).ok().filter(|length| *length <= rest.len());
             let length = length.ok_or_else(|| ArrowError::IpcError("a stream of batches is cut off".to_owned()))?;
-            let mut message = datafusion::arrow::buffer::Buffer::from(rest.split_to(length));
+            let mut message = arrow::buffer::Buffer::from(rest.split_to(length));
             while !message.is_empty() {
                 batches.extend(decoder.decode(&mut message)?);
             }
@@ -230,7 +228,7 @@ impl Write for CountedWriter<'_> {
 const MESSAGE_HEAD_BYTES: usize = 4096;
 
 /// The encoded size of a batch. Of buffers that it shares with others only its own rows count.
-pub(super) fn nbytes_of(batch: &RecordBatch) -> u64 {
+pub fn nbytes_of(batch: &RecordBatch) -> u64 {
     let columns = batch.columns().iter().map(|column| column.to_data());
     columns.map(|data| (data.get_slice_memory_size().unwrap_or_default() + viewed_bytes(&data)) as u64).sum()
 }
@@ -268,13 +266,11 @@ impl<'de> Deserialize<'de> for Batches {
 
 #[cfg(test)]
 mod tests {
-    use datafusion::arrow::array::{
-        ArrayRef, DictionaryArray, Int64Array, ListArray, NullArray, StringViewArray, StructArray,
-    };
-    use datafusion::arrow::buffer::OffsetBuffer;
-    use datafusion::arrow::compute::cast;
-    use datafusion::arrow::datatypes::{Field, Int32Type};
-    use datafusion::arrow::record_batch::RecordBatchOptions;
+    use arrow::array::{ArrayRef, DictionaryArray, Int64Array, ListArray, NullArray, StringViewArray, StructArray};
+    use arrow::buffer::OffsetBuffer;
+    use arrow::compute::cast;
+    use arrow::datatypes::{Field, Int32Type};
+    use arrow::record_batch::RecordBatchOptions;
     use starling_core::ids::{JobId, TaskId};
     use starling_runtime::store::{MemoryConfig, Store};
     use starling_runtime::value::{Encoded, LiveValue, Value};
@@ -334,7 +330,7 @@ mod tests {
     }
 
     /// The first buffer of the first column of each batch.
-    fn first_buffers(batches: &Batches) -> Vec<datafusion::arrow::buffer::Buffer> {
+    fn first_buffers(batches: &Batches) -> Vec<arrow::buffer::Buffer> {
         all(batches).iter().map(|batch| batch.column(0).to_data().buffers()[0].clone()).collect()
     }
 

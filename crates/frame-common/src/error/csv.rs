@@ -1,12 +1,12 @@
 //! Errors of CSV tables.
 
-use datafusion::arrow::datatypes::DataType;
-use datafusion::arrow::error::ArrowError;
-use datafusion::error::DataFusionError;
+use arrow::datatypes::DataType;
+use arrow::error::ArrowError;
+use datafusion_common::DataFusionError;
 use starling_runtime::task::ClientError;
 
-use crate::csv::CsvError;
-use crate::files::FilesError;
+use starling_bag::csv::CsvError;
+use starling_files::FilesError;
 
 /// The reason why a CSV table cannot be opened or read. Nothing was changed; the same files give the same error.
 #[derive(Debug, thiserror::Error)]
@@ -170,63 +170,4 @@ impl From<CsvTableError> for DataFusionError {
     fn from(error: CsvTableError) -> DataFusionError {
         DataFusionError::External(Box::new(error))
     }
-}
-
-impl CsvTableError {
-    /// Makes an error of a fault in line `line` of `path`. `column` returns the name and type of an output column.
-    pub(super) fn of(
-        fault: RowFault,
-        path: String,
-        line: u64,
-        column: impl Fn(usize) -> (String, DataType),
-    ) -> CsvTableError {
-        match fault.kind {
-            RowFaultKind::Unclosed => CsvError::Unclosed { path, line }.into(),
-            RowFaultKind::FieldCount { expected, found } => CsvError::FieldCount { path, line, expected, found }.into(),
-            RowFaultKind::LateQuote => {
-                let message = "a space stands between a separator and a quote, which is text then; take such spaces out \
-                               of the file";
-                CsvError::Row { path, line, message: message.to_owned() }.into()
-            }
-            RowFaultKind::NotUtf8 => CsvError::NotUtf8 { path, line }.into(),
-            RowFaultKind::Value { column: number, text } => {
-                let (column, data_type) = column(number);
-                CsvTableError::Value { path, line, column, value: text, data_type }
-            }
-            RowFaultKind::Null { column: number } => CsvTableError::Null { path, line, column: column(number).0 },
-            RowFaultKind::Arrow(source) => CsvTableError::Arrow { path, line, source },
-        }
-    }
-}
-
-/// A fault, and its offset in the file in bytes.
-#[derive(Debug)]
-pub(super) struct RowFault {
-    pub(super) offset: u64,
-    /// The number of lines before it, as far as the reader has counted them. Needed for files that cannot be read
-    /// again.
-    pub(super) line: u64,
-    pub(super) kind: RowFaultKind,
-}
-
-/// The fault of a row.
-#[derive(Debug)]
-pub(super) enum RowFaultKind {
-    Unclosed,
-    FieldCount {
-        expected: usize,
-        found: usize,
-    },
-    /// The record has another number of fields, because a space stands before a quote, which is text then.
-    LateQuote,
-    Value {
-        column: usize,
-        text: String,
-    },
-    /// An output column that may not have NULLs has one.
-    Null {
-        column: usize,
-    },
-    NotUtf8,
-    Arrow(ArrowError),
 }

@@ -1,12 +1,16 @@
 //! Errors of queries and tables.
 
-use datafusion::error::DataFusionError;
+mod csv;
+mod rows;
+mod table;
+
+use datafusion_common::DataFusionError;
+use starling_bag::BagError;
 use starling_runtime::task::ClientError;
 
-use super::csv::CsvTableError;
-use super::rows_error::RowsError;
-use super::tables::TableError;
-use crate::BagError;
+pub use self::csv::CsvTableError;
+pub use self::rows::{RowsError, listed};
+pub use self::table::TableError;
 
 /// An error of a query. Nothing was changed, unless the query itself changes data.
 #[derive(Debug, thiserror::Error)]

@@ -1,11 +1,9 @@
 //! Errors of the conversion between frames and rows.
 
-use datafusion::arrow::datatypes::DataType;
-use datafusion::arrow::error::ArrowError;
+use arrow::datatypes::DataType;
+use arrow::error::ArrowError;
 use starling_core::failure::FailureCause;
 use starling_runtime::value::CodecError;
-
-use super::row::listed;
 
 /// An error of the conversion of a frame to rows, or of rows to a frame.
 #[derive(Debug, thiserror::Error)]
@@ -115,4 +113,13 @@ pub enum RowsError {
     /// The items of a bag cannot be decoded as rows.
     #[error("the items cannot be decoded as rows: {0}")]
     Items(FailureCause),
+}
+
+/// The names in quotes, for an error text.
+#[doc(hidden)]
+pub fn listed<S: AsRef<str>>(names: &[S]) -> String {
+    if names.is_empty() {
+        return "none".to_owned();
+    }
+    names.iter().map(|name| format!("{:?}", name.as_ref())).collect::<Vec<_>>().join(", ")
 }

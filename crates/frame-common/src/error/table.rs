@@ -1,11 +1,8 @@
 //! Errors of files that are to be tables.
 
-use datafusion::error::DataFusionError;
+use datafusion_common::DataFusionError;
 
-use super::kind::TableFormat;
-
-/// The largest number of files that an error names.
-const NAMED_MAX: usize = 5;
+use crate::table_format::TableFormat;
 
 /// The file extensions that are known.
 const ENDINGS: &str = ".csv, .tsv, .json, .jsonl, .ndjson, .parquet, .avro, .arrow or .feather, the text formats also with \
@@ -147,23 +144,4 @@ pub enum TableError {
     /// The files could not be listed or read.
     #[error(transparent)]
     Read(#[from] DataFusionError),
-}
-
-impl TableError {
-    /// The error for a file without a known extension.
-    pub(super) fn of_unknown(path: String) -> TableError {
-        const ARCHIVES: [&str; 6] = [".zip", ".tar", ".tar.gz", ".tgz", ".7z", ".rar"];
-        let name = path.to_ascii_lowercase();
-        match ARCHIVES.iter().any(|end| name.ends_with(end)) {
-            true => TableError::Archive { path },
-            false => TableError::UnknownFormat { path },
-        }
-    }
-}
-
-/// The first few names, and the number of others.
-pub(super) fn some_of(names: &[String]) -> String {
-    let (first, others) = names.split_at(names.len().min(NAMED_MAX));
-    let first = first.join(", ");
-    if others.is_empty() { first } else { format!("{first} and {} more", others.len()) }
 }

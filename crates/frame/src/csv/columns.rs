@@ -18,15 +18,15 @@ use datafusion::arrow::compute::kernels::cast_utils::{Parser, parse_decimal, str
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::arrow::error::ArrowError;
 
-use crate::files::intake::{Form, Splitter, with_point, without_thousands};
+use starling_files::csv_parse::{Form, Splitter, with_point, without_thousands};
 
 /// The error for a text that does not fit the column's type.
 #[derive(Debug)]
-pub(in crate::frame) struct NoValue;
+pub(crate) struct NoValue;
 
 /// The reason why a column cannot be finished.
 #[derive(Debug)]
-pub(in crate::frame) enum TextColumnError {
+pub(crate) enum TextColumnError {
     /// The text of this row is not UTF-8.
     NotUtf8(usize),
     Arrow(ArrowError),
@@ -39,7 +39,7 @@ impl From<ArrowError> for TextColumnError {
 }
 
 /// An Arrow column that is being built.
-pub(in crate::frame) trait TextColumn: Send {
+pub(crate) trait TextColumn: Send {
     /// Appends the value of a text that is not empty.
     fn push(&mut self, text: &[u8]) -> Result<(), NoValue>;
 
@@ -75,7 +75,7 @@ pub(in crate::frame) trait TextColumn: Send {
 ///
 /// # Errors
 /// Values of the type cannot be read from text.
-pub(in crate::frame) fn column(data_type: &DataType, rows: usize) -> Result<Box<dyn TextColumn>, ArrowError> {
+pub(crate) fn column(data_type: &DataType, rows: usize) -> Result<Box<dyn TextColumn>, ArrowError> {
     use DataType as T;
     fn parsed<P: ArrowPrimitiveType + Parser>(data_type: &DataType, rows: usize) -> Box<dyn TextColumn> {
         primitive::<P>(data_type, rows, |text| P::parse(std::str::from_utf8(text).ok()?))
@@ -128,7 +128,7 @@ pub(in crate::frame) fn column(data_type: &DataType, rows: usize) -> Result<Box<
 
 /// Wraps a column of numbers that have a comma before their decimals, or separators between their thousands. Other
 /// columns are returned as they are.
-pub(in crate::frame) fn with_local_numbers(
+pub(crate) fn with_local_numbers(
     column: Box<dyn TextColumn>,
     data_type: &DataType,
     has_commas: bool,

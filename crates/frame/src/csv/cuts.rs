@@ -10,14 +10,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use datafusion::execution::TaskContext;
 use futures::{StreamExt, TryStreamExt, stream};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 
-use super::error::CsvTableError;
+use super::CsvTableError;
+
 use super::part::{FilePart, FilePlace, RemoteObject, TableFile};
 use super::source;
 use super::table::where_it_is;
-use crate::csv::{BlockScan, BlocksScanner, CsvError, scan_task, trusted_ends};
-use crate::files::intake::Marks;
+use starling_bag::csv::{BlockScan, BlocksScanner, CsvError, scan_task, trusted_ends};
+use starling_files::csv_parse::Marks;
 
 /// The approximate number of bytes that one task scans.
 const TASK_BYTES: u64 = 16 << 20;

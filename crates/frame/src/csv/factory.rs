@@ -14,14 +14,14 @@ use datafusion::datasource::listing_table_factory::ListingTableFactory;
 use datafusion::datasource::provider::DefaultTableFactory;
 use datafusion::error::Result;
 use datafusion::logical_expr::CreateExternalTable;
-use starling_actors::{Cluster, WeakCluster};
+use starling_client::{Cluster, WeakCluster};
 
 use super::CsvTableError;
 use super::options::CsvReadOptions;
 use super::table::{CreateStatement, CsvTable};
 use super::tasks::has_extension;
-use crate::csv::CsvError;
-use crate::files::FilesError;
+use starling_bag::csv::CsvError;
+use starling_files::FilesError;
 
 /// Makes [`CsvTable`]s for SQL statements. It takes DataFusion's options for CSV, except `null_regex`, and those of
 /// [`CsvReadOptions::set`].
@@ -114,10 +114,7 @@ const OURS: [&str; 8] =
     ["on_bad_row", "nulls", "null_values", "union_by_name", "encoding", "decimal", "thousands", "types"];
 
 /// Parses the options of a statement, for our reader and for DataFusion's writer.
-pub(in crate::frame) fn options(
-    state: &dyn Session,
-    given: &HashMap<String, String>,
-) -> Result<(CsvReadOptions, CsvOptions)> {
+pub(crate) fn options(state: &dyn Session, given: &HashMap<String, String>) -> Result<(CsvReadOptions, CsvOptions)> {
     let is_ours = |name: &str| OURS.contains(&name.strip_prefix("format.").unwrap_or(name));
     let (ours, theirs): (HashMap<String, String>, HashMap<String, String>) =
         given.clone().into_iter().partition(|(name, _)| is_ours(name));

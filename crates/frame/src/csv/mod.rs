@@ -1,6 +1,6 @@
 //! CSV tables for DataFusion, read in parallel even if quoted fields contain newlines.
 //!
-//! [`CsvTable`] finds the files, and looks at their syntax (`crate::files::intake`) and the types of their columns
+//! [`CsvTable`] finds the files, and looks at their syntax (`starling_files::csv_parse`) and the types of their columns
 //! (`seen`, `kinds`). It warns of files that are probably meant otherwise (`notes`), and plans [`CsvScanExec`]s.
 //!
 //! A first pass (`cuts`) finds exact ends of records in parallel, as for bags, and checks if the quotes of a file are
@@ -10,9 +10,9 @@
 
 pub(super) mod columns;
 mod cuts;
-mod error;
 mod exec;
 mod factory;
+mod fault;
 mod kinds;
 mod notes;
 mod options;
@@ -28,9 +28,9 @@ mod union;
 #[cfg(test)]
 mod tests;
 
-pub use error::CsvTableError;
 pub use exec::CsvScanExec;
 pub use factory::CsvTableFactory;
 pub(super) use factory::options as options_of;
 pub use options::{CsvReadOptions, OnBadRow};
+pub use starling_frame_common::CsvTableError;
 pub use table::CsvTable;

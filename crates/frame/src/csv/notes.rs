@@ -4,7 +4,7 @@ use datafusion::common::utils::quote_identifier;
 
 use super::kinds::InferredType;
 use super::seen::{ColumnSample, Oddity};
-use crate::files::intake::{respelled, western_note};
+use starling_files::csv_parse::{respelled, western_note};
 
 /// The first records of a file, as they are read.
 pub(super) struct SampledFile<'a> {

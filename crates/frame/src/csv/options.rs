@@ -5,10 +5,11 @@ use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
 use serde::{Deserialize, Serialize};
 
-use super::error::CsvTableError;
+use super::CsvTableError;
+
 use super::seen::{Decimals, Numerals};
-pub use crate::csv::OnBadRow;
-use crate::files::intake::{Dialect, ENCODING_NAMES, Encoding, Given, Marks};
+pub use starling_bag::csv::OnBadRow;
+use starling_files::csv_parse::{Dialect, ENCODING_NAMES, Encoding, Given, Marks};
 
 /// Options for reading CSV files. By default the files have a header line, and their syntax is inferred.
 #[derive(Clone, Debug)]

@@ -5,11 +5,12 @@ use datafusion::common::ScalarValue;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 
-use super::error::CsvTableError;
+use super::CsvTableError;
+
 use super::options::{Compression, Format};
 use super::reader::ColumnOrigin;
-use crate::csv::FileStamp;
-use crate::files::intake::{Dialect, Encoding};
+use starling_bag::csv::FileStamp;
+use starling_files::csv_parse::{Dialect, Encoding};
 
 /// The place of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -12,9 +12,9 @@ use datafusion::common::ScalarValue;
 use memchr::{memchr_iter, memmem};
 
 use super::columns::{TextColumn, TextColumnError, column, with_local_numbers};
-use super::error::{RowFault, RowFaultKind};
+use super::fault::{RowFault, RowFaultKind};
 use super::options::{Format, OnBadRow};
-use crate::files::intake::{
+use starling_files::csv_parse::{
     BYTE_ORDER_MARK, FieldSpan, Form, FoundRecord, Splitter, fields_but_trailing, is_blank, respelled,
 };
 

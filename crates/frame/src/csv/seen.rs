@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use super::kinds::{InferredType, kind_of, thousands_are_apart};
-use crate::files::intake::{Commas, commas, respelled, without_thousands};
+use starling_files::csv_parse::{Commas, commas, respelled, without_thousands};
 
 /// The spelling of numbers in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

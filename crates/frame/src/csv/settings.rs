@@ -2,7 +2,8 @@
 
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 
-use super::error::CsvTableError;
+use super::CsvTableError;
+
 use super::options::{CsvReadOptions, OnBadRow};
 
 impl CsvReadOptions {

@@ -20,13 +20,14 @@ use memchr::memchr_iter;
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore};
 
-use super::error::{CsvTableError, RowFault};
+use super::CsvTableError;
+use super::fault::RowFault;
 use super::options::Compression;
 use super::part::{FilePart, FilePlace, RemoteObject, TableFile, TableSpec};
 use super::reader::{BatchProgress, BatchReader, BatchReaderConfig};
-use crate::csv::{CsvError, FileStamp};
-use crate::frame::packed;
-use crate::frame::utf8::in_utf8;
+use crate::decompress;
+use crate::utf8::in_utf8;
+use starling_bag::csv::{CsvError, FileStamp};
 
 /// One partition of a scan.
 pub(super) struct PartitionScan {
@@ -185,7 +186,7 @@ impl PartitionReader {
             let field = self.scan.schema.field(number);
             (field.name().clone(), field.data_type().clone())
         };
-        CsvTableError::of(fault, file.place.name(), line, column).into()
+        fault.into_error(file.place.name(), line, column).into()
     }
 }
 
@@ -197,7 +198,7 @@ impl OpenPart {
             PartInput::Streamed(compression, input, _) => match read(input, self.rows.room()) {
                 Err(source) => {
                     let path = table.files.get(self.file).map_or_else(String::new, |file| file.place.name());
-                    return Err(packed::failed(compression.file_type(), &path, source));
+                    return Err(decompress::failed(compression.file_type(), &path, source));
                 }
                 nbytes => nbytes,
             },
@@ -240,7 +241,7 @@ fn open_local(stamp: &FileStamp, table_file: &TableFile, part: FilePart) -> Resu
         return Ok(PartInput::Plain(input, file));
     }
     let compression = table_file.compression;
-    let unpacked = packed::unpack(compression.file_type(), &stamp.path, input)?;
+    let unpacked = decompress::unpack(compression.file_type(), &stamp.path, input)?;
     Ok(PartInput::Streamed(compression, table_file.dialect.encoding.text(unpacked), file))
 }
 
@@ -253,7 +254,7 @@ async fn open_remote(
     let range = if file.is_text() { Some(part.start..part.end) } else { None };
     let bytes = get(context, object, range).await?;
     let name = format!("{}{}", object.store, object.path);
-    let bytes = packed::unpack_stream(file.compression.file_type(), name, bytes)?;
+    let bytes = decompress::unpack_stream(file.compression.file_type(), name, bytes)?;
     Ok(PartInput::Remote(in_utf8(file.dialect.encoding.transcoder(), bytes), Bytes::new()))
 }
 

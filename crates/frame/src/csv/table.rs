@@ -21,26 +21,27 @@ use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::dml::InsertOp;
 use datafusion::physical_plan::ExecutionPlan;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use starling_actors::{Cluster, WeakCluster};
+use starling_client::{Cluster, WeakCluster};
 use starling_core::ids::NodeId;
 use starling_runtime::task::Call;
 
-use super::super::error::FrameError;
+use super::super::decompress;
 use super::super::files::together;
-use super::super::packed;
 use super::super::session::Frames;
 use super::super::write::with_config;
+use super::CsvTableError;
 use super::cuts::{Cuts, cuts};
-use super::error::CsvTableError;
+use super::starling_frame_common::FrameError;
+
 use super::exec::CsvScanExec;
 use super::options::{Compression, CsvReadOptions, Format};
 use super::part::{FilePart, FilePlace, RemoteObject, TableFile, TableSpec, deal, partition_value};
 use super::source;
 use super::tasks::{self, Sample};
 use super::union;
-use crate::csv::{CsvError, FileStamp};
-use crate::files::MeshFile;
-use crate::files::paths::absolute;
+use starling_bag::csv::{CsvError, FileStamp};
+use starling_files::MeshFile;
+use starling_files::paths::absolute;
 
 /// The number of files that are looked at at the same time.
 const FILES_AT_ONCE: usize = 64;
@@ -520,7 +521,7 @@ async fn sample_object(
     let name = FilePlace::Remote(object.clone()).name();
     let refused = |source| CsvTableError::Store { url: name.clone(), source };
     let pieces = source::get(context, object, None).await.map_err(refused)?;
-    let mut pieces = packed::unpack_stream(compression.file_type(), name.clone(), pieces).map_err(refused)?;
+    let mut pieces = decompress::unpack_stream(compression.file_type(), name.clone(), pieces).map_err(refused)?;
     let mut bytes: Vec<u8> = Vec::new();
     let mut enough = 1 << 20;
     loop {

@@ -7,16 +7,17 @@ use serde::{Deserialize, Serialize};
 use starling_macros::task;
 use starling_runtime::executor::stop_if_cancelled;
 
-use super::error::CsvTableError;
+use super::CsvTableError;
+
 use super::kinds::InferredType;
 use super::notes;
 use super::options::{Compression, Format};
 use super::seen::{ColumnSample, Decimals, Numerals};
-use crate::csv::{BlockScan, CsvError, FileStamp};
-use crate::files::intake::{
+use crate::decompress;
+use starling_bag::csv::{BlockScan, CsvError, FileStamp};
+use starling_files::csv_parse::{
     Dialect, Encoding, Given, LOOK_BYTES, could_be_western, is_blank, numbered, trimmed, unique,
 };
-use crate::frame::packed;
 
 /// True if a file's name has this extension, in any case, perhaps followed by that of a compression.
 pub(super) fn has_extension(name: &str, extension: &str) -> bool {
@@ -54,7 +55,7 @@ const PLACE_BYTES: u64 = 64 << 10;
 
 /// Looks at the first `records` records of a file, then at the rest of a small file, or at places all over a large one.
 /// Late values can widen a column of numbers or times, but do not make it text, since a single wrong value would.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::frame::csv::tasks")]
 pub(super) fn sample_file(
     file: &FileStamp,
     format: &Format,
@@ -63,7 +64,7 @@ pub(super) fn sample_file(
 ) -> Result<Sample, CsvTableError> {
     let open = || -> Result<Box<dyn Read + Send>, CsvTableError> {
         let input = file.open(0, file.len)?;
-        let input = packed::unpack(compression.file_type(), &file.path, input);
+        let input = decompress::unpack(compression.file_type(), &file.path, input);
         input.map_err(|source| CsvTableError::Store { url: file.path.clone(), source })
     };
     let late = if records > 0 && file.len <= WHOLE_BYTES_MAX { usize::MAX } else { 0 };

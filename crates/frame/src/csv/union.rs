@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
-use super::error::CsvTableError;
+use super::CsvTableError;
+
 use super::kinds::InferredType;
 use super::options::CsvReadOptions;
 use super::table::FoundCsvFile;

@@ -9,10 +9,10 @@ use datafusion::physical_expr::expressions::{BinaryExpr, InListExpr, IsNotNullEx
 use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
 
 use super::{ColumnEstimate, index_of, number};
-use crate::frame::deep;
+use crate::deep;
 
 /// The share for a term about which nothing is known.
-pub(in crate::frame) const UNKNOWN_SHARE: f64 = 0.3;
+pub(crate) const UNKNOWN_SHARE: f64 = 0.3;
 
 /// The share for one value or pattern among unknown ones.
 const MATCH_SHARE: f64 = 0.1;

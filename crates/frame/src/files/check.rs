@@ -22,10 +22,10 @@ use datafusion::physical_plan::ExecutionPlan;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt};
-use starling_actors::CurrentNode;
+use starling_client::CurrentNode;
 
 use super::error::StoreError;
-use crate::files::stamp::{modified, same_time};
+use starling_files::stamp::{modified, same_time};
 
 /// The state of a plan's files when [`check`] compared them.
 #[derive(Debug)]

@@ -25,13 +25,13 @@ use object_store::{
     Attributes, CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta,
     ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
 };
-use starling_actors::{Cluster, WeakCluster};
+use starling_client::{Cluster, WeakCluster};
 use starling_core::ids::NodeId;
 
 use super::local::LocalStore;
 use super::registry::{Stores, environment};
-use crate::files::stamp::{modified, same_time};
-use crate::files::{self, FilesError, Listing, MeshFile, READ_BYTES_MAX};
+use starling_files::stamp::{modified, same_time};
+use starling_files::{self, FilesError, Listing, MeshFile, READ_BYTES_MAX};
 
 /// The store's name in errors.
 const STORE: &str = "files of the cluster";

@@ -10,7 +10,7 @@
 //! # use std::sync::Arc;
 //! # use datafusion::prelude::{SessionConfig, SessionContext};
 //! # use starling_actors::Cluster;
-//! # use starling_collections::frame::files::{MeshFiles, runtime_env, registry};
+//! # use starling_frame::files::{MeshFiles, runtime_env, registry};
 //! # fn sessions(cluster: &Cluster) -> Result<(), datafusion::error::DataFusionError> {
 //! // At the client:
 //! let files = MeshFiles::new(cluster);

@@ -13,8 +13,8 @@ use url::{Position, Url};
 use super::error::StoreError;
 use super::explained::ExplainedStore;
 use super::local::LocalStore;
-pub(super) use crate::files::stores::environment;
-use crate::files::stores::{self, MakeError, Remote};
+pub(super) use starling_files::stores::environment;
+use starling_files::stores::{self, MakeError, Remote};
 
 /// The stores for a worker node, or for a session that reads its own disk. One `RuntimeEnv` holds them for all queries.
 ///

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::misfit::{JsonColumnError, JsonMisfit, LateMisfits, MisfitReason};
 use super::other::ArrowColumn;
 use super::value::{JsonKind, JsonValue};
-use crate::frame::csv::columns::{NoValue, TextColumn, TextColumnError, column as text_column};
+use crate::csv::columns::{NoValue, TextColumn, TextColumnError, column as text_column};
 
 /// The source of the columns' types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,8 +5,8 @@ use datafusion::error::{DataFusionError, Result};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 
-use crate::files::intake::Encoding;
-use crate::frame::utf8::in_utf8;
+use crate::utf8::in_utf8;
+use starling_files::csv_parse::Encoding;
 
 /// The name of the UTF-16 encoding of a JSON text that begins with these bytes, or `None` for UTF-8. Without a
 /// byte-order mark the first character tells: it is ASCII, so one of its two bytes is zero.

@@ -23,7 +23,7 @@ use super::columns::TypeOrigin;
 use super::records::RecordLayout;
 use super::source::{JsonRows, JsonScanOptions};
 use super::{layout, look};
-use crate::frame::csv::OnBadRow;
+use crate::csv::OnBadRow;
 
 /// The option for records that are broken or do not fit: `fail` or `skip`.
 const ON_BAD_ROW: &str = "format.on_bad_row";
@@ -32,7 +32,7 @@ const IS_ON_LINES: &str = "format.newline_delimited";
 
 /// The format of JSON tables.
 #[derive(Debug)]
-pub(in crate::frame) struct JsonTables {
+pub(crate) struct JsonTables {
     /// DataFusion's format, which has the options and writes files.
     format: JsonFormat,
     /// The extension of written files.
@@ -52,7 +52,7 @@ impl JsonTables {
     }
 
     /// Makes the format with options by their names.
-    pub(in crate::frame) fn of_options(state: &dyn Session, options: &HashMap<String, String>) -> Result<JsonTables> {
+    pub(crate) fn of_options(state: &dyn Session, options: &HashMap<String, String>) -> Result<JsonTables> {
         let mut theirs = options.clone();
         let on_bad_row = match theirs.remove(ON_BAD_ROW).map(|what| what.to_ascii_lowercase()).as_deref() {
             None | Some("fail") => OnBadRow::Fail,
@@ -73,7 +73,7 @@ impl JsonTables {
     }
 
     /// Sets the extension of the table's files. Written files get it too, since the table finds its files by it.
-    pub(in crate::frame) fn with_extension(mut self, extension: &str) -> JsonTables {
+    pub(crate) fn with_extension(mut self, extension: &str) -> JsonTables {
         if !extension.is_empty() {
             self.extension = extension.trim_start_matches('.').to_owned();
         }
@@ -123,7 +123,7 @@ impl FileFormat for JsonTables {
         self.is_inferred.store(true, Ordering::Relaxed);
         let rows = self.format.options().schema_infer_max_rec.unwrap_or(DEFAULT_SCHEMA_INFER_MAX_RECORD);
         let layout = self.layout_of(store, files).await?;
-        look::columns(state, store, files, self.compression(), layout, self.on_bad_row, rows).await
+        infer::columns(state, store, files, self.compression(), layout, self.on_bad_row, rows).await
     }
 
     async fn infer_stats(
@@ -167,7 +167,7 @@ impl FileFormat for JsonTables {
 
 /// Makes [`JsonTables`] for SQL statements.
 #[derive(Debug, Default)]
-pub(in crate::frame) struct JsonTablesFactory(JsonFormatFactory);
+pub(crate) struct JsonTablesFactory(JsonFormatFactory);
 
 impl GetExt for JsonTablesFactory {
     fn get_ext(&self) -> String {

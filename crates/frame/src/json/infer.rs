@@ -23,9 +23,9 @@ use super::error::JsonTableError;
 use super::reader::{File, RecordReader, root_of};
 use super::records::RecordLayout;
 use super::shape::{JsonShape, KEYS_MAX};
-use crate::frame::csv::OnBadRow;
-use crate::frame::mesh_exec::MeshSession;
-use crate::frame::stage;
+use crate::csv::OnBadRow;
+use crate::mesh_exec::MeshSession;
+use crate::stage;
 
 /// The number of bytes that are looked at, of all files together: on workers' disks, and in other stores.
 const LOCAL_BYTES: u64 = 256 << 20;
@@ -119,7 +119,7 @@ async fn look(store: Arc<dyn ObjectStore>, root: String, part: &Part) -> Result<
 }
 
 /// Looks at a part of a file on this node's disk.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_collections::frame::json::look")]
 fn look_at(part: &Part) -> Result<Seen, JsonTableError> {
     let url = ObjectStoreUrl::local_filesystem();
     let look = || {

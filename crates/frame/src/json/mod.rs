@@ -1,6 +1,6 @@
 //! JSON files as tables, with all values as they are in the files, however late they come.
 //!
-//! [`look`] infers the columns, each with the type of its widest value (`shape`). [`source`] reads the rows. A value or
+//! [`infer`] infers the columns, each with the type of its widest value (`shape`). [`source`] reads the rows. A value or
 //! key that does not fit, because a large file was only sampled or because of a given schema, is an error with file,
 //! line and value. Nothing is changed to fit.
 //!
@@ -12,13 +12,13 @@ mod columns;
 mod encoding;
 mod error;
 mod format;
+mod infer;
 mod layout;
-mod look;
-mod mend;
 mod misfit;
 mod other;
 mod reader;
 mod records;
+mod repair;
 mod shape;
 mod source;
 #[cfg(test)]

@@ -18,8 +18,8 @@ use super::encoding::json_in_utf8;
 use super::error::JsonTableError;
 use super::misfit::JsonMisfit;
 use super::records::{JsonRecord, RecordLayout, RecordSplitter, ResumeAt};
-use crate::frame::csv::OnBadRow;
-use crate::frame::packed::unpack_stream;
+use crate::csv::OnBadRow;
+use crate::decompress::unpack_stream;
 
 /// The first number of bytes that are read behind a range to find the end of its last line. Each further read doubles
 /// it.

@@ -7,10 +7,10 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::encoding::utf_16_name;
-use super::mend::{MendedEnd, mend};
+use super::repair::{MendedEnd, mend};
 use super::value::JsonValue;
-use crate::csv::BYTE_ORDER_MARK;
-use crate::files::input::{ItemEnd, ItemScan};
+use starling_bag::csv::BYTE_ORDER_MARK;
+use starling_files::input::{ItemEnd, ItemScan};
 
 /// The layout of the records in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

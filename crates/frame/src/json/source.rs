@@ -25,15 +25,15 @@ use super::columns::{ObjectColumn, TypeOrigin};
 use super::misfit::{JsonColumnError, LateMisfits};
 use super::reader::{File, RecordReader, SkippedRecords, root_of};
 use super::records::{JsonRecord, RecordLayout};
-use crate::frame::csv::OnBadRow;
-use crate::frame::left_out::SkipCounter;
+use crate::csv::OnBadRow;
+use crate::skipped_rows::SkipCounter;
 
 /// A batch ends when its records have this many bytes, even with fewer rows.
 const BATCH_BYTES_MAX: usize = 64 << 20;
 
 /// The options for reading JSON files, apart from those that DataFusion has for all files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::frame) struct JsonScanOptions {
+pub(crate) struct JsonScanOptions {
     pub(super) layout: RecordLayout,
     pub(super) typed: TypeOrigin,
     pub(super) on_bad_row: OnBadRow,
@@ -41,7 +41,7 @@ pub(in crate::frame) struct JsonScanOptions {
 
 /// The source of the rows of JSON files.
 #[derive(Clone)]
-pub(in crate::frame) struct JsonRows {
+pub(crate) struct JsonRows {
     schema: TableSchema,
     options: JsonScanOptions,
     batch_size: usize,
@@ -57,7 +57,7 @@ impl JsonRows {
 
     /// The options of a source of JSON; `None` for other formats. DataFusion's own source does not show its options, so
     /// the layout is found from the files.
-    pub(in crate::frame) fn options_of(source: &dyn FileSource) -> Option<JsonScanOptions> {
+    pub(crate) fn options_of(source: &dyn FileSource) -> Option<JsonScanOptions> {
         match source.downcast_ref::<JsonRows>() {
             Some(rows) => Some(rows.options),
             None if source.is::<JsonSource>() => Some(JsonScanOptions {
@@ -70,12 +70,12 @@ impl JsonRows {
     }
 
     /// True for a source of JSON that skips bad rows.
-    pub(in crate::frame) fn skips_bad_rows(source: &dyn FileSource) -> bool {
+    pub(crate) fn skips_bad_rows(source: &dyn FileSource) -> bool {
         JsonRows::options_of(source).is_some_and(|options| options.on_bad_row == OnBadRow::Skip)
     }
 
     /// The same source with other options.
-    pub(in crate::frame) fn of(source: &dyn FileSource, options: JsonScanOptions) -> JsonRows {
+    pub(crate) fn of(source: &dyn FileSource, options: JsonScanOptions) -> JsonRows {
         let mut rows = JsonRows::new(source.table_schema().clone(), options);
         if let Some(projection) = source.projection() {
             rows.project(projection);
@@ -84,7 +84,7 @@ impl JsonRows {
     }
 
     /// DataFusion's own source for the same rows, which has an encoding.
-    pub(in crate::frame) fn plain(source: &dyn FileSource) -> Result<Arc<dyn FileSource>> {
+    pub(crate) fn plain(source: &dyn FileSource) -> Result<Arc<dyn FileSource>> {
         let plain: Arc<dyn FileSource> = Arc::new(JsonSource::new(source.table_schema().clone()));
         let projected = source.projection().map(|projection| plain.try_pushdown_projection(projection)).transpose()?;
         Ok(projected.flatten().unwrap_or(plain))

@@ -4,13 +4,13 @@ use std::fmt;
 use std::fs;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use tempfile::TempDir;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-use crate::frame::{FrameError, Frames, TableSource};
+use crate::{FrameError, Frames, TableSource};
 
 struct Folder {
     folder: TempDir,
@@ -66,7 +66,7 @@ impl Warnings {
 impl Subscriber for Warnings {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         // Only the client's log counts, since a worker may run on another machine.
-        *metadata.level() <= Level::WARN && metadata.target().starts_with("starling_collections")
+        *metadata.level() <= Level::WARN && metadata.target().starts_with("starling_frame")
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {

@@ -22,18 +22,18 @@ use datafusion::physical_plan::{
 use futures::{StreamExt, TryStreamExt, future, stream};
 
 use super::set::{KEYS_MAX, KeySet};
-use crate::frame::plan_methods::one_input;
+use crate::plan_methods::one_input;
 
 /// Makes one row with the [`KeySet`] of a column, from all partitions of its input.
 #[derive(Debug)]
-pub(in crate::frame) struct KeySetExec {
+pub(crate) struct KeySetExec {
     input: Arc<dyn ExecutionPlan>,
     column: usize,
     properties: Arc<PlanProperties>,
 }
 
 impl KeySetExec {
-    pub(in crate::frame) fn try_new(input: Arc<dyn ExecutionPlan>, column: usize) -> Result<KeySetExec> {
+    pub(crate) fn try_new(input: Arc<dyn ExecutionPlan>, column: usize) -> Result<KeySetExec> {
         input.schema().project(&[column])?;
         let schema = Arc::new(Schema::new(vec![Field::new("keys", DataType::Binary, false)]));
         let (row, single) = (EquivalenceProperties::new(schema), Partitioning::UnknownPartitioning(1));
@@ -41,12 +41,12 @@ impl KeySetExec {
         Ok(KeySetExec { input, column, properties })
     }
 
-    pub(in crate::frame) fn column(&self) -> usize {
+    pub(crate) fn column(&self) -> usize {
         self.column
     }
 
     /// The name of the column.
-    pub(in crate::frame) fn key(&self) -> String {
+    pub(crate) fn key(&self) -> String {
         self.input.schema().field(self.column).name().clone()
     }
 
@@ -105,7 +105,7 @@ impl ExecutionPlan for KeySetExec {
 
 /// Drops the rows of its input whose value in a column is not in the set that its other input has.
 #[derive(Debug)]
-pub(in crate::frame) struct KeyFilterExec {
+pub(crate) struct KeyFilterExec {
     keys: Arc<dyn ExecutionPlan>,
     input: Arc<dyn ExecutionPlan>,
     column: usize,
@@ -113,7 +113,7 @@ pub(in crate::frame) struct KeyFilterExec {
 }
 
 impl KeyFilterExec {
-    pub(in crate::frame) fn try_new(
+    pub(crate) fn try_new(
         keys: Arc<dyn ExecutionPlan>,
         input: Arc<dyn ExecutionPlan>,
         column: usize,
@@ -122,15 +122,15 @@ impl KeyFilterExec {
         Ok(KeyFilterExec { keys, input, column, metrics: ExecutionPlanMetricsSet::new() })
     }
 
-    pub(in crate::frame) fn keys(&self) -> &Arc<dyn ExecutionPlan> {
+    pub(crate) fn keys(&self) -> &Arc<dyn ExecutionPlan> {
         &self.keys
     }
 
-    pub(in crate::frame) fn input(&self) -> &Arc<dyn ExecutionPlan> {
+    pub(crate) fn input(&self) -> &Arc<dyn ExecutionPlan> {
         &self.input
     }
 
-    pub(in crate::frame) fn column(&self) -> usize {
+    pub(crate) fn column(&self) -> usize {
         self.column
     }
 }

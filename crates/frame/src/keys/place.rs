@@ -16,21 +16,21 @@ use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 
 use super::exec::KeyFilterExec;
 use super::set::{KEYS_MAX, is_key};
-use crate::frame::deep;
-use crate::frame::estimate::{Estimate, ROWS_MIN, index_of, origin_of};
-use crate::frame::repeatable::is_repeatable;
+use crate::deep;
+use crate::estimate::{Estimate, ROWS_MIN, index_of, origin_of};
+use crate::repeatable::is_repeatable;
 
 /// A set is made if it is expected to have at most this share of the keys that the other side has.
 const SHARE_MAX: f64 = 0.6;
 
 /// A column of a join's left side whose values are worth telling the right side, and the column there.
-pub(in crate::frame) struct WantedKey {
-    pub(in crate::frame) left: usize,
-    pub(in crate::frame) right: usize,
+pub(crate) struct WantedKey {
+    pub(crate) left: usize,
+    pub(crate) right: usize,
 }
 
 /// The keys of a join that scans of its right side should know.
-pub(in crate::frame) fn wanted_keys(join: &HashJoinExec) -> Result<Vec<WantedKey>> {
+pub(crate) fn wanted_keys(join: &HashJoinExec) -> Result<Vec<WantedKey>> {
     use JoinType::{Inner, Left, LeftAnti, LeftSemi, RightSemi};
     let ignores_unmatched = matches!(join.join_type(), Inner | Left | LeftSemi | LeftAnti | RightSemi);
     let ignores_nulls = join.null_equality() == NullEquality::NullEqualsNothing && !join.null_aware;
@@ -54,7 +54,7 @@ pub(in crate::frame) fn wanted_keys(join: &HashJoinExec) -> Result<Vec<WantedKey
 }
 
 /// The plan whose scans drop rows that could only become rows in which a column is not among the `keys`.
-pub(in crate::frame) fn with_key_filter(
+pub(crate) fn with_key_filter(
     plan: &Arc<dyn ExecutionPlan>,
     column: usize,
     keys: &Arc<dyn ExecutionPlan>,

@@ -31,7 +31,7 @@ const BITS_MAX: u64 = (KEYS_MAX * BLOOM_BITS) as u64;
 
 /// Has all keys that it was made of, and perhaps some others.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::frame) struct KeySet {
+pub(crate) struct KeySet {
     least: i64,
     /// Less than `least` if there are no keys.
     largest: i64,
@@ -68,12 +68,12 @@ impl KeySet {
         KeySet { least: i64::MIN, largest: i64::MAX, is_exact: false, words: vec![u64::MAX] }
     }
 
-    pub(in crate::frame) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.largest < self.least
     }
 
     /// For each value whether the set has it. It does not have NULL.
-    pub(in crate::frame) fn has_each(&self, values: &ArrayRef) -> Result<BooleanBuffer> {
+    pub(crate) fn has_each(&self, values: &ArrayRef) -> Result<BooleanBuffer> {
         let values = cast(values, &DataType::Int64)?;
         let keys: &[i64] = values.as_primitive::<Int64Type>().values();
         let are_set = |(word, bits): (usize, u64)| self.words[word] & bits == bits;
@@ -85,7 +85,7 @@ impl KeySet {
     }
 
     /// The terms that say that a column of this type is in the range of the keys.
-    pub(in crate::frame) fn range_of(
+    pub(crate) fn range_of(
         &self,
         column: &Arc<dyn PhysicalExpr>,
         data_type: &DataType,
@@ -123,7 +123,7 @@ impl KeySet {
     }
 
     /// Runs a plan whose one row is that of a [`KeySetExec`](super::KeySetExec).
-    pub(in crate::frame) async fn read(plan: &Arc<dyn ExecutionPlan>, context: &Arc<TaskContext>) -> Result<KeySet> {
+    pub(crate) async fn read(plan: &Arc<dyn ExecutionPlan>, context: &Arc<TaskContext>) -> Result<KeySet> {
         let missing = || DataFusionError::Internal("a stage lacks its set of keys".to_owned());
         let batch = plan.execute(0, Arc::clone(context))?.try_next().await?.ok_or_else(missing)?;
         as_binary_array(batch.column(0))?.iter().next().flatten().and_then(KeySet::decode).ok_or_else(missing)

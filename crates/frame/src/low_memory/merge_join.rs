@@ -18,18 +18,18 @@ use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, replace_children_if_necessary};
 
-use crate::frame::slice::Slice;
+use crate::slice::Slice;
 
 /// The index of operators that the original plan does not have. Their metrics are not shown.
 const NOWHERE: u32 = u32::MAX;
 
 /// True if an operator exceeded its memory limit.
-pub(in crate::frame) fn is_exhausted(error: &DataFusionError) -> bool {
+pub(crate) fn is_exhausted(error: &DataFusionError) -> bool {
     matches!(error.find_root(), DataFusionError::ResourcesExhausted(_))
 }
 
 /// Replaces the hash joins of a partition's plan by merge joins; `None` if it has none that can be replaced.
-pub(in crate::frame) fn with_merge_joins(slice: &Slice) -> Result<Option<Slice>> {
+pub(crate) fn with_merge_joins(slice: &Slice) -> Result<Option<Slice>> {
     let mut is_replaced = false;
     let replaced = replace(&slice.plan, &mut slice.origins.iter().copied(), &mut is_replaced)?;
     Ok(is_replaced.then_some(replaced))
@@ -140,7 +140,7 @@ mod tests {
     use datafusion::prelude::{SessionConfig, SessionContext};
 
     use super::*;
-    use crate::frame::slice::slice;
+    use crate::slice::slice;
 
     /// The plan of a query's only partition, as a task has it.
     async fn slice_of(context: &SessionContext, query: &str) -> Slice {

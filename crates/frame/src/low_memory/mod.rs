@@ -21,11 +21,11 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::statistics::{StatisticsArgs, StatisticsContext};
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 
 use super::csv::CsvScanExec;
 use super::mesh_exec::MeshExec;
-use crate::room::partition_bytes_max;
+use starling_bag::partition_size::partition_bytes_max;
 
 /// The largest number of partitions. Each task of a stage reads from all tasks of the stage before.
 const PARTITIONS_MAX: usize = 512;
@@ -96,7 +96,7 @@ fn bytes_read(plan: &Arc<dyn ExecutionPlan>) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::room::partition_bytes_of;
+    use starling_bag::partition_size::partition_bytes_of;
 
     #[test]
     fn only_what_is_large_beside_a_threads_memory_gets_smaller_partitions() {

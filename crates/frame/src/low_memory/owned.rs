@@ -10,19 +10,19 @@ use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use datafusion::common::utils::memory::get_record_batch_memory_size;
 
-use crate::frame::batches::nbytes_of;
+use starling_frame_common::batches::nbytes_of;
 
 /// Batches may hold this many more bytes than their rows need.
 const SPARE_BYTES: usize = 4096;
 
 /// True if the buffers of a batch are at most a quarter larger than its rows.
-pub(in crate::frame) fn is_owned(batch: &RecordBatch) -> bool {
+pub(crate) fn is_owned(batch: &RecordBatch) -> bool {
     let needed = nbytes_of(batch) as usize;
     get_record_batch_memory_size(batch) <= needed + needed / 4 + SPARE_BYTES
 }
 
 /// Returns the batch with buffers of its own, if it does not [have them](is_owned).
-pub(in crate::frame) fn owned(batch: RecordBatch) -> Result<RecordBatch, ArrowError> {
+pub(crate) fn owned(batch: RecordBatch) -> Result<RecordBatch, ArrowError> {
     if is_owned(&batch) {
         return Ok(batch);
     }

@@ -13,7 +13,7 @@ use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
 use datafusion::physical_expr::{PhysicalExpr, conjunction};
 
 use super::file::{SievedFile, SomeColumns};
-use crate::frame::keys::KeySet;
+use crate::keys::KeySet;
 
 /// A hint that keeps more than this share of a window's rows rests for [`RESTING_WINDOWS`] windows.
 const USELESS_SHARE: f64 = 0.8;

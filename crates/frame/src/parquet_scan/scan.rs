@@ -25,7 +25,7 @@ use object_store::{GetResultPayload, ObjectStoreExt};
 use super::condition::{Condition, columns_of};
 use super::file::{SievedFile, SomeColumns};
 use super::{HANDED_OVER, Sieve, unknown};
-use crate::frame::keys::KeySet;
+use crate::keys::KeySet;
 
 /// The state of a run.
 pub(super) struct SieveScan {

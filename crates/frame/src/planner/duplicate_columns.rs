@@ -17,8 +17,8 @@ use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 
-use crate::frame::estimate::index_of;
-use crate::frame::plan_methods::one_input;
+use crate::estimate::index_of;
+use crate::plan_methods::one_input;
 
 /// One of DataFusion's rules that move filters, with barriers.
 #[derive(Debug)]

@@ -19,9 +19,9 @@ use datafusion::physical_plan::joins::utils::JoinFilter;
 use datafusion::physical_plan::joins::{HashJoinExec, HashJoinExecBuilder, PartitionMode};
 use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 
-use crate::frame::deep;
-use crate::frame::estimate::{ColumnEstimate, Estimate, ROWS_MIN, UNKNOWN_SHARE, index_of, origin_of, share_of_pairs};
-use crate::frame::movable::is_movable;
+use crate::deep;
+use crate::estimate::{ColumnEstimate, Estimate, ROWS_MIN, UNKNOWN_SHARE, index_of, origin_of, share_of_pairs};
+use crate::movable::is_movable;
 
 /// The most inputs of a graph. Each further one makes the search take three times as long.
 const INPUTS_MAX: usize = 10;

@@ -15,8 +15,8 @@ use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
 use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 
 use super::join_graph::JoinGraph;
-use crate::frame::deep;
-use crate::frame::estimate::{Estimate, ROWS_MIN};
+use crate::deep;
+use crate::estimate::{Estimate, ROWS_MIN};
 
 /// The number of rows whose hash table a task builds in less time than another stage would take.
 const FEW_ROWS: f64 = 20_000.0;

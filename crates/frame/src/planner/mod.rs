@@ -1,9 +1,9 @@
 //! Extends DataFusion's planner for the cluster: joins stay correct when their inputs are split, scans and joins drop
 //! rows early, and plans run on workers.
 
+mod duplicate_columns;
 mod join_graph;
 mod join_order;
-mod namesakes;
 mod row_filters;
 mod semi_joins;
 
@@ -37,14 +37,14 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, replace_
 use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner};
 
 use super::cut::limited;
+use super::low_memory::Tight;
 use super::mesh_exec::{MeshExec, MeshSession};
 use super::single::SinglePartitionExec;
 use super::statement::Statement;
-use super::tight::Tight;
 use super::write_exec::WriteExec;
 use super::{deep, existing};
+use duplicate_columns::WithBarriers;
 use join_order::JoinOrder;
-use namesakes::WithBarriers;
 use row_filters::RowFilters;
 pub(super) use semi_joins::SemiJoinsFirst;
 

@@ -16,7 +16,7 @@ use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 
 /// The optimizer rule.
 #[derive(Debug)]
-pub(in crate::frame) struct SemiJoinsFirst;
+pub(crate) struct SemiJoinsFirst;
 
 impl OptimizerRule for SemiJoinsFirst {
     fn name(&self) -> &str {

@@ -15,16 +15,18 @@ use datafusion::execution::cache::cache_manager::TableScopedPath;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use object_store::{ObjectMeta, ObjectStore};
 
-use super::error::{TableError, some_of};
-use super::kind::{FileKind, TableFormat, without_compression};
+use super::TableError;
+use super::TableFormat;
+use super::error::{some_of, unknown_format};
+use super::kind::{FileKind, without_compression};
 use super::locations::{is_here, shown, url_beside, urls_of};
 use super::options::{Settings, explained, unknown};
 use super::partitions::Partitions;
 use super::widened::{self, WidenedFiles};
 use super::{TableOptions, TableSource};
-use crate::files::FilesError;
-use crate::frame::csv::{self, CsvReadOptions, OnBadRow};
-use crate::frame::json::JsonTables;
+use crate::csv::{self, CsvReadOptions, OnBadRow};
+use crate::json::JsonTables;
+use starling_files::FilesError;
 
 /// The number of files that are looked at at the same time.
 const FILES_AT_ONCE: usize = 16;
@@ -90,7 +92,7 @@ impl ResolvedSource {
                     let Some(of_file) = of_file else {
                         if is_file {
                             let path = if is_one { location.clone() } else { shown(&url, &file) };
-                            return Err(TableError::of_unknown(path));
+                            return Err(unknown_format(path));
                         }
                         others.push(name.to_owned());
                         continue;

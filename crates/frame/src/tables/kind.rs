@@ -1,76 +1,11 @@
-//! The formats of tables, and the extensions of their files.
-
-use std::fmt;
+//! The format and compression that a file's extension tells.
 
 use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
-
-/// A file format of tables.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum TableFormat {
-    /// Fields separated by commas. Fields with commas, quotes or newlines are in quotes.
-    Csv,
-    /// Like CSV, but separated by tabs.
-    Tsv,
-    /// JSON: one object per line, or an array of objects.
-    Json,
-    /// Apache Parquet.
-    Parquet,
-    /// Apache Avro's object container.
-    Avro,
-    /// Arrow IPC, as a file or a stream; also called Feather.
-    Arrow,
-}
-
-impl TableFormat {
-    /// All formats.
-    pub const ALL: [TableFormat; 6] = [
-        TableFormat::Csv,
-        TableFormat::Tsv,
-        TableFormat::Json,
-        TableFormat::Parquet,
-        TableFormat::Avro,
-        TableFormat::Arrow,
-    ];
-
-    /// The name of the format in options.
-    pub fn name(self) -> &'static str {
-        match self {
-            TableFormat::Csv => "csv",
-            TableFormat::Tsv => "tsv",
-            TableFormat::Json => "json",
-            TableFormat::Parquet => "parquet",
-            TableFormat::Avro => "avro",
-            TableFormat::Arrow => "arrow",
-        }
-    }
-
-    pub(in crate::frame) fn of_extension(extension: &str) -> Option<TableFormat> {
-        Some(match extension.to_ascii_lowercase().as_str() {
-            "csv" => TableFormat::Csv,
-            "tsv" => TableFormat::Tsv,
-            "json" | "jsonl" | "ndjson" => TableFormat::Json,
-            "parquet" => TableFormat::Parquet,
-            "avro" => TableFormat::Avro,
-            "arrow" | "feather" => TableFormat::Arrow,
-            _ => return None,
-        })
-    }
-
-    /// True for text formats, whose files may be compressed as a whole.
-    pub(super) fn may_be_compressed(self) -> bool {
-        matches!(self, TableFormat::Csv | TableFormat::Tsv | TableFormat::Json)
-    }
-}
-
-impl fmt::Display for TableFormat {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
+use starling_frame_common::TableFormat;
 
 /// The format and compression that a file's name tells.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::frame) struct FileKind {
+pub(crate) struct FileKind {
     pub(super) format: TableFormat,
     pub(super) compression: FileCompressionType,
     /// The extension as it is written, with that of the compression.
@@ -79,7 +14,7 @@ pub(in crate::frame) struct FileKind {
 
 impl FileKind {
     /// Parses a file's name; `None` for an unknown extension.
-    pub(in crate::frame) fn of(name: &str) -> Option<FileKind> {
+    pub(crate) fn of(name: &str) -> Option<FileKind> {
         let (stem, compression) = without_compression(name);
         let (_, extension) = stem.rsplit_once('.')?;
         let format = TableFormat::of_extension(extension)?;
@@ -87,7 +22,7 @@ impl FileKind {
         Some(FileKind { format, compression, extension: name[start..].to_owned() })
     }
 
-    pub(in crate::frame) fn format(&self) -> TableFormat {
+    pub(crate) fn format(&self) -> TableFormat {
         self.format
     }
 

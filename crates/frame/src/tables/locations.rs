@@ -7,7 +7,7 @@ use object_store::ObjectMeta;
 use object_store::path::Path;
 use url::Url;
 
-use super::error::TableError;
+use super::TableError;
 
 /// The characters that make a path a glob.
 pub(super) const GLOB: [char; 3] = ['*', '?', '['];

@@ -22,15 +22,14 @@ use datafusion::catalog::TableProvider;
 use datafusion::common::TableReference;
 use datafusion::prelude::DataFrame;
 
-pub use self::error::TableError;
 use self::found::ResolvedSource;
 pub(super) use self::kind::FileKind;
-pub use self::kind::TableFormat;
 use self::options::{Settings, key_of};
 pub(super) use self::statement::StatementTables;
 use super::csv::{CsvTable, OnBadRow};
-use super::error::FrameError;
 use super::session::Frames;
+use starling_frame_common::FrameError;
+pub use starling_frame_common::{TableError, TableFormat};
 
 /// Options for reading the files of a table.
 #[derive(Clone, Debug)]
@@ -99,7 +98,7 @@ impl TableSource {
     /// lists the known ones.
     ///
     /// ```
-    /// # use starling_collections::frame::TableSource;
+    /// # use starling_frame::TableSource;
     /// let prices = TableSource::new("prices.csv").option("delimiter", ";").option("has_header", "false");
     /// ```
     pub fn option(mut self, name: &str, value: impl Into<String>) -> TableSource {
@@ -114,7 +113,7 @@ impl Frames {
     ///
     /// ```no_run
     /// # use starling_actors::Cluster;
-    /// # use starling_collections::frame::{FrameError, FrameExt, TableSource};
+    /// # use starling_frame::{FrameError, FrameExt, TableSource};
     /// # async fn run(cluster: Cluster) -> Result<(), FrameError> {
     /// let frames = cluster.frames();
     /// frames.register("posts", TableSource::new("data/posts*.csv.gz")).await?;

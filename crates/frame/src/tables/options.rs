@@ -5,8 +5,8 @@ use std::collections::HashMap;
 
 use datafusion::error::DataFusionError;
 
-use super::error::TableError;
-use super::kind::TableFormat;
+use super::TableError;
+use super::TableFormat;
 
 /// Options for a reader, by the reader's names.
 pub(super) type Settings = HashMap<String, String>;

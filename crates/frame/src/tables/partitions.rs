@@ -4,7 +4,7 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::datasource::listing::ListingTableUrl;
 use object_store::ObjectMeta;
 
-use super::error::TableError;
+use super::TableError;
 use super::locations::shown;
 
 /// The keys in the names of directories, and the types of their values.

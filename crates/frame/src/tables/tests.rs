@@ -7,11 +7,11 @@ use datafusion::arrow::datatypes::{DataType, Field, Schema};
 use datafusion::arrow::util::pretty::pretty_format_batches;
 use datafusion::error::DataFusionError;
 use datafusion::prelude::SessionContext;
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use tempfile::TempDir;
 
 use super::*;
-use crate::csv::{KnownPosts, known_posts};
+use starling_bag::csv::{KnownPosts, known_posts};
 
 struct Folder {
     folder: TempDir,

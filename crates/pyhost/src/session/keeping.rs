@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde_json::Value;
-use starling_actors::ReportError;
+use starling_client::ReportError;
 use starling_runtime::task::ClientError;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;

@@ -5,11 +5,8 @@
 //! before it is with the workers: then the call is submitted a little later, and is on its way itself until then.
 
 mod keeping;
-#[cfg(not(feature = "frame"))]
-mod no_query;
 mod options;
-#[cfg(feature = "frame")]
-mod query;
+pub(crate) mod query;
 mod questions;
 mod replies;
 mod shared;
@@ -20,8 +17,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use serde_json::json;
-use starling_actors::Cluster;
-use starling_actors::coordination::LockGuard;
+use starling_client::Cluster;
+use starling_client::coordination::LockGuard;
 use starling_core::fixed::FixedMap;
 use starling_runtime::task::Future;
 use tokio::runtime::Handle;
@@ -29,8 +26,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 
 use self::keeping::Report;
-#[cfg(not(feature = "frame"))]
-use self::no_query as query;
 use self::options::{Options, Request};
 use self::replies::{Ends, Failure, REPLIES_MAX, Reply, write_replies};
 use crate::error::HostError;
@@ -386,7 +381,7 @@ impl Session {
     fn query(&self, number: u64, query: Bytes) {
         let (cluster, replies) = (self.cluster(), self.replies.clone());
         let running = self.runtime.spawn(async move {
-            let reply = match Box::pin(query::rows(&cluster, &query)).await {
+            let reply = match query::rows(cluster, query).await {
                 Ok(rows) => Reply::Value { number, value: Arc::new(rows) },
                 Err(failure) => Reply::Failed { number, failure },
             };

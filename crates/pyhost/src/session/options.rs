@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Deserialize;
-use starling_actors::ScatterOptions;
+use starling_client::ScatterOptions;
 use starling_runtime::task::Call;
 
 use super::replies::Failure;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use starling_actors::{EndListener, TaskEnd};
+use starling_client::{EndListener, TaskEnd};
 use starling_core::failure::FailureCause;
 use starling_runtime::task::ClientError;
 use starling_runtime::value::Buffer;

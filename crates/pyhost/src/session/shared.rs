@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::Value;
-use starling_actors::Cluster;
-use starling_actors::coordination::CoordinationError;
+use starling_client::Cluster;
+use starling_client::coordination::CoordinationError;
 
 /// A request. Values are texts that only Python understands. A request that waits is answered by nothing after `wait_ms`
 /// milliseconds; without these it waits for ever.

@@ -16,9 +16,9 @@ pub(crate) use source::NpySource;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
-use starling_actors::Cluster;
-use starling_collections::bag::ReadError;
-use starling_collections::files::plain::{FoundFile, absolute, is_url};
+use starling_bag::ReadError;
+use starling_client::Cluster;
+use starling_files::plain::{FoundFile, absolute, is_url};
 use starling_kernels::Element;
 use starling_macros::task;
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_collections::files::plain::{FoundFile, OpenFile, is_url};
+use starling_files::plain::{FoundFile, OpenFile, is_url};
 use starling_kernels::{Chunk, DType, Dims};
 use starling_runtime::executor::stop_if_cancelled;
 

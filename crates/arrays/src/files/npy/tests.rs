@@ -1,8 +1,8 @@
 use std::fs;
 use std::path::Path;
 
-use starling_actors::Cluster;
-use starling_collections::files::plain::FoundFile;
+use starling_client::Cluster;
+use starling_files::plain::FoundFile;
 use starling_kernels::{Chunk, DType};
 
 use super::NpySource;

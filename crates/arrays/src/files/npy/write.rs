@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use starling_collections::files::plain::{absolute, is_url};
+use starling_files::plain::{absolute, is_url};
 use starling_kernels::{Chunk, Dims};
 use starling_macros::task;
 use starling_runtime::executor::stop_if_cancelled;

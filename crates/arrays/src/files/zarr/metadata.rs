@@ -6,7 +6,7 @@
 //! ```
 
 use serde_json::{Map, Value, json};
-use starling_collections::files::blobs;
+use starling_files::blobs;
 use starling_kernels::{DType, Kind};
 
 use super::{ZarrCompression, ZarrOptions, ZarrVersion};

@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use starling_actors::Cluster;
-use starling_collections::files::plain::{absolute, is_url, shown_url};
+use starling_client::Cluster;
+use starling_files::plain::{absolute, is_url, shown_url};
 use starling_kernels::{Dims, Element};
 use starling_macros::task;
 

@@ -5,8 +5,8 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
-use starling_collections::files::blobs;
-use starling_collections::files::plain::is_url;
+use starling_files::blobs;
+use starling_files::plain::is_url;
 use starling_runtime::whole_file::sync_directory;
 use tempfile::TempDir;
 

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
-use starling_collections::bag::ReadError;
-use starling_collections::files::blobs;
-use starling_collections::files::plain::is_url;
+use starling_bag::ReadError;
+use starling_files::blobs;
+use starling_files::plain::is_url;
 use starling_runtime::executor::stop_if_cancelled;
 use zarrs::storage::byte_range::{ByteRange, ByteRangeIterator};
 use zarrs::storage::{

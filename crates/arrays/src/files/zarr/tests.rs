@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{Chunk, DType, Scalar};
 
 use super::source::ZarrSource;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
-use starling_collections::files::blobs;
-use starling_collections::files::plain::is_url;
+use starling_files::blobs;
+use starling_files::plain::is_url;
 use starling_kernels::copy::{Piece, Target, assemble};
 use starling_kernels::{Chunk, Dims, KernelError, Scalar};
 use starling_macros::task;

@@ -6,7 +6,7 @@ mod stencils;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::reduce::Fold;
 use starling_kernels::{DType, Dims, Op, Reduction, Scalar};
 use starling_runtime::parts::Parts;

@@ -16,9 +16,9 @@ use tokio::time::Instant;
 
 use super::CoordinationError;
 use super::keeper;
-use crate::background::spawn_on;
-use crate::client::locked::{Locked, Notifications, Notifies};
-use crate::link::LeaderRoute;
+use crate::locked::{Locked, Notifications, Notifies};
+use starling_link::LeaderRoute;
+use starling_link::background::spawn_on;
 
 /// The time between two pings of a session without leases or requests for leases.
 const PING_IDLE: Duration = Duration::from_secs(60);

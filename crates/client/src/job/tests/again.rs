@@ -7,7 +7,7 @@ use starling_runtime::task::FutureStatus;
 
 use super::keeping::{failure, inline, released, watched};
 use super::*;
-use crate::client::cluster::Cluster;
+use crate::cluster::Cluster;
 
 const KEPT: TaskId = TaskId::new(JobId(80), 3);
 

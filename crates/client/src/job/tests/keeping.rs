@@ -7,7 +7,7 @@ use starling_runtime::value::Encoded;
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::client::cluster::Cluster;
+use crate::cluster::Cluster;
 
 const DETACHED: JobId = JobId(70);
 const KEPT: TaskId = TaskId::new(JobId(80), 3);

@@ -1,7 +1,7 @@
 //! Tests of listeners for the ends of tasks.
 
 use super::*;
-use crate::client::job::{EndListener, TaskEnd};
+use crate::job::{EndListener, TaskEnd};
 
 /// The tokens that were heard of, each with true if its task has failed.
 #[derive(Default)]

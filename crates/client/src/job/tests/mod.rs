@@ -20,8 +20,8 @@ use starling_runtime::task::{Call, ClientError, Entries, Future, Graph, ResultSo
 use super::borrowing::KEPT_OUTPUT;
 use super::sending::{NextToSend, Queued, SENT_MAX, TAKEN_MAX};
 use super::{IDS_MAX, JobClient, UNSENT_FROM};
-use crate::client::no_outputs::NoOutputs;
-use crate::link::remote_actors;
+use starling_link::NoOutputs;
+use starling_link::remote_actors;
 
 const JOB: JobId = JobId(7);
 
@@ -276,7 +276,7 @@ async fn what_is_out_of_bounds_is_the_futures_error_and_is_not_sent() {
 
 #[tokio::test]
 async fn submitting_very_many_waits_for_the_scheduler() {
-    use crate::client::cluster::{Cluster, UNACCEPTED_MAX, UNACCEPTED_STEP};
+    use crate::cluster::{Cluster, UNACCEPTED_MAX, UNACCEPTED_STEP};
     let client = client().await;
     let cluster = Cluster::of(Arc::clone(&client));
     let count = UNACCEPTED_MAX as u32 + 5 * UNACCEPTED_STEP as u32;

@@ -5,8 +5,8 @@ use starling_runtime::mesh::{MeshEvent, parse_addr};
 use tokio::time::timeout;
 
 use super::*;
-use crate::client::job::seeking::ASKING_MAX;
-use crate::link::question;
+use crate::job::seeking::ASKING_MAX;
+use starling_link::question;
 
 #[tokio::test]
 async fn however_many_outputs_are_missed_a_node_is_asked_for_a_few_at_a_time() {

@@ -5,8 +5,8 @@ use datafusion::arrow::datatypes::{DataType, Field, Int64Type};
 
 use super::super::OnBadRow;
 use super::*;
-use crate::bag::Bag;
-use crate::csv::CsvOptions;
+use starling_bag::Bag;
+use starling_bag::csv::CsvOptions;
 
 /// Rows on two lines each, enough for several partitions.
 fn filler(rows: usize) -> String {

@@ -10,7 +10,7 @@ use datafusion::arrow::datatypes::{Schema, SchemaRef};
 use datafusion::catalog::TableProvider;
 use datafusion::physical_plan::{ExecutionPlan, collect_partitioned};
 use datafusion::prelude::{CsvReadOptions as TheirOptions, SessionConfig, SessionContext};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use tempfile::TempDir;
 
 use super::{CsvReadOptions, CsvScanExec, CsvTable};

@@ -10,7 +10,7 @@ use datafusion::physical_plan::statistics::StatisticsContext;
 use super::super::CsvTableFactory;
 use super::super::part::{FilePart, deal};
 use super::*;
-use crate::stackexchange::{GenerateOptions, generate};
+use starling_bag::stackexchange::{GenerateOptions, generate};
 
 fn posts(bench: &Bench) -> String {
     let mut bytes = Vec::new();

@@ -9,9 +9,9 @@ use object_store::path::Path as ObjectPath;
 use object_store::{ObjectStore, ObjectStoreExt};
 
 use super::*;
-use crate::files::input::Compression;
-use crate::frame::FrameExt;
-use crate::stackexchange::{GenerateOptions, generate};
+use crate::FrameExt;
+use starling_bag::stackexchange::{GenerateOptions, generate};
+use starling_files::input::Compression;
 
 /// Registers a store with the client's session, and with the contexts that read.
 async fn store(bench: &Bench, readers: &[&SessionContext]) -> Arc<InMemory> {

@@ -5,13 +5,13 @@ use datafusion::arrow::datatypes::{DataType, Field};
 use proptest::prelude::*;
 
 use super::super::cuts::Cuts;
-use super::super::error::RowFaultKind;
+use super::super::fault::RowFaultKind;
 use super::super::options::Format;
 use super::super::reader::{BatchProgress, BatchReader, BatchReaderConfig, ColumnOrigin};
 use super::*;
-use crate::csv::{BlockScan, KnownPosts, known_posts, written};
-use crate::files::intake::Marks;
-use crate::stackexchange::{GenerateOptions, generate};
+use starling_bag::csv::{BlockScan, KnownPosts, known_posts, written};
+use starling_bag::stackexchange::{GenerateOptions, generate};
+use starling_files::csv_parse::Marks;
 
 type Rows = Vec<Vec<Option<String>>>;
 

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::files::compressed;
 use super::*;
-use crate::frame::{Frames, TableSource};
+use crate::{Frames, TableSource};
 
 const NAMES: [&str; 6] = ["id", "name", "amount", "day", "seen", "note"];
 

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::super::check::{Checked, check};
 use super::super::error::StoreError;
 use super::stores::session;
-use crate::files::stores::server::Server;
+use starling_files::stores::server::Server;
 
 /// A table with one local file, and a plan that reads it.
 struct Planned {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use datafusion::error::DataFusionError;
 use datafusion::physical_plan::{ExecutionPlan, collect, displayable};
 use datafusion::prelude::{SessionConfig, SessionContext};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_core::ids::NodeId;
 
 use super::super::check::{for_each_scan, metas_of};
@@ -17,7 +17,7 @@ use super::super::error::StoreError;
 use super::super::mesh::MeshFiles;
 use super::super::registry::runtime_env;
 use super::stores::{numbers, session};
-use crate::files::{FileEntry, Found, Listing};
+use starling_files::{FileEntry, Found, Listing};
 
 /// Remembers a listing in which nodes 1 and 2 have these files of a folder.
 fn say(files: &MeshFiles, folder: &Path, holders: &[(&str, &[u8])]) {

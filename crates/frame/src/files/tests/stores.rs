@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::super::local::LocalStore;
 use super::super::registry::{Stores, runtime_env};
-use crate::files::stores::server::{KEY, Manner, Server, Tags};
+use starling_files::stores::server::{KEY, Manner, Server, Tags};
 
 /// The number of rows in every table.
 const ROWS: i64 = 20_000;

@@ -8,8 +8,8 @@ use datafusion::error::Result;
 use datafusion::logical_expr::CreateExternalTable;
 use futures::{StreamExt, TryStreamExt};
 
-use crate::frame::tables::kind::TableFormat;
-use crate::frame::tables::locations::shown;
+use crate::tables::kind::TableFormat;
+use crate::tables::locations::shown;
 
 /// The number of files that are compared.
 const FILES_MAX: usize = 8;

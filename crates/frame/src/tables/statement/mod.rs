@@ -12,20 +12,21 @@ use datafusion::datasource::file_format::file_compression_type::FileCompressionT
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::CreateExternalTable;
 
-use super::error::{TableError, some_of};
+use super::TableError;
+use super::TableFormat;
+use super::error::some_of;
 use super::found::names_in;
-use super::kind::TableFormat;
 use super::locations::GLOB;
 use super::options::{explained, known_as};
 
 /// Adapts the statement for another factory.
 #[derive(Debug)]
-pub(in crate::frame) struct StatementTables {
+pub(crate) struct StatementTables {
     tables: Arc<dyn TableProviderFactory>,
 }
 
 impl StatementTables {
-    pub(in crate::frame) fn new(tables: Arc<dyn TableProviderFactory>) -> StatementTables {
+    pub(crate) fn new(tables: Arc<dyn TableProviderFactory>) -> StatementTables {
         StatementTables { tables }
     }
 }
