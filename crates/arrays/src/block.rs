@@ -1,15 +1,14 @@
 //! The values that tasks of arrays exchange.
 
+use std::any::Any;
 use std::fmt;
 use std::marker::PhantomData;
 
-use ndarray::{ArrayD, ArrayViewD, IxDyn};
+use ndarray::{ArrayBase, ArrayD, ArrayViewD, Data, Dimension, IxDyn};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
-use starling_kernels::{Chunk, DType, Dims, Element};
+use starling_kernels::{Chunk, DType, Dims, Element, KernelError};
 use starling_runtime::size;
 use starling_runtime::value::Buffer;
-
-use crate::create::chunk_of_array;
 
 /// The elements of one block, of a type that is known at run time. Its encoding is that of [`Block`].
 ///
@@ -92,7 +91,7 @@ impl<T> fmt::Debug for Block<T> {
 }
 
 /// Takes over the elements. They are copied only if they do not lie in the order of their places.
-impl<T: Element, D: ndarray::Dimension> From<ndarray::Array<T, D>> for Block<T> {
+impl<T: Element, D: Dimension> From<ndarray::Array<T, D>> for Block<T> {
     fn from(array: ndarray::Array<T, D>) -> Block<T> {
         let chunk = chunk_of_array(array)
             .unwrap_or_else(|error| unreachable!("an ndarray has as many elements as its shape says: {error}"));
@@ -112,6 +111,36 @@ impl<'de, T: Element> Deserialize<'de> for Block<T> {
         Block::of(&chunk)
             .ok_or_else(|| de::Error::custom(format!("the block has elements of {}, not {}", chunk.dtype(), T::DTYPE)))
     }
+}
+
+/// The elements of an ndarray. Copies them only if it borrows them, or if they do not lie in the order of their places.
+pub(crate) fn chunk_of_array<T: Element, S: Data<Elem = T>, D: Dimension>(
+    array: ArrayBase<S, D>,
+) -> Result<Chunk, KernelError> {
+    let shape: Dims = array.shape().into();
+    Chunk::new::<T>(&shape, converted(elements(array), T::to_stored))
+}
+
+/// The elements in the order of their places.
+fn elements<S: Data<Elem = T>, D: Dimension, T: Clone>(array: ArrayBase<S, D>) -> Vec<T> {
+    if !array.is_standard_layout() {
+        return array.iter().cloned().collect();
+    }
+    let count = array.len();
+    let (mut elements, start) = array.into_owned().into_raw_vec_and_offset();
+    // The memory may have more elements if the array was cut.
+    elements.drain(..start.unwrap_or_default());
+    elements.truncate(count);
+    elements
+}
+
+/// The elements as another type. If it is the same one, they are not touched.
+pub(crate) fn converted<A: 'static, B: 'static>(elements: Vec<A>, convert: fn(A) -> B) -> Vec<B> {
+    let mut elements = Some(elements);
+    if let Some(same) = (&mut elements as &mut dyn Any).downcast_mut::<Option<Vec<B>>>() {
+        return same.take().unwrap_or_default();
+    }
+    elements.into_iter().flatten().map(convert).collect()
 }
 
 #[cfg(test)]

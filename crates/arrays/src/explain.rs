@@ -92,7 +92,7 @@ pub(crate) fn explained(plan: &Plan<'_>, workers: usize) -> Vec<ExplainedStep> {
                 ..ExplainedStep::default()
             }),
             Step::Submitted { node, algorithm, .. } => {
-                let grids: Vec<&Grid> = crate::stage::inputs_of(node).iter().map(|input| &input.grid).collect();
+                let grids: Vec<&Grid> = crate::node::inputs_of(node).iter().map(|input| &input.grid).collect();
                 Some(ExplainedStep {
                     kind: algorithm.name(),
                     tasks: algorithm.tasks(&grids),

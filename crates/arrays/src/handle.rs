@@ -4,12 +4,14 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use starling_client::Cluster;
-use starling_kernels::{DType, Dims, Element};
+use starling_actors::Cluster;
+use starling_kernels::{DType, Dims, Element, Scalar};
 
 use crate::error::{ArrayError, BuildError};
 use crate::grid::Grid;
+use crate::node::views::check_axes;
 use crate::node::{Node, NodeKind};
+use crate::sizes::Blocks;
 
 /// An array whose element type is known at run time. It has all that [`Array`] is made of. Cloning costs nothing.
 #[derive(Clone)]
@@ -23,6 +25,33 @@ pub struct AnyArray {
 impl AnyArray {
     pub(crate) fn new(cluster: &Cluster, dtype: DType, grid: Grid, kind: NodeKind) -> AnyArray {
         AnyArray { cluster: cluster.clone(), node: Arc::new(Node { dtype, grid, kind }), problem: None }
+    }
+
+    /// An array without axes, which has a single element.
+    pub(crate) fn scalar(cluster: &Cluster, value: Scalar) -> AnyArray {
+        AnyArray::new(cluster, value.dtype(), Grid::default(), NodeKind::Full(value))
+    }
+
+    /// A new array whose elements come from `kind`. A shape, blocks or parameters that do not fit are a mistake of the
+    /// caller's line.
+    #[track_caller]
+    pub(crate) fn made(
+        cluster: &Cluster,
+        dtype: DType,
+        shape: &[usize],
+        blocks: impl Into<Blocks>,
+        kind: Result<NodeKind, BuildError>,
+    ) -> AnyArray {
+        let blocks = blocks.into();
+        AnyArray::scalar(cluster, Scalar::new(false).cast(dtype)).then(&[], |_, _| {
+            check_axes(shape.len())?;
+            // Places are counted with a sign.
+            let elements = shape.iter().filter(|len| **len > 0).try_fold(1_usize, |count, len| count.checked_mul(*len));
+            if elements.is_none_or(|count| isize::try_from(count).is_err()) {
+                return Err(BuildError::Shape(format!("an array of shape {shape:?} has too many elements")));
+            }
+            Ok(Node { dtype, kind: kind?, grid: blocks.grid(shape, dtype)? })
+        })
     }
 
     /// The cluster that computes the array.
@@ -104,16 +133,6 @@ impl AnyArray {
             Err(problem) => result.problem = Some(ArrayError::built(problem)),
         }
         result
-    }
-
-    /// The axis with this number; negative numbers count from the last axis.
-    ///
-    /// # Errors
-    /// If it does not exist.
-    pub(crate) fn axis(node: &Node, axis: isize) -> Result<usize, BuildError> {
-        let axes = node.grid.axes.len() as isize;
-        let own = if axis < 0 { axis + axes } else { axis };
-        if (0..axes).contains(&own) { Ok(own as usize) } else { Err(BuildError::Axis { axis, shape: node.shape() }) }
     }
 
     /// The array as one of known type.

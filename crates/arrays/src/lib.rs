@@ -5,8 +5,24 @@
 //!
 //! Chains of elementwise operations, and the reduction at their end, are fused: a task reads each block once, a few
 //! hundred elements at a time.
+//!
+//! # Layers
+//!
+//! Each module imports only those before it in this table.
+//!
+//! | layer | modules |
+//! |---|---|
+//! | shapes and blocks | `error`, `types`, `grid`, `view`, `axis_map`, `block`, `sizes` |
+//! | what a task reads | `formats`, `source` |
+//! | plans and their tasks | `node`, `stage`, `tasks` |
+//! | handles, and submission | `handle`, `typed_methods`, `run`, `explain` |
+//! | new arrays, and results | `random`, `create`, `compute` |
+//! | basic methods | `elementwise`, `reductions`, `arrange`, `index`, `map_blocks`, `show` |
+//! | input and output | `files`, `convert` |
+//! | algorithms | `sorting`, `scans`, `statistics`, `products`, `linalg`, `fft` |
 
 mod arrange;
+mod axis_map;
 mod block;
 mod compute;
 mod convert;
@@ -17,12 +33,15 @@ mod explain;
 #[cfg(feature = "fft")]
 pub mod fft;
 pub mod files;
+mod formats;
 mod grid;
 mod handle;
 mod index;
 pub mod linalg;
 mod map_blocks;
 mod node;
+#[cfg(test)]
+mod order_tests;
 mod products;
 pub mod random;
 mod reductions;
@@ -35,6 +54,9 @@ mod source;
 mod stage;
 mod statistics;
 mod tasks;
+#[cfg(test)]
+mod test_rng;
+mod typed_methods;
 mod types;
 mod view;
 
@@ -54,7 +76,7 @@ pub use explain::{ExplainedStep, Explanation};
 pub use grid::{Cuts, Grid, Span, Spans};
 pub use handle::{AnyArray, Array};
 pub use map_blocks::BlockResult;
-pub use reductions::Axes::{self, All};
+pub use node::axes::Axes::{self, All};
 pub use sizes::Blocks;
 pub use starling_kernels::reduce::Fold;
 pub use starling_kernels::{Chunk, Complex32, Complex64, DType, Element, Op, Reduction, Scalar};

@@ -11,12 +11,13 @@ use starling_kernels::{Dims, Element};
 use starling_runtime::task::items::{FnRef, Param, PlainFn, TaskClosure};
 use starling_runtime::value::CodecError;
 
-use crate::arrange::{PadMode, framed, in_grid};
+use crate::arrange::{PadMode, framed};
 use crate::block::Block;
 use crate::error::BuildError;
 use crate::grid::Grid;
 use crate::handle::Array;
-use crate::index::repeated_to;
+use crate::node::rechunk::in_grid;
+use crate::node::views::repeated_to;
 use crate::node::{Node, NodeKind};
 
 /// The result of a closure on blocks: a [`Block`], or a `Result` of one, whose error fails the computation.

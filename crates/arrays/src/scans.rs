@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use starling_actors::Cluster;
 use starling_kernels::reduce::Fold;
 use starling_kernels::scan::{Scan, scan};
 use starling_kernels::{Chunk, Dims, Kernel, KernelError, Operand, Program, Reduction, Region, Src};
@@ -15,9 +16,8 @@ use crate::error::ArrayError;
 use crate::grid::Grid;
 use crate::handle::AnyArray;
 use crate::node::{Algorithm, Held, Node, NodeKind};
-use crate::run::Run;
 use crate::sorting::blocks::{FAN_IN, joined, lanes};
-use crate::sorting::known;
+use crate::typed_methods::known;
 use crate::types::{Float, Number, Real};
 
 /// Running results along an axis, in the shape of the array: each element is that of all elements up to it.
@@ -73,7 +73,7 @@ impl AnyArray {
     #[track_caller]
     fn scanned(&self, axis: isize, fold: Fold, skips_nan: bool) -> AnyArray {
         self.then(&[], |node, _| {
-            let (axis, reduction) = (AnyArray::axis(node, axis)?, Reduction { fold, skips_nan });
+            let (axis, reduction) = (node.axis(axis)?, Reduction { fold, skips_nan });
             let algorithm = Arc::new(Running { axis, reduction });
             let kind = NodeKind::Submitted { inputs: vec![Arc::clone(node)], algorithm };
             Ok(Node { dtype: reduction.result(node.dtype)?, grid: node.grid.clone(), kind })
@@ -116,15 +116,15 @@ impl Algorithm for Running {
 
     fn submit<'a>(
         &'a self,
-        run: &'a Run,
+        cluster: &'a Cluster,
         inputs: Vec<Held>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let outputs = inputs.iter().flat_map(|input| {
-            let before = self.before(run, input);
+            let before = self.before(cluster, input);
             let blocks = input.blocks.iter().zip(before);
             blocks.map(move |(block, before)| {
                 let before: Vec<_> = before.into_iter().collect();
-                run.submit(continued::task(block, before, self.axis, self.reduction))
+                cluster.submit(continued::task(block, before, self.axis, self.reduction))
             })
         });
         Box::pin(std::future::ready(Ok(outputs.collect())))
@@ -133,9 +133,9 @@ impl Algorithm for Running {
 
 impl Running {
     /// For each block the total of all blocks before it along the axis; `None` if there are none.
-    fn before(&self, run: &Run, input: &Held) -> Vec<Option<Future<AnyBlock>>> {
+    fn before(&self, cluster: &Cluster, input: &Held) -> Vec<Option<Future<AnyBlock>>> {
         let cuts = &input.grid.axes[self.axis];
-        let total = |blocks: Vec<Future<AnyBlock>>| run.submit(total::task(blocks, self.axis, self.reduction));
+        let total = |blocks: Vec<Future<AnyBlock>>| cluster.submit(total::task(blocks, self.axis, self.reduction));
         let mut before = vec![None; input.blocks.len()];
         for lane in lanes(&input.grid, self.axis) {
             // A block without elements has no extremes.

@@ -1,14 +1,10 @@
 //! Sizes of blocks. This module decides how an array is cut where nobody has said it, and it keeps blocks from growing
 //! where an operation joins them.
 
-use std::sync::Arc;
-
 use starling_kernels::{DType, Dims};
 
-use crate::arrange::in_grid;
 use crate::error::BuildError;
 use crate::grid::{Cuts, Grid, Span};
-use crate::node::Node;
 
 /// The size of a block in bytes where nobody has said another one. It is that of 2048 by 2048 `f64`.
 const BLOCK_NBYTES: usize = 32 << 20;
@@ -141,14 +137,8 @@ pub(crate) fn grown_len(input: &Grid, dtype: DType) -> usize {
     input.largest().saturating_mul(2).max(auto_len(dtype))
 }
 
-/// The node in other blocks: each of `axes` is in one block. The other axes are cut so that no block is larger than the
-/// largest one of the input, unless these axes by themselves are.
-pub(crate) fn whole_along(node: &Arc<Node>, axes: &[usize]) -> Arc<Node> {
-    in_grid(node, whole_grid(&node.grid, axes))
-}
-
-/// The blocks of [`whole_along`].
-fn whole_grid(grid: &Grid, axes: &[usize]) -> Grid {
+/// Blocks that have each of `axes` whole, and are no larger than those of `grid` unless these axes by themselves are.
+pub(crate) fn whole_grid(grid: &Grid, axes: &[usize]) -> Grid {
     let mut wide = grid.clone();
     for axis in axes {
         wide.axes[*axis] = Cuts::whole(grid.axes[*axis].len());
@@ -262,10 +252,7 @@ pub(crate) fn divided(cuts: &Cuts, most: usize) -> Cuts {
 
 #[cfg(test)]
 mod tests {
-    use starling_kernels::Scalar;
-
     use super::*;
-    use crate::node::NodeKind;
 
     fn lengths(cuts: &Cuts) -> Vec<usize> {
         (0..cuts.count()).map(|number| cuts.span(number).len).collect()
@@ -304,18 +291,6 @@ mod tests {
         let irregular = Grid { axes: [Cuts::of_lengths([3_000_000, 1_000_000, 2_000_000])].into_iter().collect() };
         let joined = auto_grid_over(&[6_000_000], DType::Float64, &irregular);
         assert_eq!(lengths(&joined.axes[0]), [3_000_000, 3_000_000]);
-    }
-
-    #[test]
-    fn blocks_do_not_grow_when_an_axis_is_made_whole() {
-        let kind = NodeKind::Full(Scalar::new(0.0));
-        let grid = Grid::regular(&[100, 90, 7], &[10, 12, 7]);
-        let node = Arc::new(Node { dtype: DType::Float64, grid: grid.clone(), kind });
-        let whole = whole_along(&node, &[0]);
-        assert_eq!(whole.grid, Grid::regular(&[100, 90, 7], &[0, 2, 3]));
-        assert!(whole.grid.largest() <= grid.largest());
-        assert!(Arc::ptr_eq(&whole_along(&node, &[2]), &node));
-        assert_eq!(whole_along(&node, &[0, 1, 2]).grid.count(), 1);
     }
 
     #[test]

@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use starling_kernels::Dims;
 
-use super::reshaped;
+use super::reshape::reshaped;
 use crate::error::BuildError;
 use crate::grid::Cuts;
-use crate::handle::AnyArray;
-use crate::index::{expanded, repeated_to, viewed};
+use crate::node::views::{expanded, repeated_to, viewed};
 use crate::node::{Node, NodeKind};
 use crate::sizes::bounded;
 use crate::view::View;
@@ -69,7 +68,7 @@ fn check(nodes: &[Arc<Node>], first: &Node, axis: usize) -> Result<(), BuildErro
 /// Arrays of the same shape along a new axis.
 pub(super) fn stacked(nodes: &[Arc<Node>], axis: isize) -> Result<Node, BuildError> {
     let nodes = nodes.iter().map(|node| expanded(node, axis).map(Arc::new)).collect::<Result<Vec<_>, _>>()?;
-    let axis = nodes.first().map_or(Ok(0), |node| AnyArray::axis(node, axis))?;
+    let axis = nodes.first().map_or(Ok(0), |node| node.axis(axis))?;
     concatenated(nodes, axis)
 }
 

@@ -10,7 +10,6 @@
 //! | `roll`, `pad`, `diff`, `sliding_windows` | the elements at the edges of blocks |
 //! | `rechunk` | what is not in its place |
 
-mod blocks;
 #[cfg(test)]
 pub(crate) mod evaluate;
 mod join;
@@ -26,12 +25,13 @@ use starling_kernels::{DType, Dims, Op};
 
 use crate::error::BuildError;
 use crate::handle::AnyArray;
-use crate::index::{expanded, ranged, typed};
 use crate::node::Node;
+use crate::node::rechunk::{rechunked, unshared};
+use crate::node::views::{expanded, ranged};
 use crate::sizes::Blocks;
+use crate::typed_methods::typed;
 use crate::view::Steps;
 
-pub(crate) use self::blocks::{arranged, in_grid, rechunked, unshared};
 pub(crate) use self::join::concatenated;
 pub use self::pad::PadMode;
 pub(crate) use self::pad::framed;
@@ -110,7 +110,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn roll(&self, shift: isize, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| Ok(pad::rolled(node, shift, AnyArray::axis(node, axis)?)))
+        self.then(&[], |node, _| Ok(pad::rolled(node, shift, node.axis(axis)?)))
     }
 
     /// The array with further elements beyond its edges: for each axis, their numbers before the first element and
@@ -138,7 +138,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn repeat(&self, count: usize, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| join::repeated(node, count, AnyArray::axis(node, axis)?))
+        self.then(&[], |node, _| join::repeated(node, count, node.axis(axis)?))
     }
 
     /// The whole array several times along each axis. With fewer counts than axes, they belong to the last axes; with
@@ -176,7 +176,7 @@ impl AnyArray {
     #[track_caller]
     pub fn sliding_windows(&self, len: usize, axis: isize) -> AnyArray {
         self.then(&[], |node, _| {
-            let axis = AnyArray::axis(node, axis)?;
+            let axis = node.axis(axis)?;
             let places = node.grid.axes[axis].len();
             if len == 0 || len > places {
                 return Err(BuildError::Shape(format!("windows of {len} places do not fit axis {axis} of {places}")));
@@ -200,7 +200,7 @@ impl AnyArray {
     #[track_caller]
     pub fn diff(&self, axis: isize) -> AnyArray {
         self.then(&[], |node, _| {
-            let axis = AnyArray::axis(node, axis)?;
+            let axis = node.axis(axis)?;
             let len = node.grid.axes[axis].len().saturating_sub(1);
             let from = |start: usize| Arc::new(ranged(node, axis, Steps { start, step: 1, len }));
             let (next, own) = (from(len.min(1)), from(0));

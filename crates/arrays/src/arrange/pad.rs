@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use starling_kernels::{DType, Element, Scalar};
 
-use super::blocks::{arranged, filled, rechunked};
+use crate::axis_map::{AxisMap, AxisRun};
 use crate::error::BuildError;
 use crate::grid::{Cuts, Grid};
-use crate::node::{AxisMap, AxisRun, Node};
+use crate::node::Node;
+use crate::node::rechunk::{arranged, filled, rechunked};
 use crate::sizes::{bounded, grown_len};
 
 /// The elements beyond the edges of an array. The examples continue 1, 2, 3 to both sides.

@@ -9,17 +9,17 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use starling_actors::Cluster;
 use starling_kernels::{Dims, KernelError, Scalar};
 use starling_macros::task;
 use starling_runtime::task::Future;
 
-use super::{in_grid, unshared};
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
-use crate::index::{check_axes, viewed};
+use crate::node::rechunk::{in_grid, unshared};
+use crate::node::views::{check_axes, viewed};
 use crate::node::{Algorithm, Held, Node, NodeKind};
-use crate::run::Run;
 use crate::sizes::bounded;
 use crate::view::{View, ViewAxis};
 
@@ -203,13 +203,13 @@ impl Algorithm for BlockShapes {
 
     fn submit<'a>(
         &'a self,
-        run: &'a Run,
+        cluster: &'a Cluster,
         inputs: Vec<Held>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let blocks = inputs.iter().flat_map(|input| input.blocks.iter()).enumerate();
         let blocks = blocks.map(|(number, block)| {
             let shape: Dims = self.grid.spans(number).iter().map(|span| span.len).collect();
-            run.submit(in_shape::task(block, shape))
+            cluster.submit(in_shape::task(block, shape))
         });
         let blocks = blocks.collect();
         Box::pin(async move { Ok(blocks) })

@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use starling_kernels::Element;
 
-use super::{concatenated, join, rechunked};
+use super::join;
+use super::join::concatenated;
 use crate::error::BuildError;
 use crate::handle::{AnyArray, Array};
-use crate::index::ranged;
 use crate::node::Node;
+use crate::node::rechunk::rechunked;
+use crate::node::views::ranged;
 use crate::view::Steps;
 
 /// Several arrays, whose elements have one type.
@@ -24,7 +26,7 @@ impl AnyArray {
     #[track_caller]
     pub fn concat(&self, others: impl IntoIterator<Item = impl Borrow<AnyArray>>, axis: isize) -> AnyArray {
         self.joined(others, |nodes| {
-            let axis = nodes.first().map_or(Ok(0), |node| AnyArray::axis(node, axis))?;
+            let axis = nodes.first().map_or(Ok(0), |node| node.axis(axis))?;
             concatenated(nodes, axis)
         })
     }
@@ -123,7 +125,7 @@ impl AnyArray {
         let places = places.as_ref();
         let len = axis_len(self, axis).unwrap_or_default();
         let whole = self.then(&[], |node, _| {
-            AnyArray::axis(node, axis)?;
+            node.axis(axis)?;
             if !places.is_sorted() || places.last().is_some_and(|last| *last > len) {
                 return Err(BuildError::Shape(format!("axis {axis} of {len} places cannot be split at {places:?}")));
             }
@@ -136,7 +138,7 @@ impl AnyArray {
         let ends = places.iter().copied().chain([len]);
         let part = |(start, end): (usize, usize)| {
             let places = Steps { start, step: 1, len: end - start };
-            self.then(&[], |node, _| Ok(ranged(node, AnyArray::axis(node, axis)?, places)))
+            self.then(&[], |node, _| Ok(ranged(node, node.axis(axis)?, places)))
         };
         starts.zip(ends).map(part).collect()
     }
@@ -157,7 +159,7 @@ impl AnyArray {
 /// The length of an axis, if it exists.
 fn axis_len(array: &AnyArray, axis: isize) -> Option<usize> {
     let node = array.node().ok()?;
-    Some(node.grid.axes[AnyArray::axis(node, axis).ok()?].len())
+    Some(node.grid.axes[node.axis(axis).ok()?].len())
 }
 
 /// Arrays without their type.

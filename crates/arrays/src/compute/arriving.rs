@@ -11,8 +11,7 @@ use starling_kernels::{Chunk, DType, Dims, Element, with_element};
 use starling_runtime::task::{ClientError, Future};
 use tokio::sync::mpsc;
 
-use crate::block::AnyBlock;
-use crate::create::converted;
+use crate::block::{AnyBlock, converted};
 use crate::error::ArrayError;
 use crate::grid::{Grid, Spans};
 use crate::handle::AnyArray;
@@ -23,6 +22,9 @@ const AT_ONCE: usize = 4;
 
 /// Small blocks are fetched together, up to about this size in bytes.
 const FETCH_NBYTES: usize = 32 << 20;
+
+/// Makes a result of the blocks of an array.
+pub(super) type Put<R> = fn(Arriving) -> Result<R, ArrayError>;
 
 /// The blocks of an array, in the order in which they arrive.
 pub(super) struct Arriving {

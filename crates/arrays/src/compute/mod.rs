@@ -15,7 +15,7 @@ use starling_runtime::value::Value;
 
 pub use self::together::{ArrayTypes, IntoArrays, TypeTuple};
 
-use self::arriving::{Arriving, check_room, fetched};
+use self::arriving::{Arriving, Put, check_room, fetched};
 use crate::error::ArrayError;
 use crate::handle::{AnyArray, Array};
 use crate::node::NodeKind;
@@ -52,9 +52,6 @@ impl Retries {
         true
     }
 }
-
-/// Makes a result of the blocks of an array.
-type Put<R> = fn(Arriving) -> Result<R, ArrayError>;
 
 /// Computes arrays together, and makes a result of the blocks of each.
 async fn computed<R: Send + 'static>(arrays: &[(&AnyArray, Put<R>)]) -> Result<Vec<R>, ArrayError> {

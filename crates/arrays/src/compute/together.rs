@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use ndarray::ArrayD;
 use starling_kernels::Element;
 
-use super::Put;
+use super::arriving::Put;
 use crate::handle::{AnyArray, Array};
 
 /// The element types of arrays that [`compute_all`](crate::compute_all) computes: a single one, or a [`TypeTuple`].

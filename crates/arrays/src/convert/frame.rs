@@ -22,8 +22,8 @@ use super::joined;
 use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::handle::{AnyArray, Array};
+use crate::node::rechunk::whole_along;
 use crate::run::Run;
-use crate::sizes::whole_along;
 
 /// The largest number of rows in a batch of a new table.
 const BATCH_ROWS: usize = 8192;

@@ -1,6 +1,5 @@
 //! Arrays of elements that exist already: in this process, or in the outputs of tasks.
 
-use std::any::Any;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -11,12 +10,11 @@ use starling_macros::task;
 use starling_runtime::task::{Call, Entries, Future, Linked, TaskDef, TaskResult, inventory};
 use starling_runtime::value::Value;
 
-use crate::block::{AnyBlock, Block};
+use crate::block::{AnyBlock, Block, chunk_of_array};
 use crate::error::{ArrayError, BuildError};
 use crate::grid::Grid;
 use crate::handle::{AnyArray, Array};
 use crate::node::{Algorithm, Held, NodeKind};
-use crate::run::Run;
 use crate::sizes::Blocks;
 
 /// Blocks of the client's own elements travel in the arguments of tasks if none has more bytes than this.
@@ -96,36 +94,6 @@ impl AnyArray {
     }
 }
 
-/// The elements of an ndarray. Copies them only if it borrows them, or if they do not lie in the order of their places.
-pub(crate) fn chunk_of_array<T: Element, S: Data<Elem = T>, D: Dimension>(
-    array: ArrayBase<S, D>,
-) -> Result<Chunk, KernelError> {
-    let shape: Dims = array.shape().into();
-    Chunk::new::<T>(&shape, converted(elements(array), T::to_stored))
-}
-
-/// The elements in the order of their places.
-fn elements<S: Data<Elem = T>, D: Dimension, T: Clone>(array: ArrayBase<S, D>) -> Vec<T> {
-    if !array.is_standard_layout() {
-        return array.iter().cloned().collect();
-    }
-    let count = array.len();
-    let (mut elements, start) = array.into_owned().into_raw_vec_and_offset();
-    // The memory may have more elements if the array was cut.
-    elements.drain(..start.unwrap_or_default());
-    elements.truncate(count);
-    elements
-}
-
-/// The elements as another type. If it is the same one, they are not touched.
-pub(crate) fn converted<A: 'static, B: 'static>(elements: Vec<A>, convert: fn(A) -> B) -> Vec<B> {
-    let mut elements = Some(elements);
-    if let Some(same) = (&mut elements as &mut dyn Any).downcast_mut::<Option<Vec<B>>>() {
-        return same.take().unwrap_or_default();
-    }
-    elements.into_iter().flatten().map(convert).collect()
-}
-
 /// Elements that are in this process, and go to the workers when they are computed with.
 struct Given {
     elements: Chunk,
@@ -151,14 +119,18 @@ impl Algorithm for Given {
         self.grid.count()
     }
 
-    fn submit<'a>(&'a self, run: &'a Run, _: Vec<Held>) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
+    fn submit<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+        _: Vec<Held>,
+    ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         Box::pin(async move {
             let blocks: Vec<AnyBlock> =
                 (0..self.grid.count()).map(|number| self.block(number)).collect::<Result<_, _>>()?;
             if blocks.iter().all(|block| block.0.nbytes() <= INLINE_BYTES_MAX) {
-                return Ok(blocks.into_iter().map(|block| run.submit(held::task(block))).collect());
+                return Ok(blocks.into_iter().map(|block| cluster.submit(held::task(block))).collect());
             }
-            Ok(run.cluster().scatter_many(blocks).await?)
+            Ok(cluster.scatter_many(blocks).await?)
         })
     }
 }

@@ -11,45 +11,13 @@ use starling_client::Cluster;
 use starling_kernels::{DType, Element, KernelError, Kind, Scalar};
 
 pub use self::defaults::NewArrays;
-pub(crate) use self::given::{chunk_of_array, converted, held as held_block};
+pub(crate) use self::given::held as held_block;
 pub use self::squares::{Indexing, meshgrid};
 
-use crate::error::BuildError;
-use crate::grid::Grid;
 use crate::handle::{AnyArray, Array};
-use crate::index::check_axes;
 use crate::node::{Node, NodeKind};
 use crate::sizes::Blocks;
 use crate::types::{Float, Real};
-
-impl AnyArray {
-    /// An array without axes, which has a single element.
-    pub(crate) fn scalar(cluster: &Cluster, value: Scalar) -> AnyArray {
-        AnyArray::new(cluster, value.dtype(), Grid::default(), NodeKind::Full(value))
-    }
-
-    /// A new array whose elements come from `kind`. A shape, blocks or parameters that do not fit are a mistake of the
-    /// caller's line.
-    #[track_caller]
-    pub(crate) fn made(
-        cluster: &Cluster,
-        dtype: DType,
-        shape: &[usize],
-        blocks: impl Into<Blocks>,
-        kind: Result<NodeKind, BuildError>,
-    ) -> AnyArray {
-        let blocks = blocks.into();
-        AnyArray::scalar(cluster, Scalar::new(false).cast(dtype)).then(&[], |_, _| {
-            check_axes(shape.len())?;
-            // Places are counted with a sign.
-            let elements = shape.iter().filter(|len| **len > 0).try_fold(1_usize, |count, len| count.checked_mul(*len));
-            if elements.is_none_or(|count| isize::try_from(count).is_err()) {
-                return Err(BuildError::Shape(format!("an array of shape {shape:?} has too many elements")));
-            }
-            Ok(Node { dtype, kind: kind?, grid: blocks.grid(shape, dtype)? })
-        })
-    }
-}
 
 /// The place of each element along an axis of an array of this shape.
 #[track_caller]

@@ -5,8 +5,8 @@ use starling_kernels::{DType, Dims, Element};
 
 use super::places;
 use crate::error::BuildError;
-use crate::handle::{AnyArray, Array};
-use crate::index::{check_axes, viewed};
+use crate::handle::Array;
+use crate::node::views::{check_axes, viewed};
 use crate::node::{Node, NodeKind};
 use crate::sizes::Blocks;
 use crate::view::{View, ViewAxis};
@@ -61,7 +61,7 @@ impl<T: Element> Array<T> {
     #[track_caller]
     fn places_along(&self, axis: isize) -> Array<i64> {
         Array::of(self.untyped().then(&[], |node, _| {
-            let kind = NodeKind::Place { axis: AnyArray::axis(node, axis)? };
+            let kind = NodeKind::Place { axis: node.axis(axis)? };
             Ok(Node { dtype: DType::Int64, grid: node.grid.clone(), kind })
         }))
     }

@@ -8,17 +8,17 @@ use realfft::RealFftPlanner;
 use rustfft::num_complex::Complex;
 use rustfft::{FftDirection, FftNum, FftPlanner};
 use serde::{Deserialize, Serialize};
+use starling_actors::Cluster;
 use starling_kernels::{Chunk, Complex32, Complex64, DType, Dims, Element, KernelError, Kind};
 use starling_macros::task;
 use starling_runtime::task::Future;
 
-use super::Norm;
+use super::norm::Norm;
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
+use crate::node::rechunk::whole_along;
 use crate::node::{Algorithm, Held, Node, NodeKind};
-use crate::run::Run;
-use crate::sizes::whole_along;
 use crate::sorting::blocks::with_cuts;
 
 /// A transform of a line.
@@ -89,12 +89,12 @@ impl Algorithm for Lines {
 
     fn submit<'a>(
         &'a self,
-        run: &'a Run,
+        cluster: &'a Cluster,
         inputs: Vec<Held>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let blocks = inputs.iter().flat_map(|input| input.blocks.iter());
         let blocks =
-            blocks.map(|block| run.submit(transform_lines::task(block, self.axis, self.transform, self.scale)));
+            blocks.map(|block| cluster.submit(transform_lines::task(block, self.axis, self.transform, self.scale)));
         let blocks = blocks.collect();
         Box::pin(std::future::ready(Ok(blocks)))
     }

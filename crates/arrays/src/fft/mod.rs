@@ -7,6 +7,7 @@
 //! divides by `n`. Methods that end in `_with` take another scale.
 
 mod lines;
+mod norm;
 #[cfg(test)]
 mod tests;
 
@@ -15,39 +16,16 @@ use std::sync::Arc;
 use starling_client::Cluster;
 use starling_kernels::{Complex32, Complex64};
 
+pub use self::norm::Norm;
+
 use self::lines::{Transform, transformed};
 use crate::error::BuildError;
 use crate::handle::{AnyArray, Array};
-use crate::index::typed;
 use crate::node::Node;
-use crate::reductions::Axes;
+use crate::node::axes::Axes;
 use crate::sizes::Blocks;
-use crate::sorting::known;
+use crate::typed_methods::{known, typed};
 use crate::types::{Float, Inexact};
-
-/// The scale of transforms along an axis of `n` places. A transform and its inverse with the same scale give the array
-/// again.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Norm {
-    /// The inverse transform divides by `n`.
-    #[default]
-    Backward,
-    /// Both transforms divide by the square root of `n`, so that they keep the sum of squares.
-    Ortho,
-    /// The transform divides by `n`.
-    Forward,
-}
-
-impl Norm {
-    /// The factor for an axis.
-    fn factor(self, is_inverse: bool, len: usize) -> f64 {
-        match (self, is_inverse) {
-            (Norm::Ortho, _) => (len as f64).sqrt().recip(),
-            (Norm::Backward, true) | (Norm::Forward, false) => (len as f64).recip(),
-            (Norm::Backward, false) | (Norm::Forward, true) => 1.0,
-        }
-    }
-}
 
 /// An element type that has Fourier transforms: `f32`, `f64` or a complex number.
 pub trait Spectral: Inexact {
@@ -325,7 +303,7 @@ fn named(node: &Node, axes: &Axes) -> Result<Vec<usize>, BuildError> {
     axes.flags(node)?;
     match axes {
         Axes::All => Ok((0..node.grid.axes.len()).collect()),
-        Axes::These(axes) => axes.iter().map(|axis| AnyArray::axis(node, *axis)).collect(),
+        Axes::These(axes) => axes.iter().map(|axis| node.axis(*axis)).collect(),
     }
 }
 

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use ndarray::SliceInfoElem;
 use starling_kernels::{Dims, KernelError, Op};
 
-use super::views::{ranged, repeated_to, slice_view, viewed};
-use crate::arrange::{arranged, concatenated, rechunked, reshaped};
+use crate::arrange::{concatenated, reshaped};
+use crate::axis_map::AxisMap;
 use crate::error::BuildError;
 use crate::grid::Span;
-use crate::node::{AxisMap, Node, NodeKind};
+use crate::node::rechunk::{arranged, rechunked};
+use crate::node::views::{ranged, repeated_to, slice_view, viewed};
+use crate::node::{Node, NodeKind};
 use crate::view::{Steps, View};
 
 /// The array with `values` in place of the elements that a slice names.

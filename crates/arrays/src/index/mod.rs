@@ -4,7 +4,6 @@
 //! Its blocks stay where they are. Methods that replace elements give a new array.
 
 mod assign;
-mod views;
 
 #[cfg(test)]
 mod tests;
@@ -15,38 +14,19 @@ use futures::future::BoxFuture;
 use ndarray::SliceInfoElem;
 use starling_kernels::{DType, Element};
 
-use self::views::place;
-use crate::arrange::{arranged, concatenated, reshaped};
+use crate::arrange::{concatenated, reshaped};
+use crate::axis_map::AxisMap;
 use crate::compute::chunk_of;
 use crate::elementwise::IntoOperand;
 use crate::error::{ArrayError, BuildError, Place};
 use crate::grid::Cuts;
 use crate::handle::{AnyArray, Array};
-use crate::node::{AxisMap, Node};
-use crate::reductions::Axes;
+use crate::node::Node;
+use crate::node::axes::Axes;
+use crate::node::rechunk::arranged;
+use crate::node::views::{self, place, ranged, repeated_to};
+use crate::typed_methods::typed;
 use crate::view::Steps;
-
-pub(crate) use self::views::{check_axes, expanded, ranged, repeated_to, viewed};
-
-/// Gives [`Array<T>`] those methods of [`AnyArray`] that keep the element type.
-macro_rules! typed {
-    ($($name:ident($($argument:ident: $type:ty),*);)*) => {
-        impl<T: starling_kernels::Element> crate::handle::Array<T> {
-            $(
-                #[doc = concat!(
-                    "[`", stringify!($name), "`](crate::AnyArray::", stringify!($name), ") ",
-                    "for elements of a known type."
-                )]
-                #[track_caller]
-                pub fn $name(&self, $($argument: $type),*) -> crate::handle::Array<T> {
-                    crate::handle::Array::of(self.untyped().$name($($argument),*))
-                }
-            )*
-        }
-    };
-}
-
-pub(crate) use typed;
 
 typed! {
     slice(slice: impl AsRef<[SliceInfoElem]>);
@@ -355,7 +335,7 @@ impl<T: Element> Array<T> {
 
 /// The elements at these places of an axis.
 fn taken(node: &Arc<Node>, indices: &[i64], axis: isize) -> Result<Node, BuildError> {
-    let axis = AnyArray::axis(node, axis)?;
+    let axis = node.axis(axis)?;
     let cuts = &node.grid.axes[axis];
     let places = indices.iter().map(|index| place(*index, axis, cuts.len())).collect::<Result<Vec<_>, _>>()?;
     if let Some(steps) = steady(&places) {
@@ -379,7 +359,7 @@ fn steady(places: &[usize]) -> Option<Steps> {
 /// The diagonals of the last two axes. Each piece between two cuts is a square within one block. In one row, its
 /// diagonal is every place that is one more than the square's side from the last.
 fn diagonal(node: &Arc<Node>, offset: isize) -> Result<Node, BuildError> {
-    let (row, column) = (AnyArray::axis(node, -2)?, AnyArray::axis(node, -1)?);
+    let (row, column) = (node.axis(-2)?, node.axis(-1)?);
     let (rows, columns) = (&node.grid.axes[row], &node.grid.axes[column]);
     let (below, right) = if offset < 0 { (offset.unsigned_abs(), 0) } else { (0, offset.unsigned_abs()) };
     let len = rows.len().saturating_sub(below).min(columns.len().saturating_sub(right));

@@ -8,10 +8,10 @@ use super::each::{MatrixOp, each_matrix, is_large, no_matrix};
 use super::tall::{TallOp, tall};
 use crate::error::BuildError;
 use crate::handle::{AnyArray, Array};
-use crate::index::ranged;
+use crate::node::views::ranged;
 use crate::random;
 use crate::sizes::Blocks;
-use crate::sorting::known;
+use crate::typed_methods::known;
 use crate::types::Inexact;
 use crate::view::Steps;
 
@@ -227,7 +227,7 @@ impl AnyArray {
     /// Some places of an axis.
     #[track_caller]
     fn places(&self, axis: isize, start: usize, len: usize) -> AnyArray {
-        self.then(&[], |node, _| Ok(ranged(node, AnyArray::axis(node, axis)?, Steps { start, step: 1, len })))
+        self.then(&[], |node, _| Ok(ranged(node, node.axis(axis)?, Steps { start, step: 1, len })))
     }
 
     /// The matrices transposed, with complex conjugates.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use faer::{MatMut, MatRef};
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
+use starling_actors::Cluster;
 use starling_kernels::{Chunk, Dims, KernelError};
 use starling_macros::task;
 use starling_runtime::task::Future;
@@ -15,14 +16,13 @@ use super::blocks::{Field, check_dtype, with_field};
 use super::factors::{
     backward, cholesky, eigen, eigenvalues, forward, lu, qr, singular, singular_values, svd, zero_on_diagonal,
 };
-use crate::arrange::in_grid;
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
+use crate::node::rechunk::{in_grid, whole_along};
 use crate::node::{Algorithm, Held, Node, NodeKind};
 use crate::products::matrices::{Stack, stackable};
-use crate::run::Run;
-use crate::sizes::{auto_len, whole_along};
+use crate::sizes::auto_len;
 
 /// The size in bytes of the largest matrix that one task decomposes.
 const WHOLE_BYTES_MAX: usize = 512 << 20;
@@ -145,13 +145,13 @@ impl Algorithm for EachMatrix {
 
     fn submit<'a>(
         &'a self,
-        run: &'a Run,
+        cluster: &'a Cluster,
         inputs: Vec<Held>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let count = inputs.first().map_or(0, |input| input.blocks.len());
         let blocks = (0..count).map(|number| {
             let blocks: Vec<_> = inputs.iter().map(|input| input.blocks[number].clone()).collect();
-            run.submit(decompose::task(blocks, self.0))
+            cluster.submit(decompose::task(blocks, self.0))
         });
         let blocks = blocks.collect();
         Box::pin(std::future::ready(Ok(blocks)))

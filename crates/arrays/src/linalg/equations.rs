@@ -13,7 +13,7 @@ use crate::handle::{AnyArray, Array};
 use crate::node::{Node, broadcast};
 use crate::sizes::Blocks;
 use crate::sorting::blocks::only;
-use crate::sorting::known;
+use crate::typed_methods::known;
 use crate::types::Inexact;
 
 /// Equations and determinants. The matrices lie along the last two axes, and have as many rows as columns where nothing

@@ -5,7 +5,7 @@ use starling_kernels::{DType, Op, Reduction, Scalar};
 
 use crate::error::BuildError;
 use crate::handle::{AnyArray, Array};
-use crate::reductions::Axes::{self, All};
+use crate::node::axes::Axes::{self, All};
 use crate::types::Number;
 
 /// A norm of matrices.

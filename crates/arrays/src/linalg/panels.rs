@@ -17,13 +17,12 @@ use starling_runtime::value::Value;
 
 use super::blocks::{Field, block, check_dtype, matrix, part, pick, plain, with_field};
 use super::factors::{backward, cholesky, forward, lu, singular, take_out, zero_on_diagonal};
-use crate::arrange::in_grid;
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
+use crate::node::rechunk::in_grid;
 use crate::node::{Algorithm, Held, Node, NodeKind};
 use crate::products::suited;
-use crate::run::Run;
 use crate::sizes::auto_len;
 use crate::sorting::blocks::TaskError;
 
@@ -139,24 +138,24 @@ impl Algorithm for PanelOp {
 
     fn submit<'a>(
         &'a self,
-        run: &'a Run,
+        cluster: &'a Cluster,
         inputs: Vec<Held>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
-        let (cluster, matrix) = (run.cluster(), &inputs[0]);
+        let matrix = &inputs[0];
         let starts = starts(matrix);
         let sides = inputs.iter().skip(1).flat_map(|sides| sides.blocks.iter().cloned());
         let columns = || matrix.blocks.iter().zip(&starts);
         let blocks = match self {
             PanelOp::Pivots => {
                 let panels = factored(cluster, matrix, true).into_iter();
-                panels.map(|panel| run.submit(pick::task(&panel.factors, 2).part(2, FACTORS, 0))).collect()
+                panels.map(|panel| cluster.submit(pick::task(&panel.factors, 2).part(2, FACTORS, 0))).collect()
             }
             PanelOp::Cholesky => {
                 let mut columns = matrix.blocks.to_vec();
                 for (number, start) in starts.iter().enumerate() {
-                    let finished = run.submit(cholesky_column::task(&columns[number], *start));
+                    let finished = cluster.submit(cholesky_column::task(&columns[number], *start));
                     for (column, start) in columns.iter_mut().zip(&starts).skip(number + 1) {
-                        *column = run.submit(reduce_column::task(&finished, &*column, *start));
+                        *column = cluster.submit(reduce_column::task(&finished, &*column, *start));
                     }
                     columns[number] = finished;
                 }
@@ -167,20 +166,20 @@ impl Algorithm for PanelOp {
                 let solved = sides.map(|sides| {
                     let sides = panels.iter().fold(sides, |sides, panel| panel.eliminated(cluster, &sides));
                     panels.iter().rev().fold(sides, |sides, panel| {
-                        run.submit(substitute::task(&panel.factors, &sides).part(1, FACTORS, 0))
+                        cluster.submit(substitute::task(&panel.factors, &sides).part(1, FACTORS, 0))
                     })
                 });
                 solved.collect()
             }
             PanelOp::SolveLower => {
                 let solved = |sides: Future<AnyBlock>, (column, start): (&Future<AnyBlock>, &usize)| {
-                    run.submit(solve_lower::task(column, &sides, *start))
+                    cluster.submit(solve_lower::task(column, &sides, *start))
                 };
                 sides.map(|sides| columns().fold(sides, solved)).collect()
             }
             PanelOp::SolveUpper => {
                 let solved = |sides: Future<AnyBlock>, (column, start): (&Future<AnyBlock>, &usize)| {
-                    run.submit(solve_upper::task(column, &sides, *start))
+                    cluster.submit(solve_upper::task(column, &sides, *start))
                 };
                 sides.map(|sides| columns().rev().fold(sides, solved)).collect()
             }

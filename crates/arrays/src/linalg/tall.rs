@@ -25,13 +25,12 @@ use starling_runtime::task::Future;
 use super::blocks::{Field, block, check_dtype, matrix, part, pick, plain, precision, with_field};
 use super::each::{check_size, no_matrix};
 use super::factors::{least_squares, qr, singular_values, svd, triangle};
-use crate::arrange::in_grid;
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
+use crate::node::rechunk::in_grid;
 use crate::node::{Algorithm, Held, Node, NodeKind};
 use crate::products::suited;
-use crate::run::Run;
 use crate::sizes::auto_len;
 use crate::sorting::blocks::{FAN_IN, TaskError, joined};
 
@@ -192,30 +191,29 @@ impl Algorithm for Tall {
 
     fn submit<'a>(
         &'a self,
-        run: &'a Run,
+        cluster: &'a Cluster,
         inputs: Vec<Held>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
-        let cluster = run.cluster();
         let levels = self.factored(cluster, &inputs);
         let Some(root) = levels.last().and_then(|level| level.first()) else { unreachable!("an array has a block") };
         let blocks = match self.op {
             TallOp::Qr => {
                 let mut blocks = self.expanded(cluster, &levels, None);
-                blocks.push(run.submit(pick::task(root, 0).part(0, self.parts(), 0)));
+                blocks.push(cluster.submit(pick::task(root, 0).part(0, self.parts(), 0)));
                 blocks
             }
             TallOp::Svd => {
                 let factors = cluster.submit(vectors_of_triangle::task(root).part(0, self.parts(), 0));
                 let [left, values, right] =
-                    [0, 1, 2].map(|part| run.submit(pick::task(&factors, part).part(part, 3, 0)));
+                    [0, 1, 2].map(|part| cluster.submit(pick::task(&factors, part).part(part, 3, 0)));
                 let mut blocks = self.expanded(cluster, &levels, Some(left));
                 blocks.extend([values, right]);
                 blocks
             }
-            TallOp::SingularValues => vec![run.submit(values_of_triangle::task(root).part(0, self.parts(), 0))],
+            TallOp::SingularValues => vec![cluster.submit(values_of_triangle::task(root).part(0, self.parts(), 0))],
             TallOp::LeastSquares => {
                 let [rows, columns] = self.shape;
-                vec![run.submit(solve_triangle::task(root, columns, rows).part(0, self.parts(), 0))]
+                vec![cluster.submit(solve_triangle::task(root, columns, rows).part(0, self.parts(), 0))]
             }
         };
         Box::pin(std::future::ready(Ok(blocks)))

@@ -5,7 +5,7 @@ use starling_client::Cluster;
 
 use super::panels::{PanelOp, in_panels};
 use super::tall::{TallOp, tall_in_blocks};
-use crate::index::ranged;
+use crate::node::views::ranged;
 use crate::view::Steps;
 use crate::{All, AnyArray, Array, Blocks, Complex32, Complex64, Cuts, Element, Inexact, Number};
 

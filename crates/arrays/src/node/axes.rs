@@ -1,8 +1,7 @@
 //! The axes of a reduction, as a caller names them.
 
+use super::Node;
 use crate::error::BuildError;
-use crate::handle::AnyArray;
-use crate::node::Node;
 
 /// The axes along which elements are folded: [`All`](Axes::All), a number or a list of numbers. Negative ones count
 /// from the last axis.
@@ -23,7 +22,7 @@ impl Axes {
         let Axes::These(axes) = self else { return Ok(vec![true; node.grid.axes.len()]) };
         let mut flags = vec![false; node.grid.axes.len()];
         for axis in axes {
-            let own = AnyArray::axis(node, *axis)?;
+            let own = node.axis(*axis)?;
             if std::mem::replace(&mut flags[own], true) {
                 return Err(BuildError::Shape(format!("the axes {axes:?} name axis {own} twice")));
             }

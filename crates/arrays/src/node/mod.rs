@@ -1,20 +1,24 @@
 //! The plan of an array: a graph of nodes, each of which says how one array follows from others. Nodes never change, and
 //! are shared. Nothing here submits a task.
 
+pub(crate) mod axes;
+pub(crate) mod rechunk;
+pub(crate) mod views;
+
 use std::sync::{Arc, LazyLock};
 
 use futures::future::BoxFuture;
-use serde::{Deserialize, Serialize};
+use starling_actors::Cluster;
 use starling_kernels::random::Distribution;
 use starling_kernels::{DType, Dims, Op, Reduction, Scalar};
 use starling_runtime::task::Future;
 use starling_runtime::task::items::FnRef;
 
+use crate::axis_map::AxisMap;
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
-use crate::files::FileSource;
+use crate::formats::FileSource;
 use crate::grid::Grid;
-use crate::run::Run;
 use crate::sizes::{bounded, grown_len};
 use crate::view::View;
 
@@ -61,26 +65,6 @@ pub(crate) enum NodeKind {
     Submitted { inputs: Vec<Arc<Node>>, algorithm: Arc<dyn Algorithm> },
 }
 
-/// The places of an array's elements along one axis of another array.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) enum AxisMap {
-    /// Each element is at its own place.
-    Same,
-    /// Runs of places, one behind the other, which fill the axis.
-    Runs(Arc<[AxisRun]>),
-    /// The place of each element.
-    List(Arc<[usize]>),
-}
-
-/// A run of an [`AxisMap`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct AxisRun {
-    /// The number of elements.
-    pub(crate) len: usize,
-    /// The place of the first one, and the step to each further one (-1, 0 or 1); `None` if the elements are filled.
-    pub(crate) from: Option<(usize, isize)>,
-}
-
 /// Blocks that the cluster has, or will have when their tasks are done.
 #[derive(Clone)]
 pub(crate) struct Held {
@@ -101,7 +85,7 @@ pub(crate) trait Algorithm: Send + Sync {
     /// Submits the tasks, and returns one future for each block of the node's grid, in order.
     fn submit<'a>(
         &'a self,
-        run: &'a Run,
+        cluster: &'a Cluster,
         inputs: Vec<Held>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>>;
 }
@@ -115,6 +99,16 @@ impl Node {
     /// The size of the array in bytes.
     pub(crate) fn nbytes(&self) -> usize {
         self.shape().iter().fold(self.dtype.nbytes(), |nbytes, len| nbytes.saturating_mul(*len))
+    }
+
+    /// The axis with this number; negative numbers count from the last axis.
+    ///
+    /// # Errors
+    /// If it does not exist.
+    pub(crate) fn axis(&self, axis: isize) -> Result<usize, BuildError> {
+        let axes = self.grid.axes.len() as isize;
+        let own = if axis < 0 { axis + axes } else { axis };
+        if (0..axes).contains(&own) { Ok(own as usize) } else { Err(BuildError::Axis { axis, shape: self.shape() }) }
     }
 
     /// An operation on elements of arrays, whose shapes are broadcast.
@@ -147,6 +141,31 @@ impl Node {
         let grid = bounded(Grid { axes: axes.collect() }, &[], elements);
         Ok(Node { dtype: op.result(dtype)?, grid, kind: NodeKind::Map { op, inputs } })
     }
+}
+
+/// The nodes that a node is made of.
+pub(crate) fn inputs_of(node: &Node) -> &[Arc<Node>] {
+    match &node.kind {
+        NodeKind::Map { inputs, .. }
+        | NodeKind::Concat { inputs, .. }
+        | NodeKind::Blocks { inputs, .. }
+        | NodeKind::Submitted { inputs, .. } => inputs,
+        NodeKind::Grouped { inputs, .. } => inputs,
+        NodeKind::View { input, .. }
+        | NodeKind::Reduce { input, .. }
+        | NodeKind::Arranged { input, .. }
+        | NodeKind::Reshaped { input } => std::slice::from_ref(input),
+        NodeKind::Held(_)
+        | NodeKind::Full(_)
+        | NodeKind::Place { .. }
+        | NodeKind::Random { .. }
+        | NodeKind::File(_) => &[],
+    }
+}
+
+/// A number that identifies a node as long as its plan exists.
+pub(crate) fn id_of(node: &Arc<Node>) -> usize {
+    Arc::as_ptr(node).addr()
 }
 
 /// Stands in for an input that was taken away.

@@ -4,13 +4,21 @@ use std::sync::Arc;
 
 use starling_kernels::Scalar;
 
+use super::{Node, NodeKind};
+use crate::axis_map::AxisMap;
 use crate::grid::{Cuts, Grid};
-use crate::node::{AxisMap, Node, NodeKind};
+use crate::sizes::whole_grid;
 use crate::view::View;
 
 /// The same array in other blocks; the same node if it has them already.
 pub(crate) fn in_grid(node: &Arc<Node>, grid: Grid) -> Arc<Node> {
     if node.grid == grid { Arc::clone(node) } else { Arc::new(rechunked(node, grid)) }
+}
+
+/// The node in other blocks: each of `axes` is in one block. The other axes are cut so that no block is larger than the
+/// largest one of the input, unless these axes by themselves are.
+pub(crate) fn whole_along(node: &Arc<Node>, axes: &[usize]) -> Arc<Node> {
+    in_grid(node, whole_grid(&node.grid, axes))
 }
 
 /// The same array in other blocks. Elements that are made anew for each block are made in the new blocks at once.
@@ -32,6 +40,14 @@ pub(crate) fn rechunked(node: &Arc<Node>, grid: Grid) -> Node {
         }
     };
     Node { dtype: node.dtype, grid, kind }
+}
+
+/// The input of a node that has the same elements at the same places, in other blocks.
+pub(crate) fn only_in_other_blocks(node: &Node) -> Option<&Arc<Node>> {
+    match &node.kind {
+        NodeKind::Arranged { input, axes, .. } if axes.iter().all(|map| *map == AxisMap::Same) => Some(input),
+        _ => None,
+    }
 }
 
 /// The node itself, or a view of it if others share it.
@@ -59,7 +75,7 @@ pub(crate) fn arranged(node: &Arc<Node>, axes: Vec<AxisMap>, grid: Grid) -> Node
 
 /// The elements at the places that `axes` name, and `fill` where there are none, in the blocks `grid`. Places in an
 /// arrangement of another array are looked up there, if they do not differ in both along the same axis.
-pub(super) fn filled(node: &Arc<Node>, axes: Vec<AxisMap>, fill: Scalar, grid: Grid) -> Node {
+pub(crate) fn filled(node: &Arc<Node>, axes: Vec<AxisMap>, fill: Scalar, grid: Grid) -> Node {
     if let NodeKind::Arranged { input, axes: inner, fill: inner_fill } = &node.kind
         && (fill == *inner_fill || !has_gaps(inner) || !has_gaps(&axes))
         && let Some(both) = combined(&axes, inner)
@@ -91,4 +107,23 @@ fn combined(outer: &[AxisMap], inner: &[AxisMap]) -> Option<Vec<AxisMap>> {
 /// The value that stands where an arrangement has no gaps.
 fn zero(node: &Node) -> Scalar {
     Scalar::new(false).cast(node.dtype)
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_kernels::DType;
+
+    use super::*;
+
+    #[test]
+    fn blocks_do_not_grow_when_an_axis_is_made_whole() {
+        let kind = NodeKind::Full(Scalar::new(0.0));
+        let grid = Grid::regular(&[100, 90, 7], &[10, 12, 7]);
+        let node = Arc::new(Node { dtype: DType::Float64, grid: grid.clone(), kind });
+        let whole = whole_along(&node, &[0]);
+        assert_eq!(whole.grid, Grid::regular(&[100, 90, 7], &[0, 2, 3]));
+        assert!(whole.grid.largest() <= grid.largest());
+        assert!(Arc::ptr_eq(&whole_along(&node, &[2]), &node));
+        assert_eq!(whole_along(&node, &[0, 1, 2]).grid.count(), 1);
+    }
 }

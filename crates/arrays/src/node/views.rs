@@ -8,11 +8,10 @@ use ndarray::SliceInfoElem;
 use smallvec::SmallVec;
 use starling_kernels::{DType, Dims, KernelError};
 
+use super::axes::Axes;
+use super::{Node, NodeKind};
 use crate::error::BuildError;
 use crate::grid::{Cuts, Grid, Span};
-use crate::handle::AnyArray;
-use crate::node::{Node, NodeKind};
-use crate::reductions::Axes;
 use crate::sizes::{bounded, grown_len};
 use crate::view::{Steps, View, ViewAxis};
 
@@ -100,7 +99,7 @@ fn range(start: isize, end: Option<isize>, step: isize, len: usize) -> Option<St
 ///
 /// # Errors
 /// If the slice has more axes than the array, or names places that do not exist.
-pub(super) fn slice_view(shape: &[usize], slice: &[SliceInfoElem]) -> Result<(View, Vec<Steps>), BuildError> {
+pub(crate) fn slice_view(shape: &[usize], slice: &[SliceInfoElem]) -> Result<(View, Vec<Steps>), BuildError> {
     let named = slice.iter().filter(|part| !part.is_new_axis()).count();
     if named > shape.len() {
         return Err(BuildError::Shape(format!("a slice of {named} axes does not fit the shape {shape:?}")));
@@ -143,13 +142,13 @@ pub(crate) fn check_axes(axes: usize) -> Result<(), BuildError> {
 }
 
 /// The elements that a slice names.
-pub(super) fn sliced(node: &Arc<Node>, slice: &[SliceInfoElem]) -> Result<Node, BuildError> {
+pub(crate) fn sliced(node: &Arc<Node>, slice: &[SliceInfoElem]) -> Result<Node, BuildError> {
     Ok(viewed(node, slice_view(&node.shape(), slice)?.0))
 }
 
 /// The elements at one place of an axis, which is left out.
-pub(super) fn at(node: &Arc<Node>, axis: isize, index: isize) -> Result<Node, BuildError> {
-    let axis = AnyArray::axis(node, axis)?;
+pub(crate) fn at(node: &Arc<Node>, axis: isize, index: isize) -> Result<Node, BuildError> {
+    let axis = node.axis(axis)?;
     let shape = node.shape();
     Ok(viewed(node, View::whole(&shape).at(axis, place(index as i64, axis, shape[axis])?)))
 }
@@ -161,7 +160,7 @@ pub(crate) fn ranged(node: &Arc<Node>, axis: usize, places: Steps) -> Node {
 }
 
 /// The elements of these axes in reverse order.
-pub(super) fn flipped(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildError> {
+pub(crate) fn flipped(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildError> {
     let shape = node.shape();
     let mut view = View::whole(&shape);
     for (axis, is_flipped) in axes.flags(node)?.into_iter().enumerate() {
@@ -173,9 +172,9 @@ pub(super) fn flipped(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildError>
 }
 
 /// The axes in another order.
-pub(super) fn permuted(node: &Arc<Node>, order: &[isize]) -> Result<Node, BuildError> {
+pub(crate) fn permuted(node: &Arc<Node>, order: &[isize]) -> Result<Node, BuildError> {
     let axes = node.grid.axes.len();
-    let order = order.iter().map(|axis| AnyArray::axis(node, *axis)).collect::<Result<Dims, _>>()?;
+    let order = order.iter().map(|axis| node.axis(*axis)).collect::<Result<Dims, _>>()?;
     if order.len() != axes || !(0..axes).all(|axis| order.contains(&axis)) {
         return Err(KernelError::Axes { order, axes }.into());
     }
@@ -183,29 +182,29 @@ pub(super) fn permuted(node: &Arc<Node>, order: &[isize]) -> Result<Node, BuildE
 }
 
 /// The axes in reverse order.
-pub(super) fn transposed(node: &Arc<Node>) -> Node {
+pub(crate) fn transposed(node: &Arc<Node>) -> Node {
     let order: Dims = (0..node.grid.axes.len()).rev().collect();
     viewed(node, View::whole(&node.shape()).permuted(&order))
 }
 
 /// Two axes in each other's place.
-pub(super) fn swapped(node: &Arc<Node>, one: isize, other: isize) -> Result<Node, BuildError> {
+pub(crate) fn swapped(node: &Arc<Node>, one: isize, other: isize) -> Result<Node, BuildError> {
     let mut order: Dims = (0..node.grid.axes.len()).collect();
-    order.swap(AnyArray::axis(node, one)?, AnyArray::axis(node, other)?);
+    order.swap(node.axis(one)?, node.axis(other)?);
     Ok(viewed(node, View::whole(&node.shape()).permuted(&order)))
 }
 
 /// One axis in another place, and the others in their order.
-pub(super) fn moved(node: &Arc<Node>, from: isize, to: isize) -> Result<Node, BuildError> {
+pub(crate) fn moved(node: &Arc<Node>, from: isize, to: isize) -> Result<Node, BuildError> {
     let mut order: Dims = (0..node.grid.axes.len()).collect();
-    let (from, to) = (AnyArray::axis(node, from)?, AnyArray::axis(node, to)?);
+    let (from, to) = (node.axis(from)?, node.axis(to)?);
     let axis = order.remove(from);
     order.insert(to, axis);
     Ok(viewed(node, View::whole(&node.shape()).permuted(&order)))
 }
 
 /// The array without these axes, all of which have the length 1. [`Axes::All`] stands for all axes of length 1.
-pub(super) fn squeezed(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildError> {
+pub(crate) fn squeezed(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildError> {
     let shape = node.shape();
     let mut view = View::whole(&shape);
     for (axis, is_named) in axes.flags(node)?.into_iter().enumerate().rev() {
@@ -227,7 +226,7 @@ pub(crate) fn expanded(node: &Arc<Node>, axis: isize) -> Result<Node, BuildError
 }
 
 /// The array with further axes of length 1, which get these numbers among all axes.
-pub(super) fn with_new_axes(node: &Arc<Node>, new: &[isize]) -> Result<Node, BuildError> {
+pub(crate) fn with_new_axes(node: &Arc<Node>, new: &[isize]) -> Result<Node, BuildError> {
     let count = node.grid.axes.len() + new.len();
     check_axes(count)?;
     let own = |axis: &isize| {
@@ -250,6 +249,12 @@ pub(crate) fn repeated_to(node: &Arc<Node>, shape: &[usize]) -> Result<Node, Bui
     let from = node.shape();
     let view = View::broadcast(&from, shape).ok_or_else(|| KernelError::Broadcast { from, to: shape.into() })?;
     Ok(viewed(node, view))
+}
+
+/// The view of a reduced array without the reduced axes.
+pub(crate) fn without(reduced: &Node, axes: &[bool]) -> View {
+    let folded = (0..axes.len()).rev().filter(|axis| axes[*axis]);
+    folded.fold(View::whole(&reduced.shape()), |view, axis| view.at(axis, 0))
 }
 
 #[cfg(test)]

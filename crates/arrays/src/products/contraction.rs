@@ -7,17 +7,17 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use smallvec::SmallVec;
+use starling_actors::Cluster;
 use starling_kernels::{Chunk, Dims, KernelError, with_element};
 use starling_macros::task;
 use starling_runtime::task::Future;
 
 use super::matrices::{ProductAxes, sum_of_blocks, sum_of_products};
-use crate::arrange::in_grid;
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
+use crate::node::rechunk::in_grid;
 use crate::node::{Algorithm, Held, Node, NodeKind};
-use crate::run::Run;
 use crate::sizes::divided;
 use crate::sorting::blocks::{FAN_IN, tree};
 use crate::view::View;
@@ -208,7 +208,7 @@ impl Algorithm for Contraction {
 
     fn submit<'a>(
         &'a self,
-        run: &'a Run,
+        cluster: &'a Cluster,
         inputs: Vec<Held>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let [left, right] = &inputs[..] else { unreachable!("a product has two inputs") };
@@ -222,10 +222,10 @@ impl Algorithm for Contraction {
                     let (left, right): (Vec<_>, Vec<_>) =
                         inner.map(|inner| self.pair([left, right], result, inner)).unzip();
                     let before: Vec<_> = before.into_iter().collect();
-                    Some(run.submit(multiply::task(before, left, right, &self.axes, &shape)))
+                    Some(cluster.submit(multiply::task(before, left, right, &self.axes, &shape)))
                 })
             });
-            tree(sums.collect(), FAN_IN, |sums| run.submit(add::task(sums)))
+            tree(sums.collect(), FAN_IN, |sums| cluster.submit(add::task(sums)))
         });
         let blocks = blocks.collect();
         Box::pin(std::future::ready(Ok(blocks)))

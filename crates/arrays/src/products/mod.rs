@@ -20,9 +20,8 @@ use self::einsum::Subscripts;
 use self::named::{Name, Named, product, summed, unnamed};
 use crate::error::BuildError;
 use crate::handle::{AnyArray, Array};
-use crate::index::typed;
 use crate::node::broadcast;
-use crate::sorting::known;
+use crate::typed_methods::{known, typed};
 use crate::types::Number;
 
 #[cfg(feature = "linalg")]

@@ -118,7 +118,7 @@ async fn long_sums_are_split_and_added() {
     assert_eq!(x.matmul(&x.t()).compute().await.unwrap(), plain.dot(&plain.t()).into_dyn());
     // 20 blocks along the axis: 5 tasks, whose sums meet in another one.
     let product = x.untyped().then(&[], |node, _| {
-        let node = crate::arrange::in_grid(node, crate::Grid::regular(&[3, 400], &[3, 20]));
+        let node = crate::node::rechunk::in_grid(node, crate::Grid::regular(&[3, 400], &[3, 20]));
         let axes = super::matrices::ProductAxes {
             left: [0, 1].into_iter().collect(),
             right: [1, 0].into_iter().collect(),

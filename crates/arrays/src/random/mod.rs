@@ -26,8 +26,8 @@ use starling_kernels::{Chunk, Element, Kernel, KernelError, Operand, Program, Sr
 
 use crate::error::BuildError;
 use crate::handle::{AnyArray, Array};
-use crate::index::viewed;
 use crate::node::NodeKind;
+use crate::node::views::viewed;
 use crate::sizes::Blocks;
 use crate::view::View;
 
@@ -235,7 +235,7 @@ fn picked<T: Element>(
 ) -> Array<T> {
     let mut picked = Vec::new();
     let checked = array.untyped().then(&[], |node, _| {
-        picked = pick(node.grid.axes[AnyArray::axis(node, axis)?].len())?;
+        picked = pick(node.grid.axes[node.axis(axis)?].len())?;
         Ok(viewed(node, View::whole(&node.shape())))
     });
     Array::of(checked.take(picked, axis))

@@ -3,10 +3,10 @@
 use starling_kernels::reduce::Fold;
 use starling_kernels::{DType, Op, Reduction, Scalar};
 
-use super::Axes;
 use crate::error::BuildError;
 use crate::handle::{AnyArray, Array};
-use crate::index::viewed;
+use crate::node::axes::Axes;
+use crate::node::views::viewed;
 use crate::types::Number;
 use crate::view::View;
 

@@ -4,7 +4,6 @@
 //! partial results meet, in a tree.
 
 mod average;
-mod axes;
 #[cfg(test)]
 mod tests;
 
@@ -13,12 +12,11 @@ use std::sync::Arc;
 use starling_kernels::reduce::Fold;
 use starling_kernels::{Element, KernelError, Reduction};
 
-pub use self::axes::Axes;
-
 use crate::error::BuildError;
 use crate::grid::{Cuts, Grid};
 use crate::handle::{AnyArray, Array};
-use crate::index::viewed;
+use crate::node::axes::Axes;
+use crate::node::views::{viewed, without};
 use crate::node::{Node, NodeKind};
 use crate::types::{Float, Number, Real};
 use crate::view::View;
@@ -83,12 +81,6 @@ fn reduced(node: &Arc<Node>, reduction: Reduction, axes: &[bool]) -> Result<Node
     let cuts = cuts.map(|(cuts, is_folded)| if *is_folded { Cuts::whole(1) } else { cuts.clone() });
     let kind = NodeKind::Reduce { input: Arc::clone(node), reduction, axes: axes.to_vec() };
     Ok(Node { dtype, grid: Grid { axes: cuts.collect() }, kind })
-}
-
-/// The view of a reduced array without the reduced axes.
-pub(crate) fn without(reduced: &Node, axes: &[bool]) -> View {
-    let folded = (0..axes.len()).rev().filter(|axis| axes[*axis]);
-    folded.fold(View::whole(&reduced.shape()), |view, axis| view.at(axis, 0))
 }
 
 macro_rules! reductions {

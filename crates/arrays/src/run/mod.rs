@@ -20,17 +20,14 @@ mod tests;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use starling_client::Cluster;
-use starling_runtime::task::{Call, Future};
+use starling_actors::Cluster;
 
 pub(crate) use self::plan::{Merging, Plan, Step, Surroundings, plan};
 
 use self::submit::Submission;
-use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::handle::AnyArray;
-use crate::node::{Held, Node};
-use crate::stage::id_of;
+use crate::node::{Held, Node, id_of};
 
 /// One computation. It computes each array once, whoever asks for it.
 pub(crate) struct Run {
@@ -78,14 +75,6 @@ impl Run {
         Run { cluster: cluster.clone(), held: Mutex::default() }
     }
 
-    pub(crate) fn cluster(&self) -> &Cluster {
-        &self.cluster
-    }
-
-    pub(crate) fn submit(&self, call: Call<AnyBlock>) -> Future<AnyBlock> {
-        self.cluster.submit(call)
-    }
-
     /// The blocks of a node, whose tasks are submitted once in this run. Does not wait for them.
     ///
     /// # Errors
@@ -106,14 +95,14 @@ impl Run {
             let held = |node: &Arc<Node>| known.get(&id_of(node)).map(|(_, held)| held.clone());
             plan(nodes, &held, Surroundings::of(&self.cluster))?
         };
-        let mut submission = Submission::new(self, &plan);
+        let mut submission = Submission::new(&self.cluster, &plan);
         for (number, step) in plan.steps.iter().enumerate() {
             let Step::Submitted { node, inputs, algorithm } = step else { continue };
             let mut blocks = Vec::with_capacity(inputs.len());
             for input in inputs {
                 blocks.push(submission.held(*input).await?);
             }
-            let outputs = algorithm.submit(self, blocks).await?;
+            let outputs = algorithm.submit(&self.cluster, blocks).await?;
             let (found, expected) = (outputs.len(), node.grid.count());
             if found != expected {
                 let name = algorithm.name();

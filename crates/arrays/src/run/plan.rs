@@ -10,9 +10,9 @@ use starling_kernels::{KernelError, Reduction};
 
 use super::splits;
 use crate::grid::Grid;
-use crate::node::{Algorithm, Held, Node, NodeKind};
-use crate::reductions::without;
-use crate::stage::{Draft, End, Roles, Stage, draft, id_of, inputs_of, ordered};
+use crate::node::views::without;
+use crate::node::{Algorithm, Held, Node, NodeKind, id_of, inputs_of};
+use crate::stage::{Draft, End, Roles, Stage, draft, ordered};
 use crate::tasks::{Ending, Splitting};
 
 /// The number of partial results that meet in one task.

@@ -4,9 +4,9 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
+use starling_actors::Cluster;
 use starling_runtime::task::Future;
 
-use super::Run;
 use super::plan::{Plan, Step};
 use crate::block::AnyBlock;
 use crate::error::ArrayError;
@@ -26,7 +26,7 @@ const COUNTED_MAX: usize = 64 * 1024;
 
 /// The tasks of a plan that were submitted so far.
 pub(super) struct Submission<'a> {
-    run: &'a Run,
+    cluster: &'a Cluster,
     plan: &'a Plan<'a>,
     /// For each step, the blocks that its algorithm has submitted.
     held: Vec<Option<Held>>,
@@ -51,10 +51,10 @@ struct Waiting {
 }
 
 impl<'a> Submission<'a> {
-    pub(super) fn new(run: &'a Run, plan: &'a Plan<'a>) -> Submission<'a> {
+    pub(super) fn new(cluster: &'a Cluster, plan: &'a Plan<'a>) -> Submission<'a> {
         let steps = plan.steps.len();
         Submission {
-            run,
+            cluster,
             plan,
             held: vec![None; steps],
             outputs: vec![HashMap::new(); steps],
@@ -169,7 +169,7 @@ impl<'a> Submission<'a> {
                 return Err(ArrayError::Data("a block is computed that the cluster has".to_owned()));
             }
         };
-        let output = self.run.submit(call);
+        let output = self.cluster.submit(call);
         self.submitted += 1;
         if self.submitted.is_multiple_of(STEP) {
             self.unaccepted.push_back(output.clone());
@@ -181,7 +181,7 @@ impl<'a> Submission<'a> {
     fn shared(&mut self, stage: &Arc<Stage>) -> Result<&SharedStage, ArrayError> {
         match self.stages.entry(Arc::as_ptr(stage).addr()) {
             Entry::Occupied(known) => Ok(known.into_mut()),
-            Entry::Vacant(new) => Ok(new.insert(SharedStage::new(self.run.cluster(), stage, stage.tasks())?)),
+            Entry::Vacant(new) => Ok(new.insert(SharedStage::new(self.cluster, stage, stage.tasks())?)),
         }
     }
 }

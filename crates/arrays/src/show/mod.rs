@@ -13,7 +13,7 @@ use self::words::{word, words};
 use crate::compute::chunks_of;
 use crate::error::ArrayError;
 use crate::handle::AnyArray;
-use crate::index::viewed;
+use crate::node::views::viewed;
 use crate::view::View;
 
 /// An array with more elements than this is shortened.

@@ -7,12 +7,12 @@ use starling_macros::task;
 
 use super::blocks::{counted, only, planned};
 use super::flattened;
-use crate::arrange::in_grid;
 use crate::block::AnyBlock;
 use crate::compute::chunk_of;
 use crate::error::{ArrayError, BuildError};
 use crate::handle::AnyArray;
 use crate::node::Node;
+use crate::node::rechunk::in_grid;
 use crate::run::{Run, held};
 
 /// Choosing elements.
@@ -77,7 +77,7 @@ impl AnyArray {
     #[track_caller]
     pub fn compress_along(&self, mask: &AnyArray, axis: isize) -> BoxFuture<'static, Result<AnyArray, ArrayError>> {
         let checked = planned(self, &[mask], |node, others| {
-            let (mask, axis) = (only(others), AnyArray::axis(node, axis)?);
+            let (mask, axis) = (only(others), node.axis(axis)?);
             let (shape, len) = (mask.shape(), node.grid.axes[axis].len());
             if shape.as_slice() != [len] {
                 return Err(BuildError::Shape(format!(

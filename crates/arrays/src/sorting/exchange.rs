@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use starling_actors::Cluster;
 use starling_kernels::copy::take;
 use starling_kernels::{Chunk, KernelError, order};
 use starling_macros::task;
@@ -16,7 +17,6 @@ use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::grid::{Cuts, Grid};
 use crate::node::{Algorithm, Held};
-use crate::run::Run;
 
 /// Sorts a 1-d array of any size. The result has the same cuts.
 pub(super) struct LargeSort {
@@ -44,17 +44,16 @@ impl Algorithm for LargeSort {
 
     fn submit<'a>(
         &'a self,
-        run: &'a Run,
+        cluster: &'a Cluster,
         inputs: Vec<Held>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
-        let outputs = inputs.iter().filter_map(|input| Some(self.sorted(run, input, input.grid.axes.first()?)));
+        let outputs = inputs.iter().filter_map(|input| Some(self.sorted(cluster, input, input.grid.axes.first()?)));
         Box::pin(std::future::ready(Ok(outputs.flatten().collect())))
     }
 }
 
 impl LargeSort {
-    fn sorted(&self, run: &Run, input: &Held, cuts: &Cuts) -> Vec<Future<AnyBlock>> {
-        let cluster = run.cluster();
+    fn sorted(&self, cluster: &Cluster, input: &Held, cuts: &Cuts) -> Vec<Future<AnyBlock>> {
         let mut runs = cluster.map(input.blocks.iter().enumerate().map(|(number, block)| {
             let span = cuts.span(number);
             let first = if self.is_descending { span.start + span.len.saturating_sub(1) } else { span.start };
@@ -68,14 +67,14 @@ impl LargeSort {
             ends = ends.iter().rev().map(|end| len - end).collect();
         }
         let count = runs.len();
-        let places = (!ends.is_empty()).then(|| cut_places(run, &runs, ends));
+        let places = (!ends.is_empty()).then(|| cut_places(cluster, &runs, ends));
         let parts = cluster.map(runs.iter().enumerate().map(|(number, run)| {
             let places: Vec<Future<AnyBlock>> = places.iter().cloned().collect();
             split::task(run, places, number)
         }));
         let merged = (0..count).map(|part| {
             let call = merged::task(parts.clone(), part, self.is_descending);
-            run.submit(call.part(part, count, 0))
+            cluster.submit(call.part(part, count, 0))
         });
         let mut merged: Vec<Future<AnyBlock>> = merged.collect();
         if self.is_descending {
@@ -97,12 +96,12 @@ impl Algorithm for LargeQuantiles {
 
     fn submit<'a>(
         &'a self,
-        run: &'a Run,
+        cluster: &'a Cluster,
         inputs: Vec<Held>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let outputs = inputs.iter().map(|input| {
-            let runs = run.cluster().map(input.blocks.iter().map(|block| sorted_run::task(block, None, false)));
-            quantiles(run, &runs, &self.at, self.skips_nan)
+            let runs = cluster.map(input.blocks.iter().map(|block| sorted_run::task(block, None, false)));
+            quantiles(cluster, &runs, &self.at, self.skips_nan)
         });
         Box::pin(std::future::ready(Ok(outputs.collect())))
     }

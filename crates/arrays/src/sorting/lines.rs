@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
+use starling_actors::Cluster;
 use starling_kernels::{Chunk, DType, KernelError, order};
 use starling_macros::task;
 use starling_runtime::task::Future;
@@ -13,10 +14,10 @@ use crate::arrange::concatenated;
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
-use crate::index::{expanded, viewed};
+use crate::node::rechunk::whole_along;
+use crate::node::views::{expanded, viewed};
 use crate::node::{Algorithm, Held, Node, NodeKind};
-use crate::run::Run;
-use crate::sizes::{grown_len, whole_along};
+use crate::sizes::grown_len;
 use crate::view::View;
 
 use super::blocks::with_cuts;
@@ -88,11 +89,11 @@ impl Algorithm for EachLine {
 
     fn submit<'a>(
         &'a self,
-        run: &'a Run,
+        cluster: &'a Cluster,
         inputs: Vec<Held>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let blocks = inputs.iter().flat_map(|input| input.blocks.iter());
-        let outputs = blocks.map(|block| run.submit(each_line::task(block, &self.op, self.axis))).collect();
+        let outputs = blocks.map(|block| cluster.submit(each_line::task(block, &self.op, self.axis))).collect();
         Box::pin(std::future::ready(Ok(outputs)))
     }
 }

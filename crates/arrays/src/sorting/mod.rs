@@ -21,7 +21,6 @@ use std::sync::Arc;
 use starling_kernels::{DType, KernelError, Scalar};
 
 pub(crate) use self::searching::{Search, searched};
-pub(crate) use self::typed::known;
 
 use self::blocks::with_cuts;
 use self::exchange::{LargeQuantiles, LargeSort};
@@ -31,7 +30,7 @@ use crate::arrange::reshaped;
 use crate::error::BuildError;
 use crate::grid::{Cuts, Grid};
 use crate::handle::AnyArray;
-use crate::index::ranged;
+use crate::node::views::ranged;
 use crate::node::{Node, NodeKind};
 use crate::view::Steps;
 
@@ -51,13 +50,13 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn sort(&self, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| sorted(node, AnyArray::axis(node, axis)?, false, false))
+        self.then(&[], |node, _| sorted(node, node.axis(axis)?, false, false))
     }
 
     /// The elements of each line along `axis` in descending order, NaN first. See [`sort`](AnyArray::sort).
     #[track_caller]
     pub fn sort_descending(&self, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| sorted(node, AnyArray::axis(node, axis)?, false, true))
+        self.then(&[], |node, _| sorted(node, node.axis(axis)?, false, true))
     }
 
     /// The places of the elements along `axis` in the order of [`sort`](AnyArray::sort), as `int64`. Equal elements
@@ -70,14 +69,14 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn argsort(&self, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| sorted(node, AnyArray::axis(node, axis)?, true, false))
+        self.then(&[], |node, _| sorted(node, node.axis(axis)?, true, false))
     }
 
     /// The places of the elements along `axis` in the order of [`sort_descending`](AnyArray::sort_descending), as
     /// `int64`. Equal elements keep their order.
     #[track_caller]
     pub fn argsort_descending(&self, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| sorted(node, AnyArray::axis(node, axis)?, true, true))
+        self.then(&[], |node, _| sorted(node, node.axis(axis)?, true, true))
     }
 
     /// The `k` largest elements of each line along `axis`, largest first, or all of them if there are fewer. NaN counts
@@ -91,7 +90,7 @@ impl AnyArray {
     #[track_caller]
     pub fn topk(&self, k: usize, axis: isize) -> AnyArray {
         self.then(&[], |node, _| {
-            let axis = AnyArray::axis(node, axis)?;
+            let axis = node.axis(axis)?;
             let count = k.min(node.grid.axes[axis].len());
             if count == 0 {
                 return Ok(ranged(node, axis, Steps { start: 0, step: 1, len: 0 }));

@@ -23,7 +23,6 @@ use starling_runtime::task::Future;
 
 use super::blocks::{TaskError, join, joined, places_of};
 use crate::block::AnyBlock;
-use crate::run::Run;
 
 /// The largest number of samples of all runs together.
 const SAMPLES_MAX: usize = 1 << 22;
@@ -122,30 +121,35 @@ pub(super) fn marked(cluster: &Cluster, runs: &[Future<SortedRun>], wanted: &Wan
 
 /// Submits the search for the places at which each run is cut, so that all first parts together are the first ones of
 /// the whole order, and so on. The result has a row for each cut and a column for each run.
-pub(super) fn cut_places(run: &Run, runs: &[Future<SortedRun>], cuts: Vec<usize>) -> Future<AnyBlock> {
+pub(super) fn cut_places(cluster: &Cluster, runs: &[Future<SortedRun>], cuts: Vec<usize>) -> Future<AnyBlock> {
     let count = cuts.len();
-    let marks = marked(run.cluster(), runs, &Wanted::Cuts(cuts), count);
-    let windows = windows_of(run, runs, &marks);
+    let marks = marked(cluster, runs, &Wanted::Cuts(cuts), count);
+    let windows = windows_of(cluster, runs, &marks);
     let rows = (0..count).map(|target| {
         let call = cut::task(&marks, windows.clone(), target);
-        run.submit(call.part(target, count, 1))
+        cluster.submit(call.part(target, count, 1))
     });
-    run.submit(join::task(rows.collect::<Vec<_>>(), 0))
+    cluster.submit(join::task(rows.collect::<Vec<_>>(), 0))
 }
 
 /// Submits the search for quantiles. The result has one element for each.
-pub(super) fn quantiles(run: &Run, runs: &[Future<SortedRun>], at: &[f64], skips_nan: bool) -> Future<AnyBlock> {
-    let marks = marked(run.cluster(), runs, &Wanted::Quantiles { at: at.to_vec(), skips_nan }, at.len());
-    let windows = windows_of(run, runs, &marks);
+pub(super) fn quantiles(
+    cluster: &Cluster,
+    runs: &[Future<SortedRun>],
+    at: &[f64],
+    skips_nan: bool,
+) -> Future<AnyBlock> {
+    let marks = marked(cluster, runs, &Wanted::Quantiles { at: at.to_vec(), skips_nan }, at.len());
+    let windows = windows_of(cluster, runs, &marks);
     let values = (0..at.len()).map(|target| {
         let call = quantile::task(&marks, windows.clone(), target);
-        run.submit(call.part(target, at.len(), 1))
+        cluster.submit(call.part(target, at.len(), 1))
     });
-    run.submit(join::task(values.collect::<Vec<_>>(), 0))
+    cluster.submit(join::task(values.collect::<Vec<_>>(), 0))
 }
 
-fn windows_of(run: &Run, runs: &[Future<SortedRun>], marks: &Future<Marks>) -> Vec<Future<Parts>> {
-    run.cluster().map(runs.iter().enumerate().map(|(number, run)| windows::task(run, marks, number)))
+fn windows_of(cluster: &Cluster, runs: &[Future<SortedRun>], marks: &Future<Marks>) -> Vec<Future<Parts>> {
+    cluster.map(runs.iter().enumerate().map(|(number, run)| windows::task(run, marks, number)))
 }
 
 /// Takes up to `count` elements at equal distances.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
+use starling_actors::Cluster;
 use starling_kernels::{Chunk, Complex64, DType, Element, KernelError, order, with_element};
 use starling_macros::task;
 use starling_runtime::task::Future;
@@ -15,9 +16,8 @@ use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::Grid;
 use crate::handle::AnyArray;
+use crate::node::rechunk::whole_along;
 use crate::node::{Algorithm, Held, Node, NodeKind};
-use crate::run::Run;
-use crate::sizes::whole_along;
 
 /// Looking up elements in a sorted array, and in a set of elements.
 impl AnyArray {
@@ -97,14 +97,14 @@ impl Algorithm for Search {
 
     fn submit<'a>(
         &'a self,
-        run: &'a Run,
+        cluster: &'a Cluster,
         inputs: Vec<Held>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let [sorted, values] = &inputs[..] else { unreachable!("a search has two inputs") };
         let outputs = values.blocks.iter().filter_map(|values| {
             // One sorted block is searched after the other, so that a task needs no more than one of them.
             sorted.blocks.iter().fold(None, |found: Option<Future<AnyBlock>>, sorted| {
-                Some(run.submit(look::task(sorted, values, self, found.into_iter().collect::<Vec<_>>())))
+                Some(cluster.submit(look::task(sorted, values, self, found.into_iter().collect::<Vec<_>>())))
             })
         });
         Box::pin(std::future::ready(Ok(outputs.collect())))

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use starling_actors::Cluster;
 use starling_kernels::{Chunk, KernelError, order};
 use starling_macros::task;
 use starling_runtime::task::Future;
@@ -12,7 +13,6 @@ use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::grid::Grid;
 use crate::node::{Algorithm, Held};
-use crate::run::Run;
 
 /// Finds the `count` largest elements of each line along `axis`, in descending order. The result has one block along
 /// the axis.
@@ -41,10 +41,10 @@ impl Algorithm for Largest {
 
     fn submit<'a>(
         &'a self,
-        run: &'a Run,
+        cluster: &'a Cluster,
         inputs: Vec<Held>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
-        let largest = |blocks: Vec<Future<AnyBlock>>| run.submit(largest::task(blocks, self.axis, self.count));
+        let largest = |blocks: Vec<Future<AnyBlock>>| cluster.submit(largest::task(blocks, self.axis, self.count));
         let outputs = inputs.iter().flat_map(|input| {
             let lanes = lanes(&input.grid, self.axis).into_iter();
             lanes.filter_map(move |lane| {

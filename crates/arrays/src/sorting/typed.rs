@@ -5,28 +5,7 @@ use starling_kernels::Element;
 
 use crate::error::ArrayError;
 use crate::handle::Array;
-use crate::index::typed;
-
-/// Gives [`Array<T>`] those methods of [`AnyArray`](crate::AnyArray) whose results have an element type that follows
-/// from `T`.
-macro_rules! known {
-    ($bound:ident: $($name:ident($($argument:ident: $type:ty),*) gives $result:ty;)*) => {
-        impl<T: $bound> crate::handle::Array<T> {
-            $(
-                #[doc = concat!(
-                    "[`", stringify!($name), "`](crate::AnyArray::", stringify!($name),
-                    ") for elements of a known type."
-                )]
-                #[track_caller]
-                pub fn $name(&self, $($argument: $type),*) -> crate::handle::Array<$result> {
-                    crate::handle::Array::of(self.untyped().$name($($argument),*))
-                }
-            )*
-        }
-    };
-}
-
-pub(crate) use known;
+use crate::typed_methods::{known, typed};
 
 typed! {
     sort(axis: isize);

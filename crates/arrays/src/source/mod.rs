@@ -11,8 +11,6 @@
 
 mod check;
 mod demand;
-#[cfg(test)]
-pub(crate) mod dice;
 mod flat;
 pub(crate) mod places;
 mod supply;
@@ -31,8 +29,8 @@ pub(crate) use self::check::{check, is_valid};
 pub(crate) use self::demand::Demand;
 pub(crate) use self::supply::{BlockKey, Inputs, SourceError, Supply, piece_of};
 
-use self::places::{Area, Origin, Places};
-use crate::files::FileSource;
+use self::places::{Area, Origin, Places, with_repeated};
+use crate::formats::FileSource;
 use crate::grid::{Cuts, Grid};
 use crate::view::View;
 
@@ -222,11 +220,6 @@ impl Source {
         }
         covering
     }
-}
-
-/// The number of elements that may be computed instead of `count`, so that none of them need to be copied.
-fn with_repeated(count: usize) -> usize {
-    count.saturating_add(count / 16)
 }
 
 /// The same area with other places along one axis.

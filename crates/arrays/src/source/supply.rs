@@ -8,11 +8,12 @@ use starling_kernels::copy::{Piece, Target, assemble};
 use starling_kernels::{Chunk, DType, Dims, Kernel, KernelError, Operand, Program, Scalar, Src, random};
 use starling_runtime::value::CodecError;
 
+use super::demand::Demand;
 use super::places::{Area, Part, Parts, Places, among, area_of, combined, lens, pick, volume};
-use super::{Demand, Fused, Read, Slot, Source, SourceKind, flat, with_places};
+use super::{Fused, Read, Slot, Source, SourceKind, flat, with_places};
 use crate::block::AnyBlock;
 use crate::error::ArrayError;
-use crate::files::FileSource;
+use crate::formats::FileSource;
 use crate::grid::{Grid, Span, Spans};
 use crate::view::ViewAxis;
 

@@ -2,10 +2,10 @@
 
 use starling_kernels::copy::Target;
 
-use super::dice::Dice;
 use super::places::{Origin, Places, among, behind, joined};
+use crate::axis_map::{AxisMap, AxisRun};
 use crate::grid::Cuts;
-use crate::node::{AxisMap, AxisRun};
+use crate::test_rng::Dice;
 use crate::view::{Steps, View};
 
 /// Blocks of all kinds, some of them empty.

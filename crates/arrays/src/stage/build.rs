@@ -10,11 +10,13 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 use starling_kernels::{KernelError, Op, Program, ProgramBuilder, Reduction, Src};
 
+use super::closure::Closure;
 use super::share::{KEPT_COST, Roles, cost_of};
 use super::views::Views;
-use super::{Closure, End, Folding, Groups, Stage, id_of, inputs_of, only_in_other_blocks};
+use super::{End, Folding, Groups, Stage};
 use crate::grid::{Cuts, Grid};
-use crate::node::{Node, NodeKind};
+use crate::node::rechunk::only_in_other_blocks;
+use crate::node::{Node, NodeKind, id_of, inputs_of};
 use crate::source::places::Origin;
 use crate::source::{Fused, Read, Slot, Source, SourceKind};
 

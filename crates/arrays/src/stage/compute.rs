@@ -11,7 +11,8 @@ use starling_runtime::executor::stop_if_cancelled;
 use starling_runtime::parts::Parts;
 use starling_runtime::value::Value;
 
-use super::{End, Folding, Stage, located, number_of, position_of};
+use super::closure::located;
+use super::{End, Folding, Stage, number_of, position_of};
 use crate::block::AnyBlock;
 use crate::source::places::{Area, area_of, lens};
 use crate::source::{BlockKey, Inputs, SourceError, Supply, piece_of};

@@ -19,7 +19,7 @@ mod views;
 mod tests;
 
 use std::convert::Infallible;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
@@ -32,7 +32,6 @@ pub(crate) use self::measure::TaskBytes;
 pub(crate) use self::share::{Roles, ordered};
 
 use crate::grid::Grid;
-use crate::node::{AxisMap, Node, NodeKind};
 use crate::source::places::{Area, area_of};
 use crate::source::{BlockKey, Demand, Fused, Read, Slot, Source, check, is_valid};
 
@@ -123,39 +122,6 @@ pub(crate) fn position_of(counts: &[usize], mut number: usize) -> Dims {
 /// The number at a position.
 pub(crate) fn number_of(counts: &[usize], position: &[usize]) -> usize {
     counts.iter().zip(position).fold(0, |number, (count, at)| number * count + at)
-}
-
-/// The nodes that a node is made of.
-pub(crate) fn inputs_of(node: &Node) -> &[Arc<Node>] {
-    match &node.kind {
-        NodeKind::Map { inputs, .. }
-        | NodeKind::Concat { inputs, .. }
-        | NodeKind::Blocks { inputs, .. }
-        | NodeKind::Submitted { inputs, .. } => inputs,
-        NodeKind::Grouped { inputs, .. } => inputs,
-        NodeKind::View { input, .. }
-        | NodeKind::Reduce { input, .. }
-        | NodeKind::Arranged { input, .. }
-        | NodeKind::Reshaped { input } => std::slice::from_ref(input),
-        NodeKind::Held(_)
-        | NodeKind::Full(_)
-        | NodeKind::Place { .. }
-        | NodeKind::Random { .. }
-        | NodeKind::File(_) => &[],
-    }
-}
-
-/// The input of a node that has the same elements at the same places, in other blocks.
-fn only_in_other_blocks(node: &Node) -> Option<&Arc<Node>> {
-    match &node.kind {
-        NodeKind::Arranged { input, axes, .. } if axes.iter().all(|map| *map == AxisMap::Same) => Some(input),
-        _ => None,
-    }
-}
-
-/// A number that identifies a node as long as its plan exists.
-pub(crate) fn id_of(node: &Arc<Node>) -> usize {
-    Arc::as_ptr(node).addr()
 }
 
 impl Folding {

@@ -11,8 +11,8 @@ use smallvec::{SmallVec, smallvec};
 use starling_kernels::Op;
 
 use super::views::Views;
-use super::{id_of, inputs_of, only_in_other_blocks};
-use crate::node::{Node, NodeKind};
+use crate::node::rechunk::only_in_other_blocks;
+use crate::node::{Node, NodeKind, id_of, inputs_of};
 
 /// The cost of keeping an element and reading it again, in additions. It is that of writing 8 bytes to memory and of
 /// sending some of them to other workers.

@@ -5,23 +5,24 @@ use std::ops::AddAssign;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use starling_actors::Cluster;
 use starling_kernels::reduce::Fold;
 use starling_kernels::{Chunk, DType, Element, KernelError, Kind, Op, Reduction, order};
 use starling_macros::task;
 use starling_runtime::task::Future;
 
-use crate::arrange::in_grid;
 use crate::block::AnyBlock;
 use crate::compute::chunks_of;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::Grid;
 use crate::handle::{AnyArray, Array};
+use crate::node::axes::Axes;
+use crate::node::rechunk::in_grid;
 use crate::node::{Algorithm, Held, Node, NodeKind};
-use crate::reductions::Axes;
-use crate::run::Run;
 use crate::sizes::Blocks;
 use crate::sorting::blocks::{FAN_IN, only, planned, tree};
-use crate::sorting::{Search, known, searched};
+use crate::sorting::{Search, searched};
+use crate::typed_methods::known;
 use crate::types::{Integer, Real};
 
 /// The bins of a [`histogram`](AnyArray::histogram). Each contains its left edge, and the last one also its right edge.
@@ -318,7 +319,7 @@ impl Algorithm for Count {
 
     fn submit<'a>(
         &'a self,
-        run: &'a Run,
+        cluster: &'a Cluster,
         inputs: Vec<Held>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let blocks = inputs.iter().take(1).flat_map(|input| input.blocks.iter()).enumerate();
@@ -326,15 +327,17 @@ impl Algorithm for Count {
             inputs.iter().skip(1).filter_map(|weights| weights.blocks.get(number).cloned()).collect()
         };
         let counts = match self {
-            Count::Places(bins) => {
-                blocks.map(|(number, block)| run.submit(count_places::task(block, weights(number), *bins))).collect()
-            }
+            Count::Places(bins) => blocks
+                .map(|(number, block)| cluster.submit(count_places::task(block, weights(number), *bins)))
+                .collect(),
             Count::Between(edges) => {
-                let edges = run.cluster().submit(shared_edges::task(edges));
-                blocks.map(|(number, block)| run.submit(count_between::task(block, weights(number), &edges))).collect()
+                let edges = cluster.submit(shared_edges::task(edges));
+                blocks
+                    .map(|(number, block)| cluster.submit(count_between::task(block, weights(number), &edges)))
+                    .collect()
             }
         };
-        let sum = tree(counts, FAN_IN, |counts| run.submit(added::task(counts)));
+        let sum = tree(counts, FAN_IN, |counts| cluster.submit(added::task(counts)));
         Box::pin(std::future::ready(Ok(sum.into_iter().collect())))
     }
 }

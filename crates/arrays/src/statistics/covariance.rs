@@ -4,7 +4,7 @@ use starling_kernels::reduce::Fold;
 use starling_kernels::{DType, Kind, Op, Reduction, Scalar};
 
 use crate::handle::AnyArray;
-use crate::sorting::known;
+use crate::typed_methods::known;
 use crate::types::Real;
 
 /// Covariances. The last axis has the observations of each variable, so the rows of a matrix are variables, as in

@@ -43,7 +43,7 @@ impl AnyArray {
     ) -> AnyArray {
         let labels = labels.as_ref();
         let (shape, elements) = ([labels.len()], Chunk::new::<i64>(&[labels.len()], labels.to_vec()));
-        let cuts = self.node().ok().and_then(|node| Some(node.grid.axes[AnyArray::axis(node, axis).ok()?].clone()));
+        let cuts = self.node().ok().and_then(|node| Some(node.grid.axes[node.axis(axis).ok()?].clone()));
         let blocks = cuts.filter(|cuts| cuts.len() == labels.len() && cuts.len() > LABELS_TOGETHER);
         let blocks = blocks.map_or(Blocks::Auto, |cuts| Grid { axes: [cuts].into_iter().collect() }.into());
         let given = AnyArray::given(self.cluster(), &shape, DType::Int64, elements, blocks);
@@ -114,7 +114,7 @@ fn group_reduced(
     axis: isize,
     reduction: Reduction,
 ) -> Result<Node, BuildError> {
-    let axis = AnyArray::axis(node, axis)?;
+    let axis = node.axis(axis)?;
     let (shape, cuts) = (labels.shape(), node.grid.axes[axis].clone());
     if shape.as_slice() != [cuts.len()] {
         let len = cuts.len();

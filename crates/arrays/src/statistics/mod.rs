@@ -15,10 +15,11 @@ pub use self::counting::Bins;
 use crate::arrange::reshaped;
 use crate::error::BuildError;
 use crate::handle::AnyArray;
-use crate::index::viewed;
 use crate::node::Node;
-use crate::reductions::Axes;
-use crate::sorting::{known, quantiles_along, quantiles_of_all};
+use crate::node::axes::Axes;
+use crate::node::views::viewed;
+use crate::sorting::{quantiles_along, quantiles_of_all};
+use crate::typed_methods::known;
 use crate::types::{Float, Real};
 use crate::view::View;
 

@@ -15,7 +15,7 @@ mod missing;
 #[cfg(test)]
 pub(crate) mod reference;
 mod register;
-mod turn;
+mod transpose;
 
 use bytemuck::{Pod, cast_slice, cast_slice_mut};
 
@@ -27,7 +27,7 @@ pub(crate) use complex::quotient;
 pub(crate) use float::{joined, sin_cos};
 pub(crate) use missing::{Filler, filled, is_nonzero, is_there};
 pub(crate) use register::Register;
-pub(crate) use turn::{columns, turn};
+pub(crate) use transpose::{columns, turn};
 
 /// The vector instructions that loops may use.
 #[derive(Clone, Copy, Debug)]

@@ -1,17 +1,10 @@
 //! NumPy's format `.npy`: one array in a file, a header before its elements. Versions 1 to 3 are read, in either order
 //! of bytes and axes, and version 1 is written.
 
-mod header;
 mod order;
-mod runs;
-mod source;
 #[cfg(test)]
 mod tests;
 mod write;
-
-#[cfg(feature = "zarr")]
-pub(super) use header::code;
-pub(crate) use source::NpySource;
 
 use std::sync::Arc;
 
@@ -22,9 +15,12 @@ use starling_files::plain::{FoundFile, absolute, is_url};
 use starling_kernels::Element;
 use starling_macros::task;
 
-use super::{FileSource, refused, typed};
+use super::typed;
 use crate::arrange::concatenated;
 use crate::error::ArrayError;
+use crate::formats::FileSource;
+use crate::formats::errors::refused;
+use crate::formats::npy::source::NpySource;
 use crate::grid::Cuts;
 use crate::handle::{AnyArray, Array};
 use crate::node::{Node, NodeKind};

@@ -5,11 +5,11 @@ use starling_client::Cluster;
 use starling_files::plain::FoundFile;
 use starling_kernels::{Chunk, DType};
 
-use super::NpySource;
-use super::header::written;
 use crate::compute::chunk_of;
-use crate::files::FileSource;
 use crate::files::samples::{numbers, part_of, spread};
+use crate::formats::FileSource;
+use crate::formats::npy::header::written;
+use crate::formats::npy::source::NpySource;
 use crate::grid::{Grid, Span, Spans};
 use crate::handle::{AnyArray, Array};
 

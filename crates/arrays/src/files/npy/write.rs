@@ -14,16 +14,16 @@ use starling_runtime::executor::stop_if_cancelled;
 use starling_runtime::whole_file::put_in_place;
 use tempfile::NamedTempFile;
 
-use super::header::written;
-use super::runs::{Runs, runs};
-use crate::arrange::in_grid;
 use crate::block::AnyBlock;
 use crate::error::ArrayError;
-use crate::files::refused;
 use crate::files::writing::{blocking, is_shared, write_blocks};
+use crate::formats::errors::refused;
+use crate::formats::npy::header::written;
+use crate::formats::npy::runs::{Runs, runs};
 use crate::grid::{Grid, Spans};
 use crate::handle::AnyArray;
 use crate::node::Node;
+use crate::node::rechunk::in_grid;
 use crate::run::Run;
 use crate::sizes::auto_grid_over;
 

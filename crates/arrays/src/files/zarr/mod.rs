@@ -3,15 +3,10 @@
 //! The crate `zarrs` knows the codecs. Here it gets its files from the functions by which bags read theirs, on the
 //! thread of the task, so that it needs neither threads nor keys of its own.
 
-mod metadata;
 mod place;
-mod source;
-mod store;
 #[cfg(test)]
 mod tests;
 mod write;
-
-pub(crate) use source::ZarrSource;
 
 use std::sync::Arc;
 
@@ -22,68 +17,17 @@ use starling_files::plain::{absolute, is_url, shown_url};
 use starling_kernels::{Dims, Element};
 use starling_macros::task;
 
-use self::store::with_sources;
-use super::{FileSource, refused, typed};
+use super::typed;
 use crate::error::ArrayError;
+use crate::formats::FileSource;
+use crate::formats::errors::refused;
+use crate::formats::zarr::metadata;
+use crate::formats::zarr::source::ZarrSource;
+use crate::formats::zarr::store::with_sources;
 use crate::grid::Grid;
 use crate::handle::{AnyArray, Array};
 use crate::node::NodeKind;
 use crate::sizes::auto_grid_over;
-
-/// A version of the Zarr format.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ZarrVersion {
-    /// Version 2, which older readers need.
-    V2,
-    /// Version 3.
-    #[default]
-    V3,
-}
-
-/// The compression of a new Zarr array's chunks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ZarrCompression {
-    /// No compression.
-    None,
-    /// gzip, with a level from 0 to 9.
-    Gzip {
-        /// The level.
-        level: u32,
-    },
-    /// Zstandard, with a level up to 22.
-    Zstd {
-        /// The level. Higher ones take longer, and give smaller files.
-        level: i32,
-    },
-}
-
-impl Default for ZarrCompression {
-    fn default() -> ZarrCompression {
-        ZarrCompression::Zstd { level: 3 }
-    }
-}
-
-/// Options of [`to_zarr`](AnyArray::to_zarr).
-///
-/// ```
-/// use starling_arrays::files::{ZarrOptions, ZarrVersion};
-///
-/// let options = ZarrOptions { chunks: Some(vec![1, 721, 0]), version: ZarrVersion::V2, ..ZarrOptions::default() };
-/// ```
-#[derive(Clone, Debug, Default)]
-pub struct ZarrOptions {
-    /// The shape of the stored chunks; 0 stands for the whole axis. By default they are the array's blocks, as far as
-    /// these are regular and not very large.
-    pub chunks: Option<Vec<usize>>,
-    /// The version of the format.
-    pub version: ZarrVersion,
-    /// The compression of the chunks.
-    pub compression: ZarrCompression,
-    /// True to replace an array that is at this place.
-    pub overwrite: bool,
-    /// The user's attributes of the array.
-    pub attributes: Map<String, Value>,
-}
 
 impl<T: Element> Array<T> {
     /// A Zarr array of version 2 or 3. Each task reads whole chunks, as many as make a block. Missing chunks have the

@@ -10,10 +10,10 @@ use starling_files::plain::is_url;
 use starling_runtime::whole_file::sync_directory;
 use tempfile::TempDir;
 
-use super::ZarrVersion;
-use super::metadata::{Described, Found, group_file, look};
 use crate::error::ArrayError;
-use crate::files::refused;
+use crate::formats::errors::refused;
+use crate::formats::zarr::metadata::{Described, Found, group_file, look};
+use crate::formats::zarr::options::ZarrVersion;
 
 /// The groups that an array is in: the folders above it, from the one whose name ends in `.zarr` on.
 fn groups_above(target: &str) -> Vec<&str> {

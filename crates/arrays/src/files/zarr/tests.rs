@@ -7,12 +7,13 @@ use serde_json::{Value, json};
 use starling_client::Cluster;
 use starling_kernels::{Chunk, DType, Scalar};
 
-use super::source::ZarrSource;
-use super::{ZarrCompression, ZarrOptions, ZarrVersion, zarr_attributes};
+use super::zarr_attributes;
 use crate::compute::chunk_of;
 use crate::error::ArrayError;
-use crate::files::FileSource;
 use crate::files::samples::{numbers, part_of, spread};
+use crate::formats::FileSource;
+use crate::formats::zarr::options::{ZarrCompression, ZarrOptions, ZarrVersion};
+use crate::formats::zarr::source::ZarrSource;
 use crate::grid::{Grid, Span, Spans};
 use crate::handle::{AnyArray, Array};
 

@@ -7,7 +7,7 @@ use starling_kernels::{DType, Dims};
 const MAGIC: &[u8; 6] = b"\x93NUMPY";
 
 /// The number of bytes from which [`extent`] finds the header.
-pub(super) const BEGINNING: usize = 12;
+pub(crate) const BEGINNING: usize = 12;
 
 /// The largest header that is read. NumPy's own have some 100 bytes.
 const HEADER_BYTES_MAX: usize = 1 << 20;
@@ -34,20 +34,20 @@ const CODES: [(DType, &str); 13] = [
 
 /// The description of an array in a file.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Header {
-    pub(super) dtype: DType,
+pub(crate) struct Header {
+    pub(crate) dtype: DType,
     /// True if the bytes of numbers are in the other order than this machine's.
-    pub(super) is_swapped: bool,
+    pub(crate) is_swapped: bool,
     /// True if the first axis is the fastest.
-    pub(super) is_fortran: bool,
-    pub(super) shape: Dims,
+    pub(crate) is_fortran: bool,
+    pub(crate) shape: Dims,
 }
 
 /// The place of the header's text in a file that begins with `beginning`. The elements follow it.
 ///
 /// # Errors
 /// The reason why this is no such file.
-pub(super) fn extent(beginning: &[u8; BEGINNING]) -> Result<Range<usize>, String> {
+pub(crate) fn extent(beginning: &[u8; BEGINNING]) -> Result<Range<usize>, String> {
     let [m0, m1, m2, m3, m4, m5, major, _, a, b, c, d] = *beginning;
     if [m0, m1, m2, m3, m4, m5] != *MAGIC {
         return Err("this is no .npy file: it does not begin with NumPy's mark".to_owned());
@@ -68,7 +68,7 @@ impl Header {
     ///
     /// # Errors
     /// The reason why the array cannot be read.
-    pub(super) fn parse(text: &[u8]) -> Result<Header, String> {
+    pub(crate) fn parse(text: &[u8]) -> Result<Header, String> {
         let damaged = || "the header is damaged: copy the file again".to_owned();
         let text = std::str::from_utf8(text).map_err(|_| damaged())?;
         let Some(Literal::Dict(entries)) = (Literals { rest: text }).value(0) else { return Err(damaged()) };
@@ -110,12 +110,12 @@ fn element(descr: &str) -> Option<(DType, bool)> {
 
 /// The code of a type in NumPy's descriptions. In a file the order of the type's bytes stands before the code, or `|`
 /// if the type has only one byte.
-pub(in crate::files) fn code(dtype: DType) -> &'static str {
+pub(crate) fn code(dtype: DType) -> &'static str {
     CODES.into_iter().find(|(known, _)| *known == dtype).map_or("", |(_, code)| code)
 }
 
 /// The beginning of a file for elements in this machine's order of bytes, the last axis fastest.
-pub(super) fn written(dtype: DType, shape: &[usize]) -> Vec<u8> {
+pub(crate) fn written(dtype: DType, shape: &[usize]) -> Vec<u8> {
     let order = match dtype.nbytes() {
         1 => '|',
         _ if cfg!(target_endian = "little") => '<',

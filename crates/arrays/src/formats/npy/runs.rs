@@ -5,17 +5,17 @@ use starling_kernels::chunk::dense_strides;
 use crate::grid::Spans;
 
 /// Runs of the same length. The box has them in this order.
-pub(super) struct Runs<S> {
+pub(crate) struct Runs<S> {
     /// The number of elements in each run.
-    pub(super) len: usize,
+    pub(crate) len: usize,
     /// The number of elements from the start of a run to that of the next one, as long as both lie in the same row.
-    pub(super) step: usize,
+    pub(crate) step: usize,
     /// The number of the first element of each run in the file.
-    pub(super) starts: S,
+    pub(crate) starts: S,
 }
 
 /// The runs of a box that has elements, in a file that has an array of this shape, the last axis fastest.
-pub(super) fn runs(shape: &[usize], spans: &Spans) -> Runs<impl Iterator<Item = usize>> {
+pub(crate) fn runs(shape: &[usize], spans: &Spans) -> Runs<impl Iterator<Item = usize>> {
     let strides: Vec<usize> = dense_strides(shape).iter().map(|stride| stride.unsigned_abs()).collect();
     let whole = spans.iter().zip(shape).rev().take_while(|(span, len)| span.len == **len).count();
     // A run crosses all axes that are taken whole, and goes along the last one that is not.

@@ -9,7 +9,7 @@ use starling_runtime::executor::stop_if_cancelled;
 use super::header::{BEGINNING, Header, extent};
 use super::runs::{Runs, runs};
 use crate::error::ArrayError;
-use crate::files::{as_chunk, refused};
+use crate::formats::errors::{as_chunk, refused};
 use crate::grid::{Grid, Spans};
 use crate::sizes::{auto_grid_over, auto_len};
 
@@ -17,8 +17,8 @@ use crate::sizes::{auto_grid_over, auto_len};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct NpySource {
     file: FoundFile,
-    pub(in crate::files) dtype: DType,
-    pub(in crate::files) shape: Dims,
+    pub(crate) dtype: DType,
+    pub(crate) shape: Dims,
     /// True if the bytes of numbers are in the other order than this machine's.
     is_swapped: bool,
     /// True if the first axis is the fastest.
@@ -29,7 +29,7 @@ pub(crate) struct NpySource {
 
 impl NpySource {
     /// Reads the header of a file.
-    pub(super) fn open(file: FoundFile) -> Result<NpySource, ArrayError> {
+    pub(crate) fn open(file: FoundFile) -> Result<NpySource, ArrayError> {
         let failed = |reason: String| refused(file.path(), reason);
         let nbytes = file.nbytes();
         let short = |wanted: u64| {
@@ -59,12 +59,12 @@ impl NpySource {
     }
 
     /// The path or URL.
-    pub(in crate::files) fn path(&self) -> &str {
+    pub(crate) fn path(&self) -> &str {
         self.file.path()
     }
 
     /// Blocks that lie in one piece of the file, as far as their size allows it.
-    pub(super) fn grid(&self) -> Grid {
+    pub(crate) fn grid(&self) -> Grid {
         let mut order: Vec<usize> = (0..self.shape.len()).collect();
         if self.is_fortran {
             order.reverse();
@@ -83,7 +83,7 @@ impl NpySource {
     }
 
     /// Reads the elements in a box that lies in the array and has elements.
-    pub(in crate::files) fn read(&self, spans: &Spans) -> Result<Chunk, ArrayError> {
+    pub(crate) fn read(&self, spans: &Spans) -> Result<Chunk, ArrayError> {
         if !self.is_fortran {
             return self.read_rows(&self.shape, spans);
         }

@@ -9,14 +9,14 @@ use serde_json::{Map, Value, json};
 use starling_files::blobs;
 use starling_kernels::{DType, Kind};
 
-use super::{ZarrCompression, ZarrOptions, ZarrVersion};
+use super::options::{ZarrCompression, ZarrOptions, ZarrVersion};
 use crate::error::ArrayError;
-use crate::files::npy::code;
-use crate::files::refused;
+use crate::formats::errors::refused;
+use crate::formats::npy::header::code;
 
 /// The content of a folder or of a part of a store.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(crate) enum Found {
     /// An array with this description, which is JSON without the user's attributes.
     Array(String),
     Group(ZarrVersion),
@@ -25,7 +25,7 @@ pub(super) enum Found {
 }
 
 /// Looks into a folder.
-pub(super) fn look(root: &str) -> Result<Found, ArrayError> {
+pub(crate) fn look(root: &str) -> Result<Found, ArrayError> {
     if let Some(mut json) = object(&format!("{root}/zarr.json"))? {
         json.remove("attributes");
         return match json.get("node_type").and_then(Value::as_str) {
@@ -42,7 +42,7 @@ pub(super) fn look(root: &str) -> Result<Found, ArrayError> {
 }
 
 /// The attributes of an array or group, as JSON; `None` if there is neither.
-pub(super) fn attributes(root: &str) -> Result<Option<String>, ArrayError> {
+pub(crate) fn attributes(root: &str) -> Result<Option<String>, ArrayError> {
     if let Some(mut json) = object(&format!("{root}/zarr.json"))? {
         let attributes = json.remove("attributes").unwrap_or_else(|| json!({}));
         return Ok(Some(attributes.to_string()));
@@ -61,10 +61,10 @@ fn object(name: &str) -> Result<Option<Map<String, Value>>, ArrayError> {
 }
 
 /// A new file that describes something: its name, and its text.
-pub(super) type Described = (String, String);
+pub(crate) type Described = (String, String);
 
 /// The description of a new array, without its attributes.
-pub(super) fn array(dtype: DType, shape: &[usize], chunk: &[usize], options: &ZarrOptions) -> Value {
+pub(crate) fn array(dtype: DType, shape: &[usize], chunk: &[usize], options: &ZarrOptions) -> Value {
     let zero = match dtype.kind() {
         Kind::Bool => json!(false),
         Kind::Signed | Kind::Unsigned => json!(0),
@@ -116,7 +116,7 @@ pub(super) fn array(dtype: DType, shape: &[usize], chunk: &[usize], options: &Za
 }
 
 /// The files of a new array with this description. The last one makes it an array.
-pub(super) fn array_files(mut array: Value, options: &ZarrOptions) -> Vec<Described> {
+pub(crate) fn array_files(mut array: Value, options: &ZarrOptions) -> Vec<Described> {
     let attributes = Value::Object(options.attributes.clone());
     match options.version {
         ZarrVersion::V3 => {
@@ -130,7 +130,7 @@ pub(super) fn array_files(mut array: Value, options: &ZarrOptions) -> Vec<Descri
 }
 
 /// The file of a new group.
-pub(super) fn group_file(version: ZarrVersion) -> Described {
+pub(crate) fn group_file(version: ZarrVersion) -> Described {
     match version {
         ZarrVersion::V3 => {
             let group = json!({ "zarr_format": 3, "node_type": "group", "attributes": {} });

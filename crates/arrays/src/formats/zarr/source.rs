@@ -15,7 +15,7 @@ use zarrs::plugin::ExtensionName;
 use super::metadata::{Found, look};
 use super::store::Store;
 use crate::error::ArrayError;
-use crate::files::{as_chunk, refused};
+use crate::formats::errors::{as_chunk, refused};
 use crate::grid::Spans;
 use crate::sizes::auto_len;
 
@@ -26,17 +26,17 @@ pub(crate) struct ZarrSource {
     root: String,
     /// The array's description, as [`look`] gives it.
     metadata: String,
-    pub(in crate::files) dtype: DType,
-    pub(in crate::files) shape: Dims,
+    pub(crate) dtype: DType,
+    pub(crate) shape: Dims,
 }
 
 /// Options with which `zarrs` does the work of a task on the task's own thread.
-pub(super) fn on_this_thread() -> CodecOptions {
+pub(crate) fn on_this_thread() -> CodecOptions {
     CodecOptions::default().with_concurrent_target(1).with_chunk_concurrent_minimum(1)
 }
 
 /// The array with this description.
-pub(super) fn stored_array(store: &Arc<Store>, root: &str, metadata: &str) -> Result<StoredArray<Store>, ArrayError> {
+pub(crate) fn stored_array(store: &Arc<Store>, root: &str, metadata: &str) -> Result<StoredArray<Store>, ArrayError> {
     let described = || {
         let metadata: Value = serde_json::from_str(metadata)?;
         Ok(if metadata["zarr_format"] == 2 {
@@ -62,7 +62,7 @@ fn unknown(root: &str, error: &dyn std::error::Error) -> ArrayError {
 
 impl ZarrSource {
     /// Opens the array at a path or URL. Returns it with the shape of its stored chunks.
-    pub(super) fn open(root: &str) -> Result<(ZarrSource, Dims), ArrayError> {
+    pub(crate) fn open(root: &str) -> Result<(ZarrSource, Dims), ArrayError> {
         let metadata = match look(root)? {
             Found::Array(metadata) => metadata,
             Found::Group(_) => return Err(refused(root, group_of(root))),
@@ -84,12 +84,12 @@ impl ZarrSource {
     }
 
     /// The path or URL.
-    pub(in crate::files) fn path(&self) -> &str {
+    pub(crate) fn path(&self) -> &str {
         &self.root
     }
 
     /// Reads the elements in a box that lies in the array and has elements. Missing chunks have the fill value.
-    pub(in crate::files) fn read(&self, spans: &Spans) -> Result<Chunk, ArrayError> {
+    pub(crate) fn read(&self, spans: &Spans) -> Result<Chunk, ArrayError> {
         let store = Arc::new(Store::new(&self.root));
         let array = stored_array(&store, &self.root, &self.metadata)?;
         let subset = ArraySubset::from(spans.iter().map(|span| span.start as u64..(span.start + span.len) as u64));

@@ -21,7 +21,7 @@ use zarrs::storage::{
 const GAP_BYTES_MAX: u64 = 256 << 10;
 
 /// The folder of an array, or the part of a store that has it. Each task has its own.
-pub(super) struct Store {
+pub(crate) struct Store {
     /// The path or URL, without a slash at the end.
     root: String,
     /// The file that was used last, for errors.
@@ -31,7 +31,7 @@ pub(super) struct Store {
 }
 
 /// The text of an error and of those that caused it.
-pub(super) fn with_sources(error: &dyn Error) -> String {
+pub(crate) fn with_sources(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(error) = source {
@@ -46,17 +46,17 @@ fn failed(error: ReadError) -> StorageError {
 }
 
 impl Store {
-    pub(super) fn new(root: &str) -> Store {
+    pub(crate) fn new(root: &str) -> Store {
         Store { root: root.to_owned(), last: Mutex::new(root.to_owned()), has_gaps: AtomicBool::new(false) }
     }
 
     /// The path or URL of the file that was used last.
-    pub(super) fn last(&self) -> String {
+    pub(crate) fn last(&self) -> String {
         self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// True if a file did not exist that was to be read.
-    pub(super) fn has_gaps(&self) -> bool {
+    pub(crate) fn has_gaps(&self) -> bool {
         self.has_gaps.load(Ordering::Relaxed)
     }
 

@@ -15,13 +15,14 @@ use starling_runtime::task::{Arg, TaskArgs, Tasks};
 use starling_runtime::value::{Data, Encoded, Value};
 
 use super::{Plan, Run, Step, Surroundings, plan};
-use crate::arrange::in_grid;
+use crate::axis_map::{AxisMap, AxisRun};
 use crate::block::{AnyBlock, Block};
 use crate::explain::explained;
 use crate::grid::{Cuts, Grid};
-use crate::node::{AxisMap, AxisRun, Node, NodeKind};
-use crate::source::dice::Dice;
-use crate::stage::{id_of, number_of, position_of};
+use crate::node::rechunk::in_grid;
+use crate::node::{Node, NodeKind, id_of};
+use crate::stage::{number_of, position_of};
+use crate::test_rng::Dice;
 use crate::view::View;
 
 const SURROUNDINGS: Surroundings =
@@ -173,7 +174,7 @@ impl Evaluated {
         }
         let shape = node.shape();
         let inputs: Vec<(Dims, Arc<Vec<i64>>)> =
-            crate::stage::inputs_of(node).iter().map(|input| (input.shape(), self.of(input))).collect();
+            crate::node::inputs_of(node).iter().map(|input| (input.shape(), self.of(input))).collect();
         let at = |input: usize, place: &[usize]| inputs[input].1[number_of(&inputs[input].0, place)];
         let element = |number: usize| {
             let place = position_of(&shape, number);

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use starling_kernels::{Op, Scalar};
 
 use super::{Evaluated, SURROUNDINGS, leaf, map, node, run, same_block};
-use crate::arrange::in_grid;
+use crate::axis_map::{AxisMap, AxisRun};
 use crate::grid::Grid;
-use crate::node::{AxisMap, AxisRun, Node, NodeKind};
+use crate::node::rechunk::in_grid;
+use crate::node::{Node, NodeKind};
 use crate::run::{Plan, Step, Surroundings, plan};
-use crate::source::dice::Dice;
 use crate::stage::End;
+use crate::test_rng::Dice;
 
 /// The same array, whose blocks are held.
 fn held(input: Arc<Node>) -> Arc<Node> {

@@ -3,11 +3,8 @@
 
 use smallvec::SmallVec;
 
-use super::{Places, place};
+use super::{CHAINED_MAX, Places, place};
 use crate::view::Steps;
-
-/// The largest number of runs of a chain. Others are not searched run by run.
-pub(super) const CHAINED_MAX: usize = 8;
 
 impl Places {
     /// True if these are a few ascending runs without gaps.

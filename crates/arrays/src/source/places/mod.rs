@@ -12,10 +12,8 @@ use smallvec::{SmallVec, smallvec};
 use starling_kernels::copy::{Target, take};
 use starling_kernels::{Chunk, Dims, KernelError};
 
-use self::chain::CHAINED_MAX;
-use super::with_repeated;
+use crate::axis_map::AxisMap;
 use crate::grid::{Cuts, Span, Spans};
-use crate::node::AxisMap;
 use crate::view::{Steps, View, ViewAxis};
 
 /// Places along one axis, in the order in which their elements are wanted: runs, one behind the other. No run is empty,
@@ -99,6 +97,14 @@ fn target(positions: &Places) -> Target {
         Some(run) if run.step == 1 => Target::From(run.start),
         _ => Target::List(positions.iter().collect()),
     }
+}
+
+/// The largest number of runs of a chain. Others are not searched run by run.
+const CHAINED_MAX: usize = 8;
+
+/// The number of elements that may be computed instead of `count`, so that none of them need to be copied.
+pub(super) fn with_repeated(count: usize) -> usize {
+    count.saturating_add(count / 16)
 }
 
 impl Places {

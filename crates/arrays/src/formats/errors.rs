@@ -1,0 +1,17 @@
+//! Errors that name a file.
+
+use bytes::Bytes;
+use starling_collections::files::plain::shown_url;
+use starling_kernels::{Chunk, DType};
+
+use crate::error::ArrayError;
+
+/// An error about a file.
+pub(crate) fn refused(path: &str, reason: impl Into<String>) -> ArrayError {
+    ArrayError::File { path: shown_url(path), reason: reason.into() }
+}
+
+/// The elements that were read from a file.
+pub(super) fn as_chunk(path: &str, dtype: DType, shape: &[usize], bytes: Bytes) -> Result<Chunk, ArrayError> {
+    Chunk::of_bytes(dtype, shape, bytes).map_err(|error| refused(path, error.to_string()))
+}

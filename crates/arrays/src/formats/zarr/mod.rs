@@ -1,0 +1,6 @@
+//! The format Zarr: descriptions in JSON, and a file for each chunk.
+
+pub(crate) mod metadata;
+pub(crate) mod options;
+pub(crate) mod source;
+pub(crate) mod store;
