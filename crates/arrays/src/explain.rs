@@ -6,8 +6,8 @@ use std::fmt;
 use crate::error::ArrayError;
 use crate::grid::Grid;
 use crate::handle::AnyArray;
-use crate::run::{Merging, Plan, Step, Surroundings, plan};
-use crate::stage::{End, Stage, TaskBytes};
+use crate::run::{Merging, Plan, PlanConfig, Step, plan};
+use crate::stage::{Stage, StageOutput, TaskBytes};
 
 /// The steps that compute an array. Its text has a line for each, and warnings for tasks that need more memory than the
 /// workers have.
@@ -56,12 +56,9 @@ impl AnyArray {
     /// # Errors
     /// The first mistake in the expression.
     pub fn explain(&self) -> Result<Explanation, ArrayError> {
-        let surroundings = Surroundings::of(self.cluster());
-        let plan = plan(&[self.node()?], &|_| None, surroundings)?;
-        Ok(Explanation {
-            steps: explained(&plan, surroundings.workers),
-            memory_per_task: self.cluster().memory_per_thread(),
-        })
+        let config = PlanConfig::of(self.cluster());
+        let plan = plan(&[self.node()?], &|_| None, config)?;
+        Ok(Explanation { steps: explained(&plan, config.workers), memory_per_task: self.cluster().memory_per_thread() })
     }
 }
 
@@ -115,10 +112,10 @@ fn of_stage(stage: &Stage, tasks: usize, sample: &[TaskBytes]) -> ExplainedStep 
         let sum: u128 = sample.iter().map(|task| bytes(task) as u128).sum();
         u64::try_from(sum * tasks as u128 / sample.len().max(1) as u128).unwrap_or(u64::MAX)
     };
-    let kind = match &stage.end {
-        End::Store { .. } => "compute",
-        End::Reduce(_) => "reduce",
-        End::Call(_) => "call",
+    let kind = match &stage.output {
+        StageOutput::Store { .. } => "compute",
+        StageOutput::Reduce(_) => "reduce",
+        StageOutput::Call(_) => "call",
     };
     ExplainedStep {
         kind: kind.to_owned(),

@@ -24,7 +24,7 @@ use starling_runtime::value::{CodecError, Encoded, Value};
 
 use crate::block::AnyBlock;
 use crate::source::BlockKey;
-use crate::stage::{Partials, Stage, located, merged, without_axes};
+use crate::stage::{Partials, Stage, locate_error, merge_partials, without_axes};
 
 /// A stage travels in the arguments of each task if it has at most this many bytes.
 const OWN_BYTES_MAX: usize = 4 << 10;
@@ -150,8 +150,8 @@ static MERGE: TaskDef = TaskDef {
             let (reductions, partials) = (args.shared::<Vec<Reduction>>(0)?, args.list_shared::<Partials>(1)?);
             let merged = reductions.iter().enumerate().map(|(number, reduction)| {
                 all_of(&partials, number)
-                    .and_then(|partials| merged(*reduction, partials))
-                    .map_err(|error| located(error, reduction.name()))
+                    .and_then(|partials| merge_partials(*reduction, partials))
+                    .map_err(|error| locate_error(error, reduction.name()))
             });
             Ok(Value::live(Partials::new(merged.collect::<Result<_, _>>()?)))
         })
@@ -167,9 +167,9 @@ static FINISH: TaskDef = TaskDef {
         entries(|args| {
             let Ending { number, reduction, dtype, dropped } = args.owned::<Ending>(0)?;
             let partials = args.list_shared::<Partials>(1)?;
-            let merged = all_of(&partials, number).and_then(|partials| merged(reduction, partials));
+            let merged = all_of(&partials, number).and_then(|partials| merge_partials(reduction, partials));
             let chunk = merged.and_then(|partial| without_axes(reduction.finish(dtype, &partial)?, &dropped));
-            Ok(Value::live(AnyBlock(chunk.map_err(|error| located(error, reduction.name()))?)))
+            Ok(Value::live(AnyBlock(chunk.map_err(|error| locate_error(error, reduction.name()))?)))
         })
     },
 };
@@ -183,7 +183,7 @@ static SPLIT: TaskDef = TaskDef {
         entries(|args| {
             let (Splitting { key, first, last }, stage) = (args.owned::<Splitting>(0)?, args.shared::<Stage>(1)?);
             let parts = stage.split(key, &first, &last, &*args.shared::<AnyBlock>(2)?);
-            Ok(Value::live(parts.map_err(|error| located(error, &format!("block {} of an input", key.1)))?))
+            Ok(Value::live(parts.map_err(|error| locate_error(error, &format!("block {} of an input", key.1)))?))
         })
     },
 };

@@ -1,11 +1,11 @@
 //! Numbers for tests that look random, and are the same in each run.
 
-/// A die with as many sides as are asked for.
-pub(crate) struct Dice(u64);
+/// The generator SplitMix64.
+pub(crate) struct TestRng(u64);
 
-impl Dice {
-    pub(crate) fn new(seed: u64) -> Dice {
-        Dice(seed)
+impl TestRng {
+    pub(crate) fn new(seed: u64) -> TestRng {
+        TestRng(seed)
     }
 
     /// A number below `end`, which is at least 1.

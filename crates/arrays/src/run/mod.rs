@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use starling_actors::Cluster;
 
-pub(crate) use self::plan::{Merging, Plan, Step, Surroundings, plan};
+pub(crate) use self::plan::{Merging, Plan, PlanConfig, Step, plan};
 
 use self::submit::Submission;
 use crate::error::ArrayError;
@@ -60,13 +60,13 @@ pub(crate) async fn held_all(arrays: &[&AnyArray]) -> Result<Vec<Held>, ArrayErr
     Ok(all.into_iter().flatten().collect())
 }
 
-impl Surroundings {
-    /// The present ones of a cluster.
-    pub(crate) fn of(cluster: &Cluster) -> Surroundings {
+impl PlanConfig {
+    /// The configuration for a cluster as it is now.
+    pub(crate) fn of(cluster: &Cluster) -> PlanConfig {
         // If no worker has a limit, everything fits.
         let memory = cluster.memory_per_thread().map(|nbytes| nbytes.saturating_mul(cluster.nthreads().into()));
-        let room = memory.map_or(usize::MAX, |nbytes| usize::try_from(nbytes / 4).unwrap_or(usize::MAX));
-        Surroundings { workers: cluster.workers(), saved_bytes: 64 << 10, folded_bytes: 32 << 20, room }
+        let cache_bytes = memory.map_or(usize::MAX, |nbytes| usize::try_from(nbytes / 4).unwrap_or(usize::MAX));
+        PlanConfig { workers: cluster.workers(), saved_bytes: 64 << 10, folded_bytes: 32 << 20, cache_bytes }
     }
 }
 
@@ -93,7 +93,7 @@ impl Run {
         let plan = {
             let known = self.known();
             let held = |node: &Arc<Node>| known.get(&id_of(node)).map(|(_, held)| held.clone());
-            plan(nodes, &held, Surroundings::of(&self.cluster))?
+            plan(nodes, &held, PlanConfig::of(&self.cluster))?
         };
         let mut submission = Submission::new(&self.cluster, &plan);
         for (number, step) in plan.steps.iter().enumerate() {

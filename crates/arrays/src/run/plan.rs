@@ -12,7 +12,7 @@ use super::splits;
 use crate::grid::Grid;
 use crate::node::views::without;
 use crate::node::{Algorithm, Held, Node, NodeKind, id_of, inputs_of};
-use crate::stage::{Draft, End, Roles, Stage, draft, ordered};
+use crate::stage::{Draft, Roles, Stage, StageOutput, draft, order_nodes};
 use crate::tasks::{Ending, Splitting};
 
 /// The number of partial results that meet in one task.
@@ -29,7 +29,7 @@ pub(crate) const UNKNOWN_USES: u32 = 1 << 30;
 
 /// The conditions on which a plan depends besides the array.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Surroundings {
+pub(crate) struct PlanConfig {
     /// The number of workers. Blocks are split only if there are several.
     pub(crate) workers: usize,
     /// The bytes that a task must save on average, so that splitting its inputs is worth the further tasks.
@@ -37,7 +37,7 @@ pub(crate) struct Surroundings {
     /// The number of input bytes that one task folds.
     pub(crate) folded_bytes: usize,
     /// The bytes that operations may take in memory so that they need not be computed again.
-    pub(crate) room: usize,
+    pub(crate) cache_bytes: usize,
 }
 
 /// The steps that compute some arrays.
@@ -52,7 +52,7 @@ pub(crate) struct Plan<'a> {
 pub(crate) enum Step<'a> {
     /// The cluster has the blocks.
     Held(Held),
-    /// The tasks of a stage. `inputs` are the steps that give the blocks of its slots.
+    /// The tasks of a stage. `inputs` are the steps that give the blocks of its inputs.
     Stage { stage: Arc<Stage>, inputs: Vec<usize>, node: &'a Node },
     /// Merges the partial results of an earlier step.
     Merge { partials: Merging, reductions: Vec<Reduction> },
@@ -111,7 +111,7 @@ impl Plan<'_> {
         match &self.steps[step] {
             Step::Held(_) | Step::Submitted { .. } => Vec::new(),
             Step::Stage { stage, inputs, .. } => {
-                stage.needs(task).into_iter().map(|(slot, block)| (inputs[slot as usize], block)).collect()
+                stage.needs(task).into_iter().map(|(input, block)| (inputs[input as usize], block)).collect()
             }
             Step::Merge { partials, .. } | Step::Finish { partials, .. } => partials.needs(task).collect(),
             Step::Split { from, .. } => vec![(*from, task)],
@@ -138,7 +138,7 @@ impl Plan<'_> {
                     if inputs.iter().all(|input| matches!(self.steps[*input], Step::Held(_))) => {}
                 Step::Stage { stage, inputs, .. } if uses[number].len() > tasks_max => {
                     let needed: Vec<usize> = (0..uses[number].len()).filter(|task| uses[number][*task] > 0).collect();
-                    for (input, is_in_step) in inputs.iter().zip(stage.slots_in_step()) {
+                    for (input, is_in_step) in inputs.iter().zip(stage.inputs_in_step()) {
                         if !is_in_step {
                             add(&mut uses[*input], UNKNOWN_USES);
                             continue;
@@ -178,7 +178,7 @@ enum Work<'a> {
 }
 
 struct Planner<'a> {
-    surroundings: Surroundings,
+    config: PlanConfig,
     steps: Vec<Step<'a>>,
     /// The steps that give the blocks of nodes.
     known: HashMap<usize, usize>,
@@ -198,12 +198,12 @@ struct Planner<'a> {
 pub(crate) fn plan<'a>(
     roots: &[&'a Arc<Node>],
     held: &dyn Fn(&Arc<Node>) -> Option<Held>,
-    surroundings: Surroundings,
+    config: PlanConfig,
 ) -> Result<Plan<'a>, KernelError> {
     let is_held = |node: &Arc<Node>| held(node).is_some();
-    let mut roles = Roles::of(roots, &is_held, surroundings.room);
+    let mut roles = Roles::of(roots, &is_held, config.cache_bytes);
     let mut folds: HashMap<FoldKey<'a>, Vec<&'a Arc<Node>>> = HashMap::new();
-    let order = ordered(roots, &is_held);
+    let order = order_nodes(roots, &is_held);
     let bare = bare(roots, &order, &is_held, &roles);
     for node in order {
         if let Some((key, _)) = fold_of(node).filter(|_| !is_held(node)) {
@@ -211,7 +211,7 @@ pub(crate) fn plan<'a>(
         }
     }
     let (steps, known, passes) = (Vec::new(), HashMap::new(), HashMap::new());
-    let mut planner = Planner { surroundings, steps, known, folds, passes, bare };
+    let mut planner = Planner { config, steps, known, folds, passes, bare };
     let mut work: Vec<Work<'a>> = roots.iter().rev().copied().map(Work::Begin).collect();
     while let Some(next) = work.pop() {
         match next {
@@ -229,9 +229,9 @@ pub(crate) fn plan<'a>(
                     }
                     _ => {
                         let draft = planner.draft(node, &mut roles)?;
-                        let slots: Vec<Work<'a>> = draft.slots.iter().rev().copied().map(Work::Begin).collect();
+                        let inputs: Vec<Work<'a>> = draft.inputs.iter().rev().copied().map(Work::Begin).collect();
                         work.push(Work::Stage(node, Box::new(draft)));
-                        work.extend(slots);
+                        work.extend(inputs);
                     }
                 }
             }
@@ -327,8 +327,8 @@ impl<'a> Planner<'a> {
         let reductions: Vec<Reduction> =
             all.into_iter().flatten().filter_map(|node| fold_of(node).map(|(_, reduction)| reduction)).collect();
         loop {
-            let draft = draft(node, &reductions, self.surroundings.folded_bytes, roles)?;
-            match draft.repeated(self.surroundings.room) {
+            let draft = draft(node, &reductions, self.config.folded_bytes, roles)?;
+            match draft.repeated(self.config.cache_bytes) {
                 Some(repeated) if roles.keep(repeated) => {}
                 _ => return Ok(draft),
             }
@@ -337,36 +337,36 @@ impl<'a> Planner<'a> {
 
     /// Adds the steps of a stage whose inputs have theirs.
     fn stage(&mut self, node: &'a Arc<Node>, draft: Draft<'a>) -> Result<(), KernelError> {
-        let mut inputs = steps_of(&self.known, draft.slots.iter().copied())?;
+        let mut inputs = steps_of(&self.known, draft.inputs.iter().copied())?;
         let mut stage = draft.stage;
         let view = self.bare.get(&id_of(node)).copied();
-        if let End::Reduce(folding) = &mut stage.end {
-            folding.drops_axes = view.is_some();
+        if let StageOutput::Reduce(spec) = &mut stage.output {
+            spec.drops_axes = view.is_some();
         }
-        let Surroundings { workers, saved_bytes, .. } = self.surroundings;
+        let PlanConfig { workers, saved_bytes, .. } = self.config;
         let blocks = if workers > 1 { splits::planned(&mut stage, saved_bytes) } else { Vec::new() };
         let stage = Arc::new(stage);
-        for (slot, blocks) in blocks {
-            let from = inputs[slot];
-            inputs[slot] = self.push(Step::Split { stage: Arc::clone(&stage), from, blocks });
+        for (input, blocks) in blocks {
+            let from = inputs[input];
+            inputs[input] = self.push(Step::Split { stage: Arc::clone(&stage), from, blocks });
         }
         let step = Step::Stage { stage: Arc::clone(&stage), inputs, node: view.unwrap_or(node) };
-        let (End::Reduce(folding), Some((key, _))) = (&stage.end, fold_of(node)) else {
+        let (StageOutput::Reduce(spec), Some((key, _))) = (&stage.output, fold_of(node)) else {
             self.add(node, step);
             return Ok(());
         };
-        if folding.finishes {
+        if spec.finishes {
             self.add(node, step);
             return Ok(());
         }
         let result_bytes = node.grid.largest().saturating_mul(node.dtype.nbytes());
         let fan_in = if result_bytes <= SMALL_BYTES { FAN_IN_SMALL } else { FAN_IN };
         let from = self.push(step);
-        let (results, count) = (node.grid.count(), folding.runs(&stage.grid));
-        let nbytes = result_bytes.saturating_mul(folding.reductions.len());
+        let (results, count) = (node.grid.count(), spec.runs(&stage.grid));
+        let nbytes = result_bytes.saturating_mul(spec.reductions.len());
         let mut partials = Merging { from, results, count, fan_in, nbytes };
         while partials.count > fan_in {
-            let from = self.push(Step::Merge { partials, reductions: folding.reductions.clone() });
+            let from = self.push(Step::Merge { partials, reductions: spec.reductions.clone() });
             partials = Merging { from, count: partials.merges(), ..partials };
         }
         self.passes.insert(key, partials);

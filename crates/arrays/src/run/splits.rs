@@ -8,20 +8,20 @@ use std::collections::BTreeMap;
 
 use starling_kernels::Dims;
 
-use crate::source::{BlockKey, Slot};
+use crate::source::{BlockKey, StageInput};
 use crate::stage::{Stage, position_of};
 use crate::tasks::Splitting;
 
-/// The blocks of a slot to split; `None` for those that no task needs.
+/// The blocks of an input to split; `None` for those that no task needs.
 pub(super) type SplitBlocks = Vec<Option<Splitting>>;
 
-/// Decides for each slot of a stage, and prepares the stage for it. Tasks must save `saved_bytes` on average. Returns
-/// the numbers of the slots to split, with their blocks.
+/// Decides for each input of a stage, and prepares the stage for it. Tasks must save `saved_bytes` on average. Returns
+/// the numbers of the inputs to split, with their blocks.
 pub(super) fn planned(stage: &mut Stage, saved_bytes: usize) -> Vec<(usize, SplitBlocks)> {
-    for slot in wasteful(stage, saved_bytes) {
-        stage.slots[slot].is_split = true;
+    for input in wasteful(stage, saved_bytes) {
+        stage.inputs[input].is_split = true;
     }
-    if !stage.slots.iter().any(|slot| slot.is_split) {
+    if !stage.inputs.iter().any(|input| input.is_split) {
         return Vec::new();
     }
     let counts = stage.counts();
@@ -39,29 +39,29 @@ pub(super) fn planned(stage: &mut Stage, saved_bytes: usize) -> Vec<(usize, Spli
         let sides = first.iter().zip(last).map(|(first, last)| last - first + 1);
         stage.sides.iter_mut().zip(sides).for_each(|(side, own)| *side = (*side).max(own));
     }
-    let split = stage.slots.iter().enumerate().filter(|(_, slot)| slot.is_split);
-    let blocks = split.map(|(slot, Slot { grid, .. })| {
+    let split = stage.inputs.iter().enumerate().filter(|(_, input)| input.is_split);
+    let blocks = split.map(|(input, StageInput { grid, .. })| {
         let block = |block: usize| {
-            let key = (slot as u32, block);
+            let key = (input as u32, block);
             needed.remove(&key).map(|(first, last)| Splitting { key, first, last })
         };
-        (slot, (0..grid.count()).map(block).collect())
+        (input, (0..grid.count()).map(block).collect())
     });
     blocks.collect()
 }
 
-/// The slots of which tasks would fetch much more than they need.
+/// The inputs of which tasks would fetch much more than they need.
 fn wasteful(stage: &Stage, saved_bytes: usize) -> Vec<usize> {
-    let sample = if stage.slots.is_empty() { Vec::new() } else { stage.sample() };
-    let mut fetched = vec![(0, 0); stage.slots.len()];
+    let sample = if stage.inputs.is_empty() { Vec::new() } else { stage.sample() };
+    let mut fetched = vec![(0, 0); stage.inputs.len()];
     for task in &sample {
-        let mut largest = vec![(0, 0); stage.slots.len()];
-        for ((slot, _), taken) in stage.taken(*task) {
-            let slot = slot as usize;
-            fetched[slot].0 += taken.whole;
-            fetched[slot].1 += taken.wanted;
-            if taken.wanted > largest[slot].1 {
-                largest[slot] = (taken.whole, taken.wanted);
+        let mut largest = vec![(0, 0); stage.inputs.len()];
+        for ((input, _), usage) in stage.block_usage(*task) {
+            let input = input as usize;
+            fetched[input].0 += usage.block_bytes;
+            fetched[input].1 += usage.needed_bytes;
+            if usage.needed_bytes > largest[input].1 {
+                largest[input] = (usage.block_bytes, usage.needed_bytes);
             }
         }
         // The task runs where it finds most, and fetches the rest.
@@ -72,5 +72,5 @@ fn wasteful(stage: &Stage, saved_bytes: usize) -> Vec<usize> {
     let is_wasteful = |(whole, wanted): (usize, usize)| {
         whole > wanted / 2 * 3 && whole.saturating_sub(wanted) > saved_bytes.saturating_mul(sample.len())
     };
-    (0..fetched.len()).filter(|slot| is_wasteful(fetched[*slot])).collect()
+    (0..fetched.len()).filter(|input| is_wasteful(fetched[*input])).collect()
 }

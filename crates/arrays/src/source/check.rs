@@ -4,15 +4,15 @@
 use starling_kernels::KernelError;
 
 use super::places::Origin;
-use super::{Fused, Read, Slot, Source, SourceKind};
+use super::{Fused, Read, Source, SourceKind, StageInput};
 use crate::grid::{Cuts, Grid};
 
 /// Checks that each source fits those before it.
 ///
 /// # Errors
 /// If one does not.
-pub(crate) fn check(sources: &[Source], slots: &[Slot]) -> Result<(), KernelError> {
-    sources.iter().enumerate().try_for_each(|(number, source)| source.check(&sources[..number], slots))
+pub(crate) fn check(sources: &[Source], inputs: &[StageInput]) -> Result<(), KernelError> {
+    sources.iter().enumerate().try_for_each(|(number, source)| source.check(&sources[..number], inputs))
 }
 
 /// True if the blocks cover an array of this shape.
@@ -104,12 +104,12 @@ impl Fused {
 }
 
 impl Source {
-    fn check(&self, known: &[Source], slots: &[Slot]) -> Result<(), KernelError> {
+    fn check(&self, known: &[Source], inputs: &[StageInput]) -> Result<(), KernelError> {
         let shape = &self.shape;
         let is_right = match &self.kind {
-            SourceKind::Blocks { slot } => {
-                slots.get(*slot as usize).is_some_and(|slot| slot.dtype == self.dtype && is_valid(&slot.grid, shape))
-            }
+            SourceKind::Blocks { input } => inputs
+                .get(*input as usize)
+                .is_some_and(|input| input.dtype == self.dtype && is_valid(&input.grid, shape)),
             SourceKind::File { grid, .. } => is_valid(grid, shape),
             SourceKind::Place { axis } => usize::from(*axis) < shape.len(),
             SourceKind::Random { distribution, .. } => distribution.dtype() == self.dtype,

@@ -4,7 +4,7 @@ use smallvec::SmallVec;
 use starling_kernels::Dims;
 
 use super::places::{Area, Part, Parts, among, combined, volume};
-use super::{Read, Slot, Source, SourceKind};
+use super::{Read, Source, SourceKind, StageInput};
 
 /// The areas of each source that are wanted for an area of the last ones.
 pub(crate) struct Demand {
@@ -62,7 +62,7 @@ impl Demand {
         self.last_reader.get(read.source as usize) == Some(&Some(reader))
     }
 
-    /// Calls `visit` with each wanted piece of a held block: the number of its slot, that of the block, and the part
+    /// Calls `visit` with each wanted piece of a held block: the number of its input, that of the block, and the part
     /// along each axis. [`Supply`](super::Supply) takes the pieces in the same order.
     ///
     /// # Errors
@@ -70,18 +70,18 @@ impl Demand {
     pub(crate) fn pieces<E>(
         &self,
         sources: &[Source],
-        slots: &[Slot],
+        inputs: &[StageInput],
         mut visit: impl FnMut(u32, usize, &[&Part]) -> Result<(), E>,
     ) -> Result<(), E> {
         for (source, areas) in sources.iter().zip(&self.areas) {
-            let SourceKind::Blocks { slot } = source.kind else { continue };
-            let Some(Slot { grid, .. }) = slots.get(slot as usize) else { continue };
+            let SourceKind::Blocks { input } = source.kind else { continue };
+            let Some(StageInput { grid, .. }) = inputs.get(input as usize) else { continue };
             for area in areas {
                 let axes: SmallVec<[Parts; 4]> =
                     area.iter().zip(&grid.axes).map(|(places, cuts)| places.parts(cuts)).collect();
                 combined(&axes, |parts| {
                     let position: Dims = parts.iter().map(|part| part.block).collect();
-                    visit(slot, grid.number(&position), parts)
+                    visit(input, grid.number(&position), parts)
                 })?;
             }
         }

@@ -27,7 +27,7 @@ use starling_kernels::{DType, Dims, Kernel, KernelError, Program, Scalar};
 
 pub(crate) use self::check::{check, is_valid};
 pub(crate) use self::demand::Demand;
-pub(crate) use self::supply::{BlockKey, Inputs, SourceError, Supply, piece_of};
+pub(crate) use self::supply::{BlockKey, InputBlocks, SourceError, Supply, piece_of};
 
 use self::places::{Area, Origin, Places, with_repeated};
 use crate::formats::FileSource;
@@ -46,7 +46,7 @@ pub(crate) struct Source {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum SourceKind {
     /// The blocks of a held array, which the task has as inputs.
-    Blocks { slot: u32 },
+    Blocks { input: u32 },
     /// A file. Areas that are no box are read by the blocks of `grid`.
     File { file: Arc<FileSource>, grid: Grid },
     /// Each element is its own place along this axis.
@@ -83,7 +83,7 @@ pub(crate) struct Fused {
 
 /// A held array of which a task gets blocks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Slot {
+pub(crate) struct StageInput {
     pub(crate) dtype: DType,
     pub(crate) grid: Grid,
     /// True if the blocks were split, so that the task gets only those pieces of each that it wants.

@@ -10,7 +10,7 @@ use starling_runtime::value::CodecError;
 
 use super::demand::Demand;
 use super::places::{Area, Part, Parts, Places, among, area_of, combined, lens, pick, volume};
-use super::{Fused, Read, Slot, Source, SourceKind, flat, with_places};
+use super::{Fused, Read, Source, SourceKind, StageInput, flat, with_places};
 use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::formats::FileSource;
@@ -50,49 +50,49 @@ impl SourceError {
     }
 }
 
-/// A held block that a task needs: the number of its slot, and its own.
+/// A held block that a task needs: the number of its input, and its own.
 pub(crate) type BlockKey = (u32, usize);
 
 /// The blocks that a task was given, in the order of their keys.
 #[derive(Default)]
-pub(crate) struct Inputs {
+pub(crate) struct InputBlocks {
     pub(crate) whole: Vec<(BlockKey, Arc<AnyBlock>)>,
     /// The pieces of split blocks, in the order of [`Demand::pieces`], and the number of those that were taken.
     pub(crate) split: Vec<(BlockKey, Arc<Vec<AnyBlock>>, usize)>,
 }
 
-impl Inputs {
+impl InputBlocks {
     /// The next wanted piece of a block.
-    fn piece(&mut self, slot: &Slot, key: BlockKey, parts: &[&Part]) -> Result<Chunk, SourceError> {
+    fn piece(&mut self, input: &StageInput, key: BlockKey, parts: &[&Part]) -> Result<Chunk, SourceError> {
         let missing = || SourceError::Missing(key.1);
-        if slot.is_split {
+        if input.is_split {
             let at = self.split.binary_search_by_key(&key, |input| input.0).map_err(|_| missing())?;
             let (_, pieces, taken) = &mut self.split[at];
             let AnyBlock(piece) = pieces.get(*taken).ok_or_else(missing)?;
             *taken += 1;
             let shape: Dims = parts.iter().map(|part| part.from.len()).collect();
-            SourceError::unless_fits(piece, slot.dtype, &shape, || format!("a piece of block {} of an input", key.1))?;
+            SourceError::unless_fits(piece, input.dtype, &shape, || format!("a piece of block {} of an input", key.1))?;
             return Ok(piece.clone());
         }
         let at = self.whole.binary_search_by_key(&key, |input| input.0).map_err(|_| missing())?;
-        piece_of(&self.whole[at].1.0, slot, key.1, parts)
+        piece_of(&self.whole[at].1.0, input, key.1, parts)
     }
 }
 
 /// The wanted piece of a block.
 ///
 /// # Errors
-/// If the block is not the one that its slot says.
-pub(crate) fn piece_of(chunk: &Chunk, slot: &Slot, block: usize, parts: &[&Part]) -> Result<Chunk, SourceError> {
-    let shape: Dims = slot.grid.spans(block).iter().map(|span| span.len).collect();
-    SourceError::unless_fits(chunk, slot.dtype, &shape, || format!("block {block} of an input"))?;
+/// If the block is not the one that its input says.
+pub(crate) fn piece_of(chunk: &Chunk, input: &StageInput, block: usize, parts: &[&Part]) -> Result<Chunk, SourceError> {
+    let shape: Dims = input.grid.spans(block).iter().map(|span| span.len).collect();
+    SourceError::unless_fits(chunk, input.dtype, &shape, || format!("block {block} of an input"))?;
     Ok(pick(chunk, parts.iter().map(|part| &part.from))?)
 }
 
 /// The computed areas of all sources.
 pub(crate) struct Supply<'a> {
     sources: &'a [Source],
-    slots: &'a [Slot],
+    inputs: &'a [StageInput],
     demand: &'a Demand,
     /// For each source, the elements of its areas. Emptied when no source needs them any more.
     chunks: Vec<SmallVec<[Chunk; 1]>>,
@@ -105,12 +105,12 @@ impl<'a> Supply<'a> {
     /// If an input or a file is not as it should be, or an operation fails.
     pub(crate) fn of(
         sources: &'a [Source],
-        slots: &'a [Slot],
+        inputs: &'a [StageInput],
         demand: &'a Demand,
-        inputs: &mut Inputs,
+        blocks: &mut InputBlocks,
     ) -> Result<Supply<'a>, SourceError> {
-        Supply::empty(sources, slots, demand)
-            .filled(|supply, number, area| supply.computed(&sources[number], area, inputs))
+        Supply::empty(sources, inputs, demand)
+            .filled(|supply, number, area| supply.computed(&sources[number], area, blocks))
     }
 
     /// Takes what is wanted of held arrays, and computes nothing else: the [parts](Supply::part) do.
@@ -119,15 +119,15 @@ impl<'a> Supply<'a> {
     /// If an input is not as it should be.
     pub(crate) fn held(
         sources: &'a [Source],
-        slots: &'a [Slot],
+        inputs: &'a [StageInput],
         demand: &'a Demand,
-        inputs: &mut Inputs,
+        blocks: &mut InputBlocks,
     ) -> Result<Supply<'a>, SourceError> {
-        let mut supply = Supply::empty(sources, slots, demand);
+        let mut supply = Supply::empty(sources, inputs, demand);
         for (number, source) in sources.iter().enumerate() {
-            let SourceKind::Blocks { slot } = source.kind else { continue };
+            let SourceKind::Blocks { input } = source.kind else { continue };
             for area in demand.areas(number) {
-                let chunk = supply.joined_blocks(slot, area, inputs)?;
+                let chunk = supply.joined_blocks(input, area, blocks)?;
                 supply.chunks[number].push(chunk);
             }
         }
@@ -139,15 +139,15 @@ impl<'a> Supply<'a> {
     /// # Errors
     /// If it does not, or an operation fails.
     pub(crate) fn part<'b>(&'b self, demand: &'b Demand) -> Result<Supply<'b>, SourceError> {
-        let mut nothing = Inputs::default();
-        Supply::empty(self.sources, self.slots, demand).filled(|part, number, area| match &self.sources[number] {
+        let mut nothing = InputBlocks::default();
+        Supply::empty(self.sources, self.inputs, demand).filled(|part, number, area| match &self.sources[number] {
             Source { kind: SourceKind::Blocks { .. }, .. } => self.fetch(&Read::whole(number as u32), area),
             source => part.computed(source, area, &mut nothing),
         })
     }
 
-    fn empty(sources: &'a [Source], slots: &'a [Slot], demand: &'a Demand) -> Supply<'a> {
-        Supply { sources, slots, demand, chunks: vec![SmallVec::new(); sources.len()] }
+    fn empty(sources: &'a [Source], inputs: &'a [StageInput], demand: &'a Demand) -> Supply<'a> {
+        Supply { sources, inputs, demand, chunks: vec![SmallVec::new(); sources.len()] }
     }
 
     /// Has the wanted areas of all sources computed, in their order.
@@ -207,9 +207,9 @@ impl<'a> Supply<'a> {
         fused.operands.iter().map(operand).collect()
     }
 
-    fn computed(&self, source: &Source, area: &Area, inputs: &mut Inputs) -> Result<Chunk, SourceError> {
+    fn computed(&self, source: &Source, area: &Area, blocks: &mut InputBlocks) -> Result<Chunk, SourceError> {
         match &source.kind {
-            SourceKind::Blocks { slot } => self.joined_blocks(*slot, area, inputs),
+            SourceKind::Blocks { input } => self.joined_blocks(*input, area, blocks),
             SourceKind::File { file, grid } => read(file, grid, source.dtype, area),
             SourceKind::Place { .. } | SourceKind::Random { .. } => generated(source, area),
             SourceKind::Fused(fused) => self.fused(fused, area),
@@ -271,9 +271,9 @@ impl<'a> Supply<'a> {
     }
 
     /// An area of a held array, from the pieces of all blocks in which it lies. It is copied only if these are several.
-    fn joined_blocks(&self, number: u32, area: &Area, inputs: &mut Inputs) -> Result<Chunk, SourceError> {
-        let slot = self.slots.get(number as usize).ok_or(KernelError::Program("an input does not exist"))?;
-        joined(slot.dtype, &slot.grid, area, |block, parts| inputs.piece(slot, (number, block), parts))
+    fn joined_blocks(&self, number: u32, area: &Area, blocks: &mut InputBlocks) -> Result<Chunk, SourceError> {
+        let input = self.inputs.get(number as usize).ok_or(KernelError::Program("an input does not exist"))?;
+        joined(input.dtype, &input.grid, area, |block, parts| blocks.piece(input, (number, block), parts))
     }
 }
 

@@ -5,35 +5,35 @@ use starling_kernels::copy::Target;
 use super::places::{Origin, Places, among, behind, joined};
 use crate::axis_map::{AxisMap, AxisRun};
 use crate::grid::Cuts;
-use crate::test_rng::Dice;
+use crate::test_rng::TestRng;
 use crate::view::{Steps, View};
 
 /// Blocks of all kinds, some of them empty.
-fn cuts(dice: &mut Dice, len: usize) -> Cuts {
-    if dice.one_in(2) {
-        return Cuts::regular(len, dice.below(len + 2));
+fn cuts(rng: &mut TestRng, len: usize) -> Cuts {
+    if rng.one_in(2) {
+        return Cuts::regular(len, rng.below(len + 2));
     }
-    let mut starts: Vec<usize> = (0..dice.below(4)).map(|_| dice.below(len + 1)).collect();
+    let mut starts: Vec<usize> = (0..rng.below(4)).map(|_| rng.below(len + 1)).collect();
     starts.extend([0, len]);
     starts.sort_unstable();
     Cuts::Irregular(starts.into())
 }
 
 /// Some runs of places below `len`, up to the ends of the axis.
-fn places(dice: &mut Dice, len: usize) -> Places {
-    let runs = (0..dice.below(4)).map(|_| run(dice, len)).collect::<Vec<_>>();
+fn places(rng: &mut TestRng, len: usize) -> Places {
+    let runs = (0..rng.below(4)).map(|_| run(rng, len)).collect::<Vec<_>>();
     Places::of_runs(runs)
 }
 
-fn run(dice: &mut Dice, len: usize) -> Steps {
-    let start = dice.below(len);
-    let step = dice.below(7) as isize - 3;
+fn run(rng: &mut TestRng, len: usize) -> Steps {
+    let start = rng.below(len);
+    let step = rng.below(7) as isize - 3;
     let room = match step {
         0 => 3,
         step if step > 0 => (len - 1 - start) / step as usize + 1,
         step => start / step.unsigned_abs() + 1,
     };
-    Steps { start, step, len: dice.below(room + 1) }
+    Steps { start, step, len: rng.below(room + 1) }
 }
 
 fn listed(places: &Places) -> Vec<usize> {
@@ -49,9 +49,9 @@ fn positions(target: &Target, len: usize) -> Vec<usize> {
 
 #[test]
 fn runs_have_the_places_of_which_they_were_made() {
-    let mut dice = Dice::new(1);
+    let mut rng = TestRng::new(1);
     for _ in 0..500 {
-        let runs: Vec<Steps> = (0..dice.below(5)).map(|_| run(&mut dice, 9)).collect();
+        let runs: Vec<Steps> = (0..rng.below(5)).map(|_| run(&mut rng, 9)).collect();
         let places = Places::of_runs(runs.clone());
         let expected = runs.iter().flat_map(|run| {
             (0..run.len).map(|number| run.start.checked_add_signed(number as isize * run.step).unwrap())
@@ -66,10 +66,10 @@ fn runs_have_the_places_of_which_they_were_made() {
 
 #[test]
 fn each_wanted_place_lies_in_one_part() {
-    let mut dice = Dice::new(2);
+    let mut rng = TestRng::new(2);
     for _ in 0..1000 {
-        let len = dice.below(12) + 1;
-        let (cuts, wanted) = (cuts(&mut dice, len), places(&mut dice, len));
+        let len = rng.below(12) + 1;
+        let (cuts, wanted) = (cuts(&mut rng, len), places(&mut rng, len));
         let mut found = vec![usize::MAX; wanted.len()];
         let parts = wanted.parts(&cuts);
         for part in &parts {
@@ -86,13 +86,13 @@ fn each_wanted_place_lies_in_one_part() {
 
 #[test]
 fn origins_are_found_through_runs_and_lists() {
-    let mut dice = Dice::new(3);
+    let mut rng = TestRng::new(3);
     for _ in 0..1000 {
-        let behind = dice.below(8) + 1;
-        let runs: Vec<AxisRun> = (0..dice.below(4) + 1)
+        let behind = rng.below(8) + 1;
+        let runs: Vec<AxisRun> = (0..rng.below(4) + 1)
             .map(|_| {
-                let Steps { start, step, len } = run(&mut dice, behind);
-                if dice.one_in(4) { AxisRun { len, from: None } } else { AxisRun { len, from: Some((start, step)) } }
+                let Steps { start, step, len } = run(&mut rng, behind);
+                if rng.one_in(4) { AxisRun { len, from: None } } else { AxisRun { len, from: Some((start, step)) } }
             })
             .collect();
         let expected: Vec<Option<usize>> = runs
@@ -107,7 +107,7 @@ fn origins_are_found_through_runs_and_lists() {
         if expected.is_empty() {
             continue;
         }
-        let wanted = places(&mut dice, expected.len());
+        let wanted = places(&mut rng, expected.len());
         let mut maps = vec![AxisMap::Runs(runs.into())];
         if let Some(list) = expected.iter().copied().collect::<Option<Vec<usize>>>() {
             maps.push(AxisMap::List(list.into()));
@@ -125,11 +125,11 @@ fn origins_are_found_through_runs_and_lists() {
 
 #[test]
 fn a_joined_area_has_the_places_of_both() {
-    let mut dice = Dice::new(4);
+    let mut rng = TestRng::new(4);
     let mut count = 0;
     for _ in 0..2000 {
-        let one = [Places::of_runs([run(&mut dice, 30)])].into_iter().collect();
-        let other = [Places::of_runs([run(&mut dice, 30)])].into_iter().collect();
+        let one = [Places::of_runs([run(&mut rng, 30)])].into_iter().collect();
+        let other = [Places::of_runs([run(&mut rng, 30)])].into_iter().collect();
         let Some(both) = joined(&one, &other) else { continue };
         for area in [&one, &other] {
             let positions = among(area, &both).unwrap();

@@ -8,7 +8,7 @@ use starling_runtime::executor::stop_if_cancelled;
 use super::Stage;
 use crate::grid::Span;
 use crate::source::places::{Area, area_of, lens, volume};
-use crate::source::{Demand, Inputs, Read, SourceError, SourceKind, Supply};
+use crate::source::{Demand, InputBlocks, Read, SourceError, SourceKind, Supply};
 
 /// The size of a band's result in bytes. It is small in tests, so that their blocks have bands, too.
 const BAND_BYTES: usize = if cfg!(test) { 64 } else { 2 << 20 };
@@ -84,9 +84,9 @@ impl Stage {
         block: usize,
         demand: &Demand,
         bands: &[Band],
-        inputs: &mut Inputs,
+        blocks: &mut InputBlocks,
     ) -> Result<Chunk, SourceError> {
-        let held = Supply::held(&self.sources, &self.slots, demand, inputs)?;
+        let held = Supply::held(&self.sources, &self.inputs, demand, blocks)?;
         let piece = |band: &Band| {
             stop_if_cancelled();
             let chunk = held.part(&band.demand)?.fetch(root, &band.area)?;

@@ -13,12 +13,12 @@ use starling_kernels::{KernelError, Op, Program, ProgramBuilder, Reduction, Src}
 use super::closure::Closure;
 use super::share::{KEPT_COST, Roles, cost_of};
 use super::views::Views;
-use super::{End, Folding, Groups, Stage};
+use super::{Groups, ReductionSpec, Stage, StageOutput};
 use crate::grid::{Cuts, Grid};
 use crate::node::rechunk::only_in_other_blocks;
 use crate::node::{Node, NodeKind, id_of, inputs_of};
 use crate::source::places::Origin;
-use crate::source::{Fused, Read, Slot, Source, SourceKind};
+use crate::source::{Fused, Read, Source, SourceKind, StageInput};
 
 /// The largest number of blocks that one task folds.
 const FOLDED_BLOCKS_MAX: usize = 4096;
@@ -29,8 +29,8 @@ const FOLDED_INPUTS_MAX: usize = 256;
 /// A stage, and the nodes that it was made of.
 pub(crate) struct Draft<'a> {
     pub(crate) stage: Stage,
-    /// The nodes behind the stage's slots.
-    pub(crate) slots: Vec<&'a Arc<Node>>,
+    /// The nodes behind the stage's inputs.
+    pub(crate) inputs: Vec<&'a Arc<Node>>,
     /// The node that each source stands for.
     nodes: Vec<&'a Arc<Node>>,
 }
@@ -46,37 +46,37 @@ pub(crate) fn draft<'a>(
     folded_bytes: usize,
     roles: &Roles,
 ) -> Result<Draft<'a>, KernelError> {
-    let (slots, slot_nodes) = (Vec::new(), Vec::new());
+    let (inputs, input_nodes) = (Vec::new(), Vec::new());
     let (sources, nodes, reads) = (Vec::new(), Vec::new(), HashMap::new());
-    let mut builder = Builder { root, roles, views: Views::default(), sources, nodes, slots, slot_nodes, reads };
-    let (grid, end) = match &root.kind {
+    let mut builder = Builder { root, roles, views: Views::default(), sources, nodes, inputs, input_nodes, reads };
+    let (grid, output) = match &root.kind {
         NodeKind::Reduce { axes, .. } | NodeKind::Grouped { axes, .. } => {
-            builder.folding(root, axes, reductions, folded_bytes)?
+            builder.reduce_output(root, axes, reductions, folded_bytes)?
         }
         NodeKind::Blocks { inputs, function, name, overlap, trims } => {
             let reads = inputs.iter().map(|input| Ok((builder.read(input)?, input.grid.clone())));
             let inputs = reads.collect::<Result<_, KernelError>>()?;
             let (function, name, overlap) = (function.clone(), name.clone(), overlap.clone());
             let closure = Closure { inputs, function, name, overlap, trims: *trims, dtype: root.dtype };
-            (root.grid.clone(), End::Call(closure))
+            (root.grid.clone(), StageOutput::Call(closure))
         }
-        _ => (root.grid.clone(), End::Store { root: builder.read(root)? }),
+        _ => (root.grid.clone(), StageOutput::Store { root: builder.read(root)? }),
     };
-    let stage = Stage::new(builder.sources, builder.slots, grid, end);
-    Ok(Draft { stage, slots: builder.slot_nodes, nodes: builder.nodes })
+    let stage = Stage::new(builder.sources, builder.inputs, grid, output);
+    Ok(Draft { stage, inputs: builder.input_nodes, nodes: builder.nodes })
 }
 
 impl<'a> Draft<'a> {
-    /// An operation that the tasks together would compute so often again that it should be held instead. `room` is the
-    /// number of bytes that it may take in the memory of the cluster.
-    pub(crate) fn repeated(&self, room: usize) -> Option<&'a Arc<Node>> {
+    /// An operation that the tasks together would compute so often again that it should be held instead.
+    /// `cache_bytes` is the number of bytes that it may take in the memory of the cluster.
+    pub(crate) fn repeated(&self, cache_bytes: usize) -> Option<&'a Arc<Node>> {
         // Of two neighbours, one does not lie where an array meets itself, as on the diagonal of `x + x.T`.
         let count = self.stage.grid.count();
-        [count / 2, (count / 2 + 1).min(count - 1)].into_iter().find_map(|block| self.repeated_by(block, room))
+        [count / 2, (count / 2 + 1).min(count - 1)].into_iter().find_map(|block| self.repeated_by(block, cache_bytes))
     }
 
     /// The same, as far as the task of one block tells.
-    fn repeated_by(&self, block: usize, room: usize) -> Option<&'a Arc<Node>> {
+    fn repeated_by(&self, block: usize, cache_bytes: usize) -> Option<&'a Arc<Node>> {
         let grid = &self.stage.grid;
         let count = |shape: &[usize]| shape.iter().map(|len| *len as f64).product::<f64>();
         let own = count(&grid.spans(block).iter().map(|span| span.len).collect::<Vec<_>>());
@@ -94,7 +94,7 @@ impl<'a> Draft<'a> {
             let again = demand.volume(number) as f64 - part * count(&source.shape);
             wasted += again.max(0.0) * cost as f64;
             // Blocks that do not fit into memory go to disk.
-            let kept_cost = if node.nbytes() <= room { KEPT_COST } else { 16 * KEPT_COST };
+            let kept_cost = if node.nbytes() <= cache_bytes { KEPT_COST } else { 16 * KEPT_COST };
             if cost > 0 && again > 0.0 && wasted > own * kept_cost as f64 {
                 return Some(node);
             }
@@ -148,21 +148,21 @@ struct Builder<'a, 'r> {
     sources: Vec<Source>,
     /// The nodes of the sources.
     nodes: Vec<&'a Arc<Node>>,
-    slots: Vec<Slot>,
-    slot_nodes: Vec<&'a Arc<Node>>,
+    inputs: Vec<StageInput>,
+    input_nodes: Vec<&'a Arc<Node>>,
     /// The sources of the nodes that have one.
     reads: HashMap<usize, Read>,
 }
 
 impl<'a> Builder<'a, '_> {
     /// The grid over which a reduction runs, and the reduction.
-    fn folding(
+    fn reduce_output(
         &mut self,
         root: &'a Arc<Node>,
         axes: &[bool],
         reductions: &[Reduction],
         folded_bytes: usize,
-    ) -> Result<(Grid, End), KernelError> {
+    ) -> Result<(Grid, StageOutput), KernelError> {
         let [input, labels @ ..] = inputs_of(root) else {
             return Err(KernelError::Program("a reduction has no elements"));
         };
@@ -185,12 +185,13 @@ impl<'a> Builder<'a, '_> {
             axes: cuts.map(|((own, result), is_folded)| Cuts::clone(if *is_folded { own } else { result })).collect(),
         };
         let block_bytes = grid.largest().saturating_mul(input.dtype.nbytes()).max(1);
-        let most = if self.slots.is_empty() { FOLDED_BLOCKS_MAX } else { FOLDED_INPUTS_MAX };
+        let most = if self.inputs.is_empty() { FOLDED_BLOCKS_MAX } else { FOLDED_INPUTS_MAX };
         let run = (folded_bytes / block_bytes).clamp(1, most);
         let (dtype, reductions, axes) = (input.dtype, reductions.to_vec(), axes.to_vec());
-        let mut folding = Folding { fused, groups, dtype, reductions, axes, run, finishes: false, drops_axes: false };
-        folding.finishes = folding.reductions.len() == 1 && folding.runs(&grid) == 1;
-        Ok((grid, End::Reduce(Box::new(folding))))
+        let mut spec =
+            ReductionSpec { fused, groups, dtype, reductions, axes, run, finishes: false, drops_axes: false };
+        spec.finishes = spec.reductions.len() == 1 && spec.runs(&grid) == 1;
+        Ok((grid, StageOutput::Reduce(Box::new(spec))))
     }
 
     /// True if the node is held when the stage runs.
@@ -288,10 +289,10 @@ impl<'a> Builder<'a, '_> {
                 Work::Begin(node) if self.reads.contains_key(&id_of(node)) => {}
                 Work::Begin(node) => match &node.kind {
                     _ if self.is_held(node) => {
-                        let slot = self.slots.len() as u32;
-                        self.slots.push(Slot { dtype: node.dtype, grid: node.grid.clone(), is_split: false });
-                        self.slot_nodes.push(node);
-                        self.add(node, SourceKind::Blocks { slot });
+                        let input = self.inputs.len() as u32;
+                        self.inputs.push(StageInput { dtype: node.dtype, grid: node.grid.clone(), is_split: false });
+                        self.input_nodes.push(node);
+                        self.add(node, SourceKind::Blocks { input });
                     }
                     NodeKind::File(file) => {
                         self.add(node, SourceKind::File { file: Arc::clone(file), grid: node.grid.clone() });

@@ -32,7 +32,7 @@ pub(crate) struct Closure {
 }
 
 /// The failure of a task that `error` caused in `place`.
-pub(crate) fn located(error: impl Error, place: &str) -> FailureCause {
+pub(crate) fn locate_error(error: impl Error, place: &str) -> FailureCause {
     let mut sources = Vec::new();
     let mut source = error.source();
     while let Some(error) = source {
@@ -94,7 +94,7 @@ impl Closure {
         let chunks: Result<Vec<Chunk>, SourceError> =
             self.reads(grid, block).map(|(read, area)| supply.fetch(read, &area)).collect();
         let arguments = chunks.and_then(|chunks| Ok(self.arguments(chunks)?));
-        let (payload, blocks) = arguments.map_err(|error| located(error, &place))?;
+        let (payload, blocks) = arguments.map_err(|error| locate_error(error, &place))?;
         let task = Tasks::linked().get(self.function.kind).ok_or_else(|| FailureCause::Error {
             message: format!(
                 "{place}: the closure is not in the worker's binary: start the worker from the program that submits it"
@@ -105,12 +105,12 @@ impl Closure {
         let output = output.map_err(|cause| in_block(cause, &place))?;
         let AnyBlock(chunk) = output.encode().and_then(|output| output.decode()).map_err(|error| {
             let place = format!("{place} did not return a block: return a `Block`, such as `array.into()`");
-            located(error, &place)
+            locate_error(error, &place)
         })?;
         let expected: Dims = grid.spans(block).iter().map(|span| span.len).collect();
-        let chunk = self.trimmed(chunk, &expected, block).map_err(|error| located(error, &place))?;
+        let chunk = self.trimmed(chunk, &expected, block).map_err(|error| locate_error(error, &place))?;
         SourceError::unless_fits(&chunk, self.dtype, &expected, || "the closure's result".to_owned())
-            .map_err(|error| located(error, &place))?;
+            .map_err(|error| locate_error(error, &place))?;
         Ok(chunk)
     }
 

@@ -11,11 +11,11 @@ use starling_runtime::executor::stop_if_cancelled;
 use starling_runtime::parts::Parts;
 use starling_runtime::value::Value;
 
-use super::closure::located;
-use super::{End, Folding, Stage, number_of, position_of};
+use super::closure::locate_error;
+use super::{ReductionSpec, Stage, StageOutput, number_of, position_of};
 use crate::block::AnyBlock;
 use crate::source::places::{Area, area_of, lens};
-use crate::source::{BlockKey, Inputs, SourceError, Supply, piece_of};
+use crate::source::{BlockKey, InputBlocks, SourceError, Supply, piece_of};
 
 /// Partial results of several reductions, which other tasks merge.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -46,7 +46,7 @@ impl Partials {
 ///
 /// # Errors
 /// If they do not fit each other.
-pub(crate) fn merged(reduction: Reduction, mut partials: Vec<Partial>) -> Result<Partial, KernelError> {
+pub(crate) fn merge_partials(reduction: Reduction, mut partials: Vec<Partial>) -> Result<Partial, KernelError> {
     if partials.len() > 1 {
         return reduction.merge(&partials.iter().collect::<Vec<_>>());
     }
@@ -81,52 +81,58 @@ impl Stage {
         whole: Vec<Arc<AnyBlock>>,
         split: Vec<Arc<Parts>>,
     ) -> Result<Value, FailureCause> {
-        self.check().map_err(|error| located(error, "a task"))?;
-        let mut inputs = self.inputs(task, whole, split).map_err(|error| located(error, &self.text()))?;
+        self.check().map_err(|error| locate_error(error, "a task"))?;
+        let mut blocks = self.input_blocks(task, whole, split).map_err(|error| locate_error(error, &self.text()))?;
         let mut gathered = Vec::new();
         for block in self.blocks(task) {
             stop_if_cancelled();
             let place = || format!("block {:?} of {}", self.grid.position(block).as_slice(), self.text());
             let demand = self.demand(block);
-            if let End::Store { root } = &self.end
+            if let StageOutput::Store { root } = &self.output
                 && let Some(bands) = self.bands(root, block, &demand)
             {
-                let chunk = self.banded(root, block, &demand, &bands, &mut inputs);
-                return Ok(Value::live(AnyBlock(chunk.map_err(|error| located(error, &place()))?)));
+                let chunk = self.banded(root, block, &demand, &bands, &mut blocks);
+                return Ok(Value::live(AnyBlock(chunk.map_err(|error| locate_error(error, &place()))?)));
             }
-            let supply = Supply::of(&self.sources, &self.slots, &demand, &mut inputs);
-            let supply = supply.map_err(|error| located(error, &place()))?;
+            let supply = Supply::of(&self.sources, &self.inputs, &demand, &mut blocks);
+            let supply = supply.map_err(|error| locate_error(error, &place()))?;
             let area = area_of(&self.grid.spans(block));
-            match &self.end {
-                End::Store { root } => {
-                    let chunk = supply.fetch(root, &area).map_err(|error| located(error, &place()))?;
+            match &self.output {
+                StageOutput::Store { root } => {
+                    let chunk = supply.fetch(root, &area).map_err(|error| locate_error(error, &place()))?;
                     return Ok(Value::live(AnyBlock(released(chunk))));
                 }
-                End::Call(closure) => {
+                StageOutput::Call(closure) => {
                     return closure.call(&self.grid, block, &supply).map(|chunk| Value::live(AnyBlock(chunk)));
                 }
-                End::Reduce(folding) => {
+                StageOutput::Reduce(spec) => {
                     let spans = self.grid.spans(block);
                     let region =
                         Region { starts: spans.iter().map(|span| span.start).collect(), shape: self.grid.shape() };
-                    let partials = folding.folded(&supply, &area, &region);
-                    gathered.push(partials.map_err(|error| located(error, &place()))?);
+                    let partials = spec.folded(&supply, &area, &region);
+                    gathered.push(partials.map_err(|error| locate_error(error, &place()))?);
                     let chunks = gathered.iter().flatten().flat_map(|partial| &partial.0);
                     let nbytes: usize = chunks.map(Chunk::nbytes).sum();
                     if gathered.len() == GATHERED_MAX || gathered.len() > 1 && nbytes > GATHERED_BYTES {
-                        gathered = vec![folding.merged(gathered).map_err(|error| located(error, &self.text()))?];
+                        gathered =
+                            vec![spec.merge_gathered(gathered).map_err(|error| locate_error(error, &self.text()))?];
                     }
                 }
             }
         }
-        let End::Reduce(folding) = &self.end else {
-            return Err(located(KernelError::Program("a task has no block"), &self.text()));
+        let StageOutput::Reduce(spec) = &self.output else {
+            return Err(locate_error(KernelError::Program("a task has no block"), &self.text()));
         };
-        folding.ended(gathered).map_err(|error| located(error, &self.text()))
+        spec.ended(gathered).map_err(|error| locate_error(error, &self.text()))
     }
 
     /// The inputs with the names of their blocks.
-    fn inputs(&self, task: usize, whole: Vec<Arc<AnyBlock>>, split: Vec<Arc<Parts>>) -> Result<Inputs, SourceError> {
+    fn input_blocks(
+        &self,
+        task: usize,
+        whole: Vec<Arc<AnyBlock>>,
+        split: Vec<Arc<Parts>>,
+    ) -> Result<InputBlocks, SourceError> {
         let needs = self.needs(task);
         if needs.len() != whole.len() + split.len() {
             return Err(KernelError::Program("a task got another number of inputs than it needs").into());
@@ -138,7 +144,7 @@ impl Stage {
             Ok((*name, pieces, 0))
         });
         let split = pieces.collect::<Result<_, SourceError>>()?;
-        Ok(Inputs { whole: names.iter().copied().zip(whole).collect(), split })
+        Ok(InputBlocks { whole: names.iter().copied().zip(whole).collect(), split })
     }
 
     /// Cuts a held block into pieces, one part for each task from position `first` to `last` that needs some of it.
@@ -153,7 +159,7 @@ impl Stage {
         block: &AnyBlock,
     ) -> Result<Parts, SourceError> {
         self.check()?;
-        let slot = self.slots.get(key.0 as usize).ok_or(KernelError::Program("an input does not exist"))?;
+        let input = self.inputs.get(key.0 as usize).ok_or(KernelError::Program("an input does not exist"))?;
         let counts = self.counts();
         let sides: Dims = first.iter().zip(last).map(|(first, last)| (last + 1).saturating_sub(*first)).collect();
         let mut parts: Vec<(u32, Vec<Chunk>)> = Vec::new();
@@ -164,9 +170,9 @@ impl Stage {
             let task = number_of(&counts, &position);
             let mut pieces = Vec::new();
             for wanted in self.blocks(task) {
-                self.demand(wanted).pieces(&self.sources, &self.slots, |slot_number, number, parts| {
-                    if (slot_number, number) == key {
-                        pieces.push(piece_of(&block.0, slot, number, parts)?);
+                self.demand(wanted).pieces(&self.sources, &self.inputs, |input_number, number, parts| {
+                    if (input_number, number) == key {
+                        pieces.push(piece_of(&block.0, input, number, parts)?);
                     }
                     Ok::<(), SourceError>(())
                 })?;
@@ -186,7 +192,7 @@ impl Stage {
     }
 }
 
-impl Folding {
+impl ReductionSpec {
     /// The partial result of each reduction for an area of the elements, which lies at `region` in the whole array.
     fn folded(&self, supply: &Supply<'_>, area: &Area, region: &Region) -> Result<Vec<Partial>, SourceError> {
         let Some(groups) = &self.groups else {
@@ -205,17 +211,21 @@ impl Folding {
     }
 
     /// Merges the partial results of each reduction.
-    fn merged(&self, gathered: Vec<Vec<Partial>>) -> Result<Vec<Partial>, KernelError> {
+    fn merge_gathered(&self, gathered: Vec<Vec<Partial>>) -> Result<Vec<Partial>, KernelError> {
         let mut by_reduction: Vec<Vec<Partial>> = self.reductions.iter().map(|_| Vec::new()).collect();
         for partials in gathered {
             by_reduction.iter_mut().zip(partials).for_each(|(own, partial)| own.push(partial));
         }
-        self.reductions.iter().zip(by_reduction).map(|(reduction, partials)| merged(*reduction, partials)).collect()
+        self.reductions
+            .iter()
+            .zip(by_reduction)
+            .map(|(reduction, partials)| merge_partials(*reduction, partials))
+            .collect()
     }
 
     /// The output of a task.
     fn ended(&self, gathered: Vec<Vec<Partial>>) -> Result<Value, KernelError> {
-        let partials = self.merged(gathered)?;
+        let partials = self.merge_gathered(gathered)?;
         match (partials.as_slice(), self.reductions.first()) {
             ([partial], Some(reduction)) if self.finishes => {
                 let chunk = reduction.finish(self.dtype, partial)?;

@@ -1,24 +1,24 @@
 //! Tasks that need just the held blocks at their own places, as a chain of operations on elements does. With very many
 //! tasks, a client must not work out the needs of each before it submits the first one.
 
-use super::{End, Stage};
+use super::{Stage, StageOutput};
 use crate::grid::Cuts;
 use crate::source::{Read, SourceKind};
 
 impl Stage {
-    /// For each slot, true if every task needs those blocks of it that have the numbers of the task's own blocks, and no
+    /// For each input, true if every task needs those blocks of it that have the numbers of the task's own blocks, and no
     /// others.
-    pub(crate) fn slots_in_step(&self) -> Vec<bool> {
+    pub(crate) fn inputs_in_step(&self) -> Vec<bool> {
         // Nobody needs a block without elements.
         let is_full = |cuts: &Cuts| matches!(cuts, Cuts::Regular { len, .. } if *len > 0);
         let mut in_step = vec![self.grid.axes.iter().all(is_full); self.sources.len()];
-        match &self.end {
-            End::Store { root } => read_by(&mut in_step, root, true),
-            End::Reduce(folding) => {
-                folding.fused.operands.iter().for_each(|operand| read_by(&mut in_step, operand, true));
-                folding.groups.iter().for_each(|groups| read_by(&mut in_step, &groups.labels, false));
+        match &self.output {
+            StageOutput::Store { root } => read_by(&mut in_step, root, true),
+            StageOutput::Reduce(spec) => {
+                spec.fused.operands.iter().for_each(|operand| read_by(&mut in_step, operand, true));
+                spec.groups.iter().for_each(|groups| read_by(&mut in_step, &groups.labels, false));
             }
-            End::Call(closure) => {
+            StageOutput::Call(closure) => {
                 let is_extended = closure.overlap.iter().any(|overlap| *overlap > 0);
                 for (read, grid) in &closure.inputs {
                     read_by(&mut in_step, read, !is_extended && *grid == self.grid);
@@ -29,15 +29,15 @@ impl Stage {
             let keeps_places = matches!(source.kind, SourceKind::Fused(_)) && in_step[number];
             source.reads().iter().for_each(|read| read_by(&mut in_step, read, keeps_places));
         }
-        let mut slots = vec![false; self.slots.len()];
+        let mut inputs_in_step = vec![false; self.inputs.len()];
         for (source, is_in_step) in self.sources.iter().zip(in_step) {
-            if let SourceKind::Blocks { slot } = source.kind
-                && let Some(known) = self.slots.get(slot as usize)
+            if let SourceKind::Blocks { input } = source.kind
+                && let Some(known) = self.inputs.get(input as usize)
             {
-                slots[slot as usize] = is_in_step && !known.is_split && known.grid == self.grid;
+                inputs_in_step[input as usize] = is_in_step && !known.is_split && known.grid == self.grid;
             }
         }
-        slots
+        inputs_in_step
     }
 }
 

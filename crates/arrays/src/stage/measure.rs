@@ -6,7 +6,7 @@ use std::convert::Infallible;
 
 use starling_kernels::DType;
 
-use super::{End, Stage};
+use super::{Stage, StageOutput};
 use crate::grid::Spans;
 use crate::source::{BlockKey, SourceKind};
 
@@ -28,11 +28,11 @@ pub(crate) struct TaskBytes {
 
 /// The part of a held block that a task needs, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Taken {
+pub(crate) struct BlockUsage {
     /// The size of the block.
-    pub(crate) whole: usize,
+    pub(crate) block_bytes: usize,
     /// The size of the pieces that the task needs.
-    pub(crate) wanted: usize,
+    pub(crate) needed_bytes: usize,
 }
 
 /// The size of a box in bytes.
@@ -44,42 +44,43 @@ impl Stage {
     /// Some tasks, evenly spread over all.
     pub(crate) fn sample(&self) -> Vec<usize> {
         let tasks = self.tasks();
-        let run = if let End::Reduce(folding) = &self.end { folding.run } else { 1 };
+        let run = if let StageOutput::Reduce(spec) = &self.output { spec.run } else { 1 };
         let count = (SAMPLED_BLOCKS / run.max(1)).max(4).min(tasks);
         (0..count).map(|number| (number as u128 * tasks as u128 / count as u128) as usize).collect()
     }
 
     /// The held blocks that a task needs.
-    pub(crate) fn taken(&self, task: usize) -> BTreeMap<BlockKey, Taken> {
-        let mut taken: BTreeMap<BlockKey, Taken> = BTreeMap::new();
-        for block in self.blocks(task).into_iter().filter(|_| !self.slots.is_empty()) {
-            let Ok(()) = self.demand(block).pieces(&self.sources, &self.slots, |number, block, parts| {
-                if let Some(slot) = self.slots.get(number as usize) {
+    pub(crate) fn block_usage(&self, task: usize) -> BTreeMap<BlockKey, BlockUsage> {
+        let mut usage: BTreeMap<BlockKey, BlockUsage> = BTreeMap::new();
+        for block in self.blocks(task).into_iter().filter(|_| !self.inputs.is_empty()) {
+            let Ok(()) = self.demand(block).pieces(&self.sources, &self.inputs, |number, block, parts| {
+                if let Some(input) = self.inputs.get(number as usize) {
                     let elements: usize = parts.iter().map(|part| part.from.len()).product();
-                    let entry = taken.entry((number, block)).or_default();
-                    entry.whole = size_of(slot.dtype, &slot.grid.spans(block));
-                    entry.wanted += elements * slot.dtype.nbytes();
+                    let entry = usage.entry((number, block)).or_default();
+                    entry.block_bytes = size_of(input.dtype, &input.grid.spans(block));
+                    entry.needed_bytes += elements * input.dtype.nbytes();
                 }
                 Ok::<(), Infallible>(())
             });
         }
-        taken
+        usage
     }
 
     /// The bytes of a task, whose result has elements of this type.
     pub(crate) fn task_bytes(&self, task: usize, dtype: DType) -> TaskBytes {
-        let inputs = self.taken(task).into_iter();
-        let inputs: Vec<usize> =
-            inputs.map(|((slot, _), taken)| if self.is_split(slot) { taken.wanted } else { taken.whole }).collect();
-        let taken: usize = inputs.iter().sum();
+        let inputs = self.block_usage(task).into_iter();
+        let inputs: Vec<usize> = inputs
+            .map(|((input, _), usage)| if self.is_split(input) { usage.needed_bytes } else { usage.block_bytes })
+            .collect();
+        let input_bytes: usize = inputs.iter().sum();
         let mut bytes =
-            TaskBytes { moved: taken - inputs.iter().max().copied().unwrap_or_default(), ..TaskBytes::default() };
+            TaskBytes { moved: input_bytes - inputs.iter().max().copied().unwrap_or_default(), ..TaskBytes::default() };
         let mut largest = 0;
         for block in self.blocks(task) {
             let demand = self.demand(block);
             // Elements that are folded by group are first computed as a whole, and then sorted by group.
-            let mut computed = match &self.end {
-                End::Reduce(folding) if folding.groups.is_some() => 2 * size_of(folding.dtype, &self.grid.spans(block)),
+            let mut computed = match &self.output {
+                StageOutput::Reduce(spec) if spec.groups.is_some() => 2 * size_of(spec.dtype, &self.grid.spans(block)),
                 _ => 0,
             };
             for (number, source) in self.sources.iter().enumerate() {
@@ -97,17 +98,17 @@ impl Stage {
             largest = largest.max(computed);
             bytes.kept = size_of(dtype, &self.result_spans(block));
         }
-        let has_result_apart = !matches!(self.end, End::Store { .. });
-        bytes.memory = taken + largest + if has_result_apart { bytes.kept } else { 0 };
+        let has_result_apart = !matches!(self.output, StageOutput::Store { .. });
+        bytes.memory = input_bytes + largest + if has_result_apart { bytes.kept } else { 0 };
         bytes
     }
 
     /// The places of a block, or of the result to which it is folded.
     fn result_spans(&self, block: usize) -> Spans {
         let mut spans = self.grid.spans(block);
-        if let End::Reduce(folding) = &self.end {
-            let folded = spans.iter_mut().zip(&folding.axes).filter(|(_, is_folded)| **is_folded);
-            let len = folding.groups.as_ref().map_or(1, |groups| groups.count);
+        if let StageOutput::Reduce(spec) = &self.output {
+            let folded = spans.iter_mut().zip(&spec.axes).filter(|(_, is_folded)| **is_folded);
+            let len = spec.groups.as_ref().map_or(1, |groups| groups.count);
             folded.for_each(|(span, _)| span.len = len);
         }
         spans

@@ -1,4 +1,4 @@
-//! A stage: the part of a plan that one kind of task computes, block by block. It consists of sources, and of an end
+//! A stage: the part of a plan that one kind of task computes, block by block. It consists of sources, and of an output
 //! that says what becomes of them.
 //!
 //! The client and the workers hold the same [`Stage`]. A task is named by its number alone. Both sides derive from it
@@ -26,25 +26,25 @@ use smallvec::{SmallVec, smallvec};
 use starling_kernels::{DType, Dims, KernelError, Reduction};
 
 pub(crate) use self::build::{Draft, draft};
-pub(crate) use self::closure::{Closure, located};
-pub(crate) use self::compute::{Partials, merged, without_axes};
+pub(crate) use self::closure::{Closure, locate_error};
+pub(crate) use self::compute::{Partials, merge_partials, without_axes};
 pub(crate) use self::measure::TaskBytes;
-pub(crate) use self::share::{Roles, ordered};
+pub(crate) use self::share::{Roles, order_nodes};
 
 use crate::grid::Grid;
 use crate::source::places::{Area, area_of};
-use crate::source::{BlockKey, Demand, Fused, Read, Slot, Source, check, is_valid};
+use crate::source::{BlockKey, Demand, Fused, Read, Source, StageInput, check, is_valid};
 
 /// A part of a plan, in the form in which workers get it.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Stage {
     /// The arrays that tasks compute for themselves. Each reads only those before it.
     pub(crate) sources: Vec<Source>,
-    /// The held arrays.
-    pub(crate) slots: Vec<Slot>,
-    /// The blocks over which the end runs. They are those of the result, unless the end reduces.
+    /// The held arrays of which tasks get blocks.
+    pub(crate) inputs: Vec<StageInput>,
+    /// The blocks that tasks compute. They are those of the result, unless the output is a reduction.
     pub(crate) grid: Grid,
-    pub(crate) end: End,
+    pub(crate) output: StageOutput,
     /// If blocks are split: along each axis of [`counts`](Stage::counts), the largest number of neighbouring tasks that
     /// need pieces of the same block.
     pub(crate) sides: Dims,
@@ -55,18 +55,18 @@ pub(crate) struct Stage {
 
 /// The use that a stage makes of its sources.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) enum End {
+pub(crate) enum StageOutput {
     /// The elements are the result.
     Store { root: Read },
     /// The elements are folded along some axes.
-    Reduce(Box<Folding>),
+    Reduce(Box<ReductionSpec>),
     /// A closure gets the elements.
     Call(Closure),
 }
 
 /// Reductions of the same elements along the same axes.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Folding {
+pub(crate) struct ReductionSpec {
     /// The elements. There is one output for each reduction, or a single one if there are groups.
     pub(crate) fused: Fused,
     /// The groups into which the elements are folded, if these are several for each place of the other axes.
@@ -124,7 +124,7 @@ pub(crate) fn number_of(counts: &[usize], position: &[usize]) -> usize {
     counts.iter().zip(position).fold(0, |number, (count, at)| number * count + at)
 }
 
-impl Folding {
+impl ReductionSpec {
     /// The number of blocks along the folded axes; 1 for the others.
     fn inner(&self, grid: &Grid) -> Dims {
         grid.counts().iter().zip(&self.axes).map(|(count, is_folded)| if *is_folded { *count } else { 1 }).collect()
@@ -137,18 +137,18 @@ impl Folding {
 }
 
 impl Stage {
-    pub(crate) fn new(sources: Vec<Source>, slots: Vec<Slot>, grid: Grid, end: End) -> Stage {
-        Stage { sources, slots, grid, end, sides: Dims::new(), checked: OnceLock::new() }
+    pub(crate) fn new(sources: Vec<Source>, inputs: Vec<StageInput>, grid: Grid, output: StageOutput) -> Stage {
+        Stage { sources, inputs, grid, output, sides: Dims::new(), checked: OnceLock::new() }
     }
 
     /// The number of tasks along each axis. Tasks are numbered in the order of these, the last axis fastest. With
     /// several tasks for a block of the result, the last axis counts these.
     pub(crate) fn counts(&self) -> Dims {
         let mut counts = self.grid.counts();
-        if let End::Reduce(folding) = &self.end {
-            let folded = counts.iter_mut().zip(&folding.axes).filter(|(_, is_folded)| **is_folded);
+        if let StageOutput::Reduce(spec) = &self.output {
+            let folded = counts.iter_mut().zip(&spec.axes).filter(|(_, is_folded)| **is_folded);
             folded.for_each(|(count, _)| *count = 1);
-            counts.push(folding.runs(&self.grid));
+            counts.push(spec.runs(&self.grid));
         }
         counts
     }
@@ -160,32 +160,32 @@ impl Stage {
 
     /// The numbers of the blocks that a task computes, in their order.
     pub(crate) fn blocks(&self, task: usize) -> SmallVec<[usize; 1]> {
-        let End::Reduce(folding) = &self.end else { return smallvec![task] };
-        let runs = folding.runs(&self.grid);
+        let StageOutput::Reduce(spec) = &self.output else { return smallvec![task] };
+        let runs = spec.runs(&self.grid);
         let (result, run) = (task / runs, task % runs);
         let counts = self.grid.counts();
-        let inner = folding.inner(&self.grid);
+        let inner = spec.inner(&self.grid);
         let outer: Dims = counts.iter().zip(&inner).map(|(count, inner)| count / inner).collect();
         let first = position_of(&outer, result);
-        let end = inner.iter().product::<usize>().min((run + 1).saturating_mul(folding.run));
+        let end = inner.iter().product::<usize>().min((run + 1).saturating_mul(spec.run));
         let block = |number: usize| {
             let along = position_of(&inner, number);
             let position: Dims = first.iter().zip(&along).map(|(first, along)| first + along).collect();
             self.grid.number(&position)
         };
-        (run * folding.run..end).map(block).collect()
+        (run * spec.run..end).map(block).collect()
     }
 
-    /// The references that the end reads for one block, with the area of each.
+    /// The references that the output reads for one block, with the area of each.
     fn reads(&self, block: usize) -> SmallVec<[(&Read, Area); 2]> {
         let area = area_of(&self.grid.spans(block));
-        match &self.end {
-            End::Store { root } => smallvec![(root, area)],
-            End::Reduce(folding) => {
-                let labels = folding.groups.iter().map(|groups| (&groups.labels, groups.area(&area)));
-                folding.fused.operands.iter().map(|operand| (operand, area.clone())).chain(labels).collect()
+        match &self.output {
+            StageOutput::Store { root } => smallvec![(root, area)],
+            StageOutput::Reduce(spec) => {
+                let labels = spec.groups.iter().map(|groups| (&groups.labels, groups.area(&area)));
+                spec.fused.operands.iter().map(|operand| (operand, area.clone())).chain(labels).collect()
             }
-            End::Call(closure) => closure.reads(&self.grid, block).collect(),
+            StageOutput::Call(closure) => closure.reads(&self.grid, block).collect(),
         }
     }
 
@@ -198,23 +198,23 @@ impl Stage {
     /// which it gets pieces.
     pub(crate) fn needs(&self, task: usize) -> Vec<BlockKey> {
         let mut needs = Vec::new();
-        if self.slots.is_empty() {
+        if self.inputs.is_empty() {
             return needs;
         }
         for block in self.blocks(task) {
-            let Ok(()) = self.demand(block).pieces(&self.sources, &self.slots, |slot, block, _| {
-                needs.push((slot, block));
+            let Ok(()) = self.demand(block).pieces(&self.sources, &self.inputs, |input, block, _| {
+                needs.push((input, block));
                 Ok::<(), Infallible>(())
             });
         }
-        needs.sort_unstable_by_key(|(slot, block)| (self.is_split(*slot), *slot, *block));
+        needs.sort_unstable_by_key(|(input, block)| (self.is_split(*input), *input, *block));
         needs.dedup();
         needs
     }
 
     /// True if tasks get pieces of this held array's blocks.
-    pub(crate) fn is_split(&self, slot: u32) -> bool {
-        self.slots.get(slot as usize).is_some_and(|slot| slot.is_split)
+    pub(crate) fn is_split(&self, input: u32) -> bool {
+        self.inputs.get(input as usize).is_some_and(|input| input.is_split)
     }
 
     /// The number of parts into which blocks are split.
@@ -237,20 +237,20 @@ impl Stage {
         if self.checked.get().is_some() {
             return Ok(());
         }
-        check(&self.sources, &self.slots)?;
+        check(&self.sources, &self.inputs)?;
         let shape = self.grid.shape();
         let is_right = is_valid(&self.grid, &shape)
-            && match &self.end {
-                End::Store { root } => root.shape_in(&self.sources)? == shape.as_slice(),
-                End::Reduce(folding) => {
-                    folding.fused.check(&self.sources, &shape)?;
-                    let fits = folding.groups.as_ref().map(|groups| groups.check(&self.sources, &shape, &folding.axes));
-                    folding.axes.len() == shape.len()
-                        && folding.run > 0
-                        && !folding.reductions.is_empty()
+            && match &self.output {
+                StageOutput::Store { root } => root.shape_in(&self.sources)? == shape.as_slice(),
+                StageOutput::Reduce(spec) => {
+                    spec.fused.check(&self.sources, &shape)?;
+                    let fits = spec.groups.as_ref().map(|groups| groups.check(&self.sources, &shape, &spec.axes));
+                    spec.axes.len() == shape.len()
+                        && spec.run > 0
+                        && !spec.reductions.is_empty()
                         && fits.unwrap_or(Ok(true))?
                 }
-                End::Call(closure) => closure.check(&self.sources)?,
+                StageOutput::Call(closure) => closure.check(&self.sources)?,
             };
         if !is_right {
             return Err(KernelError::Program("its end does not fit its sources"));

@@ -1,7 +1,7 @@
 //! Blocks that need no task, since a held block is the same. Arrays that are put together, or cut apart, between their
 //! blocks have such blocks.
 
-use super::{End, Stage};
+use super::{Stage, StageOutput};
 use crate::grid::Span;
 use crate::source::SourceKind;
 use crate::source::places::{Places, area_of, behind};
@@ -9,7 +9,7 @@ use crate::source::places::{Places, area_of, behind};
 impl Stage {
     /// True if the output of a task would be its only input as it is.
     pub(crate) fn passes_on(&self, task: usize) -> bool {
-        let End::Store { root } = &self.end else { return false };
+        let StageOutput::Store { root } = &self.output else { return false };
         let (mut read, mut area) = (root, area_of(&self.grid.spans(task)));
         loop {
             if let Some(view) = &read.view {
@@ -21,9 +21,11 @@ impl Stage {
                 area = behind(view, &area);
             }
             match self.sources.get(read.source as usize).map(|source| &source.kind) {
-                Some(SourceKind::Blocks { slot }) => {
-                    let Some(slot) = self.slots.get(*slot as usize).filter(|slot| !slot.is_split) else { return false };
-                    return area.iter().zip(&slot.grid.axes).all(|(places, cuts)| {
+                Some(SourceKind::Blocks { input }) => {
+                    let Some(input) = self.inputs.get(*input as usize).filter(|input| !input.is_split) else {
+                        return false;
+                    };
+                    return area.iter().zip(&input.grid.axes).all(|(places, cuts)| {
                         let parts = places.parts(cuts);
                         let [part] = parts.as_slice() else { return false };
                         part.from == Places::of_span(Span { start: 0, ..cuts.span(part.block) })

@@ -62,7 +62,7 @@ pub(crate) fn cost_of(op: Op) -> usize {
 
 /// The nodes of which some others are made, and these, each behind its inputs. Nodes for which `is_held` is true have
 /// no inputs here.
-pub(crate) fn ordered<'a>(roots: &[&'a Arc<Node>], is_held: &dyn Fn(&Arc<Node>) -> bool) -> Vec<&'a Arc<Node>> {
+pub(crate) fn order_nodes<'a>(roots: &[&'a Arc<Node>], is_held: &dyn Fn(&Arc<Node>) -> bool) -> Vec<&'a Arc<Node>> {
     let mut ordered = Vec::new();
     let mut seen = HashSet::new();
     let inputs = |node: &'a Arc<Node>| {
@@ -97,9 +97,9 @@ struct Price {
 
 impl Roles {
     /// Decides for all nodes behind `roots`, whose blocks are wanted. `is_held` says which ones the cluster has
-    /// already, and `room` is the number of bytes that operations may take in its memory.
-    pub(crate) fn of(roots: &[&Arc<Node>], is_held: &dyn Fn(&Arc<Node>) -> bool, room: usize) -> Roles {
-        let order = ordered(roots, is_held);
+    /// already, and `cache_bytes` is the number of bytes that operations may take in its memory.
+    pub(crate) fn of(roots: &[&Arc<Node>], is_held: &dyn Fn(&Arc<Node>) -> bool, cache_bytes: usize) -> Roles {
+        let order = order_nodes(roots, is_held);
         let places: HashMap<usize, usize> = order.iter().enumerate().map(|(at, node)| (id_of(node), at)).collect();
         let mut sharing = Sharing {
             roles: Roles::default(),
@@ -108,7 +108,7 @@ impl Roles {
             views: Views::default(),
             results: 0,
             folds: HashMap::new(),
-            room,
+            cache_bytes,
         };
         for root in roots {
             sharing.roles.keep(root);
@@ -160,7 +160,7 @@ struct Sharing {
     results: u32,
     /// The results of reductions, by inputs and axes: one pass over the elements serves them all.
     folds: HashMap<(Vec<usize>, Vec<bool>), u32>,
-    room: usize,
+    cache_bytes: usize,
 }
 
 impl Sharing {
@@ -256,8 +256,8 @@ impl Sharing {
     /// Decides if an operation is held, or computed once in each task.
     fn share(&mut self, node: &Arc<Node>, uses: &Uses, price: Price) {
         let stages = stages_of(uses);
-        if stages.len() > 1 && price.cost > KEPT_COST && node.nbytes() <= self.room {
-            self.room -= node.nbytes();
+        if stages.len() > 1 && price.cost > KEPT_COST && node.nbytes() <= self.cache_bytes {
+            self.cache_bytes -= node.nbytes();
             self.roles.keep(node);
             return;
         }

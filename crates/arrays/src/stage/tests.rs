@@ -5,15 +5,14 @@ use std::sync::Arc;
 use starling_kernels::reduce::Fold;
 use starling_kernels::{DType, Op, Reduction};
 
-use super::End;
+use super::StageOutput;
 use crate::grid::{Cuts, Grid};
 use crate::node::{Node, NodeKind};
-use crate::run::{Plan, Step, Surroundings, plan};
+use crate::run::{Plan, PlanConfig, Step, plan};
 use crate::source::SourceKind;
 use crate::view::View;
 
-const SURROUNDINGS: Surroundings =
-    Surroundings { workers: 1, saved_bytes: 0, folded_bytes: 32 << 20, room: usize::MAX };
+const CONFIG: PlanConfig = PlanConfig { workers: 1, saved_bytes: 0, folded_bytes: 32 << 20, cache_bytes: usize::MAX };
 
 fn node(grid: Grid, kind: NodeKind) -> Arc<Node> {
     Arc::new(Node { dtype: DType::Float64, grid, kind })
@@ -39,8 +38,8 @@ fn mean(input: &Arc<Node>) -> Arc<Node> {
     node(grid, NodeKind::Reduce { input, reduction, axes: vec![true, false] })
 }
 
-fn planned(root: &Arc<Node>, room: usize) -> Plan<'_> {
-    plan(&[root], &|_| None, Surroundings { room, ..SURROUNDINGS }).unwrap()
+fn planned(root: &Arc<Node>, cache_bytes: usize) -> Plan<'_> {
+    plan(&[root], &|_| None, PlanConfig { cache_bytes, ..CONFIG }).unwrap()
 }
 
 /// The operations of all stages of a plan.
@@ -105,7 +104,7 @@ fn a_block_is_computed_in_bands_if_its_operations_need_results_of_others() {
     }
     let plan = planned(&root, usize::MAX);
     let [Step::Stage { stage, .. }] = plan.steps.as_slice() else { panic!("there are several steps") };
-    let End::Store { root } = &stage.end else { panic!("the elements are no result") };
+    let StageOutput::Store { root } = &stage.output else { panic!("the elements are no result") };
     assert!(stage.bands(root, 0, &stage.demand(0)).is_some());
 }
 

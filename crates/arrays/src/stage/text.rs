@@ -6,7 +6,7 @@ use std::fmt::Write;
 use starling_files::plain::shown_url;
 use starling_kernels::{Instr, Op, Program, Reduction, Src};
 
-use super::{End, Stage};
+use super::{Stage, StageOutput};
 use crate::source::{Fused, Read, SourceKind};
 
 /// The number of operations that are shown. The last ones say most about the result.
@@ -54,19 +54,19 @@ impl Stage {
             };
             text.names.push(name);
         }
-        let end = match &self.end {
+        let end = match &self.output {
             // The last operation is shown, and is the result.
-            End::Store { root } if text.operations.is_empty() => text.name(root).to_owned(),
-            End::Store { .. } => String::new(),
-            End::Reduce(folding) => {
-                let mut end = folded(&text.results(&folding.fused), &folding.reductions, &folding.axes);
-                if let Some(groups) = &folding.groups {
+            StageOutput::Store { root } if text.operations.is_empty() => text.name(root).to_owned(),
+            StageOutput::Store { .. } => String::new(),
+            StageOutput::Reduce(spec) => {
+                let mut end = folded(&text.results(&spec.fused), &spec.reductions, &spec.axes);
+                if let Some(groups) = &spec.groups {
                     // Writing to a text cannot fail.
                     let _ = write!(end, " in {} groups", groups.count);
                 }
                 end
             }
-            End::Call(closure) => {
+            StageOutput::Call(closure) => {
                 let inputs: Vec<&str> = closure.inputs.iter().map(|(read, _)| text.name(read)).collect();
                 format!("{}({})", closure.name, inputs.join(", "))
             }

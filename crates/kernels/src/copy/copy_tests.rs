@@ -3,9 +3,9 @@ use std::sync::Arc;
 use super::*;
 
 /// Seeded random numbers for tests.
-pub(crate) struct Dice(pub(crate) u64);
+pub(crate) struct TestRng(pub(crate) u64);
 
-impl Dice {
+impl TestRng {
     /// A number from 0 to below `end`.
     pub(crate) fn below(&mut self, end: usize) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -15,9 +15,9 @@ impl Dice {
     /// An element out of few, so that equal ones are frequent. Inexact types have NaN and zeros of both signs.
     fn element(&mut self, dtype: DType) -> Scalar {
         let special = [f64::NAN, -0.0, f64::INFINITY, f64::NEG_INFINITY];
-        let number = |dice: &mut Dice| match dice.below(12) {
+        let number = |rng: &mut TestRng| match rng.below(12) {
             at if at < special.len() && dtype.is_inexact() => special[at],
-            _ => dice.below(9) as f64 - 4.0,
+            _ => rng.below(9) as f64 - 4.0,
         };
         let (re, im) = (number(self), number(self));
         match dtype.kind() {
@@ -83,9 +83,9 @@ pub(crate) fn scalars(chunk: &Chunk) -> Vec<Scalar> {
 
 #[test]
 fn views_of_every_type_become_contiguous() {
-    let mut dice = Dice(1);
+    let mut rng = TestRng(1);
     for round in 0..400 {
-        let view = dice.view(DType::ALL[round % DType::ALL.len()]);
+        let view = rng.view(DType::ALL[round % DType::ALL.len()]);
         let copy = contiguous(&view);
         assert!(copy.is_contiguous());
         assert_eq!((copy.shape(), scalars(&copy)), (view.shape(), scalars(&view)), "round {round}");
@@ -104,30 +104,30 @@ fn large_transposed_chunks_are_copied_in_tiles() {
 
 #[test]
 fn pieces_lie_at_their_places_and_the_last_one_stays() {
-    let mut dice = Dice(2);
+    let mut rng = TestRng(2);
     for round in 0..400 {
         let dtype = DType::ALL[round % DType::ALL.len()];
-        let fill = dice.element(dtype);
-        let axes = dice.below(4);
-        let shape: Dims = (0..axes).map(|_| 1 + dice.below(40)).collect();
+        let fill = rng.element(dtype);
+        let axes = rng.below(4);
+        let shape: Dims = (0..axes).map(|_| 1 + rng.below(40)).collect();
         let mut expected = vec![fill; shape.iter().product()];
         let mut pieces = Vec::new();
         // Half of the blocks have no lists, so that many of them are written in one go.
-        let lists = dice.below(2);
-        for _ in 0..dice.below(4) {
+        let lists = rng.below(2);
+        for _ in 0..rng.below(4) {
             let mut own = Dims::new();
             let mut to = Vec::new();
             for len in &shape {
-                let count = dice.below(len + 1);
+                let count = rng.below(len + 1);
                 own.push(count);
-                to.push(match dice.below(2) * lists {
-                    0 => Target::From(dice.below(len - count + 1)),
-                    _ => Target::List((0..count).map(|_| dice.below(*len)).collect()),
+                to.push(match rng.below(2) * lists {
+                    0 => Target::From(rng.below(len - count + 1)),
+                    _ => Target::List((0..count).map(|_| rng.below(*len)).collect()),
                 });
             }
             let chunk = match axes {
-                2 => dice.dense(dtype, &[own[1], own[0]]).permuted(&[1, 0]).unwrap(),
-                _ => dice.dense(dtype, &own),
+                2 => rng.dense(dtype, &[own[1], own[0]]).permuted(&[1, 0]).unwrap(),
+                _ => rng.dense(dtype, &own),
             };
             let piece = Piece { chunk, to };
             for place in places(&own) {
@@ -182,11 +182,11 @@ fn pieces_outside_of_the_block_are_refused() {
 
 #[test]
 fn places_are_taken_along_any_axis() {
-    let mut dice = Dice(3);
+    let mut rng = TestRng(3);
     for round in 0..400 {
-        let view = dice.view(DType::ALL[round % DType::ALL.len()]);
+        let view = rng.view(DType::ALL[round % DType::ALL.len()]);
         for (axis, len) in view.shape().iter().enumerate() {
-            let chosen: Vec<usize> = (0..dice.below(6) * len.min(&1)).map(|_| dice.below(*len)).collect();
+            let chosen: Vec<usize> = (0..rng.below(6) * len.min(&1)).map(|_| rng.below(*len)).collect();
             let taken = take(&view, axis, &chosen).unwrap();
             let expected: Vec<Scalar> = places(taken.shape())
                 .into_iter()

@@ -1,9 +1,9 @@
 use super::*;
-use crate::copy::copy_tests::Dice;
+use crate::copy::copy_tests::TestRng;
 
 /// Numbers between two others.
-fn between(dice: &mut Dice, from: f64, to: f64) -> f64 {
-    from + (to - from) * (dice.below(1 << 30) as f64 / (1_u64 << 30) as f64)
+fn between(rng: &mut TestRng, from: f64, to: f64) -> f64 {
+    from + (to - from) * (rng.below(1 << 30) as f64 / (1_u64 << 30) as f64)
 }
 
 /// The distance of two numbers in units of the last place, where one NaN equals another.
@@ -26,14 +26,14 @@ fn distance_f32(one: f32, other: f32) -> u64 {
 
 /// Angles of all sizes, and the neighbours of multiples of pi/2.
 fn angles() -> Vec<f64> {
-    let mut dice = Dice(5);
+    let mut rng = TestRng(5);
     let mut angles =
         vec![0.0, -0.0, 5e-324, -5e-324, 1e-300, 1e-9, f64::NAN, f64::INFINITY, f64::NEG_INFINITY, 1e6, -1e6];
     for range in [1.0, 10.0, 1e3, 1e6] {
-        angles.extend((0..20_000).map(|_| between(&mut dice, -range, range)));
+        angles.extend((0..20_000).map(|_| between(&mut rng, -range, range)));
     }
     for _ in 0..20_000 {
-        let multiple = dice.below(600_000) as f64 * FRAC_PI_2;
+        let multiple = rng.below(600_000) as f64 * FRAC_PI_2;
         angles.extend([multiple.next_down(), multiple, -multiple.next_up()]);
     }
     angles
@@ -61,15 +61,15 @@ fn functions_of_angles_are_within_a_unit_of_the_platforms() {
 
 #[test]
 fn exponentials_and_logarithms_are_within_a_unit_of_the_platforms() {
-    let mut dice = Dice(6);
+    let mut rng = TestRng(6);
     let mut exponents =
         vec![0.0, -0.0, f64::NAN, f64::INFINITY, f64::NEG_INFINITY, 709.78, 709.79, -745.13, -745.14, -1e9];
     for range in [1e-8, 1.0, 100.0, 750.0] {
-        exponents.extend((0..50_000).map(|_| between(&mut dice, -range, range)));
+        exponents.extend((0..50_000).map(|_| between(&mut rng, -range, range)));
     }
     let mut numbers =
         vec![0.0, -0.0, -1.0, f64::NAN, f64::INFINITY, f64::NEG_INFINITY, 5e-324, f64::MIN_POSITIVE, f64::MAX];
-    numbers.extend((0..50_000).map(|_| between(&mut dice, 0.5, 2.0)));
+    numbers.extend((0..50_000).map(|_| between(&mut rng, 0.5, 2.0)));
     numbers.extend(exponents.iter().map(|exponent| exponent.exp()));
     for x in exponents {
         assert!(distance_f64(exp_f64(x), x.exp()) <= 1, "exp({x:e}) = {:e}, not {:e}", exp_f64(x), x.exp());

@@ -22,7 +22,7 @@ fn exp_times(x: f64, factor: f64) -> f64 {
 }
 
 /// `-i * function(i * z)`, by which functions of angles follow from hyperbolic ones.
-fn turned(function: Function, z: Complex64) -> Complex64 {
+fn via_hyperbolic(function: Function, z: Complex64) -> Complex64 {
     let value = function(Complex64::new(-z.im, z.re));
     Complex64::new(value.im, -value.re)
 }
@@ -121,7 +121,7 @@ pub(super) fn tanh(z: Complex64) -> Complex64 {
 }
 
 pub(super) fn sin(z: Complex64) -> Complex64 {
-    turned(sinh, z)
+    via_hyperbolic(sinh, z)
 }
 
 pub(super) fn cos(z: Complex64) -> Complex64 {
@@ -129,7 +129,7 @@ pub(super) fn cos(z: Complex64) -> Complex64 {
 }
 
 pub(super) fn tan(z: Complex64) -> Complex64 {
-    turned(tanh, z)
+    via_hyperbolic(tanh, z)
 }
 
 /// The square roots of `1 - z` and `1 + z`.
@@ -164,7 +164,7 @@ pub(super) fn atanh(z: Complex64) -> Complex64 {
 }
 
 pub(super) fn asinh(z: Complex64) -> Complex64 {
-    turned(asin, z)
+    via_hyperbolic(asin, z)
 }
 
 pub(super) fn acosh(z: Complex64) -> Complex64 {
@@ -173,5 +173,5 @@ pub(super) fn acosh(z: Complex64) -> Complex64 {
 }
 
 pub(super) fn atan(z: Complex64) -> Complex64 {
-    turned(atanh, z)
+    via_hyperbolic(atanh, z)
 }

@@ -27,7 +27,7 @@ pub(crate) use complex::quotient;
 pub(crate) use float::{joined, sin_cos};
 pub(crate) use missing::{Filler, filled, is_nonzero, is_there};
 pub(crate) use register::Register;
-pub(crate) use transpose::{columns, turn};
+pub(crate) use transpose::{columns, transpose};
 
 /// The vector instructions that loops may use.
 #[derive(Clone, Copy, Debug)]

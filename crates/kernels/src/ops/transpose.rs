@@ -7,11 +7,11 @@ use crate::DType;
 
 /// Copies rows that lie `step` elements apart in memory, so that each becomes a column of `out`, which has `cols` columns.
 /// The rows behind them are loaded ahead.
-pub(crate) fn turn(vectors: Vectors, dtype: DType, memory: &[u8], step: usize, cols: usize, out: &mut [u8]) {
-    with_bits!(dtype, Bits => turn_bits::<Bits>(vectors, cast_slice(memory), step, cols, cast_slice_mut(out)));
+pub(crate) fn transpose(vectors: Vectors, dtype: DType, memory: &[u8], step: usize, cols: usize, out: &mut [u8]) {
+    with_bits!(dtype, Bits => transpose_bits::<Bits>(vectors, cast_slice(memory), step, cols, cast_slice_mut(out)));
 }
 
-fn turn_bits<T: Pod>(vectors: Vectors, memory: &[T], step: usize, cols: usize, out: &mut [T]) {
+fn transpose_bits<T: Pod>(vectors: Vectors, memory: &[T], step: usize, cols: usize, out: &mut [T]) {
     /// Rows that are read at once, so that the columns are written in longer pieces.
     const TOGETHER: usize = 8;
     /// The distance to the rows that are loaded. With many more, those whose distance is a power of two would drive each

@@ -1,7 +1,7 @@
 use std::cmp::Ordering;
 
 use super::*;
-use crate::copy::copy_tests::{Dice, places, scalars};
+use crate::copy::copy_tests::{TestRng, places, scalars};
 use crate::{Complex64, DType, Kind, Scalar};
 
 /// The order of NumPy, by plain comparisons.
@@ -38,10 +38,10 @@ fn lane(chunk: &Chunk, axis: usize, place: &Dims) -> Vec<Scalar> {
 
 #[test]
 fn lanes_are_sorted_along_any_axis_and_equal_elements_keep_their_order() {
-    let mut dice = Dice(7);
+    let mut rng = TestRng(7);
     for round in 0..300 {
-        let view = dice.view(DType::ALL[round % DType::ALL.len()]);
-        let is_descending = dice.below(2) == 1;
+        let view = rng.view(DType::ALL[round % DType::ALL.len()]);
+        let is_descending = rng.below(2) == 1;
         for (axis, len) in view.shape().iter().enumerate() {
             let sorted = sort(&view, axis, is_descending).unwrap();
             let order_of = argsort(&view, axis, is_descending).unwrap();
@@ -70,10 +70,10 @@ fn lanes_are_sorted_along_any_axis_and_equal_elements_keep_their_order() {
 
 #[test]
 fn different_elements_are_counted_over_several_chunks() {
-    let mut dice = Dice(8);
+    let mut rng = TestRng(8);
     for round in 0..200 {
         let dtype = DType::ALL[round % DType::ALL.len()];
-        let views: Vec<Chunk> = (0..3).map(|_| dice.view(dtype)).collect();
+        let views: Vec<Chunk> = (0..3).map(|_| rng.view(dtype)).collect();
         let parts: Vec<(Chunk, Chunk)> = views.iter().map(|view| unique(view).unwrap()).collect();
         let parts: Vec<(&Chunk, &Chunk)> = parts.iter().map(|(values, counts)| (values, counts)).collect();
         let (values, counts) = merge_unique(&parts).unwrap();
@@ -111,10 +111,10 @@ fn sorted_parts_are_merged_and_searched() {
 
 #[test]
 fn a_mask_chooses_elements_in_their_order() {
-    let mut dice = Dice(9);
+    let mut rng = TestRng(9);
     for round in 0..100 {
-        let view = dice.view(DType::ALL[round % DType::ALL.len()]);
-        let mask = dice.dense(DType::Bool, view.shape());
+        let view = rng.view(DType::ALL[round % DType::ALL.len()]);
+        let mask = rng.dense(DType::Bool, view.shape());
         let chosen = compress(&view, &mask).unwrap();
         let pairs = scalars(&view).into_iter().zip(scalars(&mask));
         let expected: Vec<Scalar> = pairs.filter(|(_, mask)| mask.get()).map(|(element, _)| element).collect();
@@ -161,8 +161,8 @@ fn quantiles_lie_between_the_nearest_elements() {
     assert_eq!((found.shape(), elements::<f64>(&found)[..4].to_vec()), (&[2, 4][..], vec![3.0, 1.0, 5.0, 1.4]));
     assert_eq!(elements::<f64>(&quantiles(&values, 0, &[0.25], false).unwrap())[..2], [16.25, 3.25]);
     // Many parts are found in sorted lanes, few by selection.
-    let mut dice = Dice(10);
-    let lane = floats(&(0..81).map(|_| dice.below(1000) as f64).collect::<Vec<_>>());
+    let mut rng = TestRng(10);
+    let lane = floats(&(0..81).map(|_| rng.below(1000) as f64).collect::<Vec<_>>());
     let parts: Vec<f64> = (0..=16).map(|part| f64::from(part) / 16.0).collect();
     let together = elements::<f64>(&quantiles(&lane, 0, &parts, false).unwrap());
     let sorted = elements::<f64>(&sort(&lane, 0, false).unwrap());

@@ -138,16 +138,16 @@ impl Folding {
                 ahead.load_all(len);
             }
             let (row_place, col_place) = span.place_steps;
-            let turned = Span { rows: span.cols, cols: span.rows, place_steps: (col_place, row_place), ..*span };
+            let transposed = Span { rows: span.cols, cols: span.rows, place_steps: (col_place, row_place), ..*span };
             if is_narrow && folds_cols && span.row_step == 1 {
                 // Many short rows are folded side by side.
-                let values = turn(dtype, values, span, spare);
-                part.states.fold_rows(vectors, values, &turned);
+                let values = transpose(dtype, values, span, spare);
+                part.states.fold_rows(vectors, values, &transposed);
                 part.states.settle(vectors, span.at, span.rows);
             } else if is_narrow && !folds_cols && span.row_step == 0 {
                 // Few long columns are folded one after the other.
-                let values = turn(dtype, values, span, spare);
-                part.states.fold_cols(ahead, values, &Span { row_step: 1, ..turned });
+                let values = transpose(dtype, values, span, spare);
+                part.states.fold_cols(ahead, values, &Span { row_step: 1, ..transposed });
             } else if folds_cols {
                 part.states.fold_cols(ahead, values, span);
             } else if span.row_step == 0 {
@@ -179,7 +179,7 @@ impl Folding {
 }
 
 /// The values column by column.
-fn turn<'a>(dtype: DType, values: &[u8], span: &Span, out: &'a mut Register) -> &'a [u8] {
+fn transpose<'a>(dtype: DType, values: &[u8], span: &Span, out: &'a mut Register) -> &'a [u8] {
     let out = out.room(values.len());
     columns(dtype, values, span.cols, out);
     out

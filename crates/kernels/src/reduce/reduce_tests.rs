@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::copy::copy_tests::{Dice, places, scalars};
+use crate::copy::copy_tests::{TestRng, places, scalars};
 use crate::ops::reference::is_near;
 use crate::run::run_tests::{SHAPES, view};
 use crate::{Complex64, Dims, Kernel, Operand, ProgramBuilder, Region, Scalar};
@@ -108,14 +108,14 @@ proptest! {
 
     #[test]
     fn reductions_have_the_value_of_their_definition_however_the_array_is_cut(seed: u64) {
-        let mut dice = Dice(seed);
-        let shape = SHAPES[dice.below(SHAPES.len())];
-        let dtype = DType::ALL[dice.below(DType::ALL.len())];
-        let reduction = Reduction { fold: FOLDS[dice.below(FOLDS.len())], skips_nan: dice.below(2) == 0 };
+        let mut rng = TestRng(seed);
+        let shape = SHAPES[rng.below(SHAPES.len())];
+        let dtype = DType::ALL[rng.below(DType::ALL.len())];
+        let reduction = Reduction { fold: FOLDS[rng.below(FOLDS.len())], skips_nan: rng.below(2) == 0 };
         prop_assume!(reduction.result(dtype).is_ok());
         prop_assume!(reduction.fold != Fold::Prod || dtype.is_inexact());
-        let chunk = view(&mut dice, dtype, shape);
-        let axes = shape.iter().map(|_| dice.below(3) > 0).collect::<Vec<_>>();
+        let chunk = view(&mut rng, dtype, shape);
+        let axes = shape.iter().map(|_| rng.below(3) > 0).collect::<Vec<_>>();
         let kept = shape.iter().zip(&axes).map(|(len, is_folded)| if *is_folded { 1 } else { *len }).collect::<Dims>();
         let results = places(&kept).into_iter().map(|place| expected(reduction, dtype, &elements(&chunk, &axes, &place)));
         let results = results.collect::<Vec<_>>();
@@ -126,7 +126,7 @@ proptest! {
         prop_assert_eq!(check(reduction.finish(dtype, &one), results.clone()), Ok(()), "{}", text());
 
         let Some(axis) = axes.iter().position(|is_folded| *is_folded) else { return Ok(()) };
-        let mut cuts = [0, dice.below(shape[axis] + 1), dice.below(shape[axis] + 1), shape[axis]];
+        let mut cuts = [0, rng.below(shape[axis] + 1), rng.below(shape[axis] + 1), shape[axis]];
         cuts.sort_unstable();
         let parts = cuts.windows(2).map(|cut| {
             let mut region = whole(shape);
@@ -141,16 +141,16 @@ proptest! {
 
     #[test]
     fn groups_are_folded_like_arrays_of_their_own(seed: u64) {
-        let mut dice = Dice(seed);
-        let shape: &[usize] = [&[300][..], &[40, 7], &[3, 50, 2], &[2, 9, 600]][dice.below(4)];
-        let axis = dice.below(shape.len());
-        let dtype = DType::ALL[dice.below(DType::ALL.len())];
-        let reduction = Reduction { fold: FOLDS[dice.below(FOLDS.len())], skips_nan: dice.below(2) == 0 };
+        let mut rng = TestRng(seed);
+        let shape: &[usize] = [&[300][..], &[40, 7], &[3, 50, 2], &[2, 9, 600]][rng.below(4)];
+        let axis = rng.below(shape.len());
+        let dtype = DType::ALL[rng.below(DType::ALL.len())];
+        let reduction = Reduction { fold: FOLDS[rng.below(FOLDS.len())], skips_nan: rng.below(2) == 0 };
         prop_assume!(reduction.result(dtype).is_ok());
         prop_assume!(reduction.fold != Fold::Prod || dtype.is_inexact());
-        let chunk = view(&mut dice, dtype, shape);
-        let groups = 1 + dice.below(4);
-        let labels = (0..shape[axis]).map(|_| dice.below(groups + 1) as i64 - 1).collect::<Vec<_>>();
+        let chunk = view(&mut rng, dtype, shape);
+        let groups = 1 + rng.below(4);
+        let labels = (0..shape[axis]).map(|_| rng.below(groups + 1) as i64 - 1).collect::<Vec<_>>();
         let partial = grouped(&chunk, &labels, groups, axis, reduction, &whole(shape)).unwrap();
 
         let mut kept: Dims = shape.into();

@@ -4,7 +4,7 @@ use bytemuck::{Pod, cast_slice, cast_slice_mut};
 
 use super::Operand;
 use super::tiles::{Line, Run, Stored, Tile};
-use crate::ops::{Ahead, BLOCK, Register, Vectors, turn, with_bits};
+use crate::ops::{Ahead, BLOCK, Register, Vectors, transpose, with_bits};
 use crate::{Chunk, DType, KernelError, random, with_element};
 
 /// The inputs of a run.
@@ -226,7 +226,7 @@ impl Source<'_> {
         match self {
             Source::Memory(memory) if run.row_step == 1 && run.col_step > 1 => {
                 let start = run.start as usize * dtype.nbytes();
-                turn(vectors, dtype, &memory[start..], run.col_step as usize, cols, out);
+                transpose(vectors, dtype, &memory[start..], run.col_step as usize, cols, out);
             }
             Source::Memory(memory) => {
                 with_bits!(dtype, Bits => gather::<Bits>(cast_slice(memory), run, cols, cast_slice_mut(out)));

@@ -3,7 +3,7 @@ use std::f64::consts::{FRAC_PI_2, PI};
 use proptest::prelude::*;
 
 use super::*;
-use crate::copy::copy_tests::{Dice, places, scalars};
+use crate::copy::copy_tests::{TestRng, places, scalars};
 use crate::ops::reference::{is_near, reference};
 use crate::{Complex64, DType, Element, Kind, Op, Op::*, ProgramBuilder, Scalar, Src, with_element};
 
@@ -136,15 +136,15 @@ fn functions_of_complex_numbers_are_right_at_their_branch_cuts_and_zeros() {
 }
 
 /// A random view with this shape: its axes lie in any order, backwards, apart from each other or not at all.
-pub(crate) fn view(dice: &mut Dice, dtype: DType, shape: &[usize]) -> Chunk {
+pub(crate) fn view(rng: &mut TestRng, dtype: DType, shape: &[usize]) -> Chunk {
     let mut order: Dims = (0..shape.len()).collect();
-    (1..shape.len()).for_each(|axis| order.swap(axis, dice.below(axis + 1)));
-    let steps = order.iter().map(|_| [0, 1, 1, 1, 2, 3][dice.below(6)]).collect::<Dims>();
+    (1..shape.len()).for_each(|axis| order.swap(axis, rng.below(axis + 1)));
+    let steps = order.iter().map(|_| [0, 1, 1, 1, 2, 3][rng.below(6)]).collect::<Dims>();
     let memory = order.iter().zip(&steps).map(|(axis, step)| if *step == 0 { 1 } else { shape[*axis] * step });
-    let mut view = dice.dense(dtype, &memory.collect::<Dims>());
+    let mut view = rng.dense(dtype, &memory.collect::<Dims>());
     for (place, (axis, step)) in order.iter().zip(&steps).enumerate().filter(|(_, (_, step))| **step > 0) {
         let (len, step) = (shape[*axis], *step as isize);
-        let (first, step) = if dice.below(4) == 0 { (view.shape()[place].max(1) - 1, -step) } else { (0, step) };
+        let (first, step) = if rng.below(4) == 0 { (view.shape()[place].max(1) - 1, -step) } else { (0, step) };
         view = view.select(place, first, step, len).unwrap();
     }
     let mut back = order.clone();
@@ -170,7 +170,7 @@ pub(crate) const SHAPES: [&[usize]; 13] = [
 ];
 
 /// A random program. Its operations give the same bits however they are computed.
-fn program(dice: &mut Dice, inputs: &[DType]) -> Program {
+fn program(rng: &mut TestRng, inputs: &[DType]) -> Program {
     const EXACT: [Op; 28] = [
         Add, Sub, Mul, Add, Sub, Mul, Div, Min, Max, CopySign, And, Or, Xor, Shl, Eq, Ne, Lt, Le, Gt, Ge, Neg, Abs,
         Square, Sqrt, Floor, Not, Real, IsNan,
@@ -178,21 +178,21 @@ fn program(dice: &mut Dice, inputs: &[DType]) -> Program {
     let mut program = ProgramBuilder::new();
     let mut values = inputs.iter().map(|dtype| program.input(*dtype).unwrap()).collect::<Vec<_>>();
     values.extend(inputs.iter().map(|dtype| program.constant(Scalar::new(2.0).cast(*dtype)).unwrap()));
-    for _ in 0..dice.below(30) {
-        let a = values[dice.below(values.len())];
+    for _ in 0..rng.below(30) {
+        let a = values[rng.below(values.len())];
         let dtype = program.dtype(a).unwrap();
         let alike = values.iter().copied().filter(|value| program.dtype(*value) == Ok(dtype)).collect::<Vec<_>>();
-        let b = alike[dice.below(alike.len())];
+        let b = alike[rng.below(alike.len())];
         let masks = values.iter().copied().filter(|value| program.dtype(*value) == Ok(DType::Bool));
-        let (op, args) = match (dice.below(10), masks.collect::<Vec<_>>().last().copied()) {
-            (0, _) => (Cast(inputs[dice.below(inputs.len())]), [a, a, a]),
+        let (op, args) = match (rng.below(10), masks.collect::<Vec<_>>().last().copied()) {
+            (0, _) => (Cast(inputs[rng.below(inputs.len())]), [a, a, a]),
             (1, Some(mask)) => (Select, [mask, a, b]),
-            _ => (EXACT[dice.below(EXACT.len())], [a, b, a]),
+            _ => (EXACT[rng.below(EXACT.len())], [a, b, a]),
         };
         let is_exact = dtype.kind() != Kind::Complex || !matches!(op, Div | Sqrt);
         values.extend(is_exact.then(|| program.push(op, &args[..op.arity()]).ok()).flatten());
     }
-    let outputs = (0..3).map(|_| values[dice.below(values.len())]).chain(values.last().copied()).collect();
+    let outputs = (0..3).map(|_| values[rng.below(values.len())]).chain(values.last().copied()).collect();
     program.finish(outputs)
 }
 
@@ -215,16 +215,16 @@ proptest! {
 
     #[test]
     fn programs_over_views_give_what_each_element_gives_alone(seed: u64) {
-        let mut dice = Dice(seed);
-        let shape = SHAPES[dice.below(SHAPES.len())];
+        let mut rng = TestRng(seed);
+        let shape = SHAPES[rng.below(SHAPES.len())];
         let types = [DType::Float64, DType::Float32, DType::Int64, DType::UInt8, DType::Bool, DType::Complex128];
-        let mut dtypes = (0..1 + dice.below(3)).map(|_| types[dice.below(types.len())]).collect::<Vec<_>>();
-        let mut operands = dtypes.iter().map(|dtype| Operand::Chunk(view(&mut dice, *dtype, shape))).collect::<Vec<_>>();
+        let mut dtypes = (0..1 + rng.below(3)).map(|_| types[rng.below(types.len())]).collect::<Vec<_>>();
+        let mut operands = dtypes.iter().map(|dtype| Operand::Chunk(view(&mut rng, *dtype, shape))).collect::<Vec<_>>();
         if !shape.is_empty() {
             dtypes.push(DType::Int64);
-            operands.push(Operand::Place { axis: dice.below(shape.len()), start: -3, step: 2 });
+            operands.push(Operand::Place { axis: rng.below(shape.len()), start: -3, step: 2 });
         }
-        let program = program(&mut dice, &dtypes);
+        let program = program(&mut rng, &dtypes);
         let results = Kernel::new(&program).unwrap().map(shape, &operands).unwrap();
         prop_assert!(results.iter().all(|result| result.shape() == shape));
         for place in places(shape) {

@@ -1,6 +1,6 @@
 use super::*;
 use crate::Scalar;
-use crate::copy::copy_tests::{Dice, places};
+use crate::copy::copy_tests::{TestRng, places};
 
 const ALL: [Scan; 4] = [Scan::Sum, Scan::Prod, Scan::Min, Scan::Max];
 
@@ -42,11 +42,11 @@ fn is_same(one: Complex64, other: Complex64) -> bool {
 
 #[test]
 fn scans_run_along_any_axis_and_go_on_behind_other_blocks() {
-    let mut dice = Dice(11);
+    let mut rng = TestRng(11);
     for round in 0..400 {
         let dtype = DType::ALL[round % DType::ALL.len()];
-        let (view, kind) = (dice.view(dtype), ALL[dice.below(4)]);
-        let skips_nan = dice.below(2) == 1;
+        let (view, kind) = (rng.view(dtype), ALL[rng.below(4)]);
+        let skips_nan = rng.below(2) == 1;
         // Products of complex infinities depend on more than the last result's value.
         if dtype.kind() == Kind::Complex && kind != Scan::Sum {
             assert_eq!(scan(&view, 0, kind, skips_nan, None).is_err(), kind != Scan::Prod || view.shape().is_empty());

@@ -14,7 +14,7 @@ use starling_runtime::task::items::FnRef;
 use starling_runtime::task::{Arg, TaskArgs, Tasks};
 use starling_runtime::value::{Data, Encoded, Value};
 
-use super::{Plan, Run, Step, Surroundings, plan};
+use super::{Plan, PlanConfig, Run, Step, plan};
 use crate::axis_map::{AxisMap, AxisRun};
 use crate::block::{AnyBlock, Block};
 use crate::explain::explained;
@@ -22,11 +22,10 @@ use crate::grid::{Cuts, Grid};
 use crate::node::rechunk::in_grid;
 use crate::node::{Node, NodeKind, id_of};
 use crate::stage::{number_of, position_of};
-use crate::test_rng::Dice;
+use crate::test_rng::TestRng;
 use crate::view::View;
 
-const SURROUNDINGS: Surroundings =
-    Surroundings { workers: 2, saved_bytes: 0, folded_bytes: 32 << 20, room: usize::MAX };
+const CONFIG: PlanConfig = PlanConfig { workers: 2, saved_bytes: 0, folded_bytes: 32 << 20, cache_bytes: usize::MAX };
 
 fn node(grid: Grid, kind: NodeKind) -> Arc<Node> {
     Arc::new(Node { dtype: DType::Int64, grid, kind })
@@ -57,22 +56,22 @@ fn same_block() -> FnRef {
 }
 
 /// Elements that differ from each other, in blocks of any kind.
-fn leaf(dice: &mut Dice, shape: &[usize]) -> Arc<Node> {
-    let grid = grid(dice, shape);
-    let mut sum = node(grid.clone(), NodeKind::Full(Scalar::new(dice.below(50) as i64)));
+fn leaf(rng: &mut TestRng, shape: &[usize]) -> Arc<Node> {
+    let grid = grid(rng, shape);
+    let mut sum = node(grid.clone(), NodeKind::Full(Scalar::new(rng.below(50) as i64)));
     for axis in 0..shape.len() {
         let place = node(grid.clone(), NodeKind::Place { axis });
-        sum = map(Op::Add, [&sum, &map(Op::Mul, [&place, &full(dice.below(100) as i64 - 30)])]);
+        sum = map(Op::Add, [&sum, &map(Op::Mul, [&place, &full(rng.below(100) as i64 - 30)])]);
     }
     sum
 }
 
-fn grid(dice: &mut Dice, shape: &[usize]) -> Grid {
-    let cuts = shape.iter().map(|len| match dice.below(3) {
+fn grid(rng: &mut TestRng, shape: &[usize]) -> Grid {
+    let cuts = shape.iter().map(|len| match rng.below(3) {
         0 => Cuts::whole(*len),
-        1 => Cuts::regular(*len, dice.below(*len) + 1),
+        1 => Cuts::regular(*len, rng.below(*len) + 1),
         _ => {
-            let first = dice.below(*len + 1);
+            let first = rng.below(*len + 1);
             Cuts::of_lengths([first, len - first])
         }
     });
@@ -80,69 +79,69 @@ fn grid(dice: &mut Dice, shape: &[usize]) -> Grid {
 }
 
 /// A random expression of this depth.
-fn grown(dice: &mut Dice, depth: usize) -> Arc<Node> {
+fn grown(rng: &mut TestRng, depth: usize) -> Arc<Node> {
     let Some(depth) = depth.checked_sub(1) else {
-        let shape: Dims = (0..dice.below(4)).map(|_| dice.below(6) + 1).collect();
-        return leaf(dice, &shape);
+        let shape: Dims = (0..rng.below(4)).map(|_| rng.below(6) + 1).collect();
+        return leaf(rng, &shape);
     };
-    let input = grown(dice, depth);
+    let input = grown(rng, depth);
     let shape = input.shape();
     if shape.is_empty() {
-        return map(Op::Sub, [&input, &leaf(dice, &[3])]);
+        return map(Op::Sub, [&input, &leaf(rng, &[3])]);
     }
-    let axis = dice.below(shape.len());
+    let axis = rng.below(shape.len());
     let len = shape[axis];
     let whole = View::whole(&shape);
-    match dice.below(11) {
+    match rng.below(11) {
         0 => {
-            let other: Dims = shape.iter().map(|len| if dice.one_in(3) { 1 } else { *len }).collect();
-            map(Op::Sub, [&leaf(dice, &other), &input])
+            let other: Dims = shape.iter().map(|len| if rng.one_in(3) { 1 } else { *len }).collect();
+            map(Op::Sub, [&leaf(rng, &other), &input])
         }
         1 if len > 2 => {
             let shifted = [0, 1, 2].map(|start| view(&input, whole.clone().sliced(axis, start, 1, len - 2)));
             map(Op::Add, [&map(Op::Sub, [&shifted[0], &shifted[1]]), &shifted[2]])
         }
         2 => {
-            let start = dice.below(len);
-            let (step, room) = if dice.one_in(2) { (-1, start + 1) } else { (2, (len - start).div_ceil(2)) };
+            let start = rng.below(len);
+            let (step, room) = if rng.one_in(2) { (-1, start + 1) } else { (2, (len - start).div_ceil(2)) };
             let mut order: Vec<usize> = (0..shape.len()).collect();
             order.swap(axis, 0);
-            let count = dice.below(room) + 1;
+            let count = rng.below(room) + 1;
             let shown = view(&input, whole.sliced(axis, start, step, count).permuted(&order));
-            in_grid(&shown, grid(dice, &shown.shape()))
+            in_grid(&shown, grid(rng, &shown.shape()))
         }
-        3 if dice.one_in(2) => view(&input, whole.at(axis, dice.below(len))),
+        3 if rng.one_in(2) => view(&input, whole.at(axis, rng.below(len))),
         3 => view(&input, whole.with_axis(axis)),
-        4 => in_grid(&input, grid(dice, &shape)),
+        4 => in_grid(&input, grid(rng, &shape)),
         5 => {
-            let count = dice.below(6) + 1;
-            arranged(dice, &input, axis, |dice| AxisMap::List((0..count).map(|_| dice.below(len)).collect()))
+            let count = rng.below(6) + 1;
+            arranged(rng, &input, axis, |rng| AxisMap::List((0..count).map(|_| rng.below(len)).collect()))
         }
-        6 => arranged(dice, &input, axis, |dice| {
-            let runs = (0..dice.below(3) + 1).map(|_| AxisRun { len: dice.below(3), from: None }).collect::<Vec<_>>();
+        6 => arranged(rng, &input, axis, |rng| {
+            let runs = (0..rng.below(3) + 1).map(|_| AxisRun { len: rng.below(3), from: None }).collect::<Vec<_>>();
             let shown = [AxisRun { len, from: Some((len - 1, -1)) }, AxisRun { len: 2, from: Some((0, 0)) }];
             AxisMap::Runs(runs.into_iter().chain(shown).collect())
         }),
         7 => {
             let mut other = shape.clone();
-            other[axis] = dice.below(4) + 1;
-            let inputs = vec![Arc::clone(&input), leaf(dice, &other), input];
+            other[axis] = rng.below(4) + 1;
+            let inputs = vec![Arc::clone(&input), leaf(rng, &other), input];
             other[axis] += 2 * len;
-            node(grid(dice, &other), NodeKind::Concat { inputs, axis })
+            node(grid(rng, &other), NodeKind::Concat { inputs, axis })
         }
         8 => {
             let count: usize = shape.iter().product();
-            let rows = (1..=count).filter(|rows| count.is_multiple_of(*rows)).nth(dice.below(2)).unwrap_or(1);
+            let rows = (1..=count).filter(|rows| count.is_multiple_of(*rows)).nth(rng.below(2)).unwrap_or(1);
             let shape = [rows, count / rows];
-            node(grid(dice, &shape), NodeKind::Reshaped { input })
+            node(grid(rng, &shape), NodeKind::Reshaped { input })
         }
         9 => {
-            let axes: Vec<bool> = shape.iter().map(|_| dice.one_in(2)).collect();
+            let axes: Vec<bool> = shape.iter().map(|_| rng.one_in(2)).collect();
             let (sum, largest) = (reduced(&input, Fold::Sum, &axes), reduced(&input, Fold::Max, &axes));
             map(Op::Sub, [&input, &map(Op::Sub, [&sum, &largest])])
         }
         _ => {
-            let overlap = shape.iter().map(|_| dice.below(3)).collect();
+            let overlap = shape.iter().map(|_| rng.below(3)).collect();
             let (function, name) = (same_block(), "same".to_owned());
             let kind = NodeKind::Blocks { inputs: vec![Arc::clone(&input)], function, name, overlap, trims: true };
             node(input.grid.clone(), kind)
@@ -150,17 +149,22 @@ fn grown(dice: &mut Dice, depth: usize) -> Arc<Node> {
     }
 }
 
-fn arranged(dice: &mut Dice, input: &Arc<Node>, axis: usize, along: impl FnOnce(&mut Dice) -> AxisMap) -> Arc<Node> {
+fn arranged(
+    rng: &mut TestRng,
+    input: &Arc<Node>,
+    axis: usize,
+    along: impl FnOnce(&mut TestRng) -> AxisMap,
+) -> Arc<Node> {
     let mut shape = input.shape();
     let mut axes = vec![AxisMap::Same; shape.len()];
-    axes[axis] = along(dice);
+    axes[axis] = along(rng);
     shape[axis] = match &axes[axis] {
         AxisMap::Same => shape[axis],
         AxisMap::Runs(runs) => runs.iter().map(|run| run.len).sum(),
         AxisMap::List(places) => places.len(),
     };
     let fill = Scalar::new(-7_i64);
-    node(grid(dice, &shape), NodeKind::Arranged { input: Arc::clone(input), axes, fill })
+    node(grid(rng, &shape), NodeKind::Arranged { input: Arc::clone(input), axes, fill })
 }
 
 /// The elements of nodes, computed one by one.
@@ -319,17 +323,17 @@ fn run(plan: &Plan<'_>, roots: &[&Arc<Node>]) -> Vec<Vec<i64>> {
 fn random_expressions_have_the_elements_of_a_plain_evaluation() {
     let mut kinds = BTreeMap::new();
     for seed in 0..400 {
-        let mut dice = Dice::new(seed);
-        let depth = dice.below(6) + 1;
-        let roots = [grown(&mut dice, depth), grown(&mut dice, 2)];
+        let mut rng = TestRng::new(seed);
+        let depth = rng.below(6) + 1;
+        let roots = [grown(&mut rng, depth), grown(&mut rng, 2)];
         let roots = [&roots[0], &roots[1], &roots[0]];
-        let surroundings = Surroundings {
-            workers: dice.below(2) + 1,
-            folded_bytes: [1, 100, 32 << 20][dice.below(3)],
-            room: [0, usize::MAX][dice.below(2)],
-            ..SURROUNDINGS
+        let config = PlanConfig {
+            workers: rng.below(2) + 1,
+            folded_bytes: [1, 100, 32 << 20][rng.below(3)],
+            cache_bytes: [0, usize::MAX][rng.below(2)],
+            ..CONFIG
         };
-        let plan = plan(&roots, &|_| None, surroundings).unwrap();
+        let plan = plan(&roots, &|_| None, config).unwrap();
         let mut evaluated = Evaluated::default();
         let expected = roots.map(|root| evaluated.of(root).to_vec());
         assert_eq!(run(&plan, &roots), expected, "seed {seed}");
@@ -348,8 +352,8 @@ fn reductions_of_the_same_elements_take_one_pass() {
     let place = node(grid, NodeKind::Place { axis: 0 });
     let doubled = map(Op::Add, [&place, &place]);
     let (sum, largest) = (reduced(&doubled, Fold::Sum, &[true, false]), reduced(&doubled, Fold::Max, &[true, false]));
-    let surroundings = Surroundings { folded_bytes: 1, ..SURROUNDINGS };
-    let plan = plan(&[&sum, &largest], &|_| None, surroundings).unwrap();
+    let config = PlanConfig { folded_bytes: 1, ..CONFIG };
+    let plan = plan(&[&sum, &largest], &|_| None, config).unwrap();
     let steps = explained(&plan, 2);
     let tasks: Vec<(&str, usize)> = steps.iter().map(|step| (step.kind.as_str(), step.tasks)).collect();
     assert_eq!(tasks, [("reduce", 100), ("merge", 2), ("finish", 1), ("finish", 1)]);
@@ -362,7 +366,7 @@ fn the_last_task_of_a_reduction_leaves_out_the_reduced_axes() {
     let place = node(Grid::regular(&[100, 30], &[1, 30]), NodeKind::Place { axis: 0 });
     let sum = view(&reduced(&place, Fold::Sum, &[true, false]), View::whole(&[1, 30]).at(0, 0));
     for folded_bytes in [1, 32 << 20] {
-        let plan = plan(&[&sum], &|_| None, Surroundings { folded_bytes, ..SURROUNDINGS }).unwrap();
+        let plan = plan(&[&sum], &|_| None, PlanConfig { folded_bytes, ..CONFIG }).unwrap();
         assert!(explained(&plan, 2).iter().all(|step| step.kind != "compute"), "{folded_bytes}");
         assert_eq!(run(&plan, &[&sum]), [vec![4950; 30]]);
     }
@@ -375,15 +379,15 @@ fn the_uses_of_blocks_at_the_same_places_are_known_without_a_look_at_each_task()
     let (function, name, overlap) = (same_block(), "same".to_owned(), [0, 0].into_iter().collect());
     let kind = NodeKind::Blocks { inputs: vec![place], function, name, overlap, trims: true };
     let sum = reduced(&map(Op::Mul, [&node(grid, kind), &full(2)]), Fold::Sum, &[true, true]);
-    let plan = plan(&[&sum], &|_| None, Surroundings { folded_bytes: 4 * 7 * 30 * 8, ..SURROUNDINGS }).unwrap();
+    let plan = plan(&[&sum], &|_| None, PlanConfig { folded_bytes: 4 * 7 * 30 * 8, ..CONFIG }).unwrap();
     assert_eq!(plan.uses(0), plan.uses(usize::MAX));
 }
 
 #[test]
 fn no_output_is_released_while_a_task_needs_it() {
     for seed in 0..200 {
-        let root = grown(&mut Dice::new(seed), 5);
-        let plan = plan(&[&root], &|_| None, SURROUNDINGS).unwrap();
+        let root = grown(&mut TestRng::new(seed), 5);
+        let plan = plan(&[&root], &|_| None, CONFIG).unwrap();
         let (estimated, counted) = (plan.uses(0), plan.uses(usize::MAX));
         let mut uses = estimated.iter().flatten().zip(counted.iter().flatten());
         assert!(uses.all(|(estimated, counted)| estimated >= counted), "seed {seed}");
@@ -394,7 +398,7 @@ fn no_output_is_released_while_a_task_needs_it() {
 fn a_plan_of_a_million_blocks_is_small() {
     let ones = node(Grid::regular(&[1 << 40], &[1 << 20]), NodeKind::Full(Scalar::new(1_i64)));
     let sum = reduced(&ones, Fold::Sum, &[true]);
-    let plan = plan(&[&sum], &|_| None, SURROUNDINGS).unwrap();
+    let plan = plan(&[&sum], &|_| None, CONFIG).unwrap();
     let tasks: Vec<usize> = (0..plan.steps.len()).map(|step| plan.tasks(step)).collect();
     // A task folds 32 MiB, which are four blocks.
     assert_eq!(tasks, [1 << 18, 1 << 12, 1 << 6, 1]);
@@ -405,8 +409,8 @@ fn a_plan_of_a_million_blocks_is_small() {
 async fn a_cluster_computes_what_the_plan_says() {
     let cluster = Cluster::local(2).await.unwrap();
     for seed in 0..20 {
-        let mut dice = Dice::new(seed);
-        let root = grown(&mut dice, 4);
+        let mut rng = TestRng::new(seed);
+        let root = grown(&mut rng, 4);
         let run = Run::new(&cluster);
         let held = run.held(&root).await.unwrap();
         assert_eq!((held.blocks.len(), &held.grid), (root.grid.count(), &root.grid));
@@ -433,7 +437,7 @@ async fn rows_become_columns_by_pieces() {
     let run = Run::new(&cluster);
     let held = run.held(&numbers).await.unwrap();
     let turned = in_grid(&node(rows.clone(), NodeKind::Held(held)), columns);
-    let steps = explained(&plan(&[&turned], &|_| None, Surroundings::of(&cluster)).unwrap(), cluster.workers());
+    let steps = explained(&plan(&[&turned], &|_| None, PlanConfig::of(&cluster)).unwrap(), cluster.workers());
     assert_eq!(
         steps.iter().map(|step| (step.kind.as_str(), step.tasks)).collect::<Vec<_>>(),
         [("split", 8), ("compute", 8)]

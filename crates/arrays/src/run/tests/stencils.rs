@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use starling_kernels::{Op, Scalar};
 
-use super::{Evaluated, SURROUNDINGS, leaf, map, node, run, same_block};
+use super::{CONFIG, Evaluated, leaf, map, node, run, same_block};
 use crate::axis_map::{AxisMap, AxisRun};
 use crate::grid::Grid;
 use crate::node::rechunk::in_grid;
 use crate::node::{Node, NodeKind};
-use crate::run::{Plan, Step, Surroundings, plan};
-use crate::stage::End;
-use crate::test_rng::Dice;
+use crate::run::{Plan, PlanConfig, Step, plan};
+use crate::stage::StageOutput;
+use crate::test_rng::TestRng;
 
 /// The same array, whose blocks are held.
 fn held(input: Arc<Node>) -> Arc<Node> {
@@ -54,19 +54,19 @@ fn most_computed(root: &Arc<Node>) -> Option<usize> {
 }
 
 fn planned(root: &Arc<Node>, workers: usize) -> Plan<'_> {
-    plan(&[root], &|_| None, Surroundings { workers, ..SURROUNDINGS }).unwrap()
+    plan(&[root], &|_| None, PlanConfig { workers, ..CONFIG }).unwrap()
 }
 
 #[test]
 fn sweeps_have_the_elements_of_a_plain_evaluation() {
-    let mut dice = Dice::new(6);
+    let mut rng = TestRng::new(6);
     for number in 0..40 {
-        let shape = [dice.below(40) + 2, dice.below(6) + 2];
-        let block = [shape[0].div_ceil(dice.below(4) + 1), shape[1].div_ceil(dice.below(2) + 1)];
-        let x = in_grid(&leaf(&mut dice, &shape), Grid::regular(&shape, &block));
+        let shape = [rng.below(40) + 2, rng.below(6) + 2];
+        let block = [shape[0].div_ceil(rng.below(4) + 1), shape[1].div_ceil(rng.below(2) + 1)];
+        let x = in_grid(&leaf(&mut rng, &shape), Grid::regular(&shape, &block));
         let root = swept(held(x), number % 5);
         let expected = Evaluated::default().of(&root).to_vec();
-        let plan = planned(&root, dice.below(2) + 1);
+        let plan = planned(&root, rng.below(2) + 1);
         assert_eq!(run(&plan, &[&root]), [expected], "number {number}");
     }
 }
@@ -105,7 +105,7 @@ fn blocks_that_are_computed_in_bands_have_the_elements_of_a_plain_evaluation() {
     let root = swept(held(map(Op::Mul, [&map(Op::Mul, [&place(0), &place(0)]), &place(1)])), 4);
     let plan = planned(&root, 1);
     let Some(Step::Stage { stage, .. }) = plan.steps.last() else { panic!("the last step is no stage") };
-    let End::Store { root: read } = &stage.end else { panic!("the elements are no result") };
+    let StageOutput::Store { root: read } = &stage.output else { panic!("the elements are no result") };
     for block in 0..2 {
         assert!(stage.bands(read, block, &stage.demand(block)).is_some_and(|bands| bands.len() > 1), "block {block}");
     }
