@@ -1,0 +1,120 @@
+//! Connects the clients, delivers messages to them and performs their effects.
+
+use starling_core::ids::{Attempt, ClientId, TaskId, WorkerId};
+use starling_core::wire::{FromClient, ToClient};
+
+use super::{SimCluster, SimEvent, SimLink, decode, encode};
+use crate::check::one_attempt::ValueOrigin;
+use crate::client::{ClientEffect, SimClient};
+
+impl SimCluster {
+    pub(crate) fn connect_client(&mut self) {
+        let id = ClientId(self.clients_next);
+        self.clients_next += 1;
+        let client = SimClient::new(id, &self.plan);
+        let hello = client.hello();
+        self.clients.insert(id, client);
+        let term = self.term;
+        self.send(SimLink::FromClient(id), SimEvent::ClientIsUp { client: id, term });
+        self.client_says(id, vec![hello]);
+    }
+
+    pub(crate) fn client_says(&mut self, client: ClientId, messages: Vec<FromClient>) {
+        if let Ok(batch) = encode(&messages) {
+            let term = self.term;
+            self.send(SimLink::FromClient(client), SimEvent::ClientSays { client, batch, term });
+        }
+    }
+
+    pub(super) fn client_hears(&mut self, client: ClientId, batch: &[u8], term: u32) -> Result<(), String> {
+        if let Some(watcher) = self.watcher.as_mut().filter(|watcher| watcher.id == client) {
+            watcher.heard.extend(decode::<ToClient>(batch)?);
+            return Ok(());
+        }
+        for message in decode::<ToClient>(batch)? {
+            let Some(client_state) = self.clients.get_mut(&client) else {
+                if term < self.term {
+                    self.report.count("late-to-client");
+                }
+                break;
+            };
+            self.terms.client_takes(client, term)?;
+            let opens = matches!(message, ToClient::JobOpened { .. });
+            let effect = client_state.hear(message, &mut self.rng)?;
+            self.perform_client_effect(client, effect)?;
+            if opens {
+                self.at(1, SimEvent::ClientActs { client });
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn client_acts(&mut self, id: ClientId) -> Result<(), String> {
+        let Some(client) = self.clients.get_mut(&id) else { return Ok(()) };
+        if client.actions_left == 0 {
+            return Ok(());
+        }
+        for effect in client.act(&mut self.rng) {
+            self.perform_client_effect(id, Some(effect))?;
+        }
+        let pause = self.rng.between(1, 5 * self.plan.delay_max_us);
+        self.at(pause, SimEvent::ClientActs { client: id });
+        self.wake_parents();
+        Ok(())
+    }
+
+    pub(crate) fn perform_client_effect(
+        &mut self,
+        client: ClientId,
+        effect: Option<ClientEffect>,
+    ) -> Result<(), String> {
+        match effect {
+            None => {}
+            Some(ClientEffect::Send(message)) => self.client_says(client, vec![message]),
+            Some(ClientEffect::Fetch(task, from)) => {
+                let delay = self.rng.between(1, self.plan.delay_max_us);
+                self.at(delay, SimEvent::ClientFetches { client, task, from });
+            }
+            Some(ClientEffect::Put(task, value, workers)) => {
+                for worker in workers {
+                    let node = self.workers.get(&worker).copied();
+                    if let Some(node) = node.filter(|node| self.nodes[*node].registration == Some(worker)) {
+                        self.orphans.insert(task);
+                        let now = self.node_time(node);
+                        self.nodes[node].put(now, task, value);
+                        self.after_node(node)?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn client_fetches(&mut self, client: ClientId, task: TaskId, from: WorkerId) -> Result<(), String> {
+        let node = self.workers.get(&from).copied().filter(|node| self.nodes[*node].registration == Some(from));
+        let fails = if self.is_healed { 0 } else { self.plan.fetch_failures_percent };
+        let value = node.and_then(|node| self.nodes[node].store.get(&task).copied());
+        let value = value.filter(|_| !self.rng.chance(fails));
+        let origin = node.map(|node| self.nodes[node].origin(task));
+        let mut found = value.zip(origin);
+        let attempt = self.clients.get(&client).and_then(|client_state| client_state.oracle.attempt(task.index));
+        if let Some(attempt) = attempt.filter(|_| found.is_none()) {
+            found = self.client_seeks(task, attempt);
+        }
+        let Some(client_state) = self.clients.get_mut(&client) else { return Ok(()) };
+        if let Some((_, origin)) = found.filter(|_| client_state.oracle.is_held(task.index)) {
+            self.attempts.see(task, origin)?;
+        }
+        let effect = client_state.fetched(task, from, found.map(|found| found.0))?;
+        self.perform_client_effect(client, effect)
+    }
+
+    /// A client asks a random node for other copies of an output.
+    fn client_seeks(&mut self, task: TaskId, attempt: Attempt) -> Option<(u64, ValueOrigin)> {
+        let asked_node = self.rng.below(self.nodes.len() as u64) as usize;
+        let named = self.nodes.get(asked_node).filter(|node| node.is_alive)?.registry.who_has_try(task, attempt);
+        let found = named.into_iter().find_map(|peer| self.serve_search(peer, task, attempt));
+        self.report.count(if found.is_some() { "client-found" } else { "client-not-found" });
+        found
+    }
+}

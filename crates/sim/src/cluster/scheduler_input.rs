@@ -1,0 +1,205 @@
+//! Delivers the messages of workers and clients to the scheduler, and shows them to the checks.
+
+use starling_core::ids::{Attempt, ClientId, TaskId, WorkerId};
+use starling_core::scheduler;
+use starling_core::scheduler::TaskState;
+use starling_core::wire::{FromClient, FromWorker};
+
+use super::{SimCluster, SimEvent, decode, encode};
+use crate::check::requests;
+use crate::report::name_from_worker;
+
+impl SimCluster {
+    pub(super) fn worker_says(&mut self, worker: WorkerId, batch: &[u8]) -> Result<(), String> {
+        if self.scheduler.worker(worker).is_none() {
+            return self.deposed_hears_worker(worker, batch);
+        }
+        for message in decode::<FromWorker>(batch)? {
+            let names_attempt = matches!(
+                message,
+                FromWorker::Finished { .. }
+                    | FromWorker::Failed { .. }
+                    | FromWorker::InputsMissing { .. }
+                    | FromWorker::StealAnswer { .. }
+                    | FromWorker::Suspended { .. }
+                    | FromWorker::Resumed { .. }
+            );
+            let times = self.times_taken(names_attempt, |cluster| {
+                let batch = encode(&vec![&message])?;
+                cluster.later(SimEvent::WorkerSays { worker, batch });
+                Ok(())
+            })?;
+            if message == FromWorker::Leaving {
+                self.leaving.ask(worker);
+            }
+            for _ in 0..times {
+                self.report.count(name_from_worker(&message));
+                self.scheduler_hears_worker(worker, message.clone())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn scheduler_hears_worker(&mut self, worker: WorkerId, message: FromWorker) -> Result<(), String> {
+        let node = self.workers.get(&worker).map(|node| &self.nodes[*node]);
+        // A worker that is gone had the output when it sent the message.
+        let is_there =
+            |task| node.is_none_or(|node| node.registration != Some(worker) || node.store.contains_key(&task));
+        self.acknowledged.hear_worker(worker, &message, is_there);
+        self.attempts.hear(worker, &message);
+        let is_there_for_scheduler = |cluster: &SimCluster, task| cluster.scheduler.who_has(task).contains(&worker);
+        match &message {
+            FromWorker::Finished { task, attempt, inline, .. } => {
+                let (task, is_inline) = (*task, inline.is_some());
+                let is_taken = self.scheduler.processing_on(task) == Some((worker, *attempt));
+                self.tell_scheduler(scheduler::Event::FromWorker { worker, message })?;
+                if is_taken { self.task_has_ended(worker, task, is_inline) } else { Ok(()) }
+            }
+            FromWorker::Inventory(inventory) => {
+                let tasks = inventory.outputs.iter().map(|output| output.0);
+                let lacking: Vec<TaskId> = tasks.filter(|task| self.scheduler.who_has(*task).is_empty()).collect();
+                self.tell_scheduler(scheduler::Event::FromWorker { worker, message })?;
+                for task in lacking {
+                    if is_there_for_scheduler(self, task) {
+                        self.attempts.take_in(task);
+                    }
+                }
+                Ok(())
+            }
+            FromWorker::Replica { task, .. } => {
+                let task = *task;
+                self.tell_scheduler(scheduler::Event::FromWorker { worker, message })?;
+                if !is_there_for_scheduler(self, task) {
+                    self.acknowledged.drop_holder(task, worker);
+                }
+                Ok(())
+            }
+            _ => self.tell_scheduler(scheduler::Event::FromWorker { worker, message }),
+        }
+    }
+
+    /// The scheduler has accepted the completion of a task.
+    fn task_has_ended(&mut self, worker: WorkerId, task: TaskId, is_inline: bool) -> Result<(), String> {
+        self.attempts.finish(task);
+        let node = self.workers.get(&worker).map(|node| &self.nodes[*node]);
+        let Some(node) = node.filter(|node| node.registration == Some(worker) && node.store.contains_key(&task)) else {
+            return Ok(());
+        };
+        let (consumed, own) = self.attempts.count(node.origin(task))?;
+        self.report.count_many("consumed", consumed);
+        self.report.count_many("consumed-own", own);
+        if is_inline { self.attempts.see(task, node.origin(task)) } else { Ok(()) }
+    }
+
+    /// The scheduler notices the loss of a client. The client's jobs end, and with them the promises about their
+    /// results.
+    pub(super) fn scheduler_loses_client(&mut self, client: ClientId) -> Result<(), String> {
+        let jobs = self.scheduler.jobs();
+        jobs.iter().filter(|job| job.client == client).for_each(|job| self.acknowledged.leave(job.job));
+        self.tell_scheduler(scheduler::Event::ClientLost { client })
+    }
+
+    pub(super) fn client_said(&mut self, client: ClientId, batch: &[u8]) -> Result<(), String> {
+        for message in decode::<FromClient>(batch)? {
+            // The scheduler ignores messages of a client whose loss it has noticed.
+            let is_known = self.clients.contains_key(&client);
+            // A client resumes its job only over its newest link.
+            if !is_known && matches!(message, FromClient::Resume { .. }) {
+                break;
+            }
+            match &message {
+                FromClient::Scattered { job, values } if is_known => values.iter().for_each(|value| {
+                    self.orphans.remove(&TaskId::new(*job, value.0));
+                }),
+                FromClient::Retire { workers, .. } => workers.iter().for_each(|worker| self.leaving.ask(*worker)),
+                _ => {}
+            }
+            let may_be_doubled = matches!(
+                message,
+                FromClient::Release { .. } | FromClient::Cancel { .. } | FromClient::Unreachable { .. }
+            );
+            let times = self.times_taken(may_be_doubled, |cluster| {
+                if let FromClient::Unreachable { task, .. } = &message {
+                    // A late repetition may accuse holders that are good by then.
+                    cluster.report.faults += 1;
+                    if let Some(client_state) = cluster.clients.get_mut(&client) {
+                        client_state.oracle.complain_again(task.index);
+                    }
+                }
+                let (batch, term) = (encode(&vec![&message])?, cluster.term);
+                cluster.later(SimEvent::ClientSays { client, batch, term });
+                Ok(())
+            })?;
+            if times > 1
+                && let FromClient::Unreachable { task, .. } = &message
+                && let Some(client_state) = self.clients.get_mut(&client)
+            {
+                client_state.oracle.complain_again(task.index);
+            }
+            for _ in 0..times {
+                self.scheduler_hears_client(client, message.clone())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn scheduler_hears_client(&mut self, client: ClientId, message: FromClient) -> Result<(), String> {
+        if let FromClient::Explain { task, .. } = message {
+            requests::check_explanation(&self.scheduler, &self.scheduler.explain(task))?;
+        }
+        let nodes = (&self.workers, &self.nodes);
+        let is_there = |worker: WorkerId, task: TaskId| {
+            let node = nodes.0.get(&worker).map(|node| &nodes.1[*node]);
+            node.is_some_and(|node| node.registration == Some(worker) && node.store.contains_key(&task))
+        };
+        self.acknowledged.hear_client(&message, is_there);
+        let claimed = match &message {
+            FromClient::Restore { tasks, .. } => self.claimed(tasks.iter().map(|spec| spec.task)),
+            _ => Vec::new(),
+        };
+        let values: Vec<TaskId> = match &message {
+            FromClient::Scattered { job, values } => values.iter().map(|value| TaskId::new(*job, value.0)).collect(),
+            _ => Vec::new(),
+        };
+        let is_cancel = matches!(message, FromClient::Cancel { .. } | FromClient::CancelJob { .. });
+        let cancelled = (is_cancel && self.clients.contains_key(&client)).then(|| message.clone());
+        self.tell_scheduler(scheduler::Event::FromClient { client, message })?;
+        let taken = values.into_iter().filter(|task| !self.scheduler.who_has(*task).is_empty());
+        taken.for_each(|task| self.acknowledged.take_value(task));
+        self.check_claimed(claimed)?;
+        cancelled.map_or(Ok(()), |message| requests::check_cancelled(&self.scheduler, &message))
+    }
+
+    /// The tasks among these that the scheduler does not know and whose outputs workers have reported, each with the
+    /// last attempt and the number of attempts.
+    fn claimed(&self, tasks: impl Iterator<Item = TaskId>) -> Vec<(TaskId, Attempt, usize)> {
+        let unknown = tasks.filter(|task| self.scheduler.state(*task) == TaskState::Forgotten);
+        unknown
+            .filter_map(|task| self.attempts.last_attempt_reported(task).map(|(last, attempts)| (task, last, attempts)))
+            .collect()
+    }
+
+    /// The scheduler takes over the jobs that clients have resumed so far.
+    pub(super) fn recovered(&mut self) -> Result<(), String> {
+        let claimed = self.claimed(self.attempts.reported().into_iter());
+        self.tell_scheduler(scheduler::Event::Recovered)?;
+        self.check_claimed(claimed)
+    }
+
+    fn check_claimed(&mut self, claimed: Vec<(TaskId, Attempt, usize)>) -> Result<(), String> {
+        for (task, last, attempts) in claimed {
+            let holders = self.scheduler.who_has(task);
+            self.attempts.check_claimed(task, last, &holders)?;
+            if !holders.is_empty() {
+                self.report.count(if attempts > 1 { "claimed-last" } else { "claimed" });
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn worker_is_up(&mut self, worker: WorkerId, term: u32) -> Result<(), String> {
+        let Some(node) = self.workers.get(&worker).copied().filter(|_| term == self.term) else { return Ok(()) };
+        let info = self.nodes[node].info();
+        self.tell_scheduler(scheduler::Event::WorkerJoined { worker, info })
+    }
+}

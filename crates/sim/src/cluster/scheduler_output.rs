@@ -1,0 +1,102 @@
+//! Runs the scheduler's machine, checks its effects and sends them.
+
+use std::collections::BTreeMap;
+
+use starling_core::ids::{ClientId, TaskId, WorkerId};
+use starling_core::scheduler;
+use starling_core::wire::{ToClient, ToWorker};
+
+use super::{SimCluster, SimEvent, SimLink, encode};
+use crate::check::requests::ClientRequest;
+use crate::check::{requests, resources};
+use crate::report::{name_to_client, name_to_worker};
+
+impl SimCluster {
+    /// Passes an event to the scheduler and sends the messages that follow.
+    pub(crate) fn tell_scheduler(&mut self, event: scheduler::Event) -> Result<(), String> {
+        let mut effects = scheduler::Effects::default();
+        let now = self.scheduler_time();
+        self.scheduler.handle(now, event, &mut effects);
+        // Debug builds check the invariants themselves. The check takes long with very many tasks.
+        if !cfg!(debug_assertions) && (self.scheduler.counts().total() < 1_000 || self.report.events.is_multiple_of(16))
+        {
+            self.scheduler.check_invariants();
+        }
+        for entry in effects.to_log {
+            self.propose(entry);
+        }
+        let mut to_workers: BTreeMap<WorkerId, Vec<ToWorker>> = BTreeMap::new();
+        for (worker, message) in effects.to_workers {
+            self.report.count(name_to_worker(&message));
+            match &message {
+                ToWorker::Compute(assignment) => {
+                    resources::check_assignment(&self.scheduler, worker, assignment)?;
+                    self.attempts.assign(assignment.task, worker);
+                }
+                ToWorker::Free { task, .. } => {
+                    let clients = &self.clients;
+                    let is_held = |task: TaskId| {
+                        let owner = clients.values().find(|client| client.job() == Some(task.job));
+                        let job = self.scheduler.jobs().into_iter().find(|job| job.job == task.job);
+                        owner.is_some_and(|client| {
+                            // The next scheduler may restore a kept job before its client returns.
+                            let has_come = job.is_none_or(|job| job.client == client.id);
+                            has_come && client.oracle.is_held(task.index)
+                        })
+                    };
+                    if self.acknowledged.free(*task, worker, is_held) {
+                        self.report.count("acknowledged-given-up-early");
+                    }
+                    self.attempts.drop_at(worker, Some(*task));
+                }
+                ToWorker::Leave => {
+                    self.leaving.grant(&self.scheduler, worker, self.report.faults, self.term > 0)?;
+                }
+                _ => {}
+            }
+            to_workers.entry(worker).or_default().push(message);
+        }
+        for (worker, batch) in to_workers {
+            let batch = encode(&batch)?;
+            let term = self.term;
+            self.send(SimLink::ToWorker(worker), SimEvent::WorkerHears { worker, batch, term });
+        }
+        let mut to_clients: BTreeMap<ClientId, Vec<ToClient>> = BTreeMap::new();
+        for (client, message) in effects.to_clients {
+            self.report.count(name_to_client(&message));
+            self.check_message(client, &message)?;
+            if let Some(name) = self.acknowledged.tell_client(&message) {
+                self.report.count(name);
+            }
+            to_clients.entry(client).or_default().push(message);
+        }
+        for (client, batch) in to_clients {
+            let batch = encode(&batch)?;
+            let term = self.term;
+            self.send(SimLink::ToClient(client), SimEvent::ClientHears { client, batch, term });
+        }
+        Ok(())
+    }
+
+    /// Fails if the scheduler tells a client something untrue.
+    fn check_message(&self, client: ClientId, message: &ToClient) -> Result<(), String> {
+        match message {
+            ToClient::Done { token, problem, .. } if problem.is_empty() => {
+                let request = self.clients.get(&client).and_then(|client_state| client_state.requests.get(*token));
+                let Some(ClientRequest::Retire(workers)) = request else { return Ok(()) };
+                let is_there = |worker: &&WorkerId| self.scheduler.worker(**worker).is_some();
+                match workers.iter().filter(is_there).find(|worker| !self.leaving.is_granted(**worker)) {
+                    Some(worker) => {
+                        Err(format!("the scheduler reports that {worker:?} may leave, and has not let it go"))
+                    }
+                    None => Ok(()),
+                }
+            }
+            ToClient::Explained { explanation, .. } => requests::check_explanation(&self.scheduler, explanation),
+            ToClient::Recomputing { task } if self.plan.is_calm && !self.leaving.has_lost() => {
+                Err(format!("{task} is computed again although nothing has failed"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
