@@ -6,7 +6,6 @@ use clap::{Parser, Subcommand};
 use serde_json::json;
 use sim::bench::MergeBench;
 use sim::cluster::SimReport;
-use sim::election;
 
 /// Simulates whole clusters: the real machines in one thread, under faults, then healed.
 #[derive(Debug, Parser)]
@@ -26,7 +25,7 @@ struct Args {
 
 #[derive(Debug, Subcommand)]
 enum SimCommand {
-    /// Simulate elections of real quorums under faults, then healed.
+    /// Simulate elections of real quorums under faults, then healed. Needs a build with `--features election`.
     Election {
         /// The number of seeds to run [default: 100, or 1 with --seed].
         #[arg(long)]
@@ -105,21 +104,33 @@ fn simulate(first: Option<u64>, count: Option<u64>, is_traced: bool) -> ExitCode
         sum.add(&report);
         Ok(report.events)
     };
-    let seeds = SeedRuns::run(first, count, "", one);
+    let seeds = SeedRuns::run(first, count, "cargo run -p sim --", one);
     let note = format!("{} tasks, {} faults, {:?}", sum.tasks, sum.faults, sum.counts);
     seeds.report("cluster", "events/seed", &note)
 }
 
+#[cfg(feature = "election")]
 fn elect(first: Option<u64>, count: Option<u64>, is_traced: bool) -> ExitCode {
-    let mut sum = election::ElectionReport::default();
+    let mut sum = sim::election::ElectionReport::default();
     let one = |seed| {
-        let report = election::run_seed(seed, is_traced.then_some(|line: &str| eprintln!("{line}")))?;
+        let report = sim::election::run_seed(seed, is_traced.then_some(|line: &str| eprintln!("{line}")))?;
         sum.add(&report);
         Ok(report.terms)
     };
-    let seeds = SeedRuns::run(first, count, "election ", one);
+    let seeds = SeedRuns::run(first, count, "cargo run -p sim --features election -- election", one);
     let note = format!("{} entries, {} checks, {:?}", sum.committed, sum.checks, sum.faults);
     seeds.report("election", "terms/seed", &note)
+}
+
+/// Fails, and prints the command that runs the same elections.
+#[cfg(not(feature = "election"))]
+fn elect(first: Option<u64>, count: Option<u64>, is_traced: bool) -> ExitCode {
+    let seeds = count.map(|count| format!(" --seeds {count}")).unwrap_or_default();
+    let seed = first.map(|first| format!(" --seed {first}")).unwrap_or_default();
+    let trace = if is_traced { " --trace" } else { "" };
+    eprintln!("error: this program was built without the feature `election`");
+    eprintln!("run: cargo run --release -p sim --features election -- election{seeds}{seed}{trace}");
+    ExitCode::FAILURE
 }
 
 /// The results of several seeds.
@@ -134,7 +145,7 @@ impl SeedRuns {
     fn run(
         first: Option<u64>,
         count: Option<u64>,
-        subcommand: &str,
+        replay_command: &str,
         mut one: impl FnMut(u64) -> Result<u64, String>,
     ) -> SeedRuns {
         let count = count.unwrap_or(if first.is_some() { 1 } else { 100 });
@@ -145,7 +156,7 @@ impl SeedRuns {
                 Ok(figure) => figures.push(figure),
                 Err(error) => {
                     eprintln!("seed {seed}: {error}");
-                    eprintln!("replay: cargo run -p sim -- {subcommand}--seed {seed}");
+                    eprintln!("replay: {replay_command} --seed {seed}");
                     failed.push(seed);
                 }
             }
