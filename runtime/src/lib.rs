@@ -9,7 +9,6 @@ pub mod inbox;
 pub mod memory;
 pub mod mesh;
 pub mod message;
-pub mod near;
 pub mod parts;
 pub mod processes;
 pub mod profile;
@@ -19,9 +18,20 @@ pub mod size;
 pub mod slots;
 pub mod spans;
 pub mod store;
+pub mod suggest;
 pub mod task;
 pub mod value;
 pub mod whole_file;
+
+/// The former name of [`suggest`].
+#[deprecated(note = "use `starling_runtime::suggest`")]
+pub mod near {
+    /// The former path of [`suggest::nearest`](crate::suggest::nearest).
+    // A re-export would not warn its users.
+    pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+        crate::suggest::nearest(name, known)
+    }
+}
 
 /// Items that the code written by the macros refers to. They are not part of the public interface.
 #[doc(hidden)]

@@ -1,6 +1,6 @@
 //! The error of a misspelled name in a configuration file, with the name that was most likely meant.
 
-use starling_runtime::near::nearest;
+use starling_runtime::suggest::nearest;
 
 use super::config::ConfigError;
 

@@ -9,7 +9,7 @@ use serde_json::Deserializer;
 
 use super::{Call, TaskDef, Tasks};
 use crate::deep;
-use crate::near::distance_if_near;
+use crate::suggest::distance_if_near;
 use crate::value::{self, CodecError, Data, Encoded, Value};
 
 /// The number of names that an error lists.

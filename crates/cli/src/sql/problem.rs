@@ -5,14 +5,14 @@ use std::fmt;
 use datafusion::common::{Diagnostic, SchemaError, Span};
 use datafusion::error::DataFusionError;
 use starling_frame::FrameError;
-use starling_runtime::near::nearest;
+use starling_runtime::suggest::nearest;
 
 use super::names::{SessionNames, quoted};
 use super::statements::StatementText;
 
 /// An error of a statement, with its place and hints, if they are known.
 #[derive(Debug, thiserror::Error)]
-pub(crate) struct Problem {
+pub(in crate::cli) struct Problem {
     message: String,
     place: Option<StatementPlace>,
     hints: Vec<String>,

@@ -14,8 +14,8 @@ use tokio::sync::watch;
 use super::Site;
 use crate::watcher::Message;
 
-/// The time without a message after which a sign of life is sent, so that no proxy closes the connection.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(15);
+/// The time without a message after which a keep-alive is sent, so that no proxy closes the connection.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A viewer's place in the stream.
 struct Viewer {
@@ -34,7 +34,7 @@ pub(super) async fn stream(State(site): State<Arc<Site>>) -> Sse<impl Stream<Ite
         let message = viewer.next().await?;
         Some((Ok(Event::default().event(message.event).data(message.json)), viewer))
     });
-    Sse::new(events).keep_alive(KeepAlive::new().interval(SIGN_OF_LIFE))
+    Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL))
 }
 
 impl Viewer {

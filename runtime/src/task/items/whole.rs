@@ -27,7 +27,7 @@ struct WholePartitionSink<W, X, R, I> {
     items: Vec<X>,
     next: Box<dyn Sink<I>>,
     /// Gives the closure's result to the next sink.
-    spread: fn(R, &mut dyn Sink<I>) -> Result<(), Stop>,
+    emit: fn(R, &mut dyn Sink<I>) -> Result<(), Stop>,
 }
 
 impl<X, R, I, W> Sink<X> for WholePartitionSink<W, X, R, I>
@@ -44,7 +44,7 @@ where
 
     fn finish(mut self: Box<Self>) -> Result<Buckets, FailureCause> {
         let result = self.f.apply(std::mem::take(&mut self.items));
-        match (self.spread)(result, &mut *self.next) {
+        match (self.emit)(result, &mut *self.next) {
             Ok(()) | Err(Stop::Enough) => self.next.finish(),
             Err(Stop::Unfit(message)) => Err(FailureCause::Codec { message: message.into() }),
             Err(Stop::Failed(cause)) => Err(*cause),
@@ -64,7 +64,7 @@ where
         let make = self.make.clone();
         Some(Through {
             open: Box::new(move |encoded, next| {
-                let spread = |result: R, next: &mut dyn Sink<R::Item>| {
+                let emit = |result: R, next: &mut dyn Sink<R::Item>| {
                     let cancellation = Cancellation::current();
                     result.into_iter().try_for_each(|item| {
                         cancellation.stop_if_cancelled();
@@ -72,7 +72,7 @@ where
                     })
                 };
                 let f = make(captures(encoded)?);
-                Ok(AnySink::new::<X>(WholePartitionSink { f, items: Vec::new(), next: next.typed()?, spread }))
+                Ok(AnySink::new::<X>(WholePartitionSink { f, items: Vec::new(), next: next.typed()?, emit }))
             }),
             takes: ItemType::of::<X>(),
             gives: ItemType::of::<R::Item>(),
@@ -85,9 +85,9 @@ impl<C: Data, X: Data, R: Data, W: Apply<Vec<X>, R>, M: Make<C, W>> HasReduce fo
         let make = self.make.clone();
         Some(Through {
             open: Box::new(move |encoded, next| {
-                let spread = |result: R, next: &mut dyn Sink<R>| next.push(result);
+                let emit = |result: R, next: &mut dyn Sink<R>| next.push(result);
                 let f = make(captures(encoded)?);
-                Ok(AnySink::new::<X>(WholePartitionSink { f, items: Vec::new(), next: next.typed()?, spread }))
+                Ok(AnySink::new::<X>(WholePartitionSink { f, items: Vec::new(), next: next.typed()?, emit }))
             }),
             takes: ItemType::of::<X>(),
             gives: ItemType::of::<R>(),
