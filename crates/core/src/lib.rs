@@ -17,7 +17,8 @@
 //! - [`coordination`]: locks, semaphores, events, queues, variables, barriers, metadata, topics.
 //! - [`scheduler`], [`worker`], [`registry`]: the machines; [`directory`]: the machine that maps names to actors.
 //! - [`record`]: a scheduler's event log and its replay.
-//! - [`query`]: the questions that clients ask about workers, tasks and outputs.
+//! - [`query`]: the questions that clients ask about workers, tasks and outputs; [`vitals`]: what a worker reports
+//!   about itself.
 //! - [`fixed`]: hash maps without a random seed.
 
 pub mod coordination;
@@ -38,5 +39,6 @@ pub mod scheduler;
 pub mod spec;
 pub mod task_state;
 pub mod task_stream;
+pub mod vitals;
 pub mod wire;
 pub mod worker;

@@ -1,5 +1,7 @@
 //! The task stream: the scheduler's records of the tasks that ran, with worker, time and outcome.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Attempt, KindId, TaskId, Term, Time, WorkerId};
@@ -80,4 +82,32 @@ pub struct StreamPage {
     pub workers: Vec<StreamWorker>,
     /// The messages of failed tasks. The scheduler keeps only the latest ones.
     pub failures: Vec<StreamFailure>,
+}
+
+/// The tasks of all clients that ended during a recording.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TaskStream {
+    /// The tasks, in the order in which the scheduler heard of their ends.
+    pub records: Vec<TaskRecord>,
+    /// The names of the tasks' functions.
+    pub kinds: BTreeMap<KindId, String>,
+    /// The workers at the end of the recording, and those that ran one of the tasks.
+    pub workers: BTreeMap<WorkerId, StreamWorker>,
+    /// The last hundred failures, with their reasons.
+    pub failures: Vec<StreamFailure>,
+    /// The number of tasks that are missing, because the scheduler remembers only the last ones.
+    pub forgotten: u64,
+    /// The time at which the recording began, in microseconds by the scheduler's clock, as are the ends of tasks.
+    pub began_us: u64,
+    /// The time at which the recording ended, by the same clock.
+    pub ended_us: u64,
+    /// True if another scheduler has taken over during the recording. Tasks that ended before are missing.
+    pub is_partial: bool,
+}
+
+impl TaskStream {
+    /// The name of a task's function.
+    pub fn name(&self, record: &TaskRecord) -> &str {
+        self.kinds.get(&record.kind).map_or("", String::as_str)
+    }
 }

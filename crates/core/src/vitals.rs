@@ -1,7 +1,8 @@
 //! The account that a worker gives of itself.
 
 use serde::{Deserialize, Serialize};
-use starling_core::ids::NodeId;
+
+use crate::ids::NodeId;
 
 /// A worker's own account of its process, its tasks, its transfers and its disk.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

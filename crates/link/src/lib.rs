@@ -14,7 +14,6 @@ mod node_log;
 mod node_status;
 mod outbox;
 pub mod question;
-mod worker_vitals;
 
 pub use self::data_report::DataReport;
 pub use self::directory_link::{ActorSpawner, DirectoryLink};
@@ -28,4 +27,4 @@ pub use self::no_outputs::NoOutputs;
 pub use self::node_log::{LogLine, NodeLog};
 pub use self::node_status::{MemberStatus, NodeStatus, QuorumStatus};
 pub use self::outbox::{Outbox, frame_with};
-pub use self::worker_vitals::WorkerVitals;
+pub use starling_core::vitals::WorkerVitals;

@@ -10,8 +10,8 @@
 //! ```
 //!
 //! - `source`: the questions to the cluster. Tests answer them without one.
-//! - `watcher`: asks twice a second while somebody looks, and sends the changes. `lanes` turns ended tasks into bars, so
-//!   that the page gets a bounded number of them. `events` tells what has happened between two looks.
+//! - `watcher`: asks twice a second while somebody looks, and sends the changes. It derives bars, speeds and events
+//!   with the modules of `starling-page`, which performance reports use too.
 //! - [`api`]: the types of the answers, which `openapi.json` describes. They and the page are in the crate
 //!   `starling-page`. `metrics` writes the answers for Prometheus.
 //! - `access`: who may look. `names`: the machine's own names. `listener`: the limits of connections.
@@ -20,8 +20,6 @@
 
 mod access;
 mod assets;
-mod events;
-mod lanes;
 mod listener;
 mod metrics;
 mod names;

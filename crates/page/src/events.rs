@@ -1,9 +1,14 @@
-//! Tells what has happened between two looks at a cluster.
+//! The events that the page lists, with their levels and texts.
+//!
+//! The dashboard compares two states of the cluster. A report has only the workers' vitals, in which
+//! [`RecordedVitals`](crate::vitals::RecordedVitals) finds the events.
+
+use starling_core::ids::TaskId;
 
 use crate::api::{EventView, Level, NodeView, Overview};
 
 /// The events that lead from one state to the next, with the time of the next one.
-pub(crate) fn between(old: &Overview, new: &Overview) -> Vec<EventView> {
+pub fn between(old: &Overview, new: &Overview) -> Vec<EventView> {
     let mut events = Events { at_ms: new.at_ms, all: Vec::new() };
     let (was, is) = (&old.cluster, &new.cluster);
     if was.leader != is.leader {
@@ -25,10 +30,8 @@ pub(crate) fn between(old: &Overview, new: &Overview) -> Vec<EventView> {
     for (id, worker) in &new.workers {
         let was_paused = old.workers.get(id).is_some_and(|worker| worker.is_paused);
         match (was_paused, worker.is_paused) {
-            (false, true) => {
-                events.add(Level::Warning, format!("worker {} pauses, because its memory is short", worker.name));
-            }
-            (true, false) => events.add(Level::Info, format!("worker {} goes on", worker.name)),
+            (false, true) => events.all.push(WorkerEvent::Paused.view(new.at_ms, &worker.name)),
+            (true, false) => events.all.push(WorkerEvent::Resumed.view(new.at_ms, &worker.name)),
             _ => {}
         }
     }
@@ -39,6 +42,37 @@ pub(crate) fn between(old: &Overview, new: &Overview) -> Vec<EventView> {
         events.add(Level::Info, format!("job {id} is closed: {}", named(&job.name)));
     }
     events.all
+}
+
+/// The failure of a task. With the task's id, the page can ask the cluster about it.
+pub fn task_failure(at_ms: u64, message: String, task: Option<TaskId>) -> EventView {
+    EventView { at_ms, level: Level::Error, text: message, task: task.map(|task| task.to_string()) }
+}
+
+/// A change of a worker.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum WorkerEvent {
+    Joined,
+    Unresponsive,
+    Responsive,
+    FirstSpill,
+    Paused,
+    Resumed,
+}
+
+impl WorkerEvent {
+    /// This event as the page shows it, for the worker with this name.
+    pub(crate) fn view(self, at_ms: u64, name: &str) -> EventView {
+        let (level, what) = match self {
+            WorkerEvent::Joined => (Level::Info, "is up"),
+            WorkerEvent::Unresponsive => (Level::Warning, "has left or does not answer"),
+            WorkerEvent::Responsive => (Level::Info, "answers again"),
+            WorkerEvent::FirstSpill => (Level::Info, "begins to write outputs to disk"),
+            WorkerEvent::Paused => (Level::Warning, "pauses, because its memory is short"),
+            WorkerEvent::Resumed => (Level::Info, "goes on"),
+        };
+        EventView { at_ms, level, text: format!("worker {name} {what}"), task: None }
+    }
 }
 
 fn named(name: &str) -> &str {

@@ -1,9 +1,20 @@
-//! The page that shows a cluster, and the types of its data.
+//! The page that shows a cluster, the types of its data, and the code that derives this data.
 //!
 //! The dashboard serves the page, which then asks for the data. A performance report is one file that contains both.
 //! `dashboard/` has the sources of the page.
+//!
+//! - [`api`]: the types of the data.
+//! - [`lanes`]: the bars of the task stream; [`vitals`]: memory, transfers and their speeds; [`events`]: what has
+//!   happened. The dashboard and reports both use these.
+//! - [`report`]: all data of a performance report.
+//!
+//! Nothing here polls a cluster or reads a clock. The callers pass the answers, with their times.
 
 pub mod api;
+pub mod events;
+pub mod lanes;
+pub mod report;
+pub mod vitals;
 
 use serde::Serialize;
 

@@ -34,9 +34,10 @@ mod vitals;
 
 pub use self::keeping::Detached;
 pub use self::profiling::ProfileError;
-pub use self::recording::{TaskRecording, TaskStream};
+pub use self::recording::TaskRecording;
 pub use self::reporting::{SchedulerInfo, Scope};
 pub use self::scattering::ScatterOptions;
+pub use starling_core::task_stream::TaskStream;
 
 /// The largest number of calls of [`Cluster::submit_all`] that the scheduler may not have accepted yet.
 pub(crate) const UNACCEPTED_MAX: usize = 64 * 1024;

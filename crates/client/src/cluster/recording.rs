@@ -1,49 +1,10 @@
 //! Task streams, which record where and when tasks ran.
 
-use std::collections::BTreeMap;
-
-use starling_core::ids::{KindId, WorkerId};
-use starling_core::task_stream::{StreamFailure, StreamPage, StreamWorker, TaskRecord};
+use starling_core::task_stream::{StreamPage, TaskStream};
 use starling_runtime::task::ClientError;
 
 use super::Cluster;
 use crate::job::PendingPage;
-
-/// The tasks of all clients that ended during a recording.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TaskStream {
-    /// The tasks, in the order in which the scheduler heard of their ends.
-    pub records: Vec<TaskRecord>,
-    /// The names of the tasks' functions.
-    pub kinds: BTreeMap<KindId, String>,
-    /// The workers at the end of the recording, and those that ran one of the tasks.
-    pub workers: BTreeMap<WorkerId, StreamWorker>,
-    /// The last hundred failures, with their reasons.
-    pub failures: Vec<StreamFailure>,
-    /// The number of tasks that are missing, because the scheduler remembers only the last ones.
-    pub forgotten: u64,
-    /// The time at which the recording began, in microseconds by the scheduler's clock, as are the ends of tasks.
-    pub began_us: u64,
-    /// The time at which the recording ended, by the same clock.
-    pub ended_us: u64,
-    /// True if another scheduler has taken over during the recording. Tasks that ended before are missing.
-    pub is_partial: bool,
-}
-
-impl TaskStream {
-    /// The name of a task's function.
-    pub fn name(&self, record: &TaskRecord) -> &str {
-        self.kinds.get(&record.kind).map_or("", String::as_str)
-    }
-
-    fn add(&mut self, page: StreamPage) {
-        self.forgotten += page.forgotten;
-        self.records.extend(page.records);
-        self.kinds.extend(page.kinds);
-        self.workers.extend(page.workers.into_iter().map(|worker| (worker.worker, worker)));
-        self.failures.extend(page.failures);
-    }
-}
 
 /// A recording in progress. Dropping it ends it.
 #[must_use = "a recording ends when it is dropped"]
@@ -113,7 +74,7 @@ impl TaskRecording {
             stream.ended_us = stream.ended_us.max(page.now.0);
             since = page.first + page.records.len() as u64;
             let is_last = since >= end || page.records.is_empty();
-            stream.add(page);
+            add_page(&mut stream, page);
             if is_last {
                 let first_ended = stream.records.first().map(|record| record.ended.0.saturating_sub(record.run_us));
                 if stream.is_partial {
@@ -123,6 +84,14 @@ impl TaskRecording {
             }
         }
     }
+}
+
+fn add_page(stream: &mut TaskStream, page: StreamPage) {
+    stream.forgotten += page.forgotten;
+    stream.records.extend(page.records);
+    stream.kinds.extend(page.kinds);
+    stream.workers.extend(page.workers.into_iter().map(|worker| (worker.worker, worker)));
+    stream.failures.extend(page.failures);
 }
 
 impl Drop for TaskRecording {

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
+use starling_page::vitals::RecordedVitals;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::unix_ms;
-use super::workers::WorkersPast;
-use crate::cluster::Cluster;
 use starling_link::background::spawn_on;
+use crate::cluster::Cluster;
 
 /// A task that asks the workers again and again. Dropping this ends it.
 pub(super) struct Following {
     goes_on: oneshot::Sender<()>,
-    past: oneshot::Receiver<WorkersPast>,
+    past: oneshot::Receiver<RecordedVitals>,
 }
 
 impl Following {
@@ -24,7 +24,7 @@ impl Following {
         let (tell, past) = oneshot::channel();
         let (route, cluster) = (cluster.route(), cluster.clone());
         let following = async move {
-            let mut past = WorkersPast::default();
+            let mut past = RecordedVitals::default();
             look(&cluster, &mut past).await;
             drop(begins);
             loop {
@@ -54,13 +54,13 @@ impl Following {
     }
 
     /// Asks the workers a last time.
-    pub(super) async fn finish(self) -> WorkersPast {
+    pub(super) async fn finish(self) -> RecordedVitals {
         drop(self.goes_on);
         self.past.await.unwrap_or_default()
     }
 }
 
-async fn look(cluster: &Cluster, past: &mut WorkersPast) {
+async fn look(cluster: &Cluster, past: &mut RecordedVitals) {
     // If the client has lost its cluster, the recording of tasks gives the error.
     let Ok(answers) = cluster.vitals().await else { return };
     past.know(cluster.worker_ids());

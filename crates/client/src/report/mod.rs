@@ -1,13 +1,9 @@
 //! The performance report, an HTML file that shows what a cluster did during some work.
 //!
 //! It is the page of the dashboard with the data inside. The data comes from a task stream and from the workers, for
-//! which this folder imports `cluster`: `following` asks the workers, and `workers` keeps their answers. `data` has the
-//! sums and figures, `lanes` the bars of the timeline.
+//! which this folder imports `cluster`: `following` polls the workers. [`starling_page::report`] derives the data.
 
-mod data;
 mod following;
-mod lanes;
-mod workers;
 
 use std::future::Future as StdFuture;
 use std::io;
@@ -15,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use starling_page::api::Recorded;
+use starling_page::report;
 use starling_runtime::task::ClientError;
 use starling_runtime::whole_file;
 
@@ -65,7 +62,7 @@ impl Cluster {
         let output = work.await;
         let ended_ms = unix_ms();
         let stream = recording.finish().await?;
-        write(path.as_ref(), &data::of(&stream, &following.finish().await, ended_ms))?;
+        write(path.as_ref(), &report::build(&stream, &following.finish().await, ended_ms))?;
         Ok(output)
     }
 }
@@ -79,6 +76,3 @@ fn write(path: &Path, recorded: &Recorded) -> Result<(), ReportError> {
     let written = page.and_then(|page| whole_file::write(path, page.as_bytes()));
     written.map_err(|source| ReportError::Io { path: path.to_owned(), source })
 }
-
-#[cfg(test)]
-mod tests;

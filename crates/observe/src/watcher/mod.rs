@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
 use starling_core::wire::JobSummary;
+use starling_page::events;
 use tokio::sync::{Mutex, Notify, broadcast, watch};
 use tokio::time::timeout;
 
@@ -16,7 +17,6 @@ use self::past::Past;
 use self::stream::{Ended, Stream};
 use self::vitals::Vitals;
 use crate::api::{Bars, Changes, Counts, JobView, Overview, Sample, Update};
-use crate::events;
 use crate::source::{Source, SourceError};
 
 mod cluster_view;

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 
 use starling_core::ids::{KindId, Term};
 use starling_core::task_stream::{StreamPage, TaskOutcome};
+use starling_page::events::task_failure;
+use starling_page::lanes::{EndedTask, Lanes};
 
 use super::numbers::WorkerNumbers;
 use super::unix_us;
-use crate::api::{EventView, FunctionView, Level};
-use crate::lanes::{EndedTask, Lanes};
+use crate::api::{EventView, FunctionView};
 use crate::source::{Source, SourceError};
 
 /// The number of functions that are told apart.
@@ -116,8 +117,7 @@ impl Stream {
             let record = failure.number.checked_sub(page.first).and_then(|at| page.records.get(at as usize));
             let Some(record) = record else { continue };
             let at_ms = self.origin_us.saturating_add(record.ended.0) / 1_000;
-            let task = Some(record.task.to_string());
-            failures.push(EventView { at_ms, level: Level::Error, text: failure.message, task });
+            failures.push(task_failure(at_ms, failure.message, Some(record.task)));
         }
     }
 }

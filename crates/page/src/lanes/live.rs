@@ -1,8 +1,8 @@
-//! Turns ended tasks into the bars of the task stream.
+//! Lays out tasks on lanes as they end.
 //!
-//! The scheduler does not know the thread of a task. So each worker has a lane for each thread, and a task goes on the
-//! lane that is free since the latest time before its begin. Neighbouring short tasks of a lane become one bar, and the
-//! more lanes there are, the longer it may be. So the number of bars in a second is bounded, however many tasks end.
+//! A task goes on the lane that is free since the latest time before its begin. Neighbouring short tasks of a lane
+//! become one bar, and the more lanes there are, the longer it may be. So the number of bars in a second is bounded,
+//! however many tasks end.
 
 use std::collections::BTreeMap;
 
@@ -17,14 +17,17 @@ const LANES_MAX: u64 = 2_000;
 
 /// A task that has ended.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct EndedTask {
-    pub(crate) worker: u32,
+pub struct EndedTask {
+    /// The number of the task's worker.
+    pub worker: u32,
     /// The number of the task's function.
-    pub(crate) function: u32,
+    pub function: u32,
     /// The time of the end, in microseconds since 1970.
-    pub(crate) ended_us: u64,
-    pub(crate) run_us: u64,
-    pub(crate) is_failed: bool,
+    pub ended_us: u64,
+    /// The run time, in microseconds.
+    pub run_us: u64,
+    /// True if the attempt has failed.
+    pub is_failed: bool,
 }
 
 /// A bar that may take further tasks.
@@ -48,7 +51,7 @@ struct Lane {
 
 /// The lanes of all workers.
 #[derive(Debug, Default)]
-pub(crate) struct Lanes {
+pub struct Lanes {
     workers: BTreeMap<u32, Vec<Lane>>,
     grain_us: u64,
     /// The finished bars, with their begins in microseconds since 1970.
@@ -57,7 +60,7 @@ pub(crate) struct Lanes {
 
 impl Lanes {
     /// Sets the workers, each with its number of threads.
-    pub(crate) fn set_workers(&mut self, workers: impl Iterator<Item = (u32, u32)> + Clone) {
+    pub fn set_workers(&mut self, workers: impl Iterator<Item = (u32, u32)> + Clone) {
         let threads: u64 = workers.clone().map(|(_, threads)| u64::from(threads.max(1))).sum();
         let has_one = threads > LANES_MAX;
         let lanes = if has_one { workers.clone().count() as u64 } else { threads };
@@ -72,7 +75,7 @@ impl Lanes {
     }
 
     /// Adds a task. Tasks of workers that are not known are left out.
-    pub(crate) fn add(&mut self, task: EndedTask) {
+    pub fn add(&mut self, task: EndedTask) {
         let Some(lanes) = self.workers.get_mut(&task.worker) else { return };
         let begun_us = task.ended_us.saturating_sub(task.run_us);
         // The best lane is free, and not for long. If none is free, the task goes on the one that is free first.
@@ -103,7 +106,7 @@ impl Lanes {
     }
 
     /// Returns the bars since the last call. Their begins count from `from_us`.
-    pub(crate) fn take(&mut self, from_us: u64) -> Vec<Bar> {
+    pub fn take(&mut self, from_us: u64) -> Vec<Bar> {
         for (worker, lanes) in &mut self.workers {
             for (number, lane) in (0..).zip(lanes) {
                 self.bars.extend(lane.open.take().map(|open| open.finished(*worker, number)));

@@ -8,17 +8,16 @@
 use std::collections::BTreeMap;
 
 use starling_core::ids::WorkerId;
-use starling_core::task_stream::{TaskOutcome, TaskRecord};
-use starling_page::api::Bar;
+use starling_core::task_stream::{TaskOutcome, TaskRecord, TaskStream};
 
-use crate::cluster::TaskStream;
+use crate::api::Bar;
 
 /// The largest number of lanes of a worker.
 const LANES_MAX: usize = 256;
 
 /// A bar for each task, in the order of their ends. Their begins count from that of the recording. `function` tells the
 /// number of a task's function.
-pub(super) fn bars(stream: &TaskStream, function: impl Fn(&TaskRecord) -> u32) -> Vec<Bar> {
+pub(crate) fn recorded_bars(stream: &TaskStream, function: impl Fn(&TaskRecord) -> u32) -> Vec<Bar> {
     // The time until which each lane is free.
     let mut free: BTreeMap<WorkerId, Vec<u64>> = BTreeMap::new();
     for (worker, info) in &stream.workers {

@@ -2,20 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use starling_core::task_stream::{TaskOutcome, TaskRecord};
-use starling_page::api::{
-    Bar, Bars, ClusterView, EventView, FunctionView, Level, Overview, Recorded, Sample, WorkerView,
-};
+use starling_core::task_stream::{TaskOutcome, TaskRecord, TaskStream};
 
-use super::lanes;
-use super::workers::WorkersPast;
-use crate::cluster::TaskStream;
+use crate::api::{Bar, Bars, ClusterView, EventView, FunctionView, Overview, Recorded, Sample, WorkerView};
+use crate::events::task_failure;
+use crate::lanes::recorded_bars;
+use crate::vitals::RecordedVitals;
 
 /// The number of moments for which there are figures.
 const SAMPLES: u64 = 300;
 
 /// The data of a stream that has ended at this time, in milliseconds since 1970.
-pub(super) fn of(stream: &TaskStream, past: &WorkersPast, ended_ms: u64) -> Recorded {
+pub fn build(stream: &TaskStream, past: &RecordedVitals, ended_ms: u64) -> Recorded {
     let mut functions: BTreeMap<&str, FunctionView> = BTreeMap::new();
     let mut by_worker: BTreeMap<u32, FunctionView> = BTreeMap::new();
     for (worker, info) in &stream.workers {
@@ -29,7 +27,7 @@ pub(super) fn of(stream: &TaskStream, past: &WorkersPast, ended_ms: u64) -> Reco
     }
     let numbers: BTreeMap<&str, u32> = functions.keys().copied().zip(0..).collect();
     let number = |record: &TaskRecord| numbers.get(stream.name(record)).copied().unwrap_or_default();
-    let rows = lanes::bars(stream, number);
+    let rows = recorded_bars(stream, number);
 
     let wall_us = stream.ended_us.saturating_sub(stream.began_us);
     let from_ms = ended_ms.saturating_sub(wall_us / 1_000);
@@ -59,11 +57,9 @@ pub(super) fn of(stream: &TaskStream, past: &WorkersPast, ended_ms: u64) -> Reco
 /// The failures that have a message, the latest first. They are those of the last tasks that failed.
 fn failures(stream: &TaskStream, from_ms: u64) -> impl Iterator<Item = EventView> {
     let failed = stream.records.iter().rev().filter(|record| record.outcome == TaskOutcome::Failed);
-    stream.failures.iter().rev().zip(failed).map(move |(failure, record)| EventView {
-        at_ms: from_ms + record.ended.0.saturating_sub(stream.began_us) / 1_000,
-        level: Level::Error,
-        text: failure.message.clone(),
-        task: None,
+    stream.failures.iter().rev().zip(failed).map(move |(failure, record)| {
+        let at_ms = from_ms + record.ended.0.saturating_sub(stream.began_us) / 1_000;
+        task_failure(at_ms, failure.message.clone(), None)
     })
 }
 
@@ -94,3 +90,6 @@ fn history(bars: &[Bar], from_ms: u64, wall_us: u64, threads: u32) -> Vec<Sample
     };
     (1..).zip(parts).map(sample).collect()
 }
+
+#[cfg(test)]
+mod tests;

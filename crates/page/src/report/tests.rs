@@ -1,10 +1,7 @@
 use starling_core::ids::{Attempt, JobId, KindId, TaskId, Time, WorkerId};
 use starling_core::task_stream::{StreamFailure, StreamWorker, TaskOutcome, TaskRecord};
-use starling_page::api::Bar;
 
-use super::workers::WorkersPast;
 use super::*;
-use crate::cluster::TaskStream;
 
 fn record(index: u32, kind: u64, ended: u64, run_us: u64, outcome: TaskOutcome) -> TaskRecord {
     TaskRecord {
@@ -43,12 +40,12 @@ fn stream() -> TaskStream {
 }
 
 fn recorded() -> Recorded {
-    data::of(&stream(), &WorkersPast::default(), 1_700_000_000_000)
+    build(&stream(), &RecordedVitals::default(), 1_700_000_000_000)
 }
 
 #[test]
 fn names_in_a_report_are_only_names() {
-    let page = starling_page::with_data(&recorded()).unwrap();
+    let page = crate::with_data(&recorded()).unwrap();
     let found = ["</script><b>", "<worker>", "<x>"].map(|text| page.contains(text));
     assert_eq!(found, [false; 3]);
 }
@@ -72,7 +69,7 @@ fn a_failed_try_counts_for_its_worker() {
 #[test]
 fn a_failure_has_the_time_of_its_task() {
     let longer = TaskStream { ended_us: 10_000, ..stream() };
-    assert_eq!(data::of(&longer, &WorkersPast::default(), 100).overview.events[0].at_ms, 93);
+    assert_eq!(build(&longer, &RecordedVitals::default(), 100).overview.events[0].at_ms, 93);
 }
 
 #[test]
@@ -100,6 +97,6 @@ fn the_busy_threads_add_up_to_the_work() {
 
 #[test]
 fn a_report_of_nothing_is_one_too() {
-    let recorded = data::of(&TaskStream::default(), &WorkersPast::default(), 0);
-    assert!(starling_page::with_data(&recorded).unwrap().contains("\"functions\":{}"));
+    let recorded = build(&TaskStream::default(), &RecordedVitals::default(), 0);
+    assert!(crate::with_data(&recorded).unwrap().contains("\"functions\":{}"));
 }

@@ -6,9 +6,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use starling_core::ids::{NodeId, WorkerId};
-use starling_page::api::{EventView, Level, Move, Sample, Transfer, VitalsView, WorkerView};
+use starling_core::vitals::WorkerVitals;
 
-use starling_link::WorkerVitals;
+use super::{Received, TopTransfers, memory_view, rate_rounded_up, received_between};
+use crate::api::{EventView, Move, Sample, Transfer, WorkerView};
+use crate::events::WorkerEvent;
 
 /// The shortest and the longest pause between two questions, in milliseconds.
 const PAUSE_MS: (u64, u64) = (100, 1_000);
@@ -16,12 +18,10 @@ const PAUSE_MS: (u64, u64) = (100, 1_000);
 const PAIRS_EACH_MS: u64 = 100;
 /// The number of events that are kept. Later ones are left out.
 const EVENTS_MAX: usize = 300;
-/// The number of transfers that are shown.
-const TRANSFERS_MAX: usize = 100;
 
 /// The answers of all workers so far.
 #[derive(Default)]
-pub(super) struct WorkersPast {
+pub struct RecordedVitals {
     workers: BTreeMap<NodeId, WorkerPast>,
     /// The nodes of the workers, as the latest scheduler has numbered them.
     nodes: BTreeMap<WorkerId, NodeId>,
@@ -52,33 +52,33 @@ struct Moved {
     spilled: u64,
 }
 
-impl WorkersPast {
+impl RecordedVitals {
     /// Learns the nodes of workers.
-    pub(super) fn know(&mut self, nodes: impl IntoIterator<Item = (WorkerId, NodeId)>) {
+    pub fn know(&mut self, nodes: impl IntoIterator<Item = (WorkerId, NodeId)>) {
         self.nodes.extend(nodes);
     }
 
     /// Adds the answers of a moment.
-    pub(super) fn add(&mut self, at_ms: u64, answers: Vec<WorkerVitals>) {
+    pub fn add(&mut self, at_ms: u64, answers: Vec<WorkerVitals>) {
         let is_first = self.memory.is_empty();
         // The system's clock may be set back.
         self.at_ms = at_ms.max(self.at_ms + 1);
         self.add_memory(&answers);
         let (at_ms, grain_ms) = (self.at_ms, self.grain_ms());
         let mut events = Vec::new();
-        for answer in answers {
+        for mut answer in answers {
+            answer.received.sort_unstable();
             let worker = self.workers.entry(answer.node).or_insert_with(|| {
-                events.extend((!is_first).then(|| (Level::Info, format!("worker {} is up", answer.name))));
+                events.extend((!is_first).then(|| WorkerEvent::Joined.view(at_ms, &answer.name)));
                 WorkerPast::new(at_ms, &answer)
             });
             worker.add(at_ms, grain_ms, answer, &mut events);
         }
         for worker in self.workers.values_mut().filter(|worker| worker.at_ms < at_ms && !worker.is_silent) {
             worker.is_silent = true;
-            events.push((Level::Warning, format!("worker {} has left or does not answer", worker.last.name)));
+            events.push(WorkerEvent::Unresponsive.view(at_ms, &worker.last.name));
         }
-        let events = events.into_iter().map(|(level, text)| EventView { at_ms, level, text, task: None });
-        self.events.extend(events.take(EVENTS_MAX - self.events.len()));
+        self.events.extend(events.into_iter().take(EVENTS_MAX - self.events.len()));
     }
 
     fn add_memory(&mut self, answers: &[WorkerVitals]) {
@@ -103,13 +103,13 @@ impl WorkersPast {
     }
 
     /// The time until the next question.
-    pub(super) fn pause_ms(&self) -> u64 {
+    pub fn pause_ms(&self) -> u64 {
         let pairs: usize = self.workers.values().map(|worker| 1 + worker.last.received.len()).sum();
         self.grain_ms().clamp(PAUSE_MS.0, PAUSE_MS.1).max(pairs as u64 / PAIRS_EACH_MS)
     }
 
     /// Gives each sample the most memory since the one before it. The last one also gets that of later answers.
-    pub(super) fn add_memory_to(&self, history: &mut [Sample]) {
+    pub(crate) fn add_memory_to(&self, history: &mut [Sample]) {
         let mut known = self.memory.iter().peekable();
         let mut latest = known.peek().copied();
         let count = history.len();
@@ -127,55 +127,47 @@ impl WorkersPast {
     }
 
     /// A worker at its fullest, without its threads.
-    pub(super) fn view(&self, worker: WorkerId) -> WorkerView {
+    pub(crate) fn view(&self, worker: WorkerId) -> WorkerView {
         let Some(WorkerPast { fullest, .. }) = self.of(worker) else { return WorkerView::default() };
-        let vitals = VitalsView {
-            process: fullest.process_bytes,
-            spill_at: fullest.spill_at.unwrap_or_default(),
-            pause_at: fullest.pause_at.unwrap_or_default(),
-            disk_free: fullest.disk_free,
-            ..VitalsView::default()
-        };
         WorkerView {
             node: fullest.node.to_string(),
             memory_limit: fullest.memory_limit.unwrap_or_default(),
             memory: fullest.memory_outputs,
             on_disk: fullest.disk_outputs,
-            vitals: Some(vitals),
+            vitals: Some(memory_view(fullest)),
             ..WorkerView::default()
         }
     }
 
     /// The times in which a worker has fetched or spilled outputs.
-    pub(super) fn moves(&self, worker: WorkerId) -> Vec<Move> {
+    pub(crate) fn moves(&self, worker: WorkerId) -> Vec<Move> {
         let view = |&Moved { from_ms, to_ms, fetched, spilled }| Move {
             from: from_ms,
             to: to_ms,
-            fetch_rate: rate(fetched, to_ms - from_ms),
-            spill_rate: rate(spilled, to_ms - from_ms),
+            fetch_rate: rate_rounded_up(fetched, to_ms - from_ms),
+            spill_rate: rate_rounded_up(spilled, to_ms - from_ms),
         };
         self.of(worker).map_or_else(Vec::new, |worker| worker.moved.iter().map(view).collect())
     }
 
     /// The largest transfers, the largest first, with their mean speeds in work of this duration.
-    pub(super) fn transfers(&self, wall_ms: u64) -> Vec<Transfer> {
-        let mut all = Vec::new();
+    pub(crate) fn transfers(&self, wall_ms: u64) -> Vec<Transfer> {
+        let mut largest = TopTransfers::new();
         for (to, worker) in &self.workers {
-            all.extend(worker.fetched.iter().map(|(from, nbytes)| (Reverse(*nbytes), from, to)));
+            worker.fetched.iter().for_each(|(from, nbytes)| largest.push((*nbytes, Reverse((from, to)))));
         }
-        all.sort_unstable();
         let name = |node: &NodeId| self.workers.get(node).map_or_else(|| node.to_string(), |one| one.last.name.clone());
-        let view = |(Reverse(nbytes), from, to)| Transfer {
+        let view = |(nbytes, Reverse((from, to)))| Transfer {
             from: name(from),
             to: name(to),
             nbytes,
-            rate: rate(nbytes, wall_ms),
+            rate: rate_rounded_up(nbytes, wall_ms),
         };
-        all.into_iter().take(TRANSFERS_MAX).map(view).collect()
+        largest.into_sorted().map(view).collect()
     }
 
     /// What has happened to the workers, oldest first.
-    pub(super) fn events(&self) -> &[EventView] {
+    pub(crate) fn events(&self) -> &[EventView] {
         &self.events
     }
 
@@ -197,7 +189,7 @@ impl WorkerPast {
         }
     }
 
-    fn add(&mut self, at_ms: u64, grain_ms: u64, answer: WorkerVitals, events: &mut Vec<(Level, String)>) {
+    fn add(&mut self, at_ms: u64, grain_ms: u64, answer: WorkerVitals, events: &mut Vec<EventView>) {
         let fetched = self.count_fetched(&answer);
         let spilled = answer.spilled.saturating_sub(self.last.spilled);
         match self.moved.last_mut() {
@@ -209,13 +201,13 @@ impl WorkerPast {
         }
         let name = &answer.name;
         if std::mem::take(&mut self.is_silent) {
-            events.push((Level::Info, format!("worker {name} answers again")));
+            events.push(WorkerEvent::Responsive.view(at_ms, name));
         }
         if spilled > 0 && !std::mem::replace(&mut self.has_spilled, true) {
-            events.push((Level::Info, format!("worker {name} begins to write outputs to disk")));
+            events.push(WorkerEvent::FirstSpill.view(at_ms, name));
         }
         if is_short(&answer) && !is_short(&self.last) {
-            events.push((Level::Warning, format!("worker {name} pauses, because its memory is short")));
+            events.push(WorkerEvent::Paused.view(at_ms, name));
         }
         if fullness(&answer) >= fullness(&self.fullest) {
             self.fullest.clone_from(&answer);
@@ -225,13 +217,11 @@ impl WorkerPast {
 
     /// Counts what the worker has fetched since its last answer, and returns the sum.
     fn count_fetched(&mut self, answer: &WorkerVitals) -> u64 {
-        let before: BTreeMap<NodeId, u64> = self.last.received.iter().copied().collect();
         let mut sum = 0;
-        for (from, nbytes) in &answer.received {
-            let more = nbytes.saturating_sub(before.get(from).copied().unwrap_or_default());
-            if more > 0 {
-                *self.fetched.entry(*from).or_default() += more;
-                sum += more;
+        for Received { from, new_bytes, .. } in received_between(&self.last, answer) {
+            if new_bytes > 0 {
+                *self.fetched.entry(from).or_default() += new_bytes;
+                sum += new_bytes;
             }
         }
         sum
@@ -252,11 +242,6 @@ fn raise(sample: &mut Sample, other: &Sample) {
     sample.memory = sample.memory.max(other.memory);
     sample.on_disk = sample.on_disk.max(other.on_disk);
     sample.process = sample.process.max(other.process);
-}
-
-/// The bytes in each second. Any bytes give at least 1.
-fn rate(nbytes: u64, ms: u64) -> u64 {
-    nbytes.saturating_mul(1_000).div_ceil(ms.max(1))
 }
 
 #[cfg(test)]
@@ -299,14 +284,14 @@ mod tests {
     }
 
     /// The past of answers that are a second apart.
-    fn past_of(answers: impl IntoIterator<Item = Vec<WorkerVitals>>) -> WorkersPast {
-        let mut past = WorkersPast::default();
+    fn past_of(answers: impl IntoIterator<Item = Vec<WorkerVitals>>) -> RecordedVitals {
+        let mut past = RecordedVitals::default();
         past.know([(ALPHA, alpha().node)]);
         (1..).zip(answers).for_each(|(second, answers)| past.add(second * 1_000, answers));
         past
     }
 
-    fn using(sizes: &[u64]) -> WorkersPast {
+    fn using(sizes: &[u64]) -> RecordedVitals {
         past_of(sizes.iter().map(|&process_bytes| vec![WorkerVitals { process_bytes, ..alpha() }]))
     }
 

@@ -1,0 +1,72 @@
+//! Polls the workers for their vitals.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use starling_actors::{NodeStatus, WorkerVitals};
+use starling_core::ids::NodeId;
+use starling_page::vitals::LiveVitals;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use super::FRESH;
+use crate::api::Overview;
+use crate::source::Source;
+
+/// The longest time for the answers of all workers.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// The longest time for which a look waits for them. The next one takes those that come later.
+const WAIT: Duration = Duration::from_millis(200);
+/// The pause between two questions, in microseconds for each pair of nodes in the last answers. 1,000 workers that all
+/// fetch from each other name a million pairs.
+const PAUSE_US_EACH: u64 = 10;
+
+/// The answers, with the time at which they came. `None` if there are none.
+type Answers = Option<(Instant, Vec<WorkerVitals>)>;
+
+/// The last accounts of the workers, and the question for the next ones.
+#[derive(Default)]
+pub(super) struct Vitals {
+    latest: LiveVitals,
+    asked_at: Option<Instant>,
+    pending: Option<JoinHandle<Answers>>,
+}
+
+impl Vitals {
+    /// Asks the workers if the last answers are old. A worker that does not answer delays nobody for long.
+    pub(super) async fn refresh(&mut self, source: &Arc<dyn Source>) {
+        self.receive(Duration::ZERO).await;
+        let is_fresh = self.asked_at.is_some_and(|at| at.elapsed() < self.pause());
+        if self.pending.is_none() && !is_fresh {
+            self.asked_at = Some(Instant::now());
+            let source = Arc::clone(source);
+            self.pending = Some(tokio::spawn(async move {
+                let answers = timeout(PATIENCE, source.vitals()).await.ok()?.ok()?;
+                Some((Instant::now(), answers))
+            }));
+        }
+        self.receive(WAIT).await;
+    }
+
+    /// The time between two questions.
+    fn pause(&self) -> Duration {
+        Duration::from_micros(self.latest.pair_count() as u64 * PAUSE_US_EACH).max(FRESH)
+    }
+
+    async fn receive(&mut self, wait: Duration) {
+        let Some(pending) = &mut self.pending else { return };
+        let Ok(answers) = timeout(wait, pending).await else { return };
+        self.pending = None;
+        let (at, workers) = answers.ok().flatten().unwrap_or_else(|| (Instant::now(), Vec::new()));
+        self.latest.set(at, workers);
+    }
+
+    /// Adds the accounts to the figures of the scheduler.
+    pub(super) fn add_to(&self, now: &mut Overview, status: &NodeStatus) {
+        let name = |node: NodeId| {
+            let member = status.members.iter().find(|member| member.node == node);
+            member.map_or_else(|| node.to_string(), |member| member.name.clone())
+        };
+        self.latest.add_to(now, name);
+    }
+}
