@@ -31,7 +31,7 @@ impl fmt::Debug for NodeHandle {
 impl NodeHandle {
     /// As [`Node::status`](super::Node::status).
     pub fn status(&self) -> NodeStatus {
-        NodeStatus::gather(&self.mesh, self.node_client.name(), &self.leaders, self.quorum_member.as_ref(), None)
+        super::status::gather(&self.mesh, self.node_client.name(), &self.leaders, self.quorum_member.as_ref(), None)
     }
 
     /// The last warnings and errors of these nodes, with the time that each took to answer. Does not need a leader.

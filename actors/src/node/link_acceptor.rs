@@ -17,7 +17,7 @@ use super::vitals::VitalsTeller;
 use super::{coordination_actor, directory_actor, mesh_transport, scheduler_actor};
 use starling_link::background::spawn;
 use starling_link::{
-    Hello, Leaders, LinkRefusal, NodeLog, NodeStatus, Welcome, compare_kinds, encode_one, member_may_lead, question,
+    Hello, Leaders, LinkRefusal, NodeLog, Welcome, compare_kinds, encode_one, member_may_lead, question,
 };
 
 /// Everything that a node needs to answer others.
@@ -86,7 +86,7 @@ impl LinkAcceptor {
             (Ok(Hello::Leads { term }), _) => return self.leaders.hear_from(&self.mesh, term, link.peer),
             (Ok(Hello::Status), _) => {
                 let quorum_member = self.quorum_member.as_ref();
-                let status = NodeStatus::ask_around(&self.mesh, &self.name, &self.leaders, quorum_member).await;
+                let status = super::status::ask_around(&self.mesh, &self.name, &self.leaders, quorum_member).await;
                 return question::answer(link, &status).await;
             }
             (Ok(Hello::Data), _) => {

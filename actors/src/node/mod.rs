@@ -147,7 +147,7 @@ impl Node {
     /// The state of the cluster as this node sees it.
     pub fn status(&self) -> NodeStatus {
         let NodeParts { mesh, name, leaders, quorum_member, .. } = self.parts();
-        NodeStatus::gather(mesh, name, leaders, quorum_member.as_ref(), None)
+        status::gather(mesh, name, leaders, quorum_member.as_ref(), None)
     }
 
     /// A handle on this node, for tasks that run beside it.

@@ -8,25 +8,24 @@ use starling_runtime::mesh::{Member, Mesh};
 use super::quorum_member::QuorumMember;
 use starling_link::{Leaders, MemberStatus, NodeStatus, QuorumStatus};
 
-impl NodeStatus {
     /// Asks the voters whether they can vote, and returns everything that this node knows.
-    pub(crate) async fn ask_around(
+    pub(super) async fn ask_around(
         mesh: &Mesh,
         name: &str,
         leaders: &Leaders,
         quorum_member: Option<&QuorumMember>,
     ) -> NodeStatus {
-        let Some(quorum_member) = quorum_member else { return NodeStatus::gather(mesh, name, leaders, None, None) };
+        let Some(quorum_member) = quorum_member else { return gather(mesh, name, leaders, None, None) };
         let members = mesh.members();
         let voters = quorum_member.quorum.view().borrow().voters.clone();
         let there = voters.into_iter().filter(|voter| members.iter().any(|member| member.node == *voter));
         let voting = quorum_member.quorum.voting(&there.collect()).await;
-        NodeStatus::gather(mesh, name, leaders, Some(quorum_member), voting.as_ref())
+        gather(mesh, name, leaders, Some(quorum_member), voting.as_ref())
     }
 
     /// Returns the state that this node knows. Of the live voters only those in `voting` count as able to vote, or all
     /// if that is `None`.
-    pub(crate) fn gather(
+    pub(super) fn gather(
         mesh: &Mesh,
         name: &str,
         leaders: &Leaders,
@@ -41,7 +40,7 @@ impl NodeStatus {
             let away = view.voters.iter().filter(is_away).filter_map(|node| quorum_member.last_seen(*node));
             QuorumStatus {
                 has_quorum: view.has_quorum,
-                away: away.map(MemberStatus::of).collect(),
+                away: away.map(member_status).collect(),
                 voters: view.voters,
                 learners: view.learners,
                 problem: view.problem,
@@ -58,13 +57,11 @@ impl NodeStatus {
             term: known.map(|known| known.0).or_else(|| leaders.known().map(|known| known.0)),
             leader: known.map(|known| known.1),
             quorum,
-            members: members.into_iter().map(MemberStatus::of).collect(),
+            members: members.into_iter().map(member_status).collect(),
         }
     }
-}
 
-impl MemberStatus {
-    fn of(member: Member) -> MemberStatus {
+    fn member_status(member: Member) -> MemberStatus {
         MemberStatus {
             node: member.node,
             name: member.info.name,
@@ -73,4 +70,3 @@ impl MemberStatus {
             addrs: member.addrs.iter().map(ToString::to_string).collect(),
         }
     }
-}

@@ -4,7 +4,7 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{DType, Dims, Element, Scalar};
 
 use crate::error::{ArrayError, BuildError};

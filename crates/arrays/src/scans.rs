@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::reduce::Fold;
 use starling_kernels::scan::{Scan, scan};
 use starling_kernels::{Chunk, Dims, Kernel, KernelError, Operand, Program, Reduction, Region, Src};

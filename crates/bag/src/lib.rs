@@ -128,7 +128,7 @@ use std::marker::PhantomData;
 use std::ops::Range;
 use std::sync::Arc;
 
-use csv::ByteRecord;
+use ::csv::ByteRecord;
 use serde::de::DeserializeOwned;
 use starling_client::Cluster;
 use starling_core::failure::FailureCause;

@@ -10,12 +10,12 @@ const PROCESS_BYTES: u64 = 24 << 20;
 const PARTITION_PART: u64 = 8;
 
 /// The size in bytes that a partition should not exceed; `None` if no worker has a memory limit.
-pub(crate) fn partition_bytes_max(cluster: &Cluster) -> Option<u64> {
+pub fn partition_bytes_max(cluster: &Cluster) -> Option<u64> {
     cluster.memory_per_thread().map(partition_bytes_of)
 }
 
 /// The largest partition for a thread with `per_thread` bytes of memory. Where the process takes most of them, a
 /// quarter counts as available.
-pub(crate) fn partition_bytes_of(per_thread: u64) -> u64 {
+pub fn partition_bytes_of(per_thread: u64) -> u64 {
     (per_thread.saturating_sub(PROCESS_BYTES).max(per_thread / 4) / PARTITION_PART).max(1)
 }

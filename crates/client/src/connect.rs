@@ -26,7 +26,7 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest time that a client looks for the scheduler of a mesh that it has just joined.
 const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default of [`ConnectOptions::patience`](crate::ConnectOptions::patience).
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The client's relation to its mesh.
 pub(crate) enum MeshHold {

@@ -11,10 +11,13 @@ use starling_runtime::store::MemoryConfig;
 
 use crate::cluster::Cluster;
 use crate::cluster_error::ClusterError;
+#[doc(hidden)]
 pub use crate::connect::PATIENCE;
+#[doc(hidden)]
 pub use crate::job::EmbeddedNodes;
 
 /// The default limit of known tasks. Their records take 6 GB.
+#[doc(hidden)]
 pub const TASKS_MAX: u64 = 20_000_000;
 
 /// Starts embedded clusters of nodes of type `N`. The futures are boxed, so that the crate that awaits them need not

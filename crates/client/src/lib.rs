@@ -11,7 +11,6 @@ mod cluster;
 mod cluster_error;
 mod connect;
 pub mod coordination;
-#[doc(hidden)]
 pub mod embed;
 mod job;
 mod locked;
@@ -27,7 +26,7 @@ pub use cluster::{
 pub use cluster_error::ClusterError;
 pub use embed::{LocalOptions, ProcessesError};
 #[doc(hidden)]
-pub use job::{EndListener, TaskEnd};
+pub use job::{EndListener, JobClient, TaskEnd};
 pub use node_client::CurrentNode;
 #[doc(hidden)]
 pub use node_client::NodeClient;

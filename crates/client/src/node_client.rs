@@ -19,7 +19,8 @@ use starling_link::Leaders;
 use starling_link::background::spawn_on;
 
 /// The client that the tasks and actors of a node share. It connects when it is used for the first time.
-pub(crate) struct NodeClient {
+#[doc(hidden)]
+pub struct NodeClient {
     mesh: Mesh,
     leaders: Leaders,
     actors: Actors,
@@ -33,8 +34,9 @@ pub(crate) struct NodeClient {
     slots: Slots,
 }
 
+#[doc(hidden)]
 impl NodeClient {
-    pub(crate) fn new(
+    pub fn new(
         mesh: Mesh,
         leaders: Leaders,
         actors: Actors,
@@ -48,7 +50,7 @@ impl NodeClient {
     }
 
     /// Returns the client, and connects first if necessary. This blocks, so only the executor's threads may call it.
-    pub(crate) fn client(&self) -> Result<Arc<JobClient>, ClusterError> {
+    pub fn client(&self) -> Result<Arc<JobClient>, ClusterError> {
         let mut connected = self.client.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(client) = connected.as_ref().filter(|client| client.is_usable()) {
             return Ok(Arc::clone(client));
@@ -70,7 +72,7 @@ impl NodeClient {
 
     /// A handle on the client, for callers outside of tasks.
     #[inline(never)]
-    pub(crate) fn cluster(self: &Arc<NodeClient>) -> BoxFuture<'_, Result<Cluster, ClusterError>> {
+    pub fn cluster(self: &Arc<NodeClient>) -> BoxFuture<'_, Result<Cluster, ClusterError>> {
         Box::pin(self.connected())
     }
 
@@ -81,7 +83,7 @@ impl NodeClient {
         Ok(Cluster::of_node(client, self.label(), 0))
     }
 
-    pub(crate) fn actors(&self) -> &Actors {
+    pub fn actors(&self) -> &Actors {
         &self.actors
     }
 
@@ -91,7 +93,7 @@ impl NodeClient {
     }
 
     /// The node's name, for people.
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         &self.name
     }
 }
@@ -161,50 +163,5 @@ impl Cluster {
         let priority = context.user_priority.saturating_add(1);
         let node = CurrentNode::of(context).ok_or(ClusterError::NotInTask)?;
         Ok(Cluster::of_node(node.client()?, node.0.label(), priority))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::node::Node;
-    use crate::node_config::{NodeConfig, NodeRole};
-
-    /// Calls [`NodeClient::client`] on a thread that may block.
-    async fn client_of(node_client: &Arc<NodeClient>) -> Arc<JobClient> {
-        let node_client = Arc::clone(node_client);
-        tokio::task::spawn_blocking(move || node_client.client()).await.unwrap().unwrap()
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_nodes_client_is_one_until_it_is_lost_and_leaves_the_mesh_alone() {
-        let node = Node::start(NodeConfig::new(NodeRole::Scheduler)).await.unwrap();
-        let node_client = Arc::new(NodeClient::new(
-            node.mesh().clone(),
-            Leaders::new(),
-            node.actors().clone(),
-            "here".to_owned(),
-            MemoryConfig::default(),
-            Store::unlimited(),
-            Handle::current(),
-        ));
-        let first = client_of(&node_client).await;
-        assert!(Arc::ptr_eq(&first, &client_of(&node_client).await));
-        first.lose("gone");
-        let second = client_of(&node_client).await;
-        assert!(!Arc::ptr_eq(&first, &second) && second.is_usable());
-        assert_ne!(first.job(), second.job());
-        // These are the last handles on the first client, which is dropped here.
-        drop((first, second));
-        assert!(client_of(&node_client).await.is_usable());
-        Cluster::of(client_of(&node_client).await).shutdown().await;
-        let third = client_of(&node_client).await;
-        assert!(third.is_usable());
-
-        node.mesh().close();
-        third.lose("the node is gone");
-        let node_client = Arc::clone(&node_client);
-        let refused = tokio::task::spawn_blocking(move || node_client.client().err()).await.unwrap();
-        assert!(refused.is_some());
     }
 }

@@ -31,7 +31,7 @@ const PRIORITY: i32 = 1000;
 
 /// The failure of a write's files.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum WriteError {
+pub enum WriteError {
     /// A file could not be renamed or removed.
     #[error("{path}: {source}")]
     Io {
@@ -54,7 +54,7 @@ impl WriteError {
 }
 
 /// A number that no other write has.
-pub(crate) fn random() -> u64 {
+pub fn random() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
@@ -64,23 +64,23 @@ fn draft_prefix(write: u64) -> String {
 }
 
 /// A new name for a file that a task of the write makes.
-pub(crate) fn draft_name(write: u64) -> String {
+pub fn draft_name(write: u64) -> String {
     format!("{}{:016x}.tmp", draft_prefix(write), random())
 }
 
 /// A file that is being written. It is removed when this is dropped, unless it is kept.
-pub(crate) struct Draft {
+pub struct Draft {
     path: String,
     is_kept: bool,
 }
 
 impl Draft {
-    pub(crate) fn new(path: String) -> Draft {
+    pub fn new(path: String) -> Draft {
         Draft { path, is_kept: false }
     }
 
     /// Keeps the file, which is whole, and returns its path.
-    pub(crate) fn keep(mut self) -> String {
+    pub fn keep(mut self) -> String {
         self.is_kept = true;
         std::mem::take(&mut self.path)
     }
@@ -97,7 +97,7 @@ impl Drop for Draft {
 
 /// The writes that have running tasks on a node, and those that are over.
 #[derive(Debug, Default)]
-pub(crate) struct Writes {
+pub struct Writes {
     state: Mutex<WritesState>,
     changed: Condvar,
 }
@@ -109,13 +109,13 @@ struct WritesState {
 }
 
 /// A running task of a write.
-pub(crate) struct RunningWrite {
+pub struct RunningWrite {
     writes: Arc<Writes>,
     write: u64,
 }
 
 impl Writes {
-    pub(crate) fn of(node: &CurrentNode) -> Arc<Writes> {
+    pub fn of(node: &CurrentNode) -> Arc<Writes> {
         node.extension(Writes::default)
     }
 
@@ -123,7 +123,7 @@ impl Writes {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn begin(self: Arc<Self>, write: u64) -> Result<RunningWrite, WriteError> {
+    pub fn begin(self: Arc<Self>, write: u64) -> Result<RunningWrite, WriteError> {
         let mut state = self.lock();
         if state.over.contains(&write) {
             return Err(WriteError::Over);
@@ -153,7 +153,7 @@ impl Writes {
 
 impl RunningWrite {
     /// Returns true if the write is over, so that the task must stop.
-    pub(crate) fn is_over(&self) -> bool {
+    pub fn is_over(&self) -> bool {
         self.writes.is_over(self.write)
     }
 }
@@ -228,7 +228,7 @@ fn remove(path: &Path) -> Result<(), WriteError> {
 
 /// Returns true if the write made a file with this name. With `only_drafts`, files with
 /// final names do not count.
-pub(crate) fn is_of(name: &str, write: u64, only_drafts: bool) -> bool {
+pub fn is_of(name: &str, write: u64, only_drafts: bool) -> bool {
     name.starts_with(&draft_prefix(write))
         || !only_drafts && name.starts_with("part-") && name.contains(&format!("-{write:016x}."))
 }
@@ -240,16 +240,16 @@ fn remove_files(paths: Vec<String>) -> Result<(), WriteError> {
 }
 
 /// Sends the call to this node. If the node has left, another one runs it, since it may see the same disk.
-pub(crate) fn on<R>(node: &str, call: Call<R>) -> Call<R> {
+pub fn on<R>(node: &str, call: Call<R>) -> Call<R> {
     call.workers([node]).allow_other_workers().priority(PRIORITY)
 }
 
 /// Values for files, by the node that has the files.
-pub(crate) type ByNode<T> = BTreeMap<String, Vec<T>>;
+pub type ByNode<T> = BTreeMap<String, Vec<T>>;
 
 /// Gives the files their names, each on the node that wrote it. Returns the number of lost files. `are_new` is set if
 /// only this write can have made files with these names.
-pub(crate) async fn publish_all(
+pub async fn publish_all(
     cluster: &Cluster,
     files: ByNode<(String, String)>,
     are_new: bool,
@@ -261,14 +261,14 @@ pub(crate) async fn publish_all(
 }
 
 /// Removes files from their nodes.
-pub(crate) async fn remove_all(cluster: &Cluster, files: ByNode<String>) -> Result<(), ClientError> {
+pub async fn remove_all(cluster: &Cluster, files: ByNode<String>) -> Result<(), ClientError> {
     let calls = files.into_iter().map(|(node, files)| on(&node, remove_files::task(files)));
     let removed: Vec<_> = calls.map(|call| cluster.submit(call)).collect();
     try_join_all(removed.iter().map(|removed| removed.result())).await.map(drop)
 }
 
 /// Ends a write when it is finished or dropped.
-pub(crate) struct WriteCleanup {
+pub struct WriteCleanup {
     cluster: Cluster,
     write: u64,
     /// The directory on nodes' disks; `None` if the files go elsewhere.
@@ -279,7 +279,7 @@ pub(crate) struct WriteCleanup {
 }
 
 impl WriteCleanup {
-    pub(crate) fn new(
+    pub fn new(
         cluster: &Cluster,
         write: u64,
         directory: Option<String>,
@@ -290,7 +290,7 @@ impl WriteCleanup {
 
     /// Stops the running tasks of the write and removes its files. After a successful write (`is_good`) the files with
     /// final names stay.
-    pub(crate) async fn end(mut self, is_good: bool) {
+    pub async fn end(mut self, is_good: bool) {
         self.is_over = true;
         if !is_good || self.directory.is_some() {
             self.ended(is_good).await;

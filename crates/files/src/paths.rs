@@ -8,7 +8,7 @@
 /// `AWS_SECRET_ACCESS_KEY`, `AWS_ENDPOINT_URL`, ...; `HADOOP_CONF_DIR` for a name service). URLs need the feature
 /// `object-store`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Paths(pub(crate) Vec<String>);
+pub struct Paths(#[doc(hidden)] pub Vec<String>);
 
 impl Paths {
     fn of<S: AsRef<str>>(names: impl IntoIterator<Item = S>) -> Paths {

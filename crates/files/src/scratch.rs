@@ -3,19 +3,19 @@
 use std::cell::RefCell;
 
 /// The number of bytes that are read at once. So much stays in the cache between reading and scanning.
-pub(crate) const READ_BYTES: usize = 256 * 1024;
+pub const READ_BYTES: usize = 256 * 1024;
 
 thread_local! {
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Takes this thread's buffer, or an empty one.
-pub(crate) fn take() -> Vec<u8> {
+pub fn take() -> Vec<u8> {
     BUFFER.take()
 }
 
 /// Returns a buffer for the next reader on this thread.
-pub(crate) fn give(buffer: Vec<u8>) {
+pub fn give(buffer: Vec<u8>) {
     // The buffer of a very long record is too large to keep.
     if buffer.len() <= 4 * READ_BYTES {
         BUFFER.replace(buffer);

@@ -101,20 +101,20 @@ impl FileStamp {
 
 /// Returns true if two times in nanoseconds are equal. If one of them has no fraction of a second, only their seconds
 /// count, as of copies that lose it.
-pub(crate) fn same_time(one: u64, other: u64) -> bool {
+pub fn same_time(one: u64, other: u64) -> bool {
     const SECOND: u64 = 1_000_000_000;
     let is_whole = one.is_multiple_of(SECOND) || other.is_multiple_of(SECOND);
     one == other || is_whole && one / SECOND == other / SECOND
 }
 
 /// The time of a file's last change, in nanoseconds since 1970.
-pub(crate) fn modified(metadata: &Metadata) -> u64 {
+pub fn modified(metadata: &Metadata) -> u64 {
     let since = metadata.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     since.map_or(0, |since| since.as_nanos() as u64)
 }
 
 /// Reads `input` to its end, piece by piece, into a buffer that stays in the cache.
-pub(crate) fn for_each_piece(mut input: impl Read, mut look: impl FnMut(&[u8])) -> io::Result<u64> {
+pub fn for_each_piece(mut input: impl Read, mut look: impl FnMut(&[u8])) -> io::Result<u64> {
     let mut buffer = scratch::take();
     buffer.resize(buffer.len().max(READ_BYTES), 0);
     let mut nbytes = 0;

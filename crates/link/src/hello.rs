@@ -8,6 +8,7 @@ use starling_core::wire::{KindInfo, WorkerInfo};
 
 /// The first message on a link. It names the link's purpose.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum Hello {
     /// To the scheduler: a worker registers. It must have the same tasks as the scheduler.
     Worker { info: WorkerInfo, kinds: Vec<KindInfo> },
@@ -47,11 +48,17 @@ pub enum Hello {
 
 /// The answer to a [`Hello`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum Welcome {
+    /// The scheduler has registered the worker.
     Worker { worker: WorkerId, term: Term },
+    /// The scheduler has accepted the client, and lists its own tasks.
     Client { client: ClientId, term: Term, kinds: Vec<KindInfo> },
+    /// The session of the coordination is open.
     Session { term: Term },
+    /// The scheduler refuses the link.
     Refused(LinkRefusal),
+    /// The directory has accepted the node.
     Directory { term: Term },
 }
 

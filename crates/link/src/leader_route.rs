@@ -22,7 +22,9 @@ const AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// Everything that a client needs to find the leader.
 #[derive(Clone)]
 pub struct LeaderRoute {
+    /// The client's mesh.
     pub mesh: Mesh,
+    /// The leader as far as it is known.
     pub leaders: Leaders,
     /// The longest time of a search.
     pub patience: Duration,

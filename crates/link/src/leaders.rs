@@ -32,15 +32,24 @@ pub struct Leaders {
     may_return: Arc<AtomicBool>,
 }
 
+impl Default for Leaders {
+    fn default() -> Leaders {
+        Leaders::new()
+    }
+}
+
 impl Leaders {
+    /// Knows no leader yet.
     pub fn new() -> Leaders {
         Leaders { known: Arc::new(watch::Sender::new(None)), left: Arc::default(), may_return: Arc::default() }
     }
 
+    /// Notes that a member has joined.
     pub fn is_up(&self, member: &Member) {
         self.left.lock().unwrap_or_else(PoisonError::into_inner).remove(&member.node);
     }
 
+    /// Notes that a member is gone.
     pub fn is_down(&self, node: NodeId, reason: DownReason) {
         let is_leader = self.known().is_some_and(|(_, leader)| leader == node);
         if reason == DownReason::Left && is_leader {

@@ -41,6 +41,12 @@ struct OutboxState<M> {
 #[error("the peer is gone, or does not read what it is sent")]
 pub struct OutboxClosed;
 
+impl<M: Serialize + Send + 'static> Default for Outbox<M> {
+    fn default() -> Outbox<M> {
+        Outbox::new()
+    }
+}
+
 impl<M: Serialize + Send + 'static> Outbox<M> {
     /// Creates an outbox that gathers messages until it is started.
     pub fn new() -> Outbox<M> {

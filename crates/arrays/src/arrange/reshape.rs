@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{Dims, KernelError, Scalar};
 use starling_macros::task;
 use starling_runtime::task::Future;

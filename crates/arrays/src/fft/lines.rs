@@ -8,7 +8,7 @@ use realfft::RealFftPlanner;
 use rustfft::num_complex::Complex;
 use rustfft::{FftDirection, FftNum, FftPlanner};
 use serde::{Deserialize, Serialize};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{Chunk, Complex32, Complex64, DType, Dims, Element, KernelError, Kind};
 use starling_macros::task;
 use starling_runtime::task::Future;

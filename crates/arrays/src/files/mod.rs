@@ -12,7 +12,7 @@
 //!
 //! URLs begin with `http://`, `https://`, `s3://` or `hdfs://`, and need the feature `zarr`, or `object-store` of
 //! `starling-collections`. Nothing is written to `http://` and `https://`. The environment of each node has the keys
-//! and the server's name, as for [bags](starling_collections::files::Paths).
+//! and the server's name, as for [bags](starling_files::Paths).
 
 mod npy;
 #[cfg(test)]

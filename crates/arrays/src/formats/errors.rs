@@ -1,7 +1,7 @@
 //! Errors that name a file.
 
 use bytes::Bytes;
-use starling_collections::files::plain::shown_url;
+use starling_files::plain::shown_url;
 use starling_kernels::{Chunk, DType};
 
 use crate::error::ArrayError;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use faer::{MatMut, MatRef};
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{Chunk, Dims, KernelError};
 use starling_macros::task;
 use starling_runtime::task::Future;

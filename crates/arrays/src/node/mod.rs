@@ -8,7 +8,7 @@ pub(crate) mod views;
 use std::sync::{Arc, LazyLock};
 
 use futures::future::BoxFuture;
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::random::Distribution;
 use starling_kernels::{DType, Dims, Op, Reduction, Scalar};
 use starling_runtime::task::Future;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use smallvec::SmallVec;
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{Chunk, Dims, KernelError, with_element};
 use starling_macros::task;
 use starling_runtime::task::Future;

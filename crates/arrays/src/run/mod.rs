@@ -20,7 +20,7 @@ mod tests;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use starling_actors::Cluster;
+use starling_client::Cluster;
 
 pub(crate) use self::plan::{Merging, Plan, PlanConfig, Step, plan};
 

@@ -4,7 +4,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_runtime::task::Future;
 
 use super::plan::{Plan, Step};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{Chunk, Complex64, DType, Element, KernelError, order, with_element};
 use starling_macros::task;
 use starling_runtime::task::Future;

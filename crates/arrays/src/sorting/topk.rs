@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::{Chunk, KernelError, order};
 use starling_macros::task;
 use starling_runtime::task::Future;

@@ -5,7 +5,7 @@ use std::ops::AddAssign;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use starling_actors::Cluster;
+use starling_client::Cluster;
 use starling_kernels::reduce::Fold;
 use starling_kernels::{Chunk, DType, Element, KernelError, Kind, Op, Reduction, order};
 use starling_macros::task;

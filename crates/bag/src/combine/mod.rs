@@ -1,8 +1,8 @@
 //! Turns a plan into tasks where bags or partitions meet.
 
-pub(crate) mod tasks;
 #[cfg(test)]
-mod tests;
+mod cluster_tests;
+pub(crate) mod tasks;
 
 use futures::future::BoxFuture;
 use starling_runtime::task::Future;
@@ -308,7 +308,7 @@ fn by_size(sizes: &[(u64, u64)], limit: u64) -> Vec<Regroup> {
 
 #[cfg(test)]
 mod tests {
-    use crate::*;
+    use super::*;
 
     #[test]
     fn partitions_meet_or_are_cut_evenly() {

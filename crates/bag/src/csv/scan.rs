@@ -15,7 +15,7 @@ use starling_files::csv_parse::{BYTE_ORDER_MARK, Marks, WINDOW, mask};
 
 /// The result of pass one for a block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BlockScan {
+pub struct BlockScan {
     /// True if the block holds an odd number of quotes, so that the next block starts in the other state.
     pub(crate) quotes_odd: bool,
     /// The place in the block just after its first record, if the block starts outside quotes.
@@ -23,9 +23,9 @@ pub(crate) struct BlockScan {
     /// The place in the block just after its first record, if the block starts in a quoted field.
     pub(crate) end_if_inside: Option<u64>,
     /// True if the block holds a stray quote, provided that it starts outside quotes.
-    pub(crate) stray_if_outside: bool,
+    pub stray_if_outside: bool,
     /// True if the block holds a stray quote, provided that it starts in a quoted field.
-    pub(crate) stray_if_inside: bool,
+    pub stray_if_inside: bool,
     /// The block's first byte. It may follow a quote at the end of the previous block.
     pub(crate) first: Option<u8>,
     /// The block's last byte. It may precede a quote at the start of the next block.
@@ -34,7 +34,7 @@ pub(crate) struct BlockScan {
 
 impl BlockScan {
     /// The end of the block's first record, if the block starts in this state.
-    pub(crate) fn end(&self, starts_inside: bool) -> Option<u64> {
+    pub fn end(&self, starts_inside: bool) -> Option<u64> {
         if starts_inside { self.end_if_inside } else { self.end_if_outside }
     }
 
@@ -47,7 +47,7 @@ impl BlockScan {
     ///
     /// If the block starts outside quotes, a newline after an even number of quotes ends a record. If it starts in a
     /// quoted field, a newline after an odd number does. Once both ends are known, only quotes matter.
-    pub(crate) fn update(&mut self, marks: Marks, at: u64, bytes: &[u8]) {
+    pub fn update(&mut self, marks: Marks, at: u64, bytes: &[u8]) {
         let (Some(&first), Some(&last)) = (bytes.first(), bytes.last()) else { return };
         match self.last {
             // This byte follows the last quote of the previous piece.
@@ -134,7 +134,7 @@ impl BlockScan {
 }
 
 /// Scans consecutive blocks of a file, whose bytes come in pieces of any size.
-pub(crate) struct BlocksScanner {
+pub struct BlocksScanner {
     marks: Marks,
     block_bytes: u64,
     range: Range<u64>,
@@ -145,13 +145,13 @@ pub(crate) struct BlocksScanner {
 
 impl BlocksScanner {
     /// The range begins where a block does.
-    pub(crate) fn new(marks: Marks, block_bytes: u64, range: Range<u64>) -> BlocksScanner {
+    pub fn new(marks: Marks, block_bytes: u64, range: Range<u64>) -> BlocksScanner {
         let scans = vec![BlockScan::default(); (range.end - range.start).div_ceil(block_bytes) as usize];
         BlocksScanner { marks, block_bytes, range, at: 0, scans }
     }
 
     /// Scans the next bytes of the range.
-    pub(crate) fn update(&mut self, mut bytes: &[u8]) {
+    pub fn update(&mut self, mut bytes: &[u8]) {
         if self.range.start + self.at == 0 && bytes.starts_with(BYTE_ORDER_MARK) {
             // A byte-order mark is ignored, since a quote may follow it.
             self.at = BYTE_ORDER_MARK.len() as u64;
@@ -169,7 +169,7 @@ impl BlocksScanner {
     }
 
     /// The result for each block; `None` if there were not as many bytes as the range has.
-    pub(crate) fn finish(self) -> Option<Vec<BlockScan>> {
+    pub fn finish(self) -> Option<Vec<BlockScan>> {
         (self.range.start + self.at == self.range.end).then_some(self.scans)
     }
 }

@@ -55,7 +55,7 @@ pub(super) fn ranges(places: &[u64]) -> Vec<Range> {
 ///
 /// # Errors
 /// A warning for the user, if they do not. The file must then be read in one piece.
-pub(crate) fn trusted_ends(
+pub fn trusted_ends(
     path: &str,
     marks: Marks,
     block_bytes: u64,

@@ -24,7 +24,7 @@ pub(super) fn find(pattern: &str) -> Result<Vec<FileStamp>, CsvError> {
 
 /// Runs pass one over `count` blocks, starting with the block of number `first`. Small blocks share a task.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::csv::tasks")]
-pub(crate) fn scan(
+pub fn scan(
     file: &FileStamp,
     marks: Marks,
     block_bytes: u64,

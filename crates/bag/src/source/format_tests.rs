@@ -3,7 +3,7 @@
 use std::fs;
 
 use serde::{Deserialize, Serialize};
-use starling_client::{Cluster, ConnectOptions, Node, NodeConfig, NodeRole};
+use starling_actors::{Cluster, ConnectOptions, Node, NodeConfig, NodeRole};
 use starling_runtime::mesh::parse_addr;
 use tempfile::TempDir;
 

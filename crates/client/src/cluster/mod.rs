@@ -154,7 +154,7 @@ impl Cluster {
     }
 
     /// Connects by a mesh that the client owns. The mesh and the nodes of an embedded cluster end with the client.
-    pub(crate) async fn connect_to(
+    pub async fn connect_to(
         addrs: &[Multiaddr],
         secret: Option<ClusterSecret>,
         name: String,
@@ -472,7 +472,7 @@ impl Cluster {
     }
 
     /// The nodes of an embedded cluster, which the client only keeps.
-    pub(crate) fn embedded(&self) -> Option<&dyn EmbeddedNodes> {
+    pub fn embedded(&self) -> Option<&dyn EmbeddedNodes> {
         self.client.embedded()
     }
 

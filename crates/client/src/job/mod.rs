@@ -82,7 +82,7 @@ const PAYLOAD_BYTES_MAX: usize = 16 * 1024 * 1024;
 const UNSENT_FROM: u32 = 1 << 31;
 
 /// A client's connection to a cluster. Its futures keep it alive.
-pub(crate) struct JobClient {
+pub struct JobClient {
     job: JobId,
     mesh: Mesh,
     actors: Actors,
@@ -115,7 +115,7 @@ pub(crate) struct Connection {
 }
 
 /// The nodes of an embedded cluster, which end with its client.
-pub(crate) trait EmbeddedNodes: Any + Send + Sync {
+pub trait EmbeddedNodes: Any + Send + Sync {
     /// Lets the nodes leave. Called after the client has left.
     fn leave(&self) -> BoxFuture<'_, ()>;
 }
@@ -238,7 +238,8 @@ impl JobClient {
         &self.mesh
     }
 
-    pub(crate) fn job(&self) -> JobId {
+    /// The id of the client's job.
+    pub fn job(&self) -> JobId {
         self.job
     }
 
@@ -252,7 +253,7 @@ impl JobClient {
     }
 
     /// True if the client has a scheduler, and enough numbers for many more tasks.
-    pub(crate) fn is_usable(&self) -> bool {
+    pub fn is_usable(&self) -> bool {
         let state = self.lock();
         state.lost.is_none() && state.next < UNSENT_FROM / 2
     }
@@ -475,7 +476,7 @@ impl JobClient {
     }
 
     /// Fails everything that is unfinished, because no scheduler can be found.
-    pub(crate) fn lose(&self, reason: &str) {
+    pub fn lose(&self, reason: &str) {
         let mut state = self.lock();
         // The first reason stays, since later errors follow from it.
         state.lost.get_or_insert_with(|| reason.to_owned());

@@ -8,4 +8,4 @@ mod spawn;
 
 pub use remote_actor::{ActorEnv, BoxError, RemoteActor, Snapshot};
 pub use spawn::{ActorsError, SpawnError, Spawning};
-pub(crate) use spawn::{list_actors, stop_actor};
+pub use spawn::{list_actors, stop_actor};

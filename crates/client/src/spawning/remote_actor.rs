@@ -77,7 +77,8 @@ pub struct ActorEnv {
 }
 
 impl ActorEnv {
-    pub(crate) fn new(actors: Actors, node_client: Arc<NodeClient>, name: &str, actor: u64) -> ActorEnv {
+    #[doc(hidden)]
+    pub fn new(actors: Actors, node_client: Arc<NodeClient>, name: &str, actor: u64) -> ActorEnv {
         ActorEnv { actors, node_client, name: name.into(), actor }
     }
 

@@ -85,7 +85,8 @@ pub struct Spawning<A: RemoteActor> {
 }
 
 impl<A: RemoteActor> Spawning<A> {
-    pub(crate) fn new(actors: &Actors, name: String, args: A::Args) -> Spawning<A> {
+    #[doc(hidden)]
+    pub fn new(actors: &Actors, name: String, args: A::Args) -> Spawning<A> {
         let (actors, placement, restart) = (actors.clone(), Placement::default(), Restart::default());
         Spawning { actors, name, args, placement, restart, actor: PhantomData }
     }
@@ -151,7 +152,8 @@ async fn spawn(actors: &Actors, spec: ActorSpec) -> Result<Holder, SpawnError> {
     }
 }
 
-pub(crate) async fn stop_actor(actors: &Actors, name: String) -> Result<(), ActorsError> {
+/// Does the work of [`Cluster::stop_actor`], also for nodes.
+pub async fn stop_actor(actors: &Actors, name: String) -> Result<(), ActorsError> {
     match actors.ask_directory(Ask::Stop(name)).await {
         Ok(Answer::Done) => Ok(()),
         Ok(Answer::Problem(problem)) => Err(ActorsError::Refused(problem)),
@@ -160,7 +162,8 @@ pub(crate) async fn stop_actor(actors: &Actors, name: String) -> Result<(), Acto
     }
 }
 
-pub(crate) async fn list_actors(actors: &Actors) -> Result<Vec<ActorStatus>, ActorsError> {
+/// Does the work of [`Cluster::actors_list`], also for nodes.
+pub async fn list_actors(actors: &Actors) -> Result<Vec<ActorStatus>, ActorsError> {
     match actors.ask_directory(Ask::List).await {
         Ok(Answer::Listed(actors)) => Ok(actors),
         Ok(Answer::Problem(problem)) | Err(problem) => Err(ActorsError::NotKnown(problem)),

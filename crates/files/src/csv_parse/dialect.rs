@@ -18,7 +18,7 @@ use super::marks::{BYTE_ORDER_MARK, Marks};
 use super::values::{Commas, commas, plain_number};
 
 /// The number of bytes that are inspected at the beginning of a file.
-pub(crate) const LOOK_BYTES: u64 = 64 << 10;
+pub const LOOK_BYTES: u64 = 64 << 10;
 
 /// The largest number of bytes that are inspected if the first record is very long.
 const LONG_LOOK_BYTES: u64 = 16 << 20;
@@ -33,22 +33,22 @@ const SEPARATORS: [u8; 4] = *b",;\t|";
 
 /// The user's options for the dialect of files. The first records show what is `None`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Given {
-    pub(crate) encoding: Option<Encoding>,
-    pub(crate) delimiter: Option<u8>,
-    pub(crate) quote: u8,
-    pub(crate) escape: Option<u8>,
-    pub(crate) comment: Option<u8>,
-    pub(crate) has_header: bool,
+pub struct Given {
+    pub encoding: Option<Encoding>,
+    pub delimiter: Option<u8>,
+    pub quote: u8,
+    pub escape: Option<u8>,
+    pub comment: Option<u8>,
+    pub has_header: bool,
     /// The byte before the decimals of numbers, and the byte between their thousands.
-    pub(crate) decimal: Option<u8>,
-    pub(crate) thousands: Option<u8>,
+    pub decimal: Option<u8>,
+    pub thousands: Option<u8>,
     /// Texts that stand for no value, besides the empty one.
-    pub(crate) null_values: Vec<String>,
+    pub null_values: Vec<String>,
     /// If set, a record may be too short, and its missing fields are empty.
-    pub(crate) truncated_rows: bool,
+    pub truncated_rows: bool,
     /// If set, records that do not fit are left out.
-    pub(crate) skips_bad_rows: bool,
+    pub skips_bad_rows: bool,
 }
 
 impl Default for Given {
@@ -91,52 +91,52 @@ impl Given {
 
 /// The way in which a file is written: its encoding, and the bytes with a special meaning.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Dialect {
-    pub(crate) encoding: Encoding,
-    pub(crate) marks: Marks,
+pub struct Dialect {
+    pub encoding: Encoding,
+    pub marks: Marks,
     /// The byte that makes the next one in a quoted field plain text.
-    pub(crate) escape: Option<u8>,
+    pub escape: Option<u8>,
     /// The first byte of lines that are no records.
-    pub(crate) comment: Option<u8>,
+    pub comment: Option<u8>,
     /// The length of the byte-order mark in the file.
-    pub(crate) mark: u64,
+    pub mark: u64,
     /// The number of bytes between the mark and the header, in UTF-8: a title, `sep=;`, or lines of spaces.
-    pub(crate) head: u64,
+    pub head: u64,
 }
 
 /// The columns that the first records of a file show.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Beginning {
+pub struct Beginning {
     /// The fields of the header, or of the first record if there is no header. Empty names at the end are left out.
-    pub(crate) names: Vec<String>,
+    pub names: Vec<String>,
     /// The number of empty names that were left out.
-    pub(crate) unnamed: u32,
+    pub unnamed: u32,
     /// True if records have empty fields after the last column.
     pub(crate) has_trailing: bool,
     /// The numbers of the columns whose numbers have a comma before their decimals, or are written as the user's
     /// options say.
-    pub(crate) commas: Vec<u32>,
+    pub commas: Vec<u32>,
 }
 
 impl Beginning {
     /// Returns true if no record has extra fields, and numbers need no conversion.
-    pub(crate) fn is_plain(&self) -> bool {
+    pub fn is_plain(&self) -> bool {
         !self.has_trailing && self.commas.is_empty()
     }
 }
 
 /// The result of inspecting a file.
-pub(crate) struct InspectedFile {
+pub struct InspectedFile {
     /// The bytes that were read for that: the beginning of the file, or all of it.
-    pub(crate) first: Vec<u8>,
-    pub(crate) dialect: Dialect,
-    pub(crate) beginning: Beginning,
+    pub first: Vec<u8>,
+    pub dialect: Dialect,
+    pub beginning: Beginning,
 }
 
 impl Dialect {
     /// As [`look`](Dialect::look), but reads as much of `input` as is needed to see the first record. Broken letters
     /// behind the header are no error here, since nobody may want their fields.
-    pub(crate) fn look_into(
+    pub fn look_into(
         path: &str,
         input: &mut impl Read,
         given: &Given,
@@ -171,7 +171,7 @@ impl Dialect {
 
     /// Detects the dialect and the columns of the file at `path`, which begins with the bytes `first`. `is_all` is set
     /// if these are the whole file. The options in `given` are not detected.
-    pub(crate) fn look(
+    pub fn look(
         path: &str,
         first: &[u8],
         is_all: bool,
@@ -229,17 +229,17 @@ impl Dialect {
     }
 
     /// Returns true if quotes show where records end. Then parts of the file can be read, unless it is compressed.
-    pub(crate) fn is_cuttable(&self) -> bool {
+    pub fn is_cuttable(&self) -> bool {
         self.encoding == Encoding::Utf8 && self.escape.is_none() && self.comment.is_none()
     }
 
     /// Returns true if the file is in UTF-8 with commas, and begins with its header.
-    pub(crate) fn is_plain(&self) -> bool {
+    pub fn is_plain(&self) -> bool {
         Dialect { mark: 0, ..self.clone() } == Dialect::default()
     }
 
     /// Reads the records of a text in this dialect, from a place where a record begins.
-    pub(crate) fn records<R: Read>(&self, text: R) -> csv::Reader<R> {
+    pub fn records<R: Read>(&self, text: R) -> csv::Reader<R> {
         csv::ReaderBuilder::new()
             .has_headers(false)
             // The reader of the whole file reports records of another length.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 /// The encoding of a file's text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) enum Encoding {
+pub enum Encoding {
     #[default]
     Utf8,
     /// Another encoding, by its name in the WHATWG's Encoding Standard.
@@ -23,13 +23,13 @@ pub(crate) enum Encoding {
 pub(super) struct Unknown;
 
 /// The valid names of encodings, for errors.
-pub(crate) const ENCODING_NAMES: &str = "the name of an encoding, such as utf-8, utf-16, windows-1252 or shift_jis";
+pub const ENCODING_NAMES: &str = "the name of an encoding, such as utf-8, utf-16, windows-1252 or shift_jis";
 
 /// The problem of a field with a broken letter.
-pub(crate) const NOT_UTF8: &str = "the text is not UTF-8; convert the file, or name its encoding (option encoding)";
+pub const NOT_UTF8: &str = "the text is not UTF-8; convert the file, or name its encoding (option encoding)";
 
 /// The warning for a file that is taken for Windows-1252.
-pub(crate) fn western_note(path: &str) -> String {
+pub fn western_note(path: &str) -> String {
     format!(
         "{path} is not in UTF-8 and is read as Windows-1252; if letters are wrong, name its encoding (option encoding, such as \
          windows-1250)"
@@ -41,7 +41,7 @@ const ZEROS_LOOKED_AT: usize = 4096;
 
 impl Encoding {
     /// The encoding of a name such as `latin1` or `windows-1250`.
-    pub(crate) fn of_name(name: &str) -> Option<Encoding> {
+    pub fn of_name(name: &str) -> Option<Encoding> {
         encoding_rs::Encoding::for_label_no_replacement(name.trim().as_bytes()).map(Encoding::of)
     }
 
@@ -58,12 +58,12 @@ impl Encoding {
     }
 
     /// Windows-1252.
-    pub(crate) fn western() -> Encoding {
+    pub fn western() -> Encoding {
         Encoding::of(encoding_rs::WINDOWS_1252)
     }
 
     /// Returns true for Windows-1252, which is only guessed unless the user named it.
-    pub(crate) fn is_western(&self) -> bool {
+    pub fn is_western(&self) -> bool {
         *self == Encoding::western()
     }
 
@@ -94,14 +94,14 @@ impl Encoding {
     }
 
     /// A converter to UTF-8; `None` if the text is in UTF-8 already.
-    pub(crate) fn transcoder(&self) -> Option<Transcoder> {
+    pub fn transcoder(&self) -> Option<Transcoder> {
         let Encoding::Other(name) = self else { return None };
         let encoding = encoding_rs::Encoding::for_label(name.as_bytes())?;
         Some(Transcoder { decoder: encoding.new_decoder_with_bom_removal() })
     }
 
     /// Reads the text of `input` in UTF-8.
-    pub(crate) fn text<'a>(&self, input: Box<dyn Read + Send + 'a>) -> Box<dyn Read + Send + 'a> {
+    pub fn text<'a>(&self, input: Box<dyn Read + Send + 'a>) -> Box<dyn Read + Send + 'a> {
         match self.transcoder() {
             None => input,
             Some(transcoder) => Box::new(Transcoded {
@@ -146,7 +146,7 @@ fn without_mark(first: &[u8]) -> Option<&'static encoding_rs::Encoding> {
 
 /// Returns true if bytes that are not UTF-8 could be a text in Windows-1252. Other encodings of single bytes have
 /// letters where it has signs. Alphabets other than the Latin one look like words of accents only.
-pub(crate) fn could_be_western(bytes: &[u8]) -> bool {
+pub fn could_be_western(bytes: &[u8]) -> bool {
     if is_damaged_utf_8(bytes) {
         return false;
     }
@@ -192,13 +192,13 @@ const BROKEN: u8 = 0xff;
 
 /// Converts the bytes of a file to UTF-8, piece by piece. Invalid bytes stay invalid, so that the reader of the text
 /// reports their place.
-pub(crate) struct Transcoder {
+pub struct Transcoder {
     decoder: Decoder,
 }
 
 impl Transcoder {
     /// Appends the text of `bytes` to `text`. `is_last` is set for the last bytes of the file.
-    pub(crate) fn push(&mut self, mut bytes: &[u8], is_last: bool, text: &mut Vec<u8>) {
+    pub fn push(&mut self, mut bytes: &[u8], is_last: bool, text: &mut Vec<u8>) {
         loop {
             let room = self.decoder.max_utf8_buffer_length_without_replacement(bytes.len());
             let start = text.len();

@@ -139,7 +139,7 @@ pub enum CsvError {
 
 impl CsvError {
     /// Converts the error of a record. `line_at` returns the line of a place in the file.
-    pub(crate) fn malformed(path: &str, malformed: Malformed, line_at: impl FnOnce(u64) -> u64) -> CsvError {
+    pub fn malformed(path: &str, malformed: Malformed, line_at: impl FnOnce(u64) -> u64) -> CsvError {
         let path = path.to_owned();
         if let RecordFault::Io(source) = malformed.fault {
             return CsvError::Io { path, source };
@@ -157,23 +157,23 @@ impl CsvError {
 
 /// A record that violates RFC 4180 or cannot be read.
 #[derive(Debug)]
-pub(crate) struct Malformed {
+pub struct Malformed {
     /// The place of the fault in the file.
-    pub(crate) offset: u64,
+    pub offset: u64,
     /// The fault.
-    pub(crate) fault: RecordFault,
+    pub fault: RecordFault,
 }
 
 impl Malformed {
     /// Returns true if the record only has another number of fields, so that the next one can be read.
-    pub(crate) fn is_misfit(&self) -> bool {
+    pub fn is_misfit(&self) -> bool {
         matches!(self.fault, RecordFault::FieldCount { .. })
     }
 }
 
 /// The fault of a record.
 #[derive(Debug)]
-pub(crate) enum RecordFault {
+pub enum RecordFault {
     /// A quote inside an unquoted field, or text after a closing quote.
     StrayQuote,
     /// A quoted field goes on past the end.

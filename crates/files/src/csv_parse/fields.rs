@@ -10,15 +10,15 @@ use super::mask::{WINDOW, mask};
 
 /// The place of a wanted field in the bytes of its record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct FieldSpan {
-    pub(crate) start: usize,
-    pub(crate) end: usize,
-    pub(crate) form: Form,
+pub struct FieldSpan {
+    pub start: usize,
+    pub end: usize,
+    pub form: Form,
 }
 
 /// The relation between the bytes of a field and its text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Form {
+pub enum Form {
     /// The bytes are the text.
     #[default]
     Plain,
@@ -30,7 +30,7 @@ pub(crate) enum Form {
 
 /// The first record of some bytes, as far as it was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FoundRecord {
+pub enum FoundRecord {
     /// A record at `start..end` with this many fields. Empty lines and comments may precede it.
     Record { start: usize, end: usize, fields: usize },
     /// Only empty lines and comments, up to this place, and then the end of the file.
@@ -56,7 +56,7 @@ const UNWANTED: u32 = u32::MAX;
 
 /// Finds the fields of records.
 #[derive(Clone, Debug)]
-pub(crate) struct Splitter {
+pub struct Splitter {
     delimiter: u8,
     quote: u8,
     escape: Option<u8>,
@@ -67,7 +67,7 @@ pub(crate) struct Splitter {
 
 impl Splitter {
     /// Finds the columns with the numbers `wanted`, which are distinct.
-    pub(crate) fn new(marks: Marks, escape: Option<u8>, comment: Option<u8>, wanted: &[usize]) -> Splitter {
+    pub fn new(marks: Marks, escape: Option<u8>, comment: Option<u8>, wanted: &[usize]) -> Splitter {
         let mut places = vec![UNWANTED; wanted.iter().max().map_or(0, |last| last + 1)];
         for (place, &column) in (0..).zip(wanted) {
             places[column] = place;
@@ -84,7 +84,7 @@ impl Splitter {
     /// Finds the first record in `bytes`, and stores the spans of its wanted fields in `spans`. The spans of missing
     /// fields keep their old values. `at_end` is set if the file ends with `bytes`.
     #[inline]
-    pub(crate) fn record(&self, bytes: &[u8], at_end: bool, spans: &mut [FieldSpan]) -> FoundRecord {
+    pub fn record(&self, bytes: &[u8], at_end: bool, spans: &mut [FieldSpan]) -> FoundRecord {
         let start = match self.record_start(bytes, at_end) {
             Ok(start) => start,
             Err(found) => return found,
@@ -258,7 +258,7 @@ impl Splitter {
     }
 
     /// Appends a field's text to `text`.
-    pub(crate) fn unescape(&self, field: &[u8], form: Form, text: &mut Vec<u8>) {
+    pub fn unescape(&self, field: &[u8], form: Form, text: &mut Vec<u8>) {
         match form {
             Form::Plain => text.extend_from_slice(field),
             Form::Escaped if self.escape.is_none() => {
@@ -310,7 +310,7 @@ impl Splitter {
 
 /// The number of fields in a record, without empty ones after the first `expected`. Spreadsheets write such fields if
 /// the sheet is wider than the table.
-pub(crate) fn fields_but_trailing(record: &[u8], fields: usize, expected: usize, delimiter: u8) -> usize {
+pub fn fields_but_trailing(record: &[u8], fields: usize, expected: usize, delimiter: u8) -> usize {
     let more = fields.saturating_sub(expected);
     let end = record.iter().rposition(|byte| !matches!(byte, b'\n' | b'\r')).map_or(0, |last| last + 1);
     let tail = end.checked_sub(more).and_then(|start| record.get(start..end));
@@ -318,7 +318,7 @@ pub(crate) fn fields_but_trailing(record: &[u8], fields: usize, expected: usize,
 }
 
 /// Returns true if a line holds only white space.
-pub(crate) fn is_blank(record: &[u8]) -> bool {
+pub fn is_blank(record: &[u8]) -> bool {
     record.iter().all(u8::is_ascii_whitespace)
 }
 

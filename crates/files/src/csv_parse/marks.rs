@@ -3,15 +3,15 @@
 use serde::{Deserialize, Serialize};
 
 /// The three bytes that may precede a text in UTF-8, and are not part of it.
-pub(crate) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// The bytes that separate fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Marks {
+pub struct Marks {
     /// The byte that opens and closes a field. Written twice, it is text.
-    pub(crate) quote: u8,
+    pub quote: u8,
     /// The byte between fields.
-    pub(crate) delimiter: u8,
+    pub delimiter: u8,
 }
 
 impl Default for Marks {
@@ -22,7 +22,7 @@ impl Default for Marks {
 
 impl Marks {
     /// Returns true if `byte` may stand before an opening quote and after a closing one.
-    pub(crate) fn is_edge(self, byte: u8) -> bool {
+    pub fn is_edge(self, byte: u8) -> bool {
         byte == self.delimiter || byte == b'\n' || byte == b'\r' || byte == self.quote
     }
 }

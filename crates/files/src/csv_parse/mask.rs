@@ -1,11 +1,11 @@
 //! Finds a byte among 64 others. Compilers turn this code into vector instructions, without calls.
 
 /// The number of bytes that are searched together.
-pub(crate) const WINDOW: usize = 64;
+pub const WINDOW: usize = 64;
 
 /// Sets bit `n` if byte `n` is `needle`.
 #[inline(always)]
-pub(crate) fn mask(window: &[u8; WINDOW], needle: u8) -> u64 {
+pub fn mask(window: &[u8; WINDOW], needle: u8) -> u64 {
     // A separate loop for the comparison becomes vector instructions.
     let mut equal = [0_u8; WINDOW];
     for (equal, byte) in equal.iter_mut().zip(window) {

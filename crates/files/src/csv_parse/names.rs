@@ -3,19 +3,19 @@
 use std::collections::HashSet;
 
 /// A name without white space around it, and without the byte-order mark of a file that was appended to another one.
-pub(crate) fn trimmed(name: &str) -> &str {
+pub fn trimmed(name: &str) -> &str {
     name.trim_matches(|letter: char| letter.is_whitespace() || letter == '\u{feff}')
 }
 
 /// The place of the column with this name. If no column has exactly this name, white space around names is ignored.
-pub(crate) fn find_column(columns: &[String], name: &str) -> Option<usize> {
+pub fn find_column(columns: &[String], name: &str) -> Option<usize> {
     let exact = columns.iter().position(|column| column == name);
     exact.or_else(|| columns.iter().position(|column| trimmed(column) == trimmed(name)))
 }
 
 /// The columns that [`find_column`] finds for the `wanted` names, in the order of the file. Each has its number and the
 /// name that found it.
-pub(crate) fn find_columns<'a>(columns: &[String], wanted: impl Iterator<Item = &'a str>) -> Vec<(u32, &'a str)> {
+pub fn find_columns<'a>(columns: &[String], wanted: impl Iterator<Item = &'a str>) -> Vec<(u32, &'a str)> {
     let find = |name: &'a str| Some((find_column(columns, name)? as u32, name));
     let mut found: Vec<(u32, &'a str)> = wanted.filter_map(find).collect();
     found.sort_by_key(|(number, _)| *number);
@@ -25,7 +25,7 @@ pub(crate) fn find_columns<'a>(columns: &[String], wanted: impl Iterator<Item = 
 
 /// The names, each once. A repeated name gets a number: `phone`, `phone_1`. If several names are empty, all but the
 /// first are named by their place: `column_3`.
-pub(crate) fn unique(names: Vec<String>) -> Vec<String> {
+pub fn unique(names: Vec<String>) -> Vec<String> {
     let mut taken: HashSet<String> = HashSet::with_capacity(names.len());
     let written: HashSet<String> = names.iter().cloned().collect();
     let mut place = 0;
@@ -49,7 +49,7 @@ pub(crate) fn unique(names: Vec<String>) -> Vec<String> {
 }
 
 /// The column names of a file without a header.
-pub(crate) fn numbered(columns: usize) -> Vec<String> {
+pub fn numbered(columns: usize) -> Vec<String> {
     (1..=columns).map(|number| format!("column_{number}")).collect()
 }
 

@@ -17,17 +17,17 @@ const READ_BYTES: usize = 256 << 10;
 
 /// The dialect of a file, and the relation of its columns to those of the whole table.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct CsvLayout {
-    pub(crate) dialect: Dialect,
+pub struct CsvLayout {
+    pub dialect: Dialect,
     /// The number of fields in a record.
-    pub(crate) columns: u32,
+    pub columns: u32,
     /// The number of fields at the end that a record may lack, since their columns have no names.
-    pub(crate) unnamed: u32,
+    pub unnamed: u32,
     /// For each column of the table, its number in the file; `None` if the file lacks it.
-    pub(crate) places: Vec<Option<u32>>,
+    pub places: Vec<Option<u32>>,
     /// The file's columns whose numbers have a comma before their decimals, or are written as the user's options say.
     /// The reader converts them to the usual notation.
-    pub(crate) commas: Vec<u32>,
+    pub commas: Vec<u32>,
 }
 
 /// A wanted column of the table.
@@ -38,7 +38,7 @@ struct WantedField {
 }
 
 /// Reads the records of a file one by one.
-pub(crate) struct RowReader {
+pub struct RowReader {
     /// The text of the file, in UTF-8.
     input: Box<dyn Read + Send>,
     layout: CsvLayout,
@@ -77,7 +77,7 @@ impl RowReader {
     /// Reads the records of `input`, which holds the file from byte `start` on. A record begins there, or the lines
     /// above the first one if `start` is 0. `given` holds the user's options. `numbers` are those of the wanted columns
     /// in the whole table.
-    pub(crate) fn new(
+    pub fn new(
         input: Box<dyn Read + Send>,
         layout: &CsvLayout,
         given: &Given,
@@ -116,12 +116,12 @@ impl RowReader {
     }
 
     /// The place in the file where the current record starts.
-    pub(crate) fn record_offset(&self) -> u64 {
+    pub fn record_offset(&self) -> u64 {
         self.record_offset
     }
 
     /// Moves to the next record. Returns false at the end.
-    pub(crate) fn advance(&mut self) -> Result<bool, Malformed> {
+    pub fn advance(&mut self) -> Result<bool, Malformed> {
         loop {
             if !self.pass_head()? {
                 self.fill()?;
@@ -165,7 +165,7 @@ impl RowReader {
     }
 
     /// The wanted fields of the current record. Missing columns and texts that stand for no value are empty.
-    pub(crate) fn fields(&mut self) -> &ByteRecord {
+    pub fn fields(&mut self) -> &ByteRecord {
         self.fields.clear();
         let bytes = &self.buffer[self.record_start..];
         for wanted in &self.wanted {

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 /// The meaning of a comma in a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Commas {
+pub enum Commas {
     /// The decimals follow the comma.
     Decimals,
     /// The decimals or the last thousands follow the comma, as in `1,200`.
@@ -13,7 +13,7 @@ pub(crate) enum Commas {
 }
 
 /// The meaning of the comma in a number with a single one; `None` for any other text.
-pub(crate) fn commas(text: &[u8]) -> Option<Commas> {
+pub fn commas(text: &[u8]) -> Option<Commas> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let comma = memchr::memchr(b',', digits)?;
     let (whole, decimals) = (&digits[..comma], &digits[comma + 1..]);
@@ -26,7 +26,7 @@ pub(crate) fn commas(text: &[u8]) -> Option<Commas> {
 
 /// Writes the number with a point instead of its comma. Returns false if the text already has a point, and so is no
 /// number.
-pub(crate) fn with_point(text: &[u8], number: &mut Vec<u8>) -> bool {
+pub fn with_point(text: &[u8], number: &mut Vec<u8>) -> bool {
     number.clear();
     number.extend(text.iter().map(|byte| if *byte == b',' { b'.' } else { *byte }));
     !text.contains(&b'.')
@@ -54,7 +54,7 @@ pub(super) fn plain_number(text: &[u8], decimal: Option<u8>, thousands: Option<u
 
 /// Writes the number without the separators between its thousands. Returns false if these do not separate groups of
 /// three digits.
-pub(crate) fn without_thousands(text: &[u8], separator: u8, decimal: u8, number: &mut Vec<u8>) -> bool {
+pub fn without_thousands(text: &[u8], separator: u8, decimal: u8, number: &mut Vec<u8>) -> bool {
     number.clear();
     let unsigned = text.strip_prefix(b"-").unwrap_or(text);
     let end = memchr::memchr(decimal, unsigned).unwrap_or(unsigned.len());
@@ -76,7 +76,7 @@ pub(crate) fn without_thousands(text: &[u8], separator: u8, decimal: u8, number:
 /// Converts a number, date or time to the usual notation, if it is not ambiguous. The result has a plain minus sign,
 /// plain spaces and apostrophes between thousands, hyphens in dates, and seconds in times. White space around any text
 /// is removed.
-pub(crate) fn respelled(text: &str) -> Cow<'_, str> {
+pub fn respelled(text: &str) -> Cow<'_, str> {
     const NUMBER_BYTES_MAX: usize = 64;
     let text = text.trim();
     let begins_number = |first: char| first.is_ascii_digit() || matches!(first, '-' | '.' | ',' | '\u{2212}');

@@ -41,7 +41,7 @@ impl Compression {
     }
 
     /// The name of the compression, for errors.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Compression::ByName | Compression::None => "plain",
             Compression::Gzip => "gzip",
@@ -52,7 +52,7 @@ impl Compression {
     }
 
     /// The end of names of such files.
-    pub(crate) fn extension(self) -> &'static str {
+    pub fn extension(self) -> &'static str {
         match self {
             Compression::ByName | Compression::None => "",
             Compression::Gzip => ".gz",
@@ -63,14 +63,14 @@ impl Compression {
     }
 
     /// The name without an end that shows a compression.
-    pub(crate) fn without_extension(name: &str) -> &str {
+    pub fn without_extension(name: &str) -> &str {
         let end = |compression: Compression| Some(compression.extension()).filter(|end| !end.is_empty());
         let all = [Compression::Gzip, Compression::Zstd, Compression::Bzip2, Compression::Xz];
         all.into_iter().filter_map(end).find_map(|end| name.strip_suffix(end)).unwrap_or(name)
     }
 
     /// A compressor with an empty output.
-    pub(crate) fn pack(self) -> Result<Packer, ReadError> {
+    pub fn pack(self) -> Result<Packer, ReadError> {
         let bytes = Vec::new();
         Ok(match self {
             Compression::ByName | Compression::None => Packer::Plain(bytes),
@@ -97,7 +97,8 @@ impl Compression {
 }
 
 /// Compresses everything that is written to it.
-pub(crate) enum Packer {
+#[doc(hidden)]
+pub enum Packer {
     Plain(Vec<u8>),
     Gzip(flate2::write::GzEncoder<Vec<u8>>),
     #[cfg(feature = "compression")]
@@ -123,7 +124,7 @@ impl Packer {
     }
 
     /// Ends the compression and returns the output.
-    pub(crate) fn finish(self) -> io::Result<Vec<u8>> {
+    pub fn finish(self) -> io::Result<Vec<u8>> {
         match self {
             Packer::Plain(inner) => Ok(inner),
             Packer::Gzip(inner) => inner.finish(),

@@ -19,7 +19,7 @@ const COUNTED_BYTES_MAX: u64 = 1 << 30;
 
 /// The identity of a file at the time when it was found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum InputFile {
+pub enum InputFile {
     /// A file on the worker's disk.
     Local(FileStamp),
     /// An object in a store.
@@ -29,7 +29,7 @@ pub(crate) enum InputFile {
 
 impl InputFile {
     /// The files that a path, pattern or URL names, sorted by name.
-    pub(crate) fn find(name: &str) -> Result<Vec<InputFile>, ReadError> {
+    pub fn find(name: &str) -> Result<Vec<InputFile>, ReadError> {
         if !is_url(name) {
             return Ok(FileStamp::find(name)?.into_iter().map(InputFile::Local).collect());
         }
@@ -40,7 +40,7 @@ impl InputFile {
     }
 
     /// The path or URL of the file.
-    pub(crate) fn path(&self) -> &str {
+    pub fn path(&self) -> &str {
         match self {
             InputFile::Local(stamp) => &stamp.path,
             #[cfg(feature = "object-store")]
@@ -49,7 +49,8 @@ impl InputFile {
     }
 
     /// The size of the file in bytes.
-    pub(crate) fn len(&self) -> u64 {
+    #[allow(clippy::len_without_is_empty, reason = "as `std::fs::Metadata`")]
+    pub fn len(&self) -> u64 {
         match self {
             InputFile::Local(stamp) => stamp.len,
             #[cfg(feature = "object-store")]
@@ -58,7 +59,7 @@ impl InputFile {
     }
 
     /// Returns true if parts of the file can be read.
-    pub(crate) fn has_ranges(&self) -> bool {
+    pub fn has_ranges(&self) -> bool {
         match self {
             InputFile::Local(_) => true,
             #[cfg(feature = "object-store")]
@@ -67,7 +68,7 @@ impl InputFile {
     }
 
     /// Opens the file at byte `start`. Bytes before `soon` are read in large pieces, and later ones only on demand.
-    pub(crate) fn open(&self, start: u64, soon: u64) -> Result<Box<dyn Read + Send>, ReadError> {
+    pub fn open(&self, start: u64, soon: u64) -> Result<Box<dyn Read + Send>, ReadError> {
         match self {
             InputFile::Local(stamp) => {
                 // The operating system reads local files ahead by itself.
@@ -80,14 +81,14 @@ impl InputFile {
     }
 
     /// Opens the whole file and unpacks it.
-    pub(crate) fn unpacked(&self, compression: Compression) -> Result<Box<dyn Read + Send>, ReadError> {
+    pub fn unpacked(&self, compression: Compression) -> Result<Box<dyn Read + Send>, ReadError> {
         let input = self.open(0, self.len())?;
         compression.unpack(BufReader::with_capacity(1 << 18, input))
     }
 
     /// Fails if a local file has changed since it was found, since bytes that were read may then be wrong. Objects in
     /// stores are checked while they are read.
-    pub(crate) fn check(&self) -> Result<(), ReadError> {
+    pub fn check(&self) -> Result<(), ReadError> {
         match self {
             InputFile::Local(stamp) => Ok(stamp.open(0, 0).map(drop)?),
             #[cfg(feature = "object-store")]
@@ -97,7 +98,7 @@ impl InputFile {
 
     /// The physical line of the unpacked file that holds byte `offset`, from 1, as `line 2, `. It is empty if the file
     /// would have to be read too far. For errors only.
-    pub(crate) fn line_of(&self, compression: Compression, offset: u64) -> String {
+    pub fn line_of(&self, compression: Compression, offset: u64) -> String {
         let is_far = !matches!(self, InputFile::Local(_)) && offset > 16 << 20;
         if is_far || offset > COUNTED_BYTES_MAX {
             return String::new();
@@ -111,7 +112,7 @@ impl InputFile {
     }
 
     /// Converts an error that occurred while the file was read.
-    pub(crate) fn io_error(&self, compression: Compression, source: std::io::Error) -> ReadError {
+    pub fn io_error(&self, compression: Compression, source: std::io::Error) -> ReadError {
         compression.io_error(self.path(), source)
     }
 }

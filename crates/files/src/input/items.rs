@@ -2,7 +2,7 @@
 
 /// Scans an item byte by byte, in any pieces.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ItemScan {
+pub struct ItemScan {
     /// The closing brackets that are still to come.
     closing: Vec<u8>,
     last: Last,
@@ -26,7 +26,7 @@ enum Last {
 
 /// The end of an item, as far as it was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ItemEnd {
+pub enum ItemEnd {
     /// The item ends before this byte, which is a comma or closes the array.
     At(usize),
     /// More bytes are needed.
@@ -41,7 +41,7 @@ const OPEN: &str = "a text in it is not closed";
 
 impl ItemScan {
     /// Scans the next bytes of the item and looks for its end.
-    pub(crate) fn end(&mut self, bytes: &[u8]) -> ItemEnd {
+    pub fn end(&mut self, bytes: &[u8]) -> ItemEnd {
         for (at, &byte) in bytes.iter().enumerate() {
             self.last = match (self.last, byte) {
                 (Last::Text | Last::Escape, b'\n') => return ItemEnd::Lost(OPEN),

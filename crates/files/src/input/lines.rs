@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, BufReader, Read};
 
 /// Reads the lines of an input one by one.
-pub(crate) struct LineReader<R> {
+pub struct LineReader<R> {
     input: BufReader<R>,
     /// The place in the unpacked file where the next line starts.
     at: u64,
@@ -15,7 +15,7 @@ pub(crate) struct LineReader<R> {
 }
 
 /// The next thing in a file.
-pub(crate) enum LineRead<'a> {
+pub enum LineRead<'a> {
     /// A line without its newline, and the place where it starts.
     Whole(u64, &'a [u8]),
     /// A line that starts here and is longer than the limit.
@@ -26,17 +26,17 @@ pub(crate) enum LineRead<'a> {
 
 impl<R: Read> LineReader<R> {
     /// Reads the lines of `input`. Its first byte is at `at` in the unpacked file.
-    pub(crate) fn new(input: R, at: u64, line_bytes_max: u64) -> LineReader<R> {
+    pub fn new(input: R, at: u64, line_bytes_max: u64) -> LineReader<R> {
         LineReader { input: BufReader::with_capacity(1 << 18, input), at, line_bytes_max, line: Vec::new(), taken: 0 }
     }
 
     /// The place in the unpacked file where the next line starts.
-    pub(crate) fn at(&self) -> u64 {
+    pub fn at(&self) -> u64 {
         self.at
     }
 
     /// Skips the next newline and everything before it, but stops at byte `end`.
-    pub(crate) fn skip_line(&mut self, end: u64) -> io::Result<()> {
+    pub fn skip_line(&mut self, end: u64) -> io::Result<()> {
         self.input.consume(std::mem::take(&mut self.taken));
         let rest = end.saturating_sub(self.at);
         self.at += self.input.by_ref().take(rest).skip_until(b'\n')? as u64;
@@ -44,7 +44,8 @@ impl<R: Read> LineReader<R> {
     }
 
     /// Reads the next line. `\n` or `\r\n` at its end is not part of it.
-    pub(crate) fn next(&mut self) -> io::Result<LineRead<'_>> {
+    #[allow(clippy::should_implement_trait, reason = "a line borrows from the reader")]
+    pub fn next(&mut self) -> io::Result<LineRead<'_>> {
         self.input.consume(std::mem::take(&mut self.taken));
         let start = self.at;
         if let Some(newline) = memchr::memchr(b'\n', self.input.fill_buf()?) {

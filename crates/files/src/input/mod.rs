@@ -5,23 +5,37 @@
 
 mod compression;
 mod error;
+#[doc(hidden)]
 mod file;
+#[doc(hidden)]
 mod items;
+#[doc(hidden)]
 mod lines;
 #[cfg(feature = "object-store")]
-pub(crate) mod remote;
+#[doc(hidden)]
+pub mod remote;
 #[cfg(feature = "object-store")]
+#[doc(hidden)]
 mod stores;
+#[doc(hidden)]
 mod unpack;
+#[doc(hidden)]
 mod write;
 
 pub use compression::Compression;
-pub(crate) use compression::Packer;
+#[doc(hidden)]
+pub use compression::{Packer};
 pub use error::ReadError;
-pub(crate) use file::InputFile;
-pub(crate) use items::{ItemEnd, ItemScan};
-pub(crate) use lines::{LineRead, LineReader};
+#[doc(hidden)]
+pub use file::{InputFile};
+#[doc(hidden)]
+pub use items::{ItemEnd, ItemScan};
+#[doc(hidden)]
+pub use lines::{LineRead, LineReader};
 #[cfg(all(feature = "testing", feature = "object-store"))]
-pub(crate) use stores::set_environment;
-pub(crate) use unpack::unpacked;
-pub(crate) use write::write_new;
+#[doc(hidden)]
+pub use stores::{set_environment};
+#[doc(hidden)]
+pub use unpack::unpacked;
+#[doc(hidden)]
+pub use write::{write_new};

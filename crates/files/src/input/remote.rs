@@ -24,7 +24,7 @@ const HANDED_BYTES: u64 = 1 << 20;
 
 /// The identity of an object at the time when it was found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RemoteStamp {
+pub struct RemoteStamp {
     /// The URL of the object, without secret parts.
     pub(super) url: String,
     pub(super) len: u64,
@@ -236,7 +236,7 @@ impl Read for RemoteRead {
 ///
 /// # Errors
 /// [`ReadError::BadUrl`].
-pub(crate) fn check_writable(url: &str) -> Result<(), ReadError> {
+pub fn check_writable(url: &str) -> Result<(), ReadError> {
     if ["s3://", "s3a://", "hdfs://"].iter().any(|begin| url.starts_with(begin)) {
         return Ok(());
     }
@@ -245,7 +245,7 @@ pub(crate) fn check_writable(url: &str) -> Result<(), ReadError> {
 }
 
 /// Writes an object. After a failure there is no part of it.
-pub(crate) fn put(url: &str, bytes: impl Into<PutPayload>) -> Result<(), ReadError> {
+pub fn put(url: &str, bytes: impl Into<PutPayload>) -> Result<(), ReadError> {
     check_writable(url)?;
     let located = locate(url)?;
     let (store, path, bytes) = (located.remote.store.clone(), located.path.clone(), bytes.into());
@@ -311,7 +311,7 @@ pub(crate) fn remove_below(url: &str) -> Result<(), ReadError> {
 
 /// The URLs of the objects in the same folder as this one. The list is empty if the user may write to the folder but
 /// not list it.
-pub(crate) fn beside(url: &str) -> Result<Vec<String>, ReadError> {
+pub fn beside(url: &str) -> Result<Vec<String>, ReadError> {
     let (scheme, bucket, path) = parts(url)?;
     let located = locate(url)?;
     let folder =
@@ -332,7 +332,7 @@ pub(crate) fn beside(url: &str) -> Result<Vec<String>, ReadError> {
 }
 
 /// Removes objects, if they still exist.
-pub(crate) fn remove(urls: &[String]) -> Result<(), ReadError> {
+pub fn remove(urls: &[String]) -> Result<(), ReadError> {
     for url in urls {
         let located = locate(url)?;
         let (store, path) = (located.remote.store.clone(), located.path.clone());

@@ -95,7 +95,7 @@ pub(super) fn locate(url: &str) -> Result<Located, ReadError> {
 /// Makes the store of a bucket with this environment.
 #[cfg(feature = "testing")]
 #[allow(clippy::unwrap_used)]
-pub(crate) fn set_environment(bucket: &str, environment: &[(&str, &str)]) {
+pub fn set_environment(bucket: &str, environment: &[(&str, &str)]) {
     let environment: Vec<_> = environment.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     let made = open("s3", bucket, &environment).unwrap();
     STORES.lock().unwrap().get_or_insert_default().insert(format!("s3://{bucket}"), made);

@@ -14,7 +14,7 @@ use crate::csv_parse::CsvError;
 impl Compression {
     /// Unpacks `input`. If `input` returns [`io::ErrorKind::WouldBlock`], so does the result, and reading can go on
     /// later.
-    pub(crate) fn unpack<'a>(self, input: impl BufRead + Send + 'a) -> Result<Box<dyn Read + Send + 'a>, ReadError> {
+    pub fn unpack<'a>(self, input: impl BufRead + Send + 'a) -> Result<Box<dyn Read + Send + 'a>, ReadError> {
         Ok(match self {
             Compression::ByName | Compression::None => Box::new(input),
             Compression::Gzip => Box::new(Members::new(input)),
@@ -33,7 +33,7 @@ impl Compression {
 
     /// Converts an error of reading the file at `path`, which has this compression. Errors of stores keep their own
     /// text.
-    pub(crate) fn io_error(self, path: &str, source: io::Error) -> ReadError {
+    pub fn io_error(self, path: &str, source: io::Error) -> ReadError {
         let path = path.to_owned();
         let source = match source.downcast::<ReadError>() {
             Ok(own) => return own,
@@ -168,7 +168,7 @@ impl Read for LazyZstdDecoder<'_> {
 }
 
 /// Unpacks a stream as its pieces arrive, without blocking the thread.
-pub(crate) fn unpacked<E: From<io::Error> + Send + 'static>(
+pub fn unpacked<E: From<io::Error> + Send + 'static>(
     compression: Compression,
     packed: BoxStream<'static, Result<Bytes, E>>,
 ) -> Result<BoxStream<'static, Result<Bytes, E>>, ReadError> {

@@ -7,7 +7,7 @@ use std::path::Path;
 use super::error::ReadError;
 
 /// Writes a new file and syncs it to the disk. Creates missing directories.
-pub(crate) fn write_new(path: &Path, bytes: &[u8]) -> Result<(), ReadError> {
+pub fn write_new(path: &Path, bytes: &[u8]) -> Result<(), ReadError> {
     let write = || -> io::Result<()> {
         fs::create_dir_all(path.parent().unwrap_or(Path::new("/")))?;
         let mut file = File::create_new(path)?;

@@ -21,7 +21,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A store, and the remedies for its errors.
 #[derive(Clone, Debug)]
-pub(crate) struct Remote {
+pub struct Remote {
     pub(crate) store: Arc<Ranged>,
     /// The name of the service in errors of tables.
     pub(crate) name: &'static str,
@@ -33,7 +33,7 @@ pub(crate) struct Remote {
 
 /// The reason why a store could not be made.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum MakeError {
+pub enum MakeError {
     /// No store has URLs of this scheme.
     #[error("only paths and URLs with http://, https://, s3://, s3a:// and hdfs:// are known")]
     UnknownScheme,
@@ -53,7 +53,7 @@ pub(crate) enum MakeError {
 }
 
 /// Makes the store for URLs that begin with `scheme://host`, with these variables of the environment. Sends no request.
-pub(crate) fn open(scheme: &str, host: &str, environment: &[(String, String)]) -> Result<Remote, MakeError> {
+pub fn open(scheme: &str, host: &str, environment: &[(String, String)]) -> Result<Remote, MakeError> {
     match scheme {
         "http" | "https" if host.is_empty() => Err(MakeError::NoHost("write it as http://HOST/PATH")),
         "http" | "https" => http(&format!("{scheme}://{host}")),
@@ -198,7 +198,7 @@ fn hdfs(namenode: &str) -> Result<Remote, MakeError> {
 }
 
 /// The variables of the environment that stores need.
-pub(crate) fn environment() -> Vec<(String, String)> {
+pub fn environment() -> Vec<(String, String)> {
     let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
         Some((name.into_string().ok()?, value.into_string().ok()?))
     };

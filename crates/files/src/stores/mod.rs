@@ -11,7 +11,7 @@ mod answers;
 mod connection;
 mod make;
 mod ranges;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(feature = "testing")]
 #[allow(clippy::unwrap_used)]
 pub mod server;
 #[cfg(test)]
@@ -19,5 +19,5 @@ mod tests;
 mod upload;
 
 pub(crate) use connection::{AbortOnDrop, threads};
-pub(crate) use make::{MakeError, Remote, environment, open};
-pub(crate) use ranges::is_same_tag;
+pub use make::{MakeError, Remote, environment, open};
+pub(crate) use ranges::{is_same_tag};

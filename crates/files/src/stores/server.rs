@@ -11,7 +11,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
 /// The access key that the S3 server accepts.
-pub(crate) const KEY: &str = "starling-test";
+pub const KEY: &str = "starling-test";
 
 /// The size of the pieces in which bodies are sent.
 const SENT_BYTES: usize = 64 << 10;
@@ -19,9 +19,9 @@ const SENT_BYTES: usize = 64 << 10;
 const BLOCKED_AFTER: Duration = Duration::from_millis(200);
 
 /// A running server, which ends with the process.
-pub(crate) struct Server {
+pub struct Server {
     /// `http://127.0.0.1:PORT`, or with `https`.
-    pub(crate) url: String,
+    pub url: String,
     shared: Arc<SharedServer>,
 }
 
@@ -47,25 +47,25 @@ struct ServerData {
 
 /// The behaviour of a server.
 #[derive(Clone, Default)]
-pub(crate) struct Manner {
+pub struct Manner {
     /// The server ignores ranges and sends whole files.
-    pub(crate) is_whole: bool,
+    pub is_whole: bool,
     /// The server does not send the length of files.
-    pub(crate) is_endless: bool,
+    pub is_endless: bool,
     /// The kind of tags that the server sends.
-    pub(crate) tags: Tags,
+    pub tags: Tags,
     /// The connection breaks after this many bytes of a file.
-    pub(crate) breaks_after: Option<u64>,
+    pub breaks_after: Option<u64>,
     /// The pause before each 64 KiB of a file.
-    pub(crate) pause: Duration,
+    pub pause: Duration,
     /// The server rejects the part with this number.
-    pub(crate) refused_part: Option<u32>,
+    pub refused_part: Option<u32>,
     /// The server forbids listings.
-    pub(crate) refuses_lists: bool,
+    pub refuses_lists: bool,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Tags {
+pub enum Tags {
     #[default]
     Strong,
     Weak,
@@ -116,7 +116,7 @@ struct Response {
 }
 
 /// The bytes `start..end` of a file that is made while it is read. It has numbered lines of 16 bytes.
-pub(crate) fn made(start: u64, end: u64) -> Vec<u8> {
+pub fn made(start: u64, end: u64) -> Vec<u8> {
     let (first, last) = (start / 16, end.div_ceil(16));
     let mut lines = Vec::with_capacity(((last - first) * 16) as usize);
     for number in first..last {
@@ -150,16 +150,16 @@ impl ObjectContent {
 }
 
 impl Server {
-    pub(crate) fn http() -> Server {
+    pub fn http() -> Server {
         Server::start(ServerKind::Http, "http", Some)
     }
 
-    pub(crate) fn s3() -> Server {
+    pub fn s3() -> Server {
         Server::start(ServerKind::S3, "http", Some)
     }
 
     /// An S3 server with TLS, and the certificate of its authority in PEM.
-    pub(crate) fn s3_with_tls() -> (Server, String) {
+    pub fn s3_with_tls() -> (Server, String) {
         let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         let key = rustls::pki_types::PrivateKeyDer::Pkcs8(made.key_pair.serialize_der().into());
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -205,61 +205,61 @@ impl Server {
         with(&mut self.shared.state.lock().unwrap())
     }
 
-    pub(crate) fn put(&self, path: &str, bytes: impl Into<Vec<u8>>) {
+    pub fn put(&self, path: &str, bytes: impl Into<Vec<u8>>) {
         self.state(|state| put(state, path, ObjectContent::Bytes(Arc::new(bytes.into())), 10));
     }
 
     /// As [`put`](Server::put), with a later time.
-    pub(crate) fn put_later(&self, path: &str, bytes: impl Into<Vec<u8>>) {
+    pub fn put_later(&self, path: &str, bytes: impl Into<Vec<u8>>) {
         self.state(|state| put(state, path, ObjectContent::Bytes(Arc::new(bytes.into())), 11));
     }
 
     /// Puts a file with `nbytes` bytes of [`made`].
-    pub(crate) fn put_made(&self, path: &str, nbytes: u64) {
+    pub fn put_made(&self, path: &str, nbytes: u64) {
         self.state(|state| put(state, path, ObjectContent::Made(nbytes), 10));
     }
 
-    pub(crate) fn remove(&self, path: &str) {
+    pub fn remove(&self, path: &str) {
         self.state(|state| state.objects.remove(path)).unwrap();
     }
 
-    pub(crate) fn set_manner(&self, manner: Manner) {
+    pub fn set_manner(&self, manner: Manner) {
         self.state(|state| state.manner = manner);
     }
 
     /// Gives this response to the next `times` requests for files.
-    pub(crate) fn refuse(&self, times: usize, status: &'static str, headers: &[(&'static str, &str)], body: &str) {
+    pub fn refuse(&self, times: usize, status: &'static str, headers: &[(&'static str, &str)], body: &str) {
         let headers = headers.iter().map(|(name, value)| (*name, (*value).to_owned()));
         let one = || Response { headers: headers.clone().collect(), ..response(status, body) };
         self.state(|state| state.refusals.extend((0..times).map(|_| one())));
     }
 
-    pub(crate) fn paths(&self) -> Vec<String> {
+    pub fn paths(&self) -> Vec<String> {
         self.state(|state| state.objects.keys().cloned().collect())
     }
 
-    pub(crate) fn bytes(&self, path: &str) -> Vec<u8> {
+    pub fn bytes(&self, path: &str) -> Vec<u8> {
         let content = self.state(|state| state.objects[path].content.clone());
         content.part(0, content.len())
     }
 
     /// The number of uploads that have begun and not ended.
-    pub(crate) fn uploads(&self) -> usize {
+    pub fn uploads(&self) -> usize {
         self.state(|state| state.uploads.len())
     }
 
     /// The method, path and range of each request.
-    pub(crate) fn log(&self) -> Vec<String> {
+    pub fn log(&self) -> Vec<String> {
         self.state(|state| state.log.clone())
     }
 
     /// The number of sent bytes of files.
-    pub(crate) fn sent(&self) -> u64 {
+    pub fn sent(&self) -> u64 {
         self.shared.sent.load(Ordering::Relaxed)
     }
 
     /// Waits until a client stops reading a file.
-    pub(crate) fn wait_until_blocked(&self) {
+    pub fn wait_until_blocked(&self) {
         let deadline = Instant::now() + Duration::from_secs(60);
         let mut state = self.shared.state.lock().unwrap();
         while !state.is_blocked {
