@@ -8,65 +8,65 @@ use starling_runtime::mesh::{Member, Mesh};
 use super::quorum_member::QuorumMember;
 use starling_link::{Leaders, MemberStatus, NodeStatus, QuorumStatus};
 
-    /// Asks the voters whether they can vote, and returns everything that this node knows.
-    pub(super) async fn ask_around(
-        mesh: &Mesh,
-        name: &str,
-        leaders: &Leaders,
-        quorum_member: Option<&QuorumMember>,
-    ) -> NodeStatus {
-        let Some(quorum_member) = quorum_member else { return gather(mesh, name, leaders, None, None) };
-        let members = mesh.members();
-        let voters = quorum_member.quorum.view().borrow().voters.clone();
-        let there = voters.into_iter().filter(|voter| members.iter().any(|member| member.node == *voter));
-        let voting = quorum_member.quorum.voting(&there.collect()).await;
-        gather(mesh, name, leaders, Some(quorum_member), voting.as_ref())
-    }
+/// Asks the voters whether they can vote, and returns everything that this node knows.
+pub(super) async fn ask_around(
+    mesh: &Mesh,
+    name: &str,
+    leaders: &Leaders,
+    quorum_member: Option<&QuorumMember>,
+) -> NodeStatus {
+    let Some(quorum_member) = quorum_member else { return gather(mesh, name, leaders, None, None) };
+    let members = mesh.members();
+    let voters = quorum_member.quorum.view().borrow().voters.clone();
+    let there = voters.into_iter().filter(|voter| members.iter().any(|member| member.node == *voter));
+    let voting = quorum_member.quorum.voting(&there.collect()).await;
+    gather(mesh, name, leaders, Some(quorum_member), voting.as_ref())
+}
 
-    /// Returns the state that this node knows. Of the live voters only those in `voting` count as able to vote, or all
-    /// if that is `None`.
-    pub(super) fn gather(
-        mesh: &Mesh,
-        name: &str,
-        leaders: &Leaders,
-        quorum_member: Option<&QuorumMember>,
-        voting: Option<&BTreeSet<NodeId>>,
-    ) -> NodeStatus {
-        let members = mesh.members();
-        let quorum = quorum_member.map(|quorum_member| {
-            let view = quorum_member.quorum.view().borrow().clone();
-            let votes = |node: &NodeId| voting.is_none_or(|voting| voting.contains(node));
-            let is_away = |node: &&NodeId| !votes(node) || !members.iter().any(|member| member.node == **node);
-            let away = view.voters.iter().filter(is_away).filter_map(|node| quorum_member.last_seen(*node));
-            QuorumStatus {
-                has_quorum: view.has_quorum,
-                away: away.map(member_status).collect(),
-                voters: view.voters,
-                learners: view.learners,
-                problem: view.problem,
-            }
-        });
-        // A member of the quorum knows whether somebody leads now. Other nodes know only the last leader.
-        let known = match quorum_member {
-            Some(quorum_member) => quorum_member.leader(),
-            None => leaders.known(),
-        };
-        NodeStatus {
-            node: mesh.node(),
-            name: name.to_owned(),
-            term: known.map(|known| known.0).or_else(|| leaders.known().map(|known| known.0)),
-            leader: known.map(|known| known.1),
-            quorum,
-            members: members.into_iter().map(member_status).collect(),
+/// Returns the state that this node knows. Of the live voters only those in `voting` count as able to vote, or all
+/// if that is `None`.
+pub(super) fn gather(
+    mesh: &Mesh,
+    name: &str,
+    leaders: &Leaders,
+    quorum_member: Option<&QuorumMember>,
+    voting: Option<&BTreeSet<NodeId>>,
+) -> NodeStatus {
+    let members = mesh.members();
+    let quorum = quorum_member.map(|quorum_member| {
+        let view = quorum_member.quorum.view().borrow().clone();
+        let votes = |node: &NodeId| voting.is_none_or(|voting| voting.contains(node));
+        let is_away = |node: &&NodeId| !votes(node) || !members.iter().any(|member| member.node == **node);
+        let away = view.voters.iter().filter(is_away).filter_map(|node| quorum_member.last_seen(*node));
+        QuorumStatus {
+            has_quorum: view.has_quorum,
+            away: away.map(member_status).collect(),
+            voters: view.voters,
+            learners: view.learners,
+            problem: view.problem,
         }
+    });
+    // A member of the quorum knows whether somebody leads now. Other nodes know only the last leader.
+    let known = match quorum_member {
+        Some(quorum_member) => quorum_member.leader(),
+        None => leaders.known(),
+    };
+    NodeStatus {
+        node: mesh.node(),
+        name: name.to_owned(),
+        term: known.map(|known| known.0).or_else(|| leaders.known().map(|known| known.0)),
+        leader: known.map(|known| known.1),
+        quorum,
+        members: members.into_iter().map(member_status).collect(),
     }
+}
 
-    fn member_status(member: Member) -> MemberStatus {
-        MemberStatus {
-            node: member.node,
-            name: member.info.name,
-            role: member.info.role,
-            keeps: member.info.keeps,
-            addrs: member.addrs.iter().map(ToString::to_string).collect(),
-        }
+fn member_status(member: Member) -> MemberStatus {
+    MemberStatus {
+        node: member.node,
+        name: member.info.name,
+        role: member.info.role,
+        keeps: member.info.keeps,
+        addrs: member.addrs.iter().map(ToString::to_string).collect(),
     }
+}

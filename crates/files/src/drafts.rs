@@ -279,12 +279,7 @@ pub struct WriteCleanup {
 }
 
 impl WriteCleanup {
-    pub fn new(
-        cluster: &Cluster,
-        write: u64,
-        directory: Option<String>,
-        undo: Option<Call<()>>,
-    ) -> WriteCleanup {
+    pub fn new(cluster: &Cluster, write: u64, directory: Option<String>, undo: Option<Call<()>>) -> WriteCleanup {
         WriteCleanup { cluster: cluster.clone(), write, directory, undo, is_over: false }
     }
 

@@ -158,7 +158,7 @@ impl ExecutionPlan for ExchangeSourceExec {
             _ => outputs,
         };
         let metrics = BaselineMetrics::new(&self.metrics, partition);
-        let mut batches = Batches::into_iter(Arc::default());
+        let mut batches = Batches::iter_shared(Arc::default());
         let mut outputs = outputs.into_iter();
         let next = std::iter::from_fn(move || {
             loop {
@@ -166,7 +166,7 @@ impl ExecutionPlan for ExchangeSourceExec {
                     return Some(batch.map_err(DataFusionError::from));
                 }
                 match batches_of(&*outputs.next()?, part) {
-                    Ok(more) => batches = Batches::into_iter(more),
+                    Ok(more) => batches = Batches::iter_shared(more),
                     Err(error) => return Some(Err(error)),
                 }
             }

@@ -290,7 +290,7 @@ fn external(error: PlaceError) -> DataFusionError {
 
 /// The existing files on the disks of nodes.
 async fn on_nodes(cluster: &Cluster, directory: &str, is_in_the_way: impl Fn(&Path) -> bool) -> Result<ByNode<String>> {
-    let listing = files::list(cluster, directory).await;
+    let listing = starling_files::list(cluster, directory).await;
     let listing = listing.map_err(|error| DataFusionError::External(Box::new(error)))?;
     let mut found = ByNode::new();
     for file in &listing.files {

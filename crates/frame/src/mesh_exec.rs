@@ -496,7 +496,7 @@ impl ExecutionPlan for MeshExec {
         let submission = Submission { write, query, ..self.submission(context.session_config().options()) };
         let read = async move { run.read(submission, partition).await };
         let batches = stream::once(read).map_ok(|batches| {
-            stream::iter(Batches::into_iter(batches).map(|batch| batch.map_err(DataFusionError::from)))
+            stream::iter(Batches::iter_shared(batches).map(|batch| batch.map_err(DataFusionError::from)))
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches.try_flatten().boxed())))
     }

@@ -131,7 +131,7 @@ impl ExecutionPlan for StoredExec {
             let batches = parts.get::<Batches>(0).map_err(|error| DataFusionError::External(Box::new(error)))?;
             let batches = batches.ok_or_else(missing)?;
             Ok::<_, DataFusionError>(stream::iter(
-                Batches::into_iter(batches).map(|batch| batch.map_err(DataFusionError::from)),
+                Batches::iter_shared(batches).map(|batch| batch.map_err(DataFusionError::from)),
             ))
         };
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), stream::once(read).try_flatten())))

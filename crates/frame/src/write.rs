@@ -44,10 +44,8 @@ use super::node;
 use super::plan_methods::one_input;
 use starling_files::drafts::{Draft, WriteError, Writes, draft_name, is_of};
 
-impl From<WriteError> for DataFusionError {
-    fn from(error: WriteError) -> DataFusionError {
-        DataFusionError::External(Box::new(error))
-    }
+pub(super) fn external(error: WriteError) -> DataFusionError {
+    DataFusionError::External(Box::new(error))
 }
 
 /// The write that a task takes part in. The task's session holds it.
@@ -320,7 +318,7 @@ impl ExecutionPlan for WriteFilesExec {
         let outside = || DataFusionError::Internal("only a stage's task can write files".to_owned());
         let task = context.session_config().get_extension::<WriteTask>().ok_or_else(outside)?;
         let node = CurrentNode::get().ok_or_else(outside)?;
-        let running = Writes::of(&node).begin(task.write)?;
+        let running = Writes::of(&node).begin(task.write).map_err(external)?;
 
         let (name, path) = if self.target.is_local() {
             let name = draft_name(task.write);
@@ -343,7 +341,7 @@ impl ExecutionPlan for WriteFilesExec {
         let still = Arc::clone(&running);
         let input = RecordBatchStreamAdapter::new(
             input.schema(),
-            input.map(move |batch| if still.is_over() { Err(WriteError::Over.into()) } else { batch }),
+            input.map(move |batch| if still.is_over() { Err(external(WriteError::Over)) } else { batch }),
         );
         let node = node.node().hex();
         let write = async move {

@@ -141,7 +141,7 @@ impl WriteRun {
             ending.end(matches!(outcome, Ok((_, 0)))).await;
             match outcome? {
                 (rows, 0) => return Ok(rows),
-                (_, lost) if tries == TRIES => return Err(WriteError::Lost { files: lost }.into()),
+                (_, lost) if tries == TRIES => return Err(super::write::external(WriteError::Lost { files: lost })),
                 (_, lost) => tracing::warn!(lost, "files were lost with their nodes: everything is written again"),
             }
             tries += 1;

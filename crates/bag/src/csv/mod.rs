@@ -25,24 +25,24 @@ mod testing;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use columns::{WantedColumns};
-pub(crate) use files::{KnownFiles};
+pub(crate) use columns::WantedColumns;
+pub(crate) use files::KnownFiles;
 pub use files::{CsvFiles, Scanned};
 pub use options::{CsvFileOptions, CsvOptions, OnBadRow};
-pub(crate) use records::{ColumnMask};
+pub(crate) use records::ColumnMask;
 #[doc(hidden)]
 pub use scan::{BlockScan, BlocksScanner};
 #[doc(hidden)]
-pub use split::{trusted_ends};
+pub use split::trusted_ends;
 pub use split::{Range, Split};
 #[doc(hidden)]
-pub use tasks::{scan as scan_task};
+pub use tasks::scan as scan_task;
 pub(crate) use tasks::{fault, open_records};
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub use testing::{KnownPosts, known_posts, written};
 
 #[doc(hidden)]
-pub use starling_files::csv_parse::{BYTE_ORDER_MARK};
+pub use starling_files::csv_parse::BYTE_ORDER_MARK;
 pub use starling_files::csv_parse::CsvError;
 pub use starling_files::stamp::FileStamp;

@@ -55,12 +55,7 @@ pub(super) fn ranges(places: &[u64]) -> Vec<Range> {
 ///
 /// # Errors
 /// A warning for the user, if they do not. The file must then be read in one piece.
-pub fn trusted_ends(
-    path: &str,
-    marks: Marks,
-    block_bytes: u64,
-    scans: &[BlockScan],
-) -> Result<Vec<u64>, String> {
+pub fn trusted_ends(path: &str, marks: Marks, block_bytes: u64, scans: &[BlockScan]) -> Result<Vec<u64>, String> {
     let (block, what) = match (first_stray(marks, scans), record_ends(block_bytes, scans)) {
         (None, Ok(ends)) => return Ok(ends),
         (Some(block), _) => (block, "a stray quote; put the field in quotes and write each quote in it twice"),

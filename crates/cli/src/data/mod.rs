@@ -86,13 +86,13 @@ pub(super) struct DataOptions {
 pub(super) fn put(options: &PutFileOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(&options.connection).await?;
-        let put = files::PutOptions {
+        let put = starling_files::PutOptions {
             path: options.path.clone(),
             force: options.force,
             make_directories: options.make_directories,
         };
         let copied = CopyProgress::default();
-        let copying = files::put_counted(&cluster, &options.file, &options.to, &put, &copied);
+        let copying = starling_files::put_counted(&cluster, &options.file, &options.to, &put, &copied);
         let put = progress::copying(&copied, copying).await;
         cluster.shutdown().await;
         let put = put?;
@@ -112,9 +112,10 @@ pub(super) fn get(options: &GetFileOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(&options.connection).await?;
         let (node, path) = split_node(&options.from);
-        let get = files::GetOptions { node: node.map(str::to_owned), to: options.to.clone(), force: options.force };
+        let get =
+            starling_files::GetOptions { node: node.map(str::to_owned), to: options.to.clone(), force: options.force };
         let copied = CopyProgress::default();
-        let got = progress::copying(&copied, files::get_counted(&cluster, path, &get, &copied)).await;
+        let got = progress::copying(&copied, starling_files::get_counted(&cluster, path, &get, &copied)).await;
         cluster.shutdown().await;
         let got = got?;
         print(format_args!("{} ({} bytes): copied from {}", got.path.display(), got.size, got.from))
@@ -158,7 +159,7 @@ pub(super) fn data(options: &DataOptions) -> Result<(), CliError> {
 /// Lists the files that match a pattern. An empty list is an error unless `may_be_none`.
 async fn files(options: &DataOptions, pattern: &str, may_be_none: bool) -> Result<(), CliError> {
     let cluster = connect(&options.connection).await?;
-    let listing = files::list(&cluster, pattern).await;
+    let listing = starling_files::list(&cluster, pattern).await;
     cluster.shutdown().await;
     let listing = listing?;
     if listing.is_nothing() && !may_be_none {

@@ -12,7 +12,7 @@ use super::statements::StatementText;
 
 /// An error of a statement, with its place and hints, if they are known.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::cli) struct Problem {
+pub(crate) struct Problem {
     message: String,
     place: Option<StatementPlace>,
     hints: Vec<String>,

@@ -7,8 +7,8 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::unix_ms;
-use starling_link::background::spawn_on;
 use crate::cluster::Cluster;
+use starling_link::background::spawn_on;
 
 /// A task that asks the workers again and again. Dropping this ends it.
 pub(super) struct Following {

@@ -136,11 +136,7 @@ pub struct InspectedFile {
 impl Dialect {
     /// As [`look`](Dialect::look), but reads as much of `input` as is needed to see the first record. Broken letters
     /// behind the header are no error here, since nobody may want their fields.
-    pub fn look_into(
-        path: &str,
-        input: &mut impl Read,
-        given: &Given,
-    ) -> io::Result<Result<InspectedFile, CsvError>> {
+    pub fn look_into(path: &str, input: &mut impl Read, given: &Given) -> io::Result<Result<InspectedFile, CsvError>> {
         let mut first = Vec::new();
         let mut enough = LOOK_BYTES;
         loop {
@@ -171,12 +167,7 @@ impl Dialect {
 
     /// Detects the dialect and the columns of the file at `path`, which begins with the bytes `first`. `is_all` is set
     /// if these are the whole file. The options in `given` are not detected.
-    pub fn look(
-        path: &str,
-        first: &[u8],
-        is_all: bool,
-        given: &Given,
-    ) -> Result<(Dialect, Beginning), CsvError> {
+    pub fn look(path: &str, first: &[u8], is_all: bool, given: &Given) -> Result<(Dialect, Beginning), CsvError> {
         if let Some(name) = given.encoding.as_ref().and_then(Encoding::unknown) {
             let message = format!("the option encoding is {name:?}; it may be {ENCODING_NAMES}");
             return Err(CsvError::Row { path: path.to_owned(), line: 1, message });

@@ -22,7 +22,7 @@ pub use error::{Malformed, RecordFault};
 pub use fields::{FieldSpan, Form, FoundRecord, Splitter, fields_but_trailing, is_blank};
 pub use marks::{BYTE_ORDER_MARK, Marks};
 pub use mask::{WINDOW, mask};
-pub use names::{trimmed};
+pub use names::trimmed;
 pub use names::{find_column, find_columns, numbered, unique};
 pub use rows::{CsvLayout, RowReader};
 pub use values::{Commas, commas, respelled, with_point, without_thousands};

@@ -24,18 +24,18 @@ mod write;
 
 pub use compression::Compression;
 #[doc(hidden)]
-pub use compression::{Packer};
+pub use compression::Packer;
 pub use error::ReadError;
 #[doc(hidden)]
-pub use file::{InputFile};
+pub use file::InputFile;
 #[doc(hidden)]
 pub use items::{ItemEnd, ItemScan};
 #[doc(hidden)]
 pub use lines::{LineRead, LineReader};
 #[cfg(all(feature = "testing", feature = "object-store"))]
 #[doc(hidden)]
-pub use stores::{set_environment};
+pub use stores::set_environment;
 #[doc(hidden)]
 pub use unpack::unpacked;
 #[doc(hidden)]
-pub use write::{write_new};
+pub use write::write_new;

@@ -22,13 +22,13 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// A store, and the remedies for its errors.
 #[derive(Clone, Debug)]
 pub struct Remote {
-    pub(crate) store: Arc<Ranged>,
+    pub store: Arc<Ranged>,
     /// The name of the service in errors of tables.
-    pub(crate) name: &'static str,
+    pub name: &'static str,
     /// The remedy if a file cannot be read or written.
-    pub(crate) remedy: Arc<str>,
+    pub remedy: Arc<str>,
     /// The remedy if files cannot be listed.
-    pub(crate) list_remedy: Arc<str>,
+    pub list_remedy: Arc<str>,
 }
 
 /// The reason why a store could not be made.

@@ -20,4 +20,4 @@ mod upload;
 
 pub(crate) use connection::{AbortOnDrop, threads};
 pub use make::{MakeError, Remote, environment, open};
-pub(crate) use ranges::{is_same_tag};
+pub(crate) use ranges::is_same_tag;

@@ -51,7 +51,7 @@ pub(super) enum StoreKind {
 
 /// A remote store for files of any size.
 #[derive(Debug)]
-pub(crate) struct Ranged {
+pub struct Ranged {
     pub(super) store: Arc<dyn ObjectStore>,
     pub(super) threads: Handle,
     pub(super) service: StoreKind,

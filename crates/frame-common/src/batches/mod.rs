@@ -110,7 +110,7 @@ impl Batches {
     }
 
     /// The same batches for callers that share ownership of them.
-    pub fn into_iter(self: Arc<Batches>) -> impl Iterator<Item = Result<RecordBatch, ArrowError>> + Send + 'static {
+    pub fn iter_shared(self: Arc<Batches>) -> impl Iterator<Item = Result<RecordBatch, ArrowError>> + Send + 'static {
         (0..self.batches.len()).map(move |number| self.batches[number].get())
     }
 

@@ -25,14 +25,14 @@ use starling_client::{Cluster, WeakCluster};
 use starling_core::ids::NodeId;
 use starling_runtime::task::Call;
 
+use starling_frame_common::FrameError;
+
 use super::super::decompress;
 use super::super::files::together;
 use super::super::session::Frames;
 use super::super::write::with_config;
 use super::CsvTableError;
 use super::cuts::{Cuts, cuts};
-use super::starling_frame_common::FrameError;
-
 use super::exec::CsvScanExec;
 use super::options::{Compression, CsvReadOptions, Format};
 use super::part::{FilePart, FilePlace, RemoteObject, TableFile, TableSpec, deal, partition_value};

@@ -127,7 +127,7 @@ impl MeshFiles {
     /// everywhere](MeshFiles::require_everywhere); errors of the workers.
     pub async fn look_up(&self, path: &str) -> std::result::Result<Listing, FilesError> {
         let cluster = self.cluster()?;
-        let listing = files::list(&cluster, path).await?;
+        let listing = starling_files::list(&cluster, path).await?;
         // A write needs its directory only on the client.
         let is_new_directory = listing.is_nothing() && std::path::Path::new(path).is_dir();
         if !is_new_directory {
@@ -220,7 +220,7 @@ impl MeshFiles {
     async fn read(&self, file: &MeshFile, range: Range<u64>) -> Result<Bytes> {
         let cluster = self.cluster().map_err(of_files)?;
         let wanted = range.end.min(file.size()).saturating_sub(range.start);
-        let bytes = files::read(&cluster, file, range).await.map_err(of_files)?;
+        let bytes = starling_files::read(&cluster, file, range).await.map_err(of_files)?;
         if bytes.len() as u64 == wanted {
             return Ok(bytes);
         }

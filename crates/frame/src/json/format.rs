@@ -22,7 +22,7 @@ use object_store::{ObjectMeta, ObjectStore};
 use super::columns::TypeOrigin;
 use super::records::RecordLayout;
 use super::source::{JsonRows, JsonScanOptions};
-use super::{layout, look};
+use super::{infer, layout};
 use crate::csv::OnBadRow;
 
 /// The option for records that are broken or do not fit: `fail` or `skip`.

@@ -8,7 +8,7 @@ use datafusion::error::Result;
 use datafusion::logical_expr::CreateExternalTable;
 use futures::{StreamExt, TryStreamExt};
 
-use crate::tables::kind::TableFormat;
+use crate::tables::TableFormat;
 use crate::tables::locations::shown;
 
 /// The number of files that are compared.
