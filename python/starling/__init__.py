@@ -9,12 +9,14 @@
 import functools
 from typing import TYPE_CHECKING
 
-from starling import _distributed
+from starling import _distributed, _pickle_names
+from starling._client.notebook import performance_report, progress
 from starling._distributed import as_distributed
-from starling._notebook import performance_report, progress
-from starling._slot import get_worker
-from starling._tasks import fire_and_forget, rejoin, secede, worker_client
-from starling.client import Client, LocalCluster, default_client, get_client
+from starling._worker.slot import Worker, get_worker
+from starling._worker.task_api import fire_and_forget, rejoin, secede, worker_client
+from starling.asynchronous import AsyncClient
+from starling.client import Client, default_client, get_client
+from starling.datasets import Datasets
 from starling.errors import (
     ClusterLost,
     FutureCancelledError,
@@ -26,19 +28,28 @@ from starling.errors import (
     VersionMismatch,
     VersionMismatchWarning,
 )
-from starling.future import Future, as_completed, futures_of, wait
+from starling.executor import ClientExecutor
+from starling.future import DoneAndNotDoneFutures, Future, as_completed, futures_of, wait
+from starling.local_cluster import LocalCluster
 from starling.lock import Lock, Semaphore
+from starling.query import Query
 from starling.shared import Event, Queue, Variable
 
 __version__ = "0.1.0"
+
+_pickle_names.install()
 
 if not TYPE_CHECKING:
     # A type checker would take every name for one of this package.
     __getattr__ = functools.partial(_distributed.missing, __name__)
 
 __all__ = [
+    "AsyncClient",
     "Client",
+    "ClientExecutor",
     "ClusterLost",
+    "Datasets",
+    "DoneAndNotDoneFutures",
     "Event",
     "Future",
     "FutureCancelledError",
@@ -46,6 +57,7 @@ __all__ = [
     "LocalCluster",
     "Lock",
     "ProcessEnded",
+    "Query",
     "Queue",
     "Semaphore",
     "StarlingError",
@@ -54,6 +66,7 @@ __all__ = [
     "Variable",
     "VersionMismatch",
     "VersionMismatchWarning",
+    "Worker",
     "as_completed",
     "as_distributed",
     "default_client",

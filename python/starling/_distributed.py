@@ -10,9 +10,9 @@ import sys
 import types
 from typing import Any, Final, NoReturn
 
-from starling._notebook import performance_report, progress
-from starling._slot import get_worker
-from starling._tasks import fire_and_forget, rejoin, secede, worker_client
+from starling._client.notebook import performance_report, progress
+from starling._worker.slot import get_worker
+from starling._worker.task_api import fire_and_forget, rejoin, secede, worker_client
 from starling.client import Client, LocalCluster, default_client, get_client
 from starling.errors import FutureCancelledError, KilledWorker
 from starling.future import Future, as_completed, futures_of, wait

@@ -3,12 +3,11 @@ loop."""
 
 from __future__ import annotations
 
-import asyncio
 import functools
 from collections.abc import Callable, Generator
 from typing import Any, Final
 
-from starling import _gathering
+from starling._client import gathering
 from starling.client import Client
 
 _AWAITED: Final = (
@@ -50,17 +49,17 @@ class AsyncClient(Client):
     async def __aenter__(self) -> AsyncClient:
         connect, self._connect = self._connect, None
         if connect is not None:
-            await asyncio.to_thread(connect)
+            await _in_thread(connect)
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        await asyncio.to_thread(Client.close, self)
+        await _in_thread(Client.close, self)
 
     async def gather(self, futures: Any, errors: str = "raise", *args: Any, **options: Any) -> Any:
         """As :meth:`Client.gather`."""
         # Long waits would take all threads of the loop.
-        await _gathering.until_ended(futures, skips=errors == "skip")
-        return await asyncio.to_thread(super().gather, futures, errors, *args, **options)
+        await gathering.until_ended(futures, skips=errors == "skip")
+        return await _in_thread(super().gather, futures, errors, *args, **options)
 
     def __enter__(self) -> Client:
         raise TypeError("this client is asynchronous: write `async with`")
@@ -74,10 +73,17 @@ class AsyncClient(Client):
         return "<Client: not connected>" if self._connect is not None else super().__repr__()
 
 
+async def _in_thread(function: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
+    # Importing asyncio would slow the start of every worker process.
+    import asyncio
+
+    return await asyncio.to_thread(function, *args, **options)
+
+
 def _awaited(method: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(method)
     async def call(self: AsyncClient, *args: Any, **options: Any) -> Any:
-        return await asyncio.to_thread(method, self, *args, **options)
+        return await _in_thread(method, self, *args, **options)
 
     return call
 

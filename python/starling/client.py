@@ -11,9 +11,6 @@ import itertools
 import json
 import math
 import os
-import shutil
-import sys
-import tempfile
 import threading
 import uuid
 import weakref
@@ -21,16 +18,20 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
-from starling import _calls, _gathering, _pickles, _settings, _versions, _wire
-from starling._companion import Companion
-from starling._datasets import Datasets
-from starling._query import Files, Query
-from starling._session import CANCELLED, ERROR, FINISHED, Failure, Question, Session
+from starling._client import dask_config, gathering, versions
+from starling._client.companion import Companion
+from starling._client.session import CANCELLED, ERROR, FINISHED, Failure, Question, Session
+from starling._protocol import call_format, serialization, wire
+from starling.datasets import Datasets
 from starling.errors import KilledWorker, VersionMismatch
 from starling.future import Future, call_when_done, deadline, futures_of, seconds, wait_for
+from starling.local_cluster import _WITHOUT_EFFECT
+from starling.local_cluster import LOCAL_DIRECTORY as LOCAL_DIRECTORY
+from starling.local_cluster import LocalCluster as LocalCluster
+from starling.query import Files, Query
 
 if TYPE_CHECKING:
-    import concurrent.futures
+    from starling.executor import ClientExecutor
 
 _INSTEAD: Final = {
     "register_worker_plugin": "start what a plugin starts in a task by `client.run`",
@@ -45,28 +46,6 @@ _INSTEAD: Final = {
 }
 """Methods of Dask's client that this one does not have, with what does the work."""
 
-_INSTEAD_OF_CLUSTER: Final = {
-    "adapt": "a local cluster keeps its size: give n_workers and threads_per_worker",
-    "scale": "a local cluster keeps its size: give n_workers and threads_per_worker",
-    "scheduler_address": "only its own client can use a local cluster: start `starling` for others to join",
-}
-"""The same for Dask's local cluster."""
-
-_WITHOUT_EFFECT: Final = {
-    "dashboard",
-    "dashboard_address",
-    "direct_to_workers",
-    "heartbeat_interval",
-    "name",
-    "processes",
-    "scheduler_port",
-    "silence_logs",
-    "worker_dashboard_address",
-}
-"""Options of Dask that are accepted, since no result depends on them."""
-
-LOCAL_DIRECTORY: Final = "STARLING_LOCAL_DIRECTORY"
-"""The environment variable with the folder in which workers make their own ones."""
 _PRIORITY_MAX: Final = 2**31 - 1
 _NO_DEFAULT: Final = object()
 _HELD_BYTES_MIN: Final = 1024
@@ -77,86 +56,6 @@ _SHARED_BYTES_MIN: Final = 64 * 1024
 """From this size on, a keyword argument of a `map` is sent once."""
 _WORKER_LOOK_SECONDS: Final = 1.0
 """The time between two looks at whether the worker of a `run` is still there."""
-
-
-class LocalCluster:
-    """A cluster on this machine, which ends with this object's :meth:`close` or with the program.
-
-    It has `n_workers` workers, each of which runs `threads_per_worker` tasks at a time, each task in a process of its
-    own. Without these numbers it has one worker that uses all cores. `env` has further environment variables for the
-    tasks. `local_directory` is the folder for temporary files, also for results that do not fit into `memory_limit`.
-    """
-
-    def __init__(
-        self,
-        n_workers: int | None = None,
-        threads_per_worker: int | None = None,
-        memory_limit: str | float | None = "auto",
-        resources: Mapping[str, float] | None = None,
-        timeout: float | str | None = 60,
-        local_directory: str | os.PathLike[str] | None = None,
-        env: Mapping[str, str] | None = None,
-        **others: Any,
-    ) -> None:
-        if unknown := sorted(others.keys() - _WITHOUT_EFFECT):
-            raise TypeError(
-                f"a local cluster has no option {', '.join(unknown)}: it takes n_workers, threads_per_worker, "
-                "memory_limit, resources, local_directory and env; start `starling` for a cluster with other options"
-            )
-        cores = os.cpu_count() or 1
-        workers = 1 if n_workers is None else n_workers
-        if workers < 1:
-            raise ValueError(f"n_workers is {n_workers}: a cluster needs at least one worker")
-        threads = max(1, cores // workers) if threads_per_worker is None else threads_per_worker
-        if threads < 1:
-            raise ValueError(f"threads_per_worker is {threads_per_worker}: a worker needs at least one")
-        arguments = ["--workers", str(workers), "--threads", str(threads), "--python", sys.executable]
-        if memory_limit != "auto":
-            arguments += ["--memory-limit", _size(memory_limit)]
-        if resources:
-            arguments += ["--resources", ",".join(f"{name}={amount}" for name, amount in resources.items())]
-        # The tasks can import what this program can.
-        environment = {"PYTHONPATH": os.pathsep.join(path or os.getcwd() for path in sys.path)}
-        environment |= _settings.for_tasks()
-        if local_directory is not None:
-            os.makedirs(local_directory, exist_ok=True)
-            environment["TMPDIR"] = os.path.abspath(local_directory)
-        # The first task that asks for its worker's folder makes this one.
-        self._folder = os.path.join(environment.get("TMPDIR") or tempfile.gettempdir(), f"starling-{uuid.uuid4().hex}")
-        environment |= {**(env or {}), LOCAL_DIRECTORY: self._folder}
-        self._companion = Companion(arguments, seconds(timeout), environment)
-
-    def close(self, timeout: float | None = None) -> None:
-        """Ends the cluster."""
-        self._companion.close()
-        shutil.rmtree(self._folder, ignore_errors=True)
-
-    dashboard_link = None
-    """There is no dashboard here. The nodes of other clusters have one."""
-
-    def get_client(self) -> Client:
-        """A client of this cluster."""
-        return Client(self)
-
-    def __getattr__(self, name: str) -> Any:
-        if name in _INSTEAD_OF_CLUSTER:
-            raise AttributeError(f"there is no LocalCluster.{name}: {_INSTEAD_OF_CLUSTER[name]}")
-        raise AttributeError(f"'LocalCluster' object has no attribute {name!r}")
-
-    def __enter__(self) -> LocalCluster:
-        return self
-
-    def __exit__(self, *error: object) -> None:
-        self.close()
-
-
-def _size(limit: str | float | None) -> str:
-    if limit is None or limit == 0:
-        return "none"
-    if isinstance(limit, float) and 0 < limit <= 1:
-        # As a part of the machine's memory.
-        limit *= os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    return str(int(limit)) if isinstance(limit, (int, float)) else limit.replace(" ", "")
 
 
 class Client:
@@ -176,7 +75,7 @@ class Client:
         """With `asynchronous=True`, a client whose methods and futures are awaited."""
         if not asynchronous:
             return super().__new__(cls)
-        from starling._async import AsyncClient
+        from starling.asynchronous import AsyncClient
 
         return super().__new__(AsyncClient)
 
@@ -217,7 +116,7 @@ class Client:
             arguments += ["--insecure"] if insecure else []
             self._owned = Companion(arguments, seconds(timeout), {})
             self._session = self._owned.session
-            watch = functools.partial(_versions.watch, self._session)
+            watch = functools.partial(versions.watch, self._session)
             threading.Thread(target=watch, name="starling-versions", daemon=True).start()
         self._start(set_as_default)
 
@@ -268,19 +167,19 @@ class Client:
         A task that runs longer than `task_timeout` seconds is ended, and fails with `TaskTimeout`.
         """
         _refuse_actors(actor or actors)
-        function = _calls.pickle_function(func)
+        function = call_format.pickle_function(func)
         limit = _timeout_ms(task_timeout)
         options = _options(workers, resources, retries, priority, allow_other_workers, function.name, timeout_ms=limit)
         return self._submit(function, args, kwargs, key, pure, options)
 
     def _submit(
-        self, function: _calls.PickledFunction, args: Any, kwargs: Any, key: Any, pure: bool, options: bytes
+        self, function: call_format.PickledFunction, args: Any, kwargs: Any, key: Any, pure: bool, options: bytes
     ) -> Future:
         session = self._session
         session.check()
         if list in map(type, args):
             args = tuple(map(_as_sent, args))
-        arguments = _calls.pickle_arguments(args, kwargs)
+        arguments = call_format.pickle_arguments(args, kwargs)
         is_named = key is not None
         if not is_named:
             key = function.key(*arguments) if pure else function.new_keys(1)[0]
@@ -311,7 +210,7 @@ class Client:
         """Runs `func` on each item, or on the first items of all iterables, the second ones, and so on. Returns the
         futures in the order of the items. `key` is the beginning of the keys, or a list of them."""
         _refuse_actors(actor or actors)
-        function = _calls.pickle_function(func)
+        function = call_format.pickle_function(func)
         if isinstance(key, str):
             function.name = key
         workers = [workers] if isinstance(workers, str) else list(workers or ())
@@ -336,7 +235,7 @@ class Client:
         return futures
 
     def _submit_plain(
-        self, function: _calls.PickledFunction, calls: Iterable[Any], kwargs: Any, pure: bool, options: bytes
+        self, function: call_format.PickledFunction, calls: Iterable[Any], kwargs: Any, pure: bool, options: bytes
     ) -> list[Future]:
         """Submits the first calls, as long as their arguments are plain. That takes a third of the time."""
         session = self._session
@@ -346,7 +245,7 @@ class Client:
         if len(head) >= _HELD_BYTES_MIN:
             return futures
         submit = functools.partial(session.submit_all, head, inputs, options)
-        for pickles in _pickles.dumps_plain(zip(calls, itertools.repeat(kwargs))):
+        for pickles in serialization.dumps_plain(zip(calls, itertools.repeat(kwargs))):
             if pure:
                 keys = function.keys(pickles)
                 by_key = session.find_all(keys)
@@ -360,14 +259,18 @@ class Client:
 
     def _shared(self, value: Any, pure: bool, options: bytes) -> Any:
         """An argument of many calls, or if it is large, the future of a task that returns it."""
-        pieces, inputs = _calls.pickle_arguments(value, None)
-        is_small = inputs or _wire.nbytes(pieces) < _SHARED_BYTES_MIN
-        return value if is_small else self._submit(_calls.pickle_function(_argument), (value,), {}, None, pure, options)
+        pieces, inputs = call_format.pickle_arguments(value, None)
+        is_small = inputs or wire.nbytes(pieces) < _SHARED_BYTES_MIN
+        return (
+            value
+            if is_small
+            else self._submit(call_format.pickle_function(_argument), (value,), {}, None, pure, options)
+        )
 
-    def _hold(self, function: _calls.PickledFunction, options: bytes) -> None:
+    def _hold(self, function: call_format.PickledFunction, options: bytes) -> None:
         """Has a task return the function, which its calls then take as an input. Unlike a scattered value, that output
         can be computed again."""
-        call = _calls.pickle_call(_calls.pickle_function(bytes), (function.head,), {})
+        call = call_format.pickle_call(call_format.pickle_function(bytes), (function.head,), {})
         key = f"function-{function.name}"
         function.holder = self._session.submit(key, call, options, is_silent=True, is_listed=False)
 
@@ -392,7 +295,7 @@ class Client:
             all_futures = list(futures.values())
         elif isinstance(data, (list, tuple, set, frozenset, range, Iterator)):
             all_futures = [self._scatter(value, options, hash) for value in data]
-            futures = _gathering.like(data, all_futures)
+            futures = gathering.like(data, all_futures)
         else:
             futures = self._scatter(data, options, hash)
             all_futures = [futures]
@@ -403,10 +306,10 @@ class Client:
         return futures
 
     def _scatter(self, value: Any, options: bytes, may_share: bool, key: Any = None) -> Future:
-        pieces = _pickles.dumps(value)
+        pieces = serialization.dumps(value)
         if key is None:
             name = type(value).__name__
-            same = _calls.PickledFunction(name, options, False).key(pieces) if may_share else None
+            same = call_format.PickledFunction(name, options, False).key(pieces) if may_share else None
             key = same or f"{name}-{uuid.uuid4()}"
             if found := self._session.usable(self._session.find_all([key])):
                 return Future(found[key], self)
@@ -422,7 +325,7 @@ class Client:
         With `errors="skip"`, failed futures are left out of the outermost list, and become `None` elsewhere."""
         if errors not in ("raise", "skip"):
             raise ValueError(f"errors is {errors!r}: give 'raise' or 'skip'")
-        gathered = _gathering.gather(futures, skips=errors == "skip")
+        gathered = gathering.gather(futures, skips=errors == "skip")
         if isinstance(gathered, Failure):
             # Raised here, so that the traceback is short.
             raise gathered.exception()
@@ -452,9 +355,9 @@ class Client:
         """
         return Query(self._session, query, tables)
 
-    def get_executor(self, **options: Any) -> concurrent.futures.Executor:
+    def get_executor(self, **options: Any) -> ClientExecutor:
         """An executor of `concurrent.futures` that runs its calls on the cluster, with options of :meth:`submit`."""
-        from starling._executor import ClientExecutor
+        from starling.executor import ClientExecutor
 
         return ClientExecutor(self, **options)
 
@@ -590,11 +493,11 @@ class Client:
     def get_versions(self, check: bool = False, packages: Iterable[str] = ()) -> dict[str, Any]:
         """The versions of Python, of the packages that matter for pickles, and of further `packages`: under `client`,
         and under `workers` by address. With `check`, a difference raises `VersionMismatch`."""
-        names = (*_versions.PACKAGES, *packages)
-        own, workers = _versions.here(names), Client.run(self, _versions.here, names)
+        names = (*versions.PACKAGES, *packages)
+        own, workers = versions.here(names), Client.run(self, versions.here, names)
         for address, its in workers.items() if check else ():
-            if difference := _versions.differences(own, its):
-                raise VersionMismatch(_versions.told(address, difference))
+            if difference := versions.differences(own, its):
+                raise VersionMismatch(versions.told(address, difference))
         by_address = {address: {"packages": its} for address, its in workers.items()}
         return {"client": {"packages": dict(own)}, "workers": by_address}
 
@@ -664,13 +567,13 @@ class Client:
         return f"<Client: {len(threads)} workers, {sum(threads.values())} threads>"
 
     def _repr_html_(self) -> str:
-        from starling import _notebook
+        from starling._client import notebook
 
         if self._session.is_over:
-            return _notebook.table(repr(self), [])
+            return notebook.table(repr(self), [])
         columns = ("name", "host", "nthreads", "memory_limit")
         workers = self.scheduler_info()["workers"].values()
-        return _notebook.table(repr(self), [{name: worker[name] for name in columns} for worker in workers])
+        return notebook.table(repr(self), [{name: worker[name] for name in columns} for worker in workers])
 
 
 def _without_gc(make: Callable[..., list[Future]], *args: Any) -> list[Future]:
@@ -687,7 +590,7 @@ def _without_gc(make: Callable[..., list[Future]], *args: Any) -> list[Future]:
 def _as_sent(argument: Any) -> Any:
     """An argument of a call, or what stands for it if it is a list of futures."""
     if type(argument) is list and argument and type(argument[0]) is Future and set(map(type, argument)) == {Future}:
-        return _calls.FutureList([future._task for future in argument])
+        return call_format.FutureList([future._task for future in argument])
     return argument
 
 
@@ -696,7 +599,7 @@ def _argument(value: Any) -> Any:
 
 
 def _with_worker(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    from starling._slot import get_worker
+    from starling._worker.slot import get_worker
 
     return function(*args, **{"dask_worker": get_worker(), **kwargs})
 
@@ -760,7 +663,7 @@ def _tell_dask() -> None:
     with _clients_lock:
         scheduler = next((client for client in reversed(_defaults) if not client.asynchronous), None)
         has_clients = bool(_clients)
-    _settings.want(scheduler, has_clients)
+    dask_config.want(scheduler, has_clients)
 
 
 def default_client() -> Client:
@@ -774,9 +677,9 @@ def default_client() -> Client:
 
 def get_client(address: str | None = None, timeout: float | None = None, resolve_address: bool = True) -> Client:
     """In a task, a client of its cluster. Elsewhere :func:`default_client`."""
-    from starling import _slot
+    from starling._worker import slot
 
-    return default_client() if _slot._slot is None else _slot._slot.client()
+    return default_client() if slot._slot is None else slot._slot.client()
 
 
 @atexit.register

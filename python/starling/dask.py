@@ -21,8 +21,8 @@ from dask.core import flatten
 from dask.delayed import delayed
 from dask.utils import key_split
 
-from starling import _calls, _pickles
-from starling._session import Task
+from starling._client.session import Task
+from starling._protocol import call_format, serialization
 from starling.client import Client, _options, _timeout_ms
 from starling.future import Future
 
@@ -161,14 +161,14 @@ def _submit(
     done = session.usable({key: task for key, task in found.items() if _names_its_work(key, graph[key])})
     culled = cull({key: node for key, node in graph.items() if key not in done}, wanted - done.keys())
     options_of = _options_of(annotations, options)
-    run, split, take = (_calls.PickledFunction("dask", pickled, True) for pickled in (_RUN, _SPLIT, _TAKE))
+    run, split, take = (call_format.PickledFunction("dask", pickled, True) for pickled in (_RUN, _SPLIT, _TAKE))
     # The client has to hear only of the end of these.
     told = {_end(culled, key) for key in wanted}
     splits = _splits(culled, told)
     values: dict[Any, Any] = dict(done)
     data: list[Any] = []
 
-    def send(key: Any, function: _calls.PickledFunction, *args: Any, taken: Mapping[Any, Any]) -> Task:
+    def send(key: Any, function: call_format.PickledFunction, *args: Any, taken: Mapping[Any, Any]) -> Task:
         """Submits a call whose last argument is the values that it takes, by their keys."""
         parts = [value for value in taken.values() if isinstance(value, _Part)]
         if len({(part.number, part.of) for part in parts}) > 1:
@@ -179,7 +179,7 @@ def _submit(
             return send(key, function, *args, taken={name: values[name] for name in taken})
         split = dict.fromkeys(part.task for part in parts)
         arguments = {name: _argument(value) for name, value in taken.items()}
-        call = _calls.pickle_call(function, (*args, arguments), {}, split)
+        call = call_format.pickle_call(function, (*args, arguments), {}, split)
         options = options_of(key, [parts[0].number, parts[0].of, len(split)] if parts else None)
         return session.submit(key, call, options, key not in told, is_listed=False)
 
@@ -317,8 +317,8 @@ class _Argument:
         self._task = task
 
     def __reduce__(self) -> tuple[Any, ...]:
-        assert _pickles.pickling.reduce_future is not None
-        return _pickles.pickling.reduce_future(self)
+        assert serialization.pickling.reduce_future is not None
+        return serialization.pickling.reduce_future(self)
 
 
 def _argument(value: Any) -> Any:
@@ -330,7 +330,7 @@ def _argument(value: Any) -> Any:
 def _data(client: Client, node: Any) -> Any:
     """The value of the graph for the tasks that take it."""
     value = node.value
-    pieces = _pickles.dumps(value)
+    pieces = serialization.dumps(value)
     if sum(map(len, pieces)) <= _SMALL_MAX:
         return _Literal(value)
     return client._session.send_ahead(f"data-{node.key}", pieces)
@@ -341,11 +341,11 @@ def _run(node: Any, values: Mapping[Any, Any]) -> Any:
     return node(values)
 
 
-def _split(node: Any, items: list[_Item], values: Mapping[Any, Any]) -> _calls.Parts:
+def _split(node: Any, items: list[_Item], values: Mapping[Any, Any]) -> call_format.Parts:
     """Runs a task of which others take items."""
     result = node(values)
     indices = (item if isinstance(item, int) else tuple(slice(*axis) for axis in item) for item in items)
-    return _calls.Parts([result[index] for index in indices])
+    return call_format.Parts([result[index] for index in indices])
 
 
 def _take(values: Mapping[Any, Any]) -> Any:
@@ -354,7 +354,7 @@ def _take(values: Mapping[Any, Any]) -> Any:
     return value
 
 
-_RUN, _SPLIT, _TAKE = (bytes(_pickles.dumps(function)[0]) for function in (_run, _split, _take))
+_RUN, _SPLIT, _TAKE = (bytes(serialization.dumps(function)[0]) for function in (_run, _split, _take))
 
 
 def _in_order(graph: Graph, wanted: Iterable[Any]) -> Iterable[Any]:

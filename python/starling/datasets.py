@@ -9,8 +9,8 @@ import threading
 from collections.abc import Iterator, MutableMapping
 from typing import TYPE_CHECKING, Any
 
-from starling import _pickles
-from starling._session import Task
+from starling._client.session import Task
+from starling._protocol import serialization
 from starling.future import Future
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ class Datasets(MutableMapping[str, Any]):
                 raise ValueError(f"{future.key} is a future of another client: publish it by that one")
             return _future, (numbers.setdefault(future._task, len(numbers) + 1), future.key)
 
-        pieces = _pickles.dumps_with_futures(value, reduce_future)
+        pieces = serialization.dumps_with_futures(value, reduce_future)
         if name in self:
             if not override:
                 raise KeyError(f"the data set {name!r} exists already: give override=True, or another name")
@@ -54,7 +54,7 @@ class Datasets(MutableMapping[str, Any]):
         pieces = tasks[0].fetch().pieces(self._session)
         _loading.client, _loading.tasks = self._client, tasks
         try:
-            return _pickles.loads(pieces)
+            return serialization.loads(pieces)
         finally:
             del _loading.client, _loading.tasks
 

@@ -10,13 +10,13 @@ import traceback
 import types
 from typing import Final
 
-from starling import _exceptions
+from starling._protocol import exception_pickles
 
 _PICKLE_MAX: Final = 16 * 1024
 _FRAMING_BYTES: Final = 64
 """What the pickle of an exception, its places and its cause has besides these."""
 _FRAMES_MAX: Final = 64
-_OURS: Final = os.path.dirname(__file__)
+_OURS: Final = os.path.dirname(__file__) + os.sep
 """The folder of this package, whose places in tracebacks say nothing to users."""
 
 
@@ -84,11 +84,11 @@ def pack(error: BaseException) -> tuple[str, bytes]:
 
 def _pack(error: BaseException, room: int) -> bytes:
     places = [(place.filename, place.lineno or 0, place.name) for place in traceback.extract_tb(error.__traceback__)]
-    places = [place for place in places if os.path.dirname(place[0]) != _OURS][-_FRAMES_MAX:]
+    places = [place for place in places if not place[0].startswith(_OURS)][-_FRAMES_MAX:]
     room -= len(pickle.dumps(places, 5)) + _FRAMING_BYTES
     if room < 0:
         return b""
-    pickled = _exceptions.dumps(error, room)
+    pickled = exception_pickles.dumps(error, room)
     cause = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
     return pickle.dumps((pickled, places, _pack(cause, room - len(pickled)) if cause is not None else b""), 5)
 

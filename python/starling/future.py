@@ -15,8 +15,9 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Generator, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from starling import _pickles, errors
-from starling._session import CANCELLED, ERROR, PENDING, Released, Session, Task
+from starling import errors
+from starling._client.session import CANCELLED, ERROR, PENDING, Released, Session, Task
+from starling._protocol import serialization
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -138,7 +139,7 @@ class Future:
         return self._once_ended_async(self._load, None).__await__()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        reduce_future = _pickles.pickling.reduce_future
+        reduce_future = serialization.pickling.reduce_future
         if reduce_future is None:
             raise TypeError("a future can be sent only as an argument of a task: get its result and send that")
         return reduce_future(self)

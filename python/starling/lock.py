@@ -8,8 +8,8 @@ import uuid
 from typing import Any, TypeVar
 
 from starling import errors
-from starling._asking import ask, is_awaited
-from starling._session import Question
+from starling._client.questions import ask, is_awaited
+from starling._client.session import Question
 from starling.client import Client, get_client
 from starling.future import seconds
 

@@ -7,7 +7,7 @@ import os
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from starling._session import Session
+from starling._client.session import Session
 from starling.future import deadline
 
 if TYPE_CHECKING:

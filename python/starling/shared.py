@@ -10,9 +10,9 @@ import uuid
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from starling import _pickles
-from starling._asking import ask
-from starling._session import Question
+from starling._client.questions import ask
+from starling._client.session import Question
+from starling._protocol import serialization
 from starling.client import Client, get_client
 from starling.future import seconds
 
@@ -51,12 +51,12 @@ def _milliseconds(timeout: float | str | None) -> int | None:
 
 def _dump(value: object) -> str:
     """The value as a text, which the cluster keeps without Python."""
-    (head, *buffers) = _pickles.dumps(value)
+    (head, *buffers) = serialization.dumps(value)
     return " ".join(base64.b64encode(piece).decode() for piece in (head, *buffers))
 
 
 def _load(text: str) -> Any:
-    return _pickles.loads([base64.b64decode(piece) for piece in text.split(" ")])
+    return serialization.loads([base64.b64decode(piece) for piece in text.split(" ")])
 
 
 def _nothing(answer: object) -> None:

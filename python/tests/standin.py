@@ -20,8 +20,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from starling import _wire, errors
-from starling._wire import Connection, Frame, Value
+from starling import errors
+from starling._protocol import wire as _wire
+from starling._protocol.wire import Connection, Frame, Value
 
 SMALL_MAX = 16 * 1024
 

@@ -8,7 +8,8 @@ from collections.abc import Callable
 import pytest
 from standin import one_by_one
 
-from starling import Client, _wire
+from starling import Client
+from starling._protocol import wire
 
 
 def on_submit(client: Client, monkeypatch: pytest.MonkeyPatch, note: Callable[[bytes], None]) -> None:
@@ -17,10 +18,10 @@ def on_submit(client: Client, monkeypatch: pytest.MonkeyPatch, note: Callable[[b
     send = connection.send
 
     def listen(data: bytes, descriptor: int = -1) -> None:
-        for frame in _wire._frames(data, deque([descriptor]))[0]:
-            if frame.kind == _wire.SUBMIT:
+        for frame in wire._frames(data, deque([descriptor]))[0]:
+            if frame.kind == wire.SUBMIT:
                 note(frame.body)
-            elif frame.kind == _wire.SUBMIT_ALL:
+            elif frame.kind == wire.SUBMIT_ALL:
                 for single in one_by_one(frame):
                     note(single.body)
         send(data, descriptor)

@@ -11,7 +11,8 @@ from typing import Any
 import cloudpickle
 import pytest
 
-from starling import Client, _functions
+from starling import Client
+from starling._protocol import function_pickles
 
 
 def program(text: str) -> dict[str, Any]:
@@ -23,7 +24,7 @@ def program(text: str) -> dict[str, Any]:
 
 def result(variables: dict[str, Any]) -> Any:
     """What `f` returns after it was sent."""
-    return pickle.loads(_functions.dumps(variables["f"])[0])()
+    return pickle.loads(function_pickles.dumps(variables["f"])[0])()
 
 
 @pytest.mark.parametrize(
@@ -37,8 +38,8 @@ def result(variables: dict[str, Any]) -> Any:
 def test_a_function_that_stays_the_same_is_pickled_once(text: str) -> None:
     function = program(text)["f"]
     # The first pickle may import modules.
-    _functions.dumps(function)
-    assert _functions.dumps(function)[0] is _functions.dumps(function)[0]
+    function_pickles.dumps(function)
+    assert function_pickles.dumps(function)[0] is function_pickles.dumps(function)[0]
 
 
 @pytest.mark.parametrize(

@@ -168,7 +168,7 @@ def test_a_worker_with_other_packages_is_named(nodes: Nodes, tmp_path: Path, rec
 def test_a_worker_with_another_python_refuses_tasks(
     nodes: Nodes, recwarn: pytest.WarningsRecorder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("starling._calls._PYTHON", (3, 9))
+    monkeypatch.setattr("starling._protocol.call_format._PYTHON", (3, 9))
     nodes.start_worker("new")
     refusal = rf"the client runs Python 3\.9 and the worker 3\.{sys.version_info.minor}"
     with nodes.client() as client:

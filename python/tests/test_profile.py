@@ -5,17 +5,17 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 
-from starling import _profile
+from starling._worker import profiler
 
 
-def sampled(function: Callable[[threading.Event], None]) -> _profile.Stacks:
+def sampled(function: Callable[[threading.Event], None]) -> profiler.Stacks:
     """Samples a thread that runs the function, until there is something."""
     is_over = threading.Event()
     thread = threading.Thread(target=function, args=(is_over,))
     thread.start()
     try:
         assert thread.ident is not None
-        return _profile.sample({thread.ident: function}, 0.05)
+        return profiler.sample({thread.ident: function}, 0.05)
     finally:
         is_over.set()
         thread.join()

@@ -18,14 +18,15 @@ from typing import Any
 import pytest
 from waiting import until
 
-from starling import _calls, _memfd, _pickles, _wire, get_client, rejoin, secede
-from starling._wire import Connection, Frame, Value
+from starling import get_client, rejoin, secede
+from starling._protocol import call_format, memfd, serialization, wire
+from starling._protocol.wire import Connection, Frame, Value
 
 PATIENCE = 60
 
 
 class Node:
-    """The node's ends of the sockets to a process, and of its tray."""
+    """The node's ends of the sockets to a process, and of its prefetch buffer."""
 
     def __init__(self, own: socket.socket, memory: int, tickets: int, profiles: socket.socket) -> None:
         self.connection = Connection(own)
@@ -33,11 +34,11 @@ class Node:
         self.profiles = Connection(profiles)
 
     def run(self, number: int, function: Callable[..., Any], *args: Any) -> None:
-        self.connection.put(_wire.RUN, number, call(function, *args))
+        self.connection.put(wire.RUN, number, call(function, *args))
         self.connection.flush()
 
     def run_ahead(self, number: int, function: Callable[..., Any], *args: Any) -> None:
-        self.put_ahead(frame_of(_wire.RUN, number, call(function, *args)))
+        self.put_ahead(frame_of(wire.RUN, number, call(function, *args)))
 
     def put_ahead(self, *messages: bytes) -> None:
         tickets = b""
@@ -53,7 +54,7 @@ class Node:
 
     def running(self) -> set[str]:
         """The names of the functions in a short profile."""
-        self.profiles.put(_wire.PROFILE, 1, struct.pack("<I", 50))
+        self.profiles.put(wire.PROFILE, 1, struct.pack("<I", 50))
         self.profiles.flush()
         (answer,) = self.profiles.receive() or ()
         table = json.loads(answer.body)
@@ -61,11 +62,11 @@ class Node:
 
 
 def frame_of(kind: int, number: int, body: bytes, flags: int = 0) -> bytes:
-    return _wire.HEADER.pack(len(body), kind, 0, flags, number) + body
+    return wire.HEADER.pack(len(body), kind, 0, flags, number) + body
 
 
 def call(function: Callable[..., Any], *args: Any) -> bytes:
-    return _wire.encode(_calls.pickle_call(_calls.pickle_function(function), args, {})[0])[0]
+    return wire.encode(call_format.pickle_call(call_format.pickle_function(function), args, {})[0])[0]
 
 
 @pytest.fixture
@@ -73,19 +74,19 @@ def node() -> Iterator[Node]:
     """The node of a process that has greeted."""
     (own, its), (profiles, its_profiles) = socket.socketpair(), socket.socketpair()
     profiles.settimeout(PATIENCE)
-    memory, (its_tickets, tickets) = _memfd.create(), os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    memory, (its_tickets, tickets) = memfd.create(), os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
     os.ftruncate(memory, 256 * 1024)
     package = Path(__file__).parent.parent
     environment = {**os.environ, "PYTHONPATH": f"{package}{os.pathsep}{package / 'tests'}"}
     process = subprocess.Popen([sys.executable, "-m", "starling.worker", "--fd", "0"], stdin=its, env=environment)
     its.close()
     node = Node(own, memory, tickets, profiles)
-    node.connection.put(_wire.HELLO, 0, b"{}")
-    node.connection.put(_wire.PROFILE, 0, b"", its_profiles.detach())
-    node.connection.put(_wire.TRAY, 0, b"", os.dup(memory))
-    node.connection.put(_wire.AHEAD, 0, b"", its_tickets)
+    node.connection.put(wire.HELLO, 0, b"{}")
+    node.connection.put(wire.PROFILE, 0, b"", its_profiles.detach())
+    node.connection.put(wire.TRAY, 0, b"", os.dup(memory))
+    node.connection.put(wire.AHEAD, 0, b"", its_tickets)
     node.connection.flush()
-    assert next(node.frames()).kind == _wire.HELLO
+    assert next(node.frames()).kind == wire.HELLO
     yield node
     process.kill()
     process.wait()
@@ -97,7 +98,11 @@ def test_tasks_that_came_ahead_run_in_order(node: Node) -> None:
     for number in (2, 3, 4):
         node.run_ahead(number, abs, -number)
     frames = [frame for _, frame in zip(range(3), node.frames(), strict=False)]
-    assert [(frame.number, _pickles.loads(Value(frame.body).pieces())) for frame in frames] == [(2, 2), (3, 3), (4, 4)]
+    assert [(frame.number, serialization.loads(Value(frame.body).pieces())) for frame in frames] == [
+        (2, 2),
+        (3, 3),
+        (4, 4),
+    ]
 
 
 def test_a_task_that_comes_ahead_runs_after_the_one_that_was_sent_before(node: Node, tmp_path: Path) -> None:
@@ -120,13 +125,13 @@ class FirstInput:
     """In a call: the first input of its task."""
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _calls._input, (0,)
+        return call_format._input, (0,)
 
 
 def test_a_task_that_comes_ahead_does_not_get_the_inputs_of_another(node: Node) -> None:
     frames = node.frames()
-    node.connection.put(_wire.RUN, 1, call(abs, -1))
-    node.connection.put(_wire.INPUT, 2, *_wire.encode(_pickles.dumps(-20)))
+    node.connection.put(wire.RUN, 1, call(abs, -1))
+    node.connection.put(wire.INPUT, 2, *wire.encode(serialization.dumps(-20)))
     node.connection.flush()
     assert next(frames).number == 1
     node.run_ahead(3, abs, -3)
@@ -134,31 +139,31 @@ def test_a_task_that_comes_ahead_does_not_get_the_inputs_of_another(node: Node) 
     select.select([node.connection], [], [], 0.2)
     node.run(2, abs, FirstInput())
     ends = [next(frames) for _ in range(2)]
-    assert [(frame.kind, frame.number) for frame in ends] == [(_wire.RETURN, 2), (_wire.RETURN, 3)]
-    assert _pickles.loads(Value(ends[0].body).pieces()) == 20
+    assert [(frame.kind, frame.number) for frame in ends] == [(wire.RETURN, 2), (wire.RETURN, 3)]
+    assert serialization.loads(Value(ends[0].body).pieces()) == 20
 
 
 class AllInputs:
     """In a call: the three inputs of its task."""
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _calls._input_list, ([0, 1, 2],)
+        return call_format._input_list, ([0, 1, 2],)
 
 
 def test_a_task_that_comes_ahead_has_its_inputs_in_order(node: Node) -> None:
-    first, second, third = (_pickles.dumps(value) for value in (b"a", 2, bytearray(b"c")))
-    together = frame_of(_wire.INPUTS, 1, _wire.encode(first + second)[0])
-    alone = frame_of(_wire.INPUT, 1, _wire.encode(third)[0])
-    node.put_ahead(together + alone + frame_of(_wire.RUN, 1, call(tuple, AllInputs())))
-    assert _pickles.loads(Value(next(node.frames()).body).pieces()) == (b"a", 2, b"c")
+    first, second, third = (serialization.dumps(value) for value in (b"a", 2, bytearray(b"c")))
+    together = frame_of(wire.INPUTS, 1, wire.encode(first + second)[0])
+    alone = frame_of(wire.INPUT, 1, wire.encode(third)[0])
+    node.put_ahead(together + alone + frame_of(wire.RUN, 1, call(tuple, AllInputs())))
+    assert serialization.loads(Value(next(node.frames()).body).pieces()) == (b"a", 2, b"c")
 
 
-def test_only_small_outputs_of_quiet_tasks_before_others_stay_in_the_tray(node: Node) -> None:
+def test_only_small_outputs_of_quiet_tasks_before_others_stay_in_the_prefetch_buffer(node: Node) -> None:
     calls = [call(abs, -1), call(bytes, 500), call(abs, "fails"), call(abs, -4), call(abs, -5)]
-    node.put_ahead(*(frame_of(_wire.RUN, at, body, 0 if at == 3 else _wire.QUIET) for at, body in enumerate(calls)))
+    node.put_ahead(*(frame_of(wire.RUN, at, body, 0 if at == 3 else wire.QUIET) for at, body in enumerate(calls)))
     frames = node.frames()
     assert [next(frames).number for _ in range(4)] == [1, 2, 3, 4]
-    output = _wire.encode(_pickles.dumps(1))[0]
+    output = wire.encode(serialization.dumps(1))[0]
     assert os.pread(node.memory, 8 + len(output), 0) == struct.pack("<iI", ~len(output), zlib.crc32(output)) + output
 
 
@@ -171,7 +176,7 @@ def test_a_process_with_a_client_leaves_what_comes_ahead(node: Node, run: Callab
     run(node, 1, use_the_cluster)
     node.run_ahead(2, abs, -2)
     frames = node.frames()
-    assert [next(frames).kind for _ in range(2)] == [_wire.RELEASE, _wire.RETURN]
+    assert [next(frames).kind for _ in range(2)] == [wire.RELEASE, wire.RETURN]
     node.run(3, abs, -3)
     assert next(frames).number == 3
 
@@ -184,7 +189,7 @@ def leave_and_return() -> None:
 def test_a_task_that_rejoins_takes_its_place_again(node: Node) -> None:
     node.run(1, leave_and_return)
     frames = node.frames()
-    assert [next(frames).kind for _ in range(4)] == [_wire.RELEASE, _wire.WAITS, _wire.GOES_ON, _wire.RETURN]
+    assert [next(frames).kind for _ in range(4)] == [wire.RELEASE, wire.WAITS, wire.GOES_ON, wire.RETURN]
 
 
 def count_for_ever() -> None:

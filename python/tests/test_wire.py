@@ -12,11 +12,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from starling import _memfd, _pickles, _wire
-from starling._wire import Connection, Value
+from starling._protocol import memfd, serialization, wire
+from starling._protocol.wire import Connection, Value
 
 
-def received(*frames: tuple[int, int, bytes, int]) -> list[_wire.Frame]:
+def received(*frames: tuple[int, int, bytes, int]) -> list[wire.Frame]:
     one, other = socket.socketpair()
     sender, receiver = Connection(one), Connection(other)
     for frame in frames:
@@ -30,27 +30,27 @@ def received(*frames: tuple[int, int, bytes, int]) -> list[_wire.Frame]:
 
 
 def there_and_back(value: object) -> object:
-    return _pickles.loads(Value(*_wire.encode(_pickles.dumps(value))).pieces())
+    return serialization.loads(Value(*wire.encode(serialization.dumps(value))).pieces())
 
 
 def test_frames_come_in_their_order() -> None:
-    frames = received((_wire.HELLO, 1, b"one", -1), (_wire.ASK, 2, b"", -1))
-    assert [frame[:4] for frame in frames] == [(_wire.HELLO, 0, 1, b"one"), (_wire.ASK, 0, 2, b"")]
+    frames = received((wire.HELLO, 1, b"one", -1), (wire.ASK, 2, b"", -1))
+    assert [frame[:4] for frame in frames] == [(wire.HELLO, 0, 1, b"one"), (wire.ASK, 0, 2, b"")]
 
 
 def test_releases_share_a_frame_behind_the_frames_before_them() -> None:
     one, other = socket.socketpair()
     sender = Connection(one)
-    sender.put(_wire.FETCH, 5)
+    sender.put(wire.FETCH, 5)
     for number in (5, 6, 7):
         sender.release(number)
     sender.flush()
-    frames = [(frame.kind, frame.number, *_wire.numbers_of(frame.body)) for frame in Connection(other).receive() or ()]
-    assert frames == [(_wire.FETCH, 5), (_wire.RELEASE, 5, 6, 7)]
+    frames = [(frame.kind, frame.number, *wire.numbers_of(frame.body)) for frame in Connection(other).receive() or ()]
+    assert frames == [(wire.FETCH, 5), (wire.RELEASE, 5, 6, 7)]
 
 
 def test_a_descriptor_comes_with_its_own_frame() -> None:
-    frames = received((_wire.HELLO, 1, b"", -1), (_wire.VALUE, 2, b"", _memfd.create()), (_wire.ASK, 3, b"", -1))
+    frames = received((wire.HELLO, 1, b"", -1), (wire.VALUE, 2, b"", memfd.create()), (wire.ASK, 3, b"", -1))
     assert [frame.descriptor >= 0 for frame in frames] == [False, True, False]
 
 
@@ -62,7 +62,7 @@ def test_an_array_comes_back_writable(size: int) -> None:
 
 
 def test_shared_memory_cannot_be_changed() -> None:
-    _, descriptor = _wire.encode([bytes(1 << 20)])
+    _, descriptor = wire.encode([bytes(1 << 20)])
     with pytest.raises(PermissionError):
         os.write(descriptor, b"x")
 
@@ -74,32 +74,32 @@ for module in (os, fcntl):
     for name in dir(module):
         if name.startswith(("memfd", "MFD_", "F_SEAL", "F_ADD_SEALS")):
             delattr(module, name)
-from starling import _wire
+from starling._protocol import wire
 pieces = [b"a" * 300_000]
-assert _wire.Value(*_wire.encode(pieces)).pieces() == pieces
+assert wire.Value(*wire.encode(pieces)).pieces() == pieces
 """
     subprocess.run([sys.executable, "-c", script], cwd=Path(__file__).parent.parent, check=True)
 
 
 def test_a_frame_that_is_too_long_is_refused() -> None:
     one, other = socket.socketpair()
-    one.sendall(_wire.HEADER.pack(_wire.BODY_MAX + 1, _wire.HELLO, 0, 0, 0))
-    with pytest.raises(_wire.ProtocolError, match="the limit is"):
+    one.sendall(wire.HEADER.pack(wire.BODY_MAX + 1, wire.HELLO, 0, 0, 0))
+    with pytest.raises(wire.ProtocolError, match="the limit is"):
         Connection(other).receive()
 
 
 def test_a_value_that_ends_too_early_is_refused() -> None:
-    with pytest.raises(_wire.ProtocolError):
+    with pytest.raises(wire.ProtocolError):
         Value(struct.pack("<IQ", 1, 100) + b"short").pieces()
 
 
 def test_pieces_come_from_the_body_and_from_any_place_of_a_memory() -> None:
-    _, descriptor = _wire.encode([bytes(1 << 20), b"far behind"])
+    _, descriptor = wire.encode([bytes(1 << 20), b"far behind"])
     body = struct.pack("<I4Q", 2, 4, 6, 2**64 - 1, (1 << 20) + 4) + b"head"
     assert Value(body, descriptor).pieces() == [b"head", b"behind"]
 
 
 def test_a_piece_beyond_the_end_of_its_memory_is_refused() -> None:
-    _, descriptor = _wire.encode([bytes(1 << 20)])
-    with pytest.raises(_wire.ProtocolError, match="less shared memory"):
+    _, descriptor = wire.encode([bytes(1 << 20)])
+    with pytest.raises(wire.ProtocolError, match="less shared memory"):
         Value(struct.pack("<I2Q", 1, 1 << 20, 1), descriptor).pieces()

@@ -14,9 +14,10 @@ import threading
 from collections.abc import Sequence
 from typing import Any
 
-from starling import _wire, errors
-from starling._session import Session
-from starling._wire import Connection
+from starling import errors
+from starling._client.session import Session
+from starling._protocol import wire
+from starling._protocol.wire import Connection
 
 _END_SECONDS = 10.0
 _LOG = "error,openraft=off,starling_runtime=warn,starling_pyhost=warn"
@@ -26,7 +27,7 @@ join and leave, which those of a local cluster do at each start and end."""
 
 def _folders() -> list[str]:
     """Where pip may have put the program of this package."""
-    packages = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+    packages = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
     # From lib/python3.N/site-packages, also below ~/.local. Then after `pip install --target`, and an editable one.
     beside = os.path.normpath(os.path.join(packages, "..", "..", "..", "bin"))
     return [beside, os.path.join(packages, "bin"), sysconfig.get_path("scripts")]
@@ -79,8 +80,8 @@ class Companion:
         threading.Thread(target=self.session.read, name="starling-reader", daemon=True).start()
 
     def _greet(self, own: socket.socket, timeout: float | None) -> dict[str, Any]:
-        hello = {"protocol": _wire.PROTOCOL, "python": platform.python_version(), "executable": sys.executable}
-        self.connection.put(_wire.HELLO, 0, json.dumps(hello).encode())
+        hello = {"protocol": wire.PROTOCOL, "python": platform.python_version(), "executable": sys.executable}
+        self.connection.put(wire.HELLO, 0, json.dumps(hello).encode())
         self.connection.flush()
         own.settimeout(timeout)
         try:
@@ -94,10 +95,10 @@ class Companion:
         answer: dict[str, Any] = json.loads(frames[0].body)
         if "error" in answer:
             raise errors.ClusterLost(answer["error"])
-        if answer.get("protocol") != _wire.PROTOCOL:
+        if answer.get("protocol") != wire.PROTOCOL:
             raise errors.VersionMismatch(
                 f"{program()} speaks version {answer.get('protocol')} of the protocol and this package version "
-                f"{_wire.PROTOCOL}: install both from the same wheel"
+                f"{wire.PROTOCOL}: install both from the same wheel"
             )
         return answer
 

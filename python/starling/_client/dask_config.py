@@ -23,7 +23,7 @@ _THRESHOLD_WANTED: Final = 16
 """Dask rechunks in several steps if one would cut more pieces than this for each block. Here the pieces are no tasks,
 while each step copies the whole array. A program's own threshold stays."""
 _HIDDEN: Final = "admin.traceback.shorten"
-_OWN_FRAMES: Final = r"starling[\\/](client|dask|_settings)\.py"
+_OWN_FRAMES: Final = r"starling[\\/](client|dask|_client[\\/]dask_config)\.py"
 """Dask leaves the frames of these files out of the tracebacks of tasks, as it does with its own."""
 _VARIABLE_BYTES_MAX: Final = 120 * 1024
 """Linux starts no program with a variable that is much longer."""

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Any, Final
 
-from starling._session import PENDING, Fetch, Task
+from starling._client.session import PENDING, Fetch, Task
 from starling.future import Future, called_back, collect
 
 _FETCHES_MAX: Final = 64

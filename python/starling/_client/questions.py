@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
 
-from starling._session import Question
+from starling._client.session import Question
 from starling.client import Client
 from starling.future import called_back
 

@@ -16,9 +16,10 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from starling import _pickles, _wire, errors
-from starling._calls import PickledCall
-from starling._wire import Buffer, Connection, Frame, Received, Value
+from starling import errors
+from starling._protocol import serialization, wire
+from starling._protocol.call_format import Input, PickledCall
+from starling._protocol.wire import Buffer, Connection, Frame, Received, Value
 
 PENDING: Final = "pending"
 FINISHED: Final = "finished"
@@ -28,7 +29,7 @@ LOST: Final = "lost"
 
 _SUBMIT: Final = struct.Struct("<II")
 _FAILED: Final = struct.Struct("<BI")
-_ENDS: Final = (_wire.VALUE, _wire.ENDED, _wire.FAILED)
+_ENDS: Final = (wire.VALUE, wire.ENDED, wire.FAILED)
 _SCATTERED_MIN: Final = 1024 * 1024
 """From this size on, a call's arguments go to a worker by themselves, and not through the scheduler."""
 _WITH_BACKUP: Final = b'{"backup": true}'
@@ -145,7 +146,7 @@ class Task:
             if self._fetches is None:
                 self._fetches = deque()
             self._fetches.append(fetch)
-            self._session._connection.put(_wire.FETCH, self.number)
+            self._session._connection.put(wire.FETCH, self.number)
         self._session._connection.wake()
         return fetch
 
@@ -201,7 +202,7 @@ class Fetch:
 
     def load(self, session: Session, timeout: float | None = None) -> Any:
         """Waits for the value."""
-        return _pickles.loads(self.pieces(session, timeout))
+        return serialization.loads(self.pieces(session, timeout))
 
     def pieces(self, session: Session, timeout: float | None = None) -> list[Buffer]:
         """Waits for the pieces of the value."""
@@ -210,7 +211,7 @@ class Fetch:
         if self.failure is not None:
             raise self.failure.exception()
         assert self.value is not None
-        return _wire.pieces_of(self.value)
+        return wire.pieces_of(self.value)
 
 
 class Question:
@@ -237,7 +238,7 @@ class Question:
                 raise session._over.exception()
             session._asked[self._number] = self
             body = json.dumps({"ask": self._name, **self._details}).encode()
-            session._connection.put(_wire.ASK, self._number, body)
+            session._connection.put(wire.ASK, self._number, body)
         session._connection.wake()
         return self
 
@@ -264,7 +265,7 @@ class Question:
             self._give_back = give_back
             is_open = self._number in self._session._asked
         if is_open:
-            self._session._connection.put(_wire.CANCEL, self._number)
+            self._session._connection.put(wire.CANCEL, self._number)
             self._session._connection.wake()
         else:
             self._return()
@@ -325,14 +326,14 @@ class Session:
         if inputs:
             before += self._numbers_of(inputs)
         task = self.new_task(key)
-        self._connection.send(*_wire.value_frame(_wire.SUBMIT, task.number, pieces, is_silent * _wire.SILENT, before))
+        self._connection.send(*wire.value_frame(wire.SUBMIT, task.number, pieces, is_silent * wire.SILENT, before))
         # Only now, or Ctrl-C could leave a task to be found that was never sent.
         if is_listed:
             self.name(key, task)
         return task
 
     def submit_all(
-        self, head: Buffer, inputs: Sequence[Task], options: bytes, keys: Sequence[Any], tails: Sequence[bytes]
+        self, head: Buffer, inputs: Sequence[Input], options: bytes, keys: Sequence[Any], tails: Sequence[bytes]
     ) -> list[Task]:
         """As :meth:`submit` for small calls. Each has one piece, which consists of `head` and its tail."""
         if not keys:
@@ -346,26 +347,26 @@ class Session:
             if self._over is not None:
                 for task in tasks:
                     task._end(self._over.status, None, self._over)
-        pieces = [_wire.pack_numbers(numbers), head, *tails]
-        self._connection.send(*_wire.value_frame(_wire.SUBMIT_ALL, 0, pieces, 0, before))
+        pieces = [wire.pack_numbers(numbers), head, *tails]
+        self._connection.send(*wire.value_frame(wire.SUBMIT_ALL, 0, pieces, 0, before))
         with self._lock:
             self._forget_gone()
             self._by_key.update(zip(keys, references, strict=True))
         return tasks
 
-    def _numbers_of(self, inputs: Sequence[Task]) -> bytes:
+    def _numbers_of(self, inputs: Sequence[Input]) -> bytes:
         for place in inputs:
             if place._session is not self:
                 raise ValueError(f"{place.key} is a future of another client: get its result and pass that")
             if type(place) is Released:
                 raise errors.FutureCancelledError(f"{place.key} was released: submit it again")
-        return _wire.pack_numbers([place.number for place in inputs])
+        return wire.pack_numbers([place.number for place in inputs])
 
     def scatter(self, key: Any, pieces: Sequence[Buffer], options: bytes = b"", is_listed: bool = True) -> Task:
         """Puts a value on workers without waiting."""
         task = self.new_task(key)
         before = _SUBMIT.pack(len(options), 0) + options
-        self._connection.send(*_wire.value_frame(_wire.SCATTER, task.number, pieces, 0, before))
+        self._connection.send(*wire.value_frame(wire.SCATTER, task.number, pieces, 0, before))
         if is_listed:
             self.name(key, task)
         return task
@@ -377,7 +378,7 @@ class Session:
     def query(self, query: bytes) -> Task:
         """Runs a query without waiting. Its value has one piece: the rows."""
         task = self.new_task("query")
-        self._connection.put(_wire.QUERY, task.number, query)
+        self._connection.put(wire.QUERY, task.number, query)
         self._connection.wake()
         return task
 
@@ -442,7 +443,7 @@ class Session:
         with self._lock:
             self._last_cancellation = next(self._numbers)
             for task in tasks:
-                self._connection.put(_wire.CANCEL, task.number)
+                self._connection.put(wire.CANCEL, task.number)
                 task._has_stale_end |= task.status == PENDING
                 if task.status != LOST:
                     callbacks += task._end(CANCELLED, None, Failure(errors.CANCELLED, f"{task.key} was cancelled"))
@@ -515,7 +516,7 @@ class Session:
         try:
             while frames := self._connection.receive():
                 self.handle(frames)
-        except (OSError, _wire.ProtocolError) as error:
+        except (OSError, wire.ProtocolError) as error:
             text = f"the connection to the cluster broke: {error}"
         self.lose(text)
 
@@ -526,12 +527,12 @@ class Session:
             for kind, _, number, body, descriptor in frames:
                 reference = self._by_number.get(number)
                 task = None if reference is None else reference()
-                if kind == _wire.VALUES:
+                if kind == wire.VALUES:
                     self._take_values(body, callbacks)
                 elif task is not None and kind in _ENDS:
-                    value = Value(body, descriptor) if kind == _wire.VALUE else None
-                    callbacks += task._take(value, Failure.of(body) if kind == _wire.FAILED else None)
-                elif kind == _wire.ANSWER and (question := self._asked.pop(number, None)):
+                    value = Value(body, descriptor) if kind == wire.VALUE else None
+                    callbacks += task._take(value, Failure.of(body) if kind == wire.FAILED else None)
+                elif kind == wire.ANSWER and (question := self._asked.pop(number, None)):
                     question._arrive(body)
                     callbacks.append(question._return)
                 elif descriptor >= 0:
@@ -541,8 +542,8 @@ class Session:
 
     def _take_values(self, body: bytes, callbacks: list[Callable[[], None]]) -> None:
         """Takes a VALUES, and adds the callbacks to run. The lock is held."""
-        numbers, *values = _wire.split(body)
-        for reference, value in zip(map(self._by_number.get, _wire.numbers_of(numbers)), values, strict=True):
+        numbers, *values = wire.split(body)
+        for reference, value in zip(map(self._by_number.get, wire.numbers_of(numbers)), values, strict=True):
             if reference is not None and (task := reference()) is not None:
                 callbacks += task._take(value, None)
 

@@ -10,8 +10,9 @@ import warnings
 from collections.abc import Mapping
 from typing import Final
 
-from starling import _calls, errors
-from starling._session import Question, Session, Task
+from starling import errors
+from starling._client.session import Question, Session, Task
+from starling._protocol import call_format
 
 PACKAGES: Final = ("cloudpickle", "dask", "numpy", "pandas", "pyarrow")
 _PAUSE_SECONDS: Final = 1.0
@@ -55,7 +56,7 @@ def watch(session: Session) -> None:
     from starling.client import _PRIORITY_MAX, _options
     from starling.future import call_when_done
 
-    call = _calls.pickle_call(_calls.pickle_function(here), (), {})
+    call = call_format.pickle_call(call_format.pickle_function(here), (), {})
     asked: dict[str, Task] = {}
     warned: set[str] = set()
 

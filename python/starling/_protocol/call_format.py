@@ -15,14 +15,11 @@ import struct
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
-from starling import _functions, _pickles, _wire
-from starling._wire import Buffer, Received
+from starling._protocol import function_pickles, serialization, wire
+from starling._protocol.wire import Buffer, Received
 from starling.errors import VersionMismatch
-
-if TYPE_CHECKING:
-    from starling._session import Task
 
 _HEAD: Final = struct.Struct("<BBBBI")
 """Python's major and minor version, whether the function may be kept, whether its pickle is compressed, and the length
@@ -44,6 +41,16 @@ _count_keys_anew()
 os.register_at_fork(after_in_child=_count_keys_anew)
 
 
+class Input(Protocol):
+    """A client's task whose output a call takes."""
+
+    key: Any
+    number: int
+
+    @property
+    def _session(self) -> object: ...
+
+
 class PickledFunction:
     """A function for calls."""
 
@@ -53,7 +60,7 @@ class PickledFunction:
         self.name = name
         self.head = _HEAD.pack(*_PYTHON, may_be_kept, 0, len(pickled)) + pickled
         """The beginning of the first piece of its calls."""
-        self.holder: Task | None = None
+        self.holder: Input | None = None
         """The task whose output is `head`, if the calls leave that out."""
         self._digest = hashlib.blake2b(pickled, digest_size=16)
 
@@ -61,7 +68,7 @@ class PickledFunction:
         """Makes `head` shorter, if slots need to load it only once. That is worth its time only for many calls."""
         _, _, may_be_kept, is_compressed, length = _HEAD.unpack_from(self.head)
         if may_be_kept and not is_compressed:
-            compressed = _functions.compress(self.head[_HEAD.size :])
+            compressed = function_pickles.compress(self.head[_HEAD.size :])
             if len(compressed) < length:
                 self.head = _HEAD.pack(*_PYTHON, True, True, len(compressed)) + compressed
 
@@ -75,7 +82,7 @@ class PickledFunction:
             inputs.append(self.holder)
         return arguments
 
-    def key(self, pieces: Iterable[Buffer], inputs: Iterable[Task] = ()) -> str:
+    def key(self, pieces: Iterable[Buffer], inputs: Iterable[Input] = ()) -> str:
         """A key that calls with equal arguments share."""
         digest = self._digest.copy()
         for piece in pieces:
@@ -99,7 +106,7 @@ class PickledFunction:
         return [f"{self.name}-{number.to_bytes(16, 'big').hex()}" for number in numbers]
 
 
-PickledCall: TypeAlias = tuple[list[Buffer], list["Task"]]
+PickledCall: TypeAlias = tuple[list[Buffer], list[Input]]
 """The pieces of a call, and its inputs."""
 
 
@@ -114,13 +121,13 @@ class Parts:
 
 def result_frame(number: int, result: Any) -> tuple[bytes, int]:
     """The frame with the result of a task, and the frame's descriptor."""
-    if type(result) in _pickles.PLAIN:
-        return _wire.value_frame(_wire.RETURN, number, (pickle.dumps(result, 5),))
+    if type(result) in serialization.PLAIN:
+        return wire.value_frame(wire.RETURN, number, (pickle.dumps(result, 5),))
     if not isinstance(result, Parts):
-        return _wire.value_frame(_wire.RETURN, number, _pickles.dumps(_dense(result)))
-    parts = [_pickles.dumps(_dense(part)) for part in result.parts]
+        return wire.value_frame(wire.RETURN, number, serialization.dumps(_dense(result)))
+    parts = [serialization.dumps(_dense(part)) for part in result.parts]
     lengths = struct.pack(f"<{len(parts)}I", *map(len, parts))
-    return _wire.value_frame(_wire.RETURN, number, [lengths, *itertools.chain.from_iterable(parts)], _wire.PARTS)
+    return wire.value_frame(wire.RETURN, number, [lengths, *itertools.chain.from_iterable(parts)], wire.PARTS)
 
 
 def _dense(result: Any) -> Any:
@@ -153,7 +160,7 @@ def pickle_function(function: Callable[..., Any]) -> PickledFunction:
     has changed."""
     if not callable(function):
         raise TypeError(f"the first argument is the function to call, and a {type(function).__qualname__} is none")
-    pickled, is_constant = _functions.dumps(function)
+    pickled, is_constant = function_pickles.dumps(function)
     return PickledFunction(name_of(function), pickled, is_constant and len(pickled) <= _KEPT_BYTES_MAX)
 
 
@@ -162,15 +169,15 @@ class FutureList:
 
     __slots__ = ("tasks",)
 
-    def __init__(self, tasks: list[Task]) -> None:
+    def __init__(self, tasks: list[Input]) -> None:
         self.tasks = tasks
 
     def __reduce__(self) -> tuple[Any, ...]:
-        assert _pickles.pickling.reduce_future is not None
-        return _pickles.pickling.reduce_future(self)
+        assert serialization.pickling.reduce_future is not None
+        return serialization.pickling.reduce_future(self)
 
 
-class _Inputs(dict["Task", int]):
+class _Inputs(dict[Input, int]):
     """The numbers of a call's inputs."""
 
     __slots__ = ()
@@ -181,15 +188,15 @@ class _Inputs(dict["Task", int]):
         return _input, (self.setdefault(future._task, len(self)),)
 
 
-def pickle_arguments(args: Any, kwargs: Any, first: Iterable[Task] = ()) -> PickledCall:
+def pickle_arguments(args: Any, kwargs: Any, first: Iterable[Input] = ()) -> PickledCall:
     """Pickles a call's arguments. The futures among them become its inputs, and those in `first` the first ones."""
     inputs = _Inputs()
     for task in first:
         inputs[task] = len(inputs)
-    return _pickles.dumps_with_futures((args, kwargs), inputs.reduce), list(inputs)
+    return serialization.dumps_with_futures((args, kwargs), inputs.reduce), list(inputs)
 
 
-def pickle_call(function: PickledFunction, args: Any, kwargs: Any, first: Iterable[Task] = ()) -> PickledCall:
+def pickle_call(function: PickledFunction, args: Any, kwargs: Any, first: Iterable[Input] = ()) -> PickledCall:
     """Pickles a call, with inputs as in :func:`pickle_arguments`."""
     return function.call(pickle_arguments(args, kwargs, first))
 
@@ -208,7 +215,7 @@ def _input_list(numbers: Sequence[int]) -> list[Any]:
         if number not in loaded:
             # The memory of a value that is copied when it is loaded goes at once.
             value, inputs[number] = inputs[number], b""
-            loaded[number] = pickle.loads(value) if isinstance(value, bytes) else _pickles.loads(value.pieces())
+            loaded[number] = pickle.loads(value) if isinstance(value, bytes) else serialization.loads(value.pieces())
     return list(map(loaded.__getitem__, numbers))
 
 
@@ -227,7 +234,7 @@ def _function(head: bytes) -> Callable[..., Any]:
             "start both with the same version"
         )
     pickled = memoryview(head)[_HEAD.size :]
-    function: Callable[..., Any] = pickle.loads(_functions.decompress(pickled) if is_compressed else pickled)
+    function: Callable[..., Any] = pickle.loads(function_pickles.decompress(pickled) if is_compressed else pickled)
     if may_be_kept:
         if len(_kept) >= _KEPT_MAX:
             _kept.clear()
@@ -242,10 +249,10 @@ def load_call(call: Received, inputs: list[Received]) -> tuple[Callable[..., Any
     if last and not inputs and isinstance(call, bytes) and call.startswith(last[0]):
         return last[1], pickle.loads(call[len(last[0]) :])
     # A large call comes as the last input.
-    pieces = _wire.pieces_of(call) or _wire.pieces_of(inputs.pop())
+    pieces = wire.pieces_of(call) or wire.pieces_of(inputs.pop())
     length = _HEAD.unpack_from(pieces[0])[-1]
     at = _HEAD.size + length
-    head = bytes(pieces[0][:at]) if length else _pickles.loads(_wire.pieces_of(inputs.pop()))
+    head = bytes(pieces[0][:at]) if length else serialization.loads(wire.pieces_of(inputs.pop()))
     function = _kept.get(head)
     if function is None:
         function = _function(head)
@@ -254,6 +261,6 @@ def load_call(call: Received, inputs: list[Received]) -> tuple[Callable[..., Any
     pieces[0] = pieces[0][at:]
     outer, _loading.inputs = _loading.inputs, (inputs, {})
     try:
-        return function, _pickles.loads(pieces)
+        return function, serialization.loads(pieces)
     finally:
         _loading.inputs = outer

@@ -15,7 +15,7 @@ import zlib
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from starling import _pickles
+from starling._protocol import serialization
 
 _KEPT_MAX: Final = 256
 _KEPT_BYTES_MAX: Final = 64 * 1024
@@ -31,7 +31,8 @@ _USUAL: Final = b"\x94\x8c".join(
     __package__ __name__ __main__ __file__ _function_setstate __qualname__ __annotations__ __kwdefaults__ __defaults__
     __module__ __doc__ __closure__ _cloudpickle_submodules __globals__ subimport builtins""".split()
 )
-"""The names that make up most of the pickle of a small function, as they stand there. It belongs to the protocol."""
+"""The names that make up most of the pickle of a small function, as they stand there. It belongs to the protocol, and
+stored calls were compressed with it: no byte may change."""
 
 
 class _Kept(NamedTuple):
@@ -47,7 +48,7 @@ _kept: dict[types.CodeType, _Kept] = {}
 def dumps(function: Callable[..., Any]) -> tuple[bytes, bool]:
     """The pickle of a function as it is now, and whether it is constant: no call can change what the pickle has."""
     parts = _Parts()
-    if _pickles.has_modules_by_value():
+    if serialization.has_modules_by_value():
         return _dumps(function), False
     if type(function) is not types.FunctionType:
         return _dumps(function), _is_imported(function)
@@ -66,9 +67,9 @@ def dumps(function: Callable[..., Any]) -> tuple[bytes, bool]:
 
 
 def _dumps(function: Callable[..., Any]) -> bytes:
-    pieces = _pickles.dumps(function)
+    pieces = serialization.dumps(function)
     # A function has no place for buffers.
-    return bytes(pieces[0]) if len(pieces) == 1 else _pickles.dumps_by_value(function)
+    return bytes(pieces[0]) if len(pieces) == 1 else serialization.dumps_by_value(function)
 
 
 def compress(pickled: bytes) -> bytes:
@@ -100,7 +101,7 @@ class _Parts:
         kind = type(value)
         if len(self.found) >= _PARTS_MAX:
             return False
-        if kind in _pickles.PLAIN or value is _MISSING or _is_imported(value):
+        if kind in serialization.PLAIN or value is _MISSING or _is_imported(value):
             self.found.append(value)
             return True
         if kind is types.FunctionType:

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import cloudpickle
 
-from starling._wire import Buffer
+from starling._protocol.wire import Buffer
 
 PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes))
 """Types whose values cannot change, and have neither buffers nor code."""

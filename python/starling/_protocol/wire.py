@@ -21,7 +21,7 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
-from starling import _memfd, _memory
+from starling._protocol import memfd, oom
 
 PROTOCOL: Final = 3
 
@@ -324,7 +324,7 @@ def encode(pieces: Sequence[Buffer]) -> tuple[bytes, int]:
     head = struct.pack(f"<I{len(pieces)}Q", len(pieces), *lengths)
     if sum(lengths) < SHARED_MIN:
         return b"".join([head, *pieces]), -1
-    _memory.check_room(sum(lengths))
+    oom.check_room(sum(lengths))
     offsets = itertools.accumulate((length + -length % _ALIGNMENT for length in lengths[:-1]), initial=0)
     return head + struct.pack(f"<{len(pieces)}Q", *offsets), _share(pieces)
 
@@ -348,7 +348,7 @@ def _too_long(length: int) -> ValueError:
 
 def _share(pieces: Sequence[Buffer]) -> int:
     """Writes the pieces into shared memory that nobody can change afterwards."""
-    descriptor = _memfd.create()
+    descriptor = memfd.create()
     try:
         batch: list[Buffer] = []
         for piece in pieces:
@@ -359,7 +359,7 @@ def _share(pieces: Sequence[Buffer]) -> int:
                 _write_all(descriptor, batch)
                 batch = []
         _write_all(descriptor, batch)
-        _memfd.seal(descriptor)
+        memfd.seal(descriptor)
     except BaseException:
         os.close(descriptor)
         raise

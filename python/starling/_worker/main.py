@@ -9,12 +9,11 @@ import socket
 import sys
 import threading
 
-from starling import _memory, _settings
+from starling._client import dask_config
 from starling._distributed import as_distributed
-from starling._slot import get_worker, serve
-from starling._wire import Connection
-
-__all__ = ["get_worker", "main"]
+from starling._protocol import oom
+from starling._protocol.wire import Connection
+from starling._worker.slot import serve
 
 
 def _end_with_node(descriptor: int) -> None:
@@ -44,10 +43,6 @@ def main() -> None:
         sys.path.insert(0, "")
     # Tasks may come from libraries that look for their client there.
     as_distributed()
-    _settings.want(None, has_clients=True)
-    _memory.be_killed_first()
+    dask_config.want(None, has_clients=True)
+    oom.be_killed_first()
     serve(Connection(own))
-
-
-if __name__ == "__main__":
-    main()

@@ -1,4 +1,4 @@
-"""The tasks that a node gives a slot ahead. The node's side is `crates/pyhost/src/tray.rs`."""
+"""The tasks that a node gives a slot ahead. The node's side is `crates/pyhost/src/prefetch.rs`."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ import zlib
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
-from starling import _wire
-from starling._wire import Received, Value
+from starling._protocol import wire
+from starling._protocol.wire import Received, Value
 
 _TICKET: Final = struct.Struct("<II")
 """The beginning and the end of a task's frames in the memory."""
 _TICKET_BYTES: Final = _TICKET.size
-_FIRST_FRAME: Final = _wire.ONE_PIECE_FRAME
+_FIRST_FRAME: Final = wire.ONE_PIECE_FRAME
 _CALL_AT: Final = _FIRST_FRAME.size
 _ANSWER: Final = struct.Struct("<iI")
 """What goes before an output in the memory: its length with the bits inverted, and its CRC-32."""
-_BODY_AT: Final = _wire.HEADER.size
-_PLAIN_RETURN: Final = _wire.HEADER.pack(0, _wire.RETURN, 0, 0, 0)[4:8]
+_BODY_AT: Final = wire.HEADER.size
+_PLAIN_RETURN: Final = wire.HEADER.pack(0, wire.RETURN, 0, 0, 0)[4:8]
 """The kind, the number of descriptors and the flags of a frame whose body may be left in the memory."""
 
 Call: TypeAlias = tuple[int, Received, list[Received]]
@@ -30,7 +30,7 @@ Run: TypeAlias = Callable[[int, Received, list[Received]], tuple[bytes, int]]
 """Runs such a task. Returns the frame that tells of its end, and the frame's descriptor."""
 
 
-class Tray:
+class PrefetchBuffer:
     """A memory with tasks, and a pipe with a ticket for each. The node may take tickets back."""
 
     def __init__(self, memory: int, tickets: int) -> None:
@@ -46,14 +46,14 @@ class Tray:
         while ticket:
             start, end = _TICKET.unpack(ticket)
             _, kind, _, flags, number, pieces, _ = _FIRST_FRAME.unpack_from(memory, start)
-            if kind == _wire.RUN and pieces == 1:
+            if kind == wire.RUN and pieces == 1:
                 frame, descriptor = run(number, memory[start + _CALL_AT : end], [])
             else:
                 frame, descriptor = run(*_call_of(memory[start:end]))
             # Before the node hears of this end, it sends no task by the connection. So that needs no look.
             ticket = take(_TICKET_BYTES) if goes_on() else b""
             # The end of the last task wakes the node. An output in the memory saves a system call.
-            if ticket and flags == _wire.QUIET and len(frame) <= end - start and frame[4:8] == _PLAIN_RETURN:
+            if ticket and flags == wire.QUIET and len(frame) <= end - start and frame[4:8] == _PLAIN_RETURN:
                 body = frame[_BODY_AT:]
                 answer = _ANSWER.pack(~len(body), zlib.crc32(body)) + body
                 memory[start : start + len(answer)] = answer
@@ -62,5 +62,5 @@ class Tray:
 
 
 def _call_of(message: bytes) -> Call:
-    *frames, run = _wire.frames_of(message)
-    return run.number, Value(run.body), [value for frame in frames for value in _wire.inputs_of(frame)]
+    *frames, run = wire.frames_of(message)
+    return run.number, Value(run.body), [value for frame in frames for value in wire.inputs_of(frame)]

@@ -19,8 +19,8 @@ from collections.abc import Callable, Mapping
 from types import FrameType
 from typing import Any, Final, TypeAlias
 
-from starling import _calls, _wire
-from starling._wire import Connection
+from starling._protocol import call_format, wire
+from starling._protocol.wire import Connection
 
 _EVERY: Final = 0.01
 """The time between two samples in seconds."""
@@ -28,7 +28,7 @@ _FRAMES_MAX: Final = 64
 """The largest number of frames of a stack. Of a deeper one, the innermost are kept."""
 _STACKS_MAX: Final = 10_000
 """The largest number of different stacks. The samples of others are counted without their frames."""
-_RUNS_TASKS: Final = "starling._slot"
+_RUNS_TASKS: Final = "starling._worker.slot"
 """The module that calls the functions of tasks."""
 
 Called: TypeAlias = Mapping[int, Callable[..., Any]]
@@ -50,7 +50,7 @@ def _answer(connection: Connection, called: Called) -> None:
             for frame in frames:
                 (milliseconds,) = struct.unpack("<I", frame.body)
                 stacks = sample(called, milliseconds / 1000)
-                connection.put(_wire.PROFILE, frame.number, json.dumps(_table(stacks)).encode())
+                connection.put(wire.PROFILE, frame.number, json.dumps(_table(stacks)).encode())
                 connection.flush()
 
 
@@ -68,7 +68,7 @@ def _look(called: Called, stacks: Stacks) -> None:
     # No frame may outlive this function, since it would keep the values of its task in memory.
     frames = sys._current_frames()
     for thread, function in list(called.items()):
-        name = _calls.name_of(function)
+        name = call_format.name_of(function)
         stack = (name, _names(frames.get(thread)))
         if len(stacks) >= _STACKS_MAX and stack not in stacks:
             stack = (name, ())

@@ -22,18 +22,21 @@ import types
 from collections.abc import Callable
 from typing import Any, Final, NoReturn
 
-from starling import _calls, _lifeline, _memory, _profile, _wire, errors
-from starling._session import Session
-from starling._tray import Call, Tray
-from starling._wire import Connection, Frame, Received, Value
-from starling.client import LOCAL_DIRECTORY, Client
+from starling import errors
+from starling._client.session import Session
+from starling._protocol import call_format, oom, wire
+from starling._protocol.wire import Connection, Frame, Received, Value
+from starling._worker import lifeline, profiler
+from starling._worker.prefetch import Call, PrefetchBuffer
+from starling.client import Client
+from starling.local_cluster import LOCAL_DIRECTORY
 
-_OF_NODE: Final = (_wire.HELLO, _wire.CANCEL, _wire.INPUT, _wire.INPUTS, _wire.RUN)
+_OF_NODE: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wire.RUN)
 """The kinds of the frames that are for a slot, and not for a client in it."""
 
 
 class Worker:
-    """The node whose task asks."""
+    """The worker that runs a task, as :func:`starling.get_worker` returns it: its `name`, `address` and `id`."""
 
     def __init__(self, hello: dict[str, Any]) -> None:
         self.name: str = hello.get("name", "")
@@ -76,30 +79,30 @@ class Slot:
         self._free = 0
         self._client: Client | None = None
         # The node puts the next tasks here while one runs. The memory comes before the tickets.
-        self._tray: Tray | None = None
-        self._tray_memory = -1
+        self._prefetch: PrefetchBuffer | None = None
+        self._prefetch_memory = -1
         self._either = select.poll()
         self._profiles: socket.socket | None = None
         self.worker = Worker({})
 
     def serve(self) -> None:
         """Runs tasks until the node ends the connection."""
-        hello = {"protocol": _wire.PROTOCOL, "python": platform.python_version()}
-        self._connection.put(_wire.HELLO, 0, json.dumps(hello).encode())
+        hello = {"protocol": wire.PROTOCOL, "python": platform.python_version()}
+        self._connection.put(wire.HELLO, 0, json.dumps(hello).encode())
         self._connection.flush()
         while self._calls is None:
-            if self._tray is not None and self._is_next(self._tray):
-                self._tray.serve(self._run, self._connection.write, lambda: self._calls is None)
+            if self._prefetch is not None and self._is_next(self._prefetch):
+                self._prefetch.serve(self._run, self._connection.write, lambda: self._calls is None)
             elif frames := self._connection.receive():
                 self._run_sent(frames)
             else:
                 return
         self._serve_calls(self._calls, is_main=True)
 
-    def _is_next(self, tray: Tray) -> bool:
+    def _is_next(self, prefetch: PrefetchBuffer) -> bool:
         """Waits for the node. True if the next task has come ahead, and all frames of the task before it are read."""
         # The connection is registered last, and so is looked at last.
-        return not self._inputs and self._either.poll()[-1][0] == tray.tickets.fileno()
+        return not self._inputs and self._either.poll()[-1][0] == prefetch.tickets.fileno()
 
     def _run_sent(self, frames: list[Frame]) -> None:
         """Takes frames of the connection, and runs the tasks among them."""
@@ -126,25 +129,25 @@ class Slot:
 
     def _take(self, frame: Frame) -> Call | None:
         """Takes a frame of the node. Returns a call once it is there with its inputs."""
-        if frame.kind in (_wire.INPUT, _wire.INPUTS):
-            self._inputs += _wire.inputs_of(frame)
-        elif frame.kind == _wire.RUN:
+        if frame.kind in (wire.INPUT, wire.INPUTS):
+            self._inputs += wire.inputs_of(frame)
+        elif frame.kind == wire.RUN:
             inputs, self._inputs = self._inputs, []
             return frame.number, Value(frame.body, frame.descriptor), inputs
-        elif frame.kind == _wire.HELLO:
+        elif frame.kind == wire.HELLO:
             self.worker = Worker(json.loads(frame.body))
-        elif frame.kind == _wire.LIFELINE:
-            _lifeline.hold(frame.descriptor)
-        elif frame.kind == _wire.PROFILE:
+        elif frame.kind == wire.LIFELINE:
+            lifeline.hold(frame.descriptor)
+        elif frame.kind == wire.PROFILE:
             self._profiles = socket.socket(fileno=frame.descriptor)
-            _profile.start(self._profiles, _called)
-        elif frame.kind == _wire.TRAY:
-            self._tray_memory = frame.descriptor
-        elif frame.kind == _wire.AHEAD:
-            self._tray = Tray(self._tray_memory, frame.descriptor)
-            for connection in (self._tray.tickets, self._connection):
+            profiler.start(self._profiles, _called)
+        elif frame.kind == wire.TRAY:
+            self._prefetch_memory = frame.descriptor
+        elif frame.kind == wire.AHEAD:
+            self._prefetch = PrefetchBuffer(self._prefetch_memory, frame.descriptor)
+            for connection in (self._prefetch.tickets, self._connection):
                 self._either.register(connection.fileno(), select.POLLIN)
-        elif frame.kind == _wire.CANCEL:
+        elif frame.kind == wire.CANCEL:
             for thread, number in list(self._running.items()):
                 if number == frame.number:
                     raised = ctypes.py_object(errors.FutureCancelledError)
@@ -152,7 +155,7 @@ class Slot:
                     if self._client is not None:
                         self._client._session.interrupt(thread)
             # Without an answer the node ends this process.
-            self._connection.put(_wire.GOES_ON, frame.number)
+            self._connection.put(wire.GOES_ON, frame.number)
             self._connection.wake()
         return None
 
@@ -161,14 +164,14 @@ class Slot:
         thread = threading.get_ident()
         self._running[thread] = number
         # Until the function is known, the time goes into loading it with its arguments.
-        _called[thread] = _calls.load_call
+        _called[thread] = call_format.load_call
         try:
             return _run(number, call, inputs, thread)
         except BaseException as error:
             text, pickled = errors.pack(_with_advice(error))
             told = text.encode(errors="replace")[: 8 * 1024]
             body = struct.pack("<I", len(told)) + told + pickled
-            return _wire.HEADER.pack(len(body), _wire.RAISED, 0, 0, number) + body, -1
+            return wire.HEADER.pack(len(body), wire.RAISED, 0, 0, number) + body, -1
         finally:
             del self._running[thread], _called[thread]
 
@@ -177,7 +180,7 @@ class Slot:
         global _is_forked
         _is_forked = True
         self._connection.forget()
-        for other in (self._tray.tickets if self._tray else None, self._profiles):
+        for other in (self._prefetch.tickets if self._prefetch else None, self._profiles):
             if other is not None:
                 other.close()
 
@@ -193,7 +196,7 @@ class Slot:
                 session.before_waiting = self._waits
                 self._calls = queue.SimpleQueue()
                 # From now on no task is taken that comes ahead. The first frame of a client tells the node so.
-                self._connection.put(_wire.RELEASE, 0)
+                self._connection.put(wire.RELEASE, 0)
                 self._connection.wake()
                 threading.Thread(target=self._read, args=(session, self._calls), daemon=True).start()
                 self._client = Client._of_session(session)
@@ -220,11 +223,11 @@ class Slot:
         if not self._free:
             arguments = (self._calls, False)
             threading.Thread(target=self._serve_calls, args=arguments, name="starling-task", daemon=True).start()
-        self._connection.put(_wire.WAITS, task, flags=0 if is_for_tasks else _wire.NOT_FOR_TASKS)
+        self._connection.put(wire.WAITS, task, flags=0 if is_for_tasks else wire.NOT_FOR_TASKS)
         self._connection.wake()
 
         def goes_on() -> None:
-            self._connection.put(_wire.GOES_ON, task)
+            self._connection.put(wire.GOES_ON, task)
             self._connection.wake()
 
         return goes_on
@@ -233,7 +236,7 @@ class Slot:
 def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tuple[bytes, int]:
     """Runs a call on this thread. Returns the frame with its result, and the frame's descriptor."""
     try:
-        function, (args, kwargs) = _calls.load_call(call, inputs)
+        function, (args, kwargs) = call_format.load_call(call, inputs)
     except ModuleNotFoundError as error:
         advice = "install the module where the workers run, or define the function in the program itself"
         raise ModuleNotFoundError(f"{error}, which the task needs: {advice}", name=error.name) from None
@@ -256,9 +259,9 @@ def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tu
         _end_child(SystemExit())
     del args, kwargs
     try:
-        return _calls.result_frame(number, result)
+        return call_format.result_frame(number, result)
     except TypeError as error:
-        raise TypeError(f"the result of {_calls.name_of(function)}: {error}") from error.__cause__
+        raise TypeError(f"the result of {call_format.name_of(function)}: {error}") from error.__cause__
 
 
 def _end_child(error: BaseException) -> NoReturn:
@@ -277,9 +280,9 @@ def _end_child(error: BaseException) -> NoReturn:
 
 def _with_advice(error: BaseException) -> BaseException:
     """The exception of a task for its client. One about memory says what to do."""
-    if not isinstance(error, MemoryError) or _memory.ADVICE in str(error):
+    if not isinstance(error, MemoryError) or oom.ADVICE in str(error):
         return error
-    told = MemoryError(f"{str(error) or 'the task has run out of memory'}: {_memory.ADVICE}")
+    told = MemoryError(f"{str(error) or 'the task has run out of memory'}: {oom.ADVICE}")
     return told.with_traceback(error.__traceback__)
 
 

@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from starling._session import Task
+from starling._client.session import Task
 from starling.client import Client, get_client
 from starling.future import futures_of
 

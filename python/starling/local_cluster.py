@@ -1,0 +1,123 @@
+"""A cluster on this machine."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+import tempfile
+import uuid
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from starling._client import dask_config
+from starling._client.companion import Companion
+from starling.future import seconds
+
+if TYPE_CHECKING:
+    from starling.client import Client
+
+_INSTEAD: Final = {
+    "adapt": "a local cluster keeps its size: give n_workers and threads_per_worker",
+    "scale": "a local cluster keeps its size: give n_workers and threads_per_worker",
+    "scheduler_address": "only its own client can use a local cluster: start `starling` for others to join",
+}
+"""Attributes of Dask's local cluster that this one does not have, with what does the work."""
+
+_WITHOUT_EFFECT: Final = {
+    "dashboard",
+    "dashboard_address",
+    "direct_to_workers",
+    "heartbeat_interval",
+    "name",
+    "processes",
+    "scheduler_port",
+    "silence_logs",
+    "worker_dashboard_address",
+}
+"""Options of Dask that are accepted, since no result depends on them."""
+
+LOCAL_DIRECTORY: Final = "STARLING_LOCAL_DIRECTORY"
+"""The environment variable with the folder in which workers make their own ones."""
+
+
+class LocalCluster:
+    """A cluster on this machine, which ends with this object's :meth:`close` or with the program.
+
+    It has `n_workers` workers, each of which runs `threads_per_worker` tasks at a time, each task in a process of its
+    own. Without these numbers it has one worker that uses all cores. `env` has further environment variables for the
+    tasks. `local_directory` is the folder for temporary files, also for results that do not fit into `memory_limit`.
+    """
+
+    def __init__(
+        self,
+        n_workers: int | None = None,
+        threads_per_worker: int | None = None,
+        memory_limit: str | float | None = "auto",
+        resources: Mapping[str, float] | None = None,
+        timeout: float | str | None = 60,
+        local_directory: str | os.PathLike[str] | None = None,
+        env: Mapping[str, str] | None = None,
+        **others: Any,
+    ) -> None:
+        if unknown := sorted(others.keys() - _WITHOUT_EFFECT):
+            raise TypeError(
+                f"a local cluster has no option {', '.join(unknown)}: it takes n_workers, threads_per_worker, "
+                "memory_limit, resources, local_directory and env; start `starling` for a cluster with other options"
+            )
+        cores = os.cpu_count() or 1
+        workers = 1 if n_workers is None else n_workers
+        if workers < 1:
+            raise ValueError(f"n_workers is {n_workers}: a cluster needs at least one worker")
+        threads = max(1, cores // workers) if threads_per_worker is None else threads_per_worker
+        if threads < 1:
+            raise ValueError(f"threads_per_worker is {threads_per_worker}: a worker needs at least one")
+        arguments = ["--workers", str(workers), "--threads", str(threads), "--python", sys.executable]
+        if memory_limit != "auto":
+            arguments += ["--memory-limit", _size(memory_limit)]
+        if resources:
+            arguments += ["--resources", ",".join(f"{name}={amount}" for name, amount in resources.items())]
+        # The tasks can import what this program can.
+        environment = {"PYTHONPATH": os.pathsep.join(path or os.getcwd() for path in sys.path)}
+        environment |= dask_config.for_tasks()
+        if local_directory is not None:
+            os.makedirs(local_directory, exist_ok=True)
+            environment["TMPDIR"] = os.path.abspath(local_directory)
+        # The first task that asks for its worker's folder makes this one.
+        self._folder = os.path.join(environment.get("TMPDIR") or tempfile.gettempdir(), f"starling-{uuid.uuid4().hex}")
+        environment |= {**(env or {}), LOCAL_DIRECTORY: self._folder}
+        self._companion = Companion(arguments, seconds(timeout), environment)
+
+    def close(self, timeout: float | None = None) -> None:
+        """Ends the cluster."""
+        self._companion.close()
+        shutil.rmtree(self._folder, ignore_errors=True)
+
+    dashboard_link = None
+    """There is no dashboard here. The nodes of other clusters have one."""
+
+    def get_client(self) -> Client:
+        """A client of this cluster."""
+        from starling.client import Client
+
+        return Client(self)
+
+    def __getattr__(self, name: str) -> Any:
+        if name in _INSTEAD:
+            raise AttributeError(f"there is no LocalCluster.{name}: {_INSTEAD[name]}")
+        raise AttributeError(f"'LocalCluster' object has no attribute {name!r}")
+
+    def __enter__(self) -> LocalCluster:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+
+def _size(limit: str | float | None) -> str:
+    if limit is None or limit == 0:
+        return "none"
+    if isinstance(limit, float) and 0 < limit <= 1:
+        # As a part of the machine's memory.
+        limit *= os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    return str(int(limit)) if isinstance(limit, (int, float)) else limit.replace(" ", "")

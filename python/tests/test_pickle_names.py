@@ -1,0 +1,90 @@
+"""The names in pickles that clusters have stored, or that a client or worker of another release sends."""
+
+from __future__ import annotations
+
+import pickle
+import subprocess
+import sys
+import zlib
+from pathlib import Path
+
+import pytest
+
+from starling import Client
+from starling._protocol import function_pickles, serialization
+
+SENT = {
+    "_calls": ("_input", "_input_list"),
+    "_datasets": ("_future",),
+    "_distributed": ("as_distributed",),
+    "_exceptions": ("_assemble",),
+    "_notebook": ("performance_report", "progress"),
+    "_pickles": ("_code",),
+    "_settings": ("_Scheduler",),
+    "_slot": ("Worker", "get_worker"),
+    "_tasks": ("fire_and_forget", "rejoin", "secede", "worker_client"),
+    "_versions": ("here",),
+    "_wire": ("ProtocolError",),
+    "client": ("Client", "_argument", "_with_worker", "default_client", "get_client"),
+    "dask": ("_run", "_split", "_take"),
+    "errors": ("ClusterLost", "FutureCancelledError", "KilledWorker", "StarlingError", "TaskError", "TaskTimeout"),
+    "future": ("DoneAndNotDoneFutures", "Future", "as_completed", "futures_of", "wait"),
+    "lock": ("Lock", "Semaphore"),
+    "shared": ("Event", "Queue", "Variable"),
+}
+"""What the package puts into pickles, or tasks commonly use, by its module in the first release."""
+OTHERS = {
+    "_asking": ("ask",),
+    "_async": ("AsyncClient",),
+    "_companion": ("Companion",),
+    "_datasets": ("Datasets",),
+    "_executor": ("ClientExecutor",),
+    "_functions": ("dumps",),
+    "_gathering": ("gather",),
+    "_lifeline": ("hold",),
+    "_memfd": ("create",),
+    "_memory": ("check_room",),
+    "_profile": ("sample",),
+    "_query": ("Query",),
+    "_session": ("Failure",),
+    "client": ("LocalCluster",),
+    "worker": ("get_worker", "main"),
+}
+"""Further names of that release, which a function of a user may refer to."""
+
+
+def pickles_of(names: dict[str, tuple[str, ...]]) -> dict[bytes, str]:
+    """For each name, a pickle that refers to it."""
+    return {f"cstarling.{module}\n{name}\n.".encode(): name for module in names for name in names[module]}
+
+
+RELEASED = pickles_of(SENT) | pickles_of(OTHERS)
+
+
+@pytest.mark.parametrize("module", ["_calls", "_async"])
+def test_a_released_name_loads_before_the_package_is_imported(module: str) -> None:
+    (pickled, *_) = pickles_of({module: (SENT | OTHERS)[module]})
+    script = f"import pickle; pickle.loads({pickled!r})"
+    subprocess.run([sys.executable, "-c", script], cwd=Path(__file__).parent.parent, check=True)
+
+
+def test_a_client_loads_the_released_names() -> None:
+    assert {pickled: pickle.loads(pickled).__name__ for pickled in RELEASED} == RELEASED
+
+
+def test_a_worker_loads_the_released_names(client: Client) -> None:
+    loaded = client.submit(lambda pickles: {each: pickle.loads(each).__name__ for each in pickles}, list(RELEASED))
+    assert loaded.result() == RELEASED
+
+
+def test_what_is_sent_has_the_names_that_the_first_release_can_load() -> None:
+    for pickled in pickles_of(SENT):
+        module = pickled[1:].split()[0]
+        value = pickle.loads(pickled)
+        assert pickle.dumps(value, 0, fix_imports=False).split()[0][1:] == module
+        assert module in serialization.dumps_by_value(value)
+
+
+def test_functions_are_compressed_with_the_dictionary_of_the_first_release() -> None:
+    # The stream names its dictionary by this checksum.
+    assert zlib.adler32(function_pickles._USUAL) == 0x57088A9A
