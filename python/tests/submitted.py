@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import struct
 from collections import deque
 from collections.abc import Callable
 
 import pytest
-from standin import one_by_one
 
 from starling import Client
 from starling._protocol import wire
+from starling._protocol.wire import Frame
 
 
 def on_submit(client: Client, monkeypatch: pytest.MonkeyPatch, note: Callable[[bytes], None]) -> None:
@@ -27,3 +28,12 @@ def on_submit(client: Client, monkeypatch: pytest.MonkeyPatch, note: Callable[[b
         send(data, descriptor)
 
     monkeypatch.setattr(connection, "send", listen)
+
+
+def one_by_one(frame: Frame) -> list[Frame]:
+    """A `SUBMIT` for each call of a `SUBMIT_ALL`."""
+    options_bytes, count = struct.unpack_from("<II", frame.body)
+    at = 8 + options_bytes + 8 * count
+    numbers, head, *tails = wire.split(frame.body[at:])
+    calls = zip(wire.numbers_of(numbers), tails, strict=True)
+    return [Frame(wire.SUBMIT, 0, task, frame.body[:at] + wire.encode([head + tail])[0], -1) for task, tail in calls]

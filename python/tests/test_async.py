@@ -13,8 +13,6 @@ from waiting import PATIENCE
 
 from starling import Client, Lock, Queue, as_completed, wait
 
-pytestmark = pytest.mark.usefixtures("program")
-
 
 def answer_of(ask: Callable[[Any], Awaitable[Any]]) -> Any:
     async def run() -> Any:
@@ -111,7 +109,6 @@ def test_many_waits_hold_up_no_other_question() -> None:
     assert answer_of(ask) == (1, 80)
 
 
-@pytest.mark.usefixtures("real")
 def test_locks_and_shared_values_are_awaited() -> None:
     async def ask(client: Any) -> Any:
         lock: Any = Lock("awaited")

@@ -179,7 +179,6 @@ def test_a_cancelled_task_loses_its_process(client: Client) -> None:
     until(lambda: not is_running(process))
 
 
-@pytest.mark.usefixtures("real")
 def test_a_released_task_loses_its_process(client: Client) -> None:
     processes = Queue(client=client)
     future = client.submit(tell_and_sleep, processes)
@@ -196,13 +195,12 @@ def test_a_released_future_leaves_the_result_to_the_others(client: Client) -> No
         client.submit(double, released)
 
 
-@pytest.mark.usefixtures("real")
 def test_a_task_is_ended_at_its_time_limit(client: Client) -> None:
     with pytest.raises(starling.TaskTimeout, match="10 ms"):
         client.submit(time.sleep, 604, task_timeout="10 ms").result()
 
 
-def test_the_start_of_a_process_does_not_count_toward_a_time_limit(real: str, tmp_path: Path) -> None:
+def test_the_start_of_a_process_does_not_count_toward_a_time_limit(tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text("import time\ntime.sleep(4)\n")
     slow = {"PYTHONPATH": os.pathsep.join([str(tmp_path), *sys.path])}
     with Client(n_workers=1, threads_per_worker=1, env=slow, set_as_default=False) as client:
@@ -386,14 +384,14 @@ def test_what_is_no_function_is_refused(client: Client) -> None:
         client.submit(3)  # type: ignore[arg-type]
 
 
-def test_a_closed_client_says_so(program: str) -> None:
+def test_a_closed_client_says_so() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         pass
     with pytest.raises(starling.ClusterLost, match="was closed"):
         client.submit(double, 1).result()
 
 
-def test_the_client_made_last_is_the_default(program: str) -> None:
+def test_the_client_made_last_is_the_default() -> None:
     with Client(n_workers=1, threads_per_worker=1) as client:
         assert starling.default_client() is client
 
@@ -404,13 +402,13 @@ def process_of(function: Any, *args: Any) -> tuple[int, Any]:
     return os.getpid(), waited.exception() or waited.result()
 
 
-def test_the_process_of_a_waiting_task_runs_the_next(program: str) -> None:
+def test_the_process_of_a_waiting_task_runs_the_next() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         own, others = client.submit(process_of, os.getpid).result()
     assert own == others
 
 
-def test_a_crash_does_not_cost_the_task_that_waits_beside_it(program: str) -> None:
+def test_a_crash_does_not_cost_the_task_that_waits_beside_it() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         _, outcome = client.submit(process_of, os._exit, 3).result()
     assert isinstance(outcome, starling.ProcessEnded)
@@ -429,7 +427,7 @@ def spin() -> None:
         pass
 
 
-def test_a_cancelled_task_does_not_cost_the_one_beside_it(program: str) -> None:
+def test_a_cancelled_task_does_not_cost_the_one_beside_it() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         assert client.submit(cancel_another).result() == "went on"
 
@@ -453,7 +451,7 @@ def cancel_one_that_crashes(folder: Path) -> str:
     return "went on"
 
 
-def test_a_cancelled_task_that_crashes_does_not_cost_the_one_beside_it(real: str, tmp_path: Path) -> None:
+def test_a_cancelled_task_that_crashes_does_not_cost_the_one_beside_it(tmp_path: Path) -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         assert client.submit(cancel_one_that_crashes, tmp_path).result() == "went on"
 
@@ -482,7 +480,6 @@ def test_a_cancelled_chain_is_submitted_anew(client: Client, tmp_path: Path) -> 
     assert again.result() == "None"
 
 
-@pytest.mark.usefixtures("real")
 def test_a_task_is_retried_right_after_its_cancellation(client: Client) -> None:
     for _ in range(10):
         future = client.submit(time.sleep, 0.05, pure=False)
@@ -491,7 +488,6 @@ def test_a_task_is_retried_right_after_its_cancellation(client: Client) -> None:
         assert future.exception() is None
 
 
-@pytest.mark.usefixtures("real")
 def test_after_a_restart_equal_calls_run_again() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         before = client.submit(double, 1)

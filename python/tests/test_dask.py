@@ -131,7 +131,6 @@ def test_an_annotation_chooses_the_worker(client: Client) -> None:
     assert list(dask.compute(*calls, optimize_graph=False)) == sorted(addresses, reverse=True)
 
 
-@pytest.mark.usefixtures("real")
 def test_the_tasks_of_a_collection_have_a_time_limit() -> None:
     with pytest.raises(starling.TaskTimeout):
         dask.delayed(time.sleep)(600).compute(task_timeout=0.01)

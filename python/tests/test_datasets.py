@@ -10,7 +10,7 @@ from starling import Client
 
 
 @pytest.fixture(autouse=True)
-def _none_are_left(real: str, client: Client) -> Iterator[None]:
+def _none_are_left(client: Client) -> Iterator[None]:
     yield
     for name in client.list_datasets():
         client.unpublish_dataset(name)

@@ -8,8 +8,6 @@ import sys
 import textwrap
 from pathlib import Path
 
-import pytest
-
 
 def output_of(program: str, tmp_path: Path) -> str:
     script = textwrap.dedent(program)
@@ -28,13 +26,11 @@ import dask.array as da
 """
 
 
-@pytest.mark.usefixtures("program")
 def test_dask_takes_a_lock_of_the_cluster(tmp_path: Path) -> None:
     end = "with Client(n_workers=1): print(type(__import__('dask').utils.get_scheduler_lock()).__module__)"
     assert output_of(BEGIN + end, tmp_path) == "starling.lock"
 
 
-@pytest.mark.usefixtures("program")
 def test_a_lock_has_one_holder(tmp_path: Path) -> None:
     end = """
 with Client(n_workers=1) as client, starling.Lock("a"):
@@ -43,7 +39,6 @@ with Client(n_workers=1) as client, starling.Lock("a"):
     assert output_of(BEGIN + end, tmp_path) == "False"
 
 
-@pytest.mark.usefixtures("program")
 def test_dask_may_be_imported_after_the_client_is_made(tmp_path: Path) -> None:
     program = """
 import gc, importlib.util, os, sys, starling
@@ -58,7 +53,6 @@ print(dask.delayed(os.getpid)().compute() == os.getpid(), dask.config.get("dataf
     assert output_of(program, tmp_path).split() == ["False", "False", "False", "True", "None"]
 
 
-@pytest.mark.usefixtures("program")
 def test_the_scheduler_has_a_name(tmp_path: Path) -> None:
     program = """
 import os, dask, starling

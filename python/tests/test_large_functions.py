@@ -47,7 +47,6 @@ def test_its_calls_have_the_keys_of_single_ones(client: Client) -> None:
     assert client.map(function, CALLS)[3].key == client.submit(function, 3).key
 
 
-@pytest.mark.usefixtures("real")
 def test_a_failed_call_can_run_again(client: Client, tmp_path: Path) -> None:
     ballast = bytes(2_000)
     futures = client.map(lambda _: (tmp_path / "file").read_text() + str(len(ballast)), CALLS)

@@ -67,8 +67,8 @@ class Nodes:
 
 
 @pytest.fixture
-def nodes(real: str, tmp_path: Path) -> Iterator[Nodes]:
-    nodes = Nodes(real, tmp_path)
+def nodes(program: str, tmp_path: Path) -> Iterator[Nodes]:
+    nodes = Nodes(program, tmp_path)
     try:
         nodes.start_scheduler()
         yield nodes

@@ -27,7 +27,6 @@ def in_the_report() -> None:
     pass
 
 
-@pytest.mark.usefixtures("real")
 def test_a_report_has_the_tasks_of_its_block(client: Client, tmp_path: Path) -> None:
     client.submit(in_the_report, key="before").result()
     with performance_report(tmp_path / "empty.html", client=client):

@@ -63,7 +63,6 @@ def test_what_users_get_back_is_exported(client: starling.Client) -> None:
         assert getattr(starling, kind.__name__) is kind
 
 
-@pytest.mark.usefixtures("program")
 def test_the_notebook_runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     nbclient: Any = pytest.importorskip("nbclient")
     pytest.importorskip("ipykernel")

@@ -15,8 +15,6 @@ from waiting import PATIENCE, until
 import starling
 from starling import Client, Lock, get_client
 
-pytestmark = pytest.mark.usefixtures("real")
-
 
 def never_let_go(told: Path | None = None) -> None:
     """Keeps the interpreter's lock for years."""

@@ -6,12 +6,8 @@ import os
 import time
 from pathlib import Path
 
-import pytest
-
 import starling
 from starling import Client, get_client
-
-pytestmark = pytest.mark.usefixtures("real")
 
 
 def test_a_crash_among_many_small_tasks_costs_only_its_own() -> None:
