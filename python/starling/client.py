@@ -62,6 +62,9 @@ class Client:
     """A connection to a cluster: to the one of the node at `address`, such as `10.12.0.10:8786`, to the one in
     `scheduler_file`, or without either to a new one on this machine, whose options are those of :class:`LocalCluster`.
 
+    `loop` is accepted for Dask's sake, and has no effect. Neither have the options of Dask that :class:`LocalCluster`
+    lists, but for `name`, which names this client in a running cluster.
+
     >>> client = Client(n_workers=2)                                         # doctest: +SKIP
     >>> client.submit(sum, client.map(abs, [-1, 2, -3])).result()            # doctest: +SKIP
     6
@@ -138,7 +141,10 @@ class Client:
 
     @classmethod
     def current(cls, allow_global: bool = True) -> Client:
-        """The client of :func:`default_client`."""
+        """The client of :func:`default_client`.
+
+        `allow_global` is accepted for Dask's sake, and has no effect.
+        """
         return default_client()
 
     # Submitting.
@@ -165,6 +171,8 @@ class Client:
 
         Equal calls share one task, unless `pure` is false: use that for functions with effects or random results.
         A task that runs longer than `task_timeout` seconds is ended, and fails with `TaskTimeout`.
+
+        `fifo_timeout` is accepted for Dask's sake, and has no effect.
         """
         _refuse_actors(actor or actors)
         function = call_format.pickle_function(func)
@@ -208,7 +216,10 @@ class Client:
         **kwargs: Any,
     ) -> list[Future]:
         """Runs `func` on each item, or on the first items of all iterables, the second ones, and so on. Returns the
-        futures in the order of the items. `key` is the beginning of the keys, or a list of them."""
+        futures in the order of the items. `key` is the beginning of the keys, or a list of them.
+
+        `fifo_timeout` and `batch_size` are accepted for Dask's sake, and have no effect.
+        """
         _refuse_actors(actor or actors)
         function = call_format.pickle_function(func)
         if isinstance(key, str):
@@ -288,6 +299,8 @@ class Client:
         Returns futures in the same form. With `broadcast` each value goes to every worker.
 
         Equal values share one future, unless `hash` is false. A value is lost with the workers that hold it.
+
+        `direct` and `asynchronous` are accepted for Dask's sake, and have no effect.
         """
         options = _options(workers, None, None, 0, False, broadcast=broadcast)
         if isinstance(data, dict):
@@ -322,7 +335,10 @@ class Client:
     ) -> Any:
         """The results of futures in lists, tuples, sets and dicts, however nested, in the same form.
 
-        With `errors="skip"`, failed futures are left out of the outermost list, and become `None` elsewhere."""
+        With `errors="skip"`, failed futures are left out of the outermost list, and become `None` elsewhere.
+
+        `direct` and `asynchronous` are accepted for Dask's sake, and have no effect.
+        """
         if errors not in ("raise", "skip"):
             raise ValueError(f"errors is {errors!r}: give 'raise' or 'skip'")
         gathered = gathering.gather(futures, skips=errors == "skip")
@@ -339,11 +355,17 @@ class Client:
         reason: str | None = None,
         msg: str | None = None,
     ) -> None:
-        """Cancels the tasks of futures or persisted collections, and all that need them. Does not wait."""
+        """Cancels the tasks of futures or persisted collections, and all that need them. Does not wait.
+
+        `asynchronous`, `force`, `reason` and `msg` are accepted for Dask's sake, and have no effect.
+        """
         self._session.cancel([future._task for future in futures_of(futures)])
 
     def retry(self, futures: Any, asynchronous: bool | None = None) -> None:
-        """Runs failed tasks again. Their futures are pending again when this returns."""
+        """Runs failed tasks again. Their futures are pending again when this returns.
+
+        `asynchronous` is accepted for Dask's sake, and has no effect.
+        """
         failed = [future._task for future in futures_of(futures) if future.status in (ERROR, CANCELLED)]
         self._session.retry(failed)
 
@@ -450,7 +472,10 @@ class Client:
         on_error: str = "raise",
         **kwargs: Any,
     ) -> Any:
-        """Runs a function once on each worker. Returns the results by the workers' addresses."""
+        """Runs a function once on each worker. Returns the results by the workers' addresses.
+
+        `nanny` is accepted for Dask's sake, and has no effect.
+        """
         if on_error not in ("raise", "return", "ignore"):
             raise ValueError(f"on_error is {on_error!r}: give 'raise', 'return' or 'ignore'")
         if inspect.isfunction(function) and "dask_worker" in inspect.signature(function).parameters:
@@ -486,7 +511,10 @@ class Client:
                 return KilledWorker(f"there is no worker {worker!r}, or it has left: scheduler_info() lists them")
 
     def restart(self, timeout: float | str | None = None, wait_for_workers: bool = True) -> Client:
-        """Cancels all tasks of this client, and drops their results."""
+        """Cancels all tasks of this client, and drops their results.
+
+        `wait_for_workers` is accepted for Dask's sake, and has no effect.
+        """
         self._session.restart(seconds(timeout))
         return self
 
@@ -528,7 +556,10 @@ class Client:
         self._session.ask("rebalance")
 
     def close(self, timeout: float | str | None = None) -> None:
-        """Leaves the cluster, and ends one that this client has started."""
+        """Leaves the cluster, and ends one that this client has started.
+
+        `timeout` is accepted for Dask's sake, and has no effect.
+        """
         with _clients_lock:
             _clients.discard(self)
             if self in _defaults:
@@ -676,7 +707,10 @@ def default_client() -> Client:
 
 
 def get_client(address: str | None = None, timeout: float | None = None, resolve_address: bool = True) -> Client:
-    """In a task, a client of its cluster. Elsewhere :func:`default_client`."""
+    """In a task, a client of its cluster. Elsewhere :func:`default_client`.
+
+    `address`, `timeout` and `resolve_address` are accepted for Dask's sake, and have no effect.
+    """
     from starling._worker import slot
 
     return default_client() if slot._slot is None else slot._slot.client()

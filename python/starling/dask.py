@@ -43,7 +43,10 @@ _Item = int | tuple[tuple[int, int], ...]
 
 def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: bool = True, **options: Any) -> Any:
     """Computes the tasks `keys`, which may be in nested lists. Returns their results in the same form, or without
-    `sync` their futures."""
+    `sync` their futures.
+
+    `optimize_graph` is accepted for Dask's sake, and has no effect.
+    """
     graph, keys, annotations = _lower(dsk, keys)
     tasks = _submit(client, graph, set(flatten([keys])), annotations, options, are_kept=not sync)
     futures = _map(keys, lambda key: Future(tasks[key], client, key))

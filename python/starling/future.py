@@ -118,7 +118,10 @@ class Future:
         return self._once_ended(lambda _: getattr(self._exception(), "__traceback__", None), timeout)  # type: ignore[no-any-return]
 
     def cancel(self, reason: str | None = None, msg: str | None = None) -> None:
-        """Cancels the task and all that need it, however many futures of them exist."""
+        """Cancels the task and all that need it, however many futures of them exist.
+
+        `reason` and `msg` are accepted for Dask's sake, and have no effect.
+        """
         return self.client.cancel([self])
 
     def retry(self) -> None:
@@ -360,6 +363,8 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
 
     With `with_results` it gives pairs of the future and its result, and with `raise_errors=False` the type, exception
     and traceback of a failed future in place of the result.
+
+    `loop` is accepted for Dask's sake, and has no effect.
     """
 
     def __init__(

@@ -47,6 +47,9 @@ class LocalCluster:
     It has `n_workers` workers, each of which runs `threads_per_worker` tasks at a time, each task in a process of its
     own. Without these numbers it has one worker that uses all cores. `env` has further environment variables for the
     tasks. `local_directory` is the folder for temporary files, also for results that do not fit into `memory_limit`.
+
+    `dashboard`, `dashboard_address`, `direct_to_workers`, `heartbeat_interval`, `name`, `processes`, `scheduler_port`,
+    `silence_logs` and `worker_dashboard_address` are accepted for Dask's sake, and have no effect.
     """
 
     def __init__(
@@ -89,7 +92,10 @@ class LocalCluster:
         self._companion = Companion(arguments, seconds(timeout), environment)
 
     def close(self, timeout: float | None = None) -> None:
-        """Ends the cluster."""
+        """Ends the cluster.
+
+        `timeout` is accepted for Dask's sake, and has no effect.
+        """
         self._companion.close()
         shutil.rmtree(self._folder, ignore_errors=True)
 

@@ -22,6 +22,8 @@ def progress(*futures: Any, notebook: bool | None = None, **unused: Any) -> None
     """Shows how many tasks have ended: of futures, lists of them or persisted collections of Dask.
 
     In a notebook it returns at once, and the bar goes on. Elsewhere it waits for the tasks.
+
+    Further keyword arguments are accepted for Dask's sake, and have no effect.
     """
     found = [future for given in futures for future in futures_of(given)]
     if notebook is None:

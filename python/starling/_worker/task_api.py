@@ -42,7 +42,10 @@ def rejoin() -> None:
 
 @contextlib.contextmanager
 def worker_client(timeout: float | None = None, separate_thread: bool = True) -> Iterator[Client]:
-    """In a task: the client of :func:`starling.get_client`."""
+    """In a task: the client of :func:`starling.get_client`.
+
+    `timeout` and `separate_thread` are accepted for Dask's sake, and have no effect.
+    """
     yield get_client()
 
 
