@@ -3,9 +3,13 @@
 Arguments: unused, and the number of threads for products and decompositions.
 """
 
+from __future__ import annotations
+
 import os
 import sys
 import tempfile
+from collections.abc import Callable, Iterable
+from typing import Any
 
 os.environ["OPENBLAS_NUM_THREADS"] = sys.argv[2]
 
@@ -15,36 +19,36 @@ import zarr
 import protocol
 
 
-def numbers(rows, columns, down=31, right=17):
+def numbers(rows: int, columns: int, down: int = 31, right: int = 17) -> np.ndarray:
     places = np.arange(rows)[:, None] * down + np.arange(columns) * right
     return places % 1009 / 1009
 
 
-def stencil(x):
+def stencil(x: np.ndarray) -> np.ndarray:
     for _ in range(10):
         wide = np.pad(x, 1, "wrap")
         x = wide[1:-1, 1:-1] / 2 + (wide[:-2, 1:-1] + wide[2:, 1:-1] + wide[1:-1, :-2] + wide[1:-1, 2:]) / 8
     return x
 
 
-def elements(request, x):
+def elements(request: protocol.Request, x: Any) -> list[float]:
     return [float(x[row, column]) for row, column in request["places"]]
 
 
-def square_sum(_, x):
+def square_sum(_: protocol.Request, x: np.ndarray) -> list[float]:
     return [float(np.sum(x * x))]
 
 
-def values(_, x):
+def values(_: protocol.Request, x: Iterable[Any]) -> list[float]:
     return [float(value) for value in x]
 
 
-def mean_std(x):
+def mean_std(x: np.ndarray) -> tuple[Any, ...]:
     mean, std = x.mean(axis=0), x.std(axis=0)
     return mean[1], std[1], mean[-1], std[-1]
 
 
-def svd_compressed(x):
+def svd_compressed(x: np.ndarray) -> np.ndarray:
     """NumPy has no such function. These are the steps of the other systems: 20 directions, which are turned twice."""
     basis = np.linalg.qr(x @ np.random.default_rng(1).standard_normal((x.shape[1], 20)))[0]
     for _ in range(2):
@@ -52,50 +56,52 @@ def svd_compressed(x):
     return np.linalg.svd(basis.T @ x, full_matrices=False)[1][:1]
 
 
-def write_zarr(x, path):
-    stored = zarr.create_array(path, shape=x.shape, dtype=x.dtype, chunks=(2048, 2048), compressors=None, overwrite=True)
+def write_zarr(x: np.ndarray, path: str) -> Any:
+    stored = zarr.create_array(
+        path, shape=x.shape, dtype=x.dtype, chunks=(2048, 2048), compressors=None, overwrite=True
+    )
     stored[...] = x
     return stored
 
 
-def square(request):
+def square(request: protocol.Request) -> tuple[np.ndarray]:
     return (numbers(request["n"], request["n"]),)
 
 
-def tall(request):
+def tall(request: protocol.Request) -> tuple[np.ndarray]:
     return (numbers(request["n"], 64),)
 
 
-def factors(request):
+def factors(request: protocol.Request) -> tuple[np.ndarray, np.ndarray]:
     return numbers(request["n"], request["n"]), numbers(request["n"], request["n"], 7, 23)
 
 
-def in_folder(run):
+def in_folder(run: protocol.Case) -> protocol.Case:
     """A case with a place for a Zarr array, which is removed in the end."""
 
-    def within(request):
+    def within(request: protocol.Request) -> protocol.Answer:
         with tempfile.TemporaryDirectory(dir=request["folder"]) as folder:
             return run(request | {"zarr": f"{folder}/numbers"})
 
     return within
 
 
-def to_write(request):
+def to_write(request: protocol.Request) -> tuple[np.ndarray, str]:
     return *square(request), request["zarr"]
 
 
-def written(request):
+def written(request: protocol.Request) -> tuple[str]:
     write_zarr(*to_write(request))
     return (request["zarr"],)
 
 
-def case(prepare, compute, answer):
+def case(prepare: Callable[..., Any], compute: Callable[..., Any], answer: Callable[..., Any]) -> protocol.Case:
     """`compute` is timed; its arguments, which `prepare` makes, and the `answer` from its last result are not."""
 
-    def run(request):
+    def run(request: protocol.Request) -> protocol.Answer:
         arguments, last = prepare(request), None
 
-        def once(_):
+        def once(_: int) -> bool:
             nonlocal last
             # The last result does not take memory from the next one.
             last = None

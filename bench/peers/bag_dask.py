@@ -3,64 +3,68 @@
 Arguments: the scheduler's address, the number of workers.
 """
 
+from __future__ import annotations
+
 import json
 import sys
 import zlib
+from collections.abc import Callable
+from typing import Any
 
 import dask.bag as db
 from distributed import Client
 
 import protocol
 
-client = None
+client: Client
 
 
-def read(path):
+def read(path: str) -> db.Bag:
     return db.read_text(path, blocksize=16_000_000, encoding="utf-8")
 
 
-def words(path):
+def words(path: str) -> list[tuple[str, int]]:
     return list(client.compute(read(path).str.split().flatten().frequencies()).result())
 
 
-def words_answer(counts):
+def words_answer(counts: list[tuple[str, int]]) -> dict[str, int]:
     checksum = 0
     for word, count in sorted(counts):
         checksum = zlib.crc32(f"{word} {count}\n".encode(), checksum)
     return {"words": sum(count for _, count in counts), "distinct": len(counts), "crc32": checksum}
 
 
-def is_wanted(account):
+def is_wanted(account: dict[str, Any]) -> Any:
     return account["name"] < "N"
 
 
-def name_of(account):
+def name_of(account: dict[str, Any]) -> Any:
     return account["name"]
 
 
-def add(sums, account):
+def add(sums: tuple[int, int], account: dict[str, Any]) -> tuple[int, int]:
     transactions = account["transactions"]
     return sums[0] + len(transactions), sums[1] + sum(transaction["amount"] for transaction in transactions)
 
 
-def combine(one, other):
+def combine(one: tuple[int, int], other: tuple[int, int]) -> tuple[int, int]:
     return one[0] + other[0], one[1] + other[1]
 
 
-def accounts(path):
+def accounts(path: str) -> list[tuple[str, tuple[int, int]]]:
     wanted = read(path).map(json.loads).filter(is_wanted)
     return list(client.compute(wanted.foldby(name_of, add, (0, 0), combine, (0, 0))).result())
 
 
-def accounts_answer(groups):
+def accounts_answer(groups: list[tuple[str, tuple[int, int]]]) -> list[list[Any]]:
     return sorted(([name, list(sums)] for name, sums in groups), key=lambda group: group[0])
 
 
-def case(job, answer):
-    def run(request):
+def case(job: Callable[..., Any], answer: Callable[..., Any]) -> protocol.Case:
+    def run(request: protocol.Request) -> protocol.Answer:
         last = None
 
-        def once(_):
+        def once(_: int) -> bool:
             nonlocal last
             last = job(request["path"])
             return True
@@ -71,7 +75,7 @@ def case(job, answer):
     return run
 
 
-def setup():
+def setup() -> None:
     global client
     client = Client(sys.argv[1])
     client.wait_for_workers(int(sys.argv[2]), timeout=30)

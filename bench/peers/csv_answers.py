@@ -1,6 +1,11 @@
 """The common part of the CSV drivers: the file's columns, and the form of the answers, which is that of the generator's
 right answers. Every system gets the columns, as Starling does from its row types, and does not have to infer them."""
 
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
 NUMBERS = {
     "Id", "PostTypeId", "AcceptedAnswerId", "ParentId", "Score", "ViewCount", "OwnerUserId", "AnswerCount",
     "CommentCount", "FavoriteCount",
@@ -11,11 +16,11 @@ COLUMNS = [
 ]  # fmt: skip
 
 
-def count(records):
+def count(records: int) -> dict[str, Any]:
     return {"records": int(records)}
 
 
-def by_type(rows):
+def by_type(rows: Iterable[tuple[Any, ...]]) -> dict[str, Any]:
     """The answer from rows of (post type, count, sum of scores)."""
     rows = [(str(int(kind)), int(number), int(score)) for kind, number, score in rows]
     return {
@@ -24,12 +29,12 @@ def by_type(rows):
     }
 
 
-def top_tags(rows):
+def top_tags(rows: Iterable[tuple[Any, ...]]) -> dict[str, Any]:
     """The answer from rows of (tag, count) in any order."""
     rows = sorted(((str(tag), int(number)) for tag, number in rows), key=lambda row: (-row[1], row[0]))
     return {"top_tags": [list(row) for row in rows[:20]]}
 
 
-def months(rows):
+def months(rows: Iterable[tuple[Any, ...]]) -> dict[str, Any]:
     """The answer from rows of (month, count)."""
     return {"questions_per_month": {str(month): int(number) for month, number in rows}}

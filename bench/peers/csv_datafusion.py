@@ -4,7 +4,10 @@ parallel scan off, so each of the two files is read with settings of its own.
 Arguments: (none), the number of threads.
 """
 
+from __future__ import annotations
+
 import sys
+from typing import Any
 
 import pyarrow
 from datafusion import CsvReadOptions, SessionConfig, SessionContext
@@ -17,7 +20,7 @@ SCHEMA = pyarrow.schema(
 )
 
 
-def rows(path, query, quoted):
+def rows(path: str, query: str, quoted: bool) -> list[tuple[Any, ...]]:
     context = SessionContext(SessionConfig().with_target_partitions(int(sys.argv[2])))
     options = CsvReadOptions(schema=SCHEMA, has_header=True, newlines_in_values=quoted)
     context.register_csv("posts", path, options=options)
@@ -25,16 +28,16 @@ def rows(path, query, quoted):
     return [tuple(row.values()) for batch in batches for row in batch.to_pylist()]
 
 
-def count(path, quoted):
+def count(path: str, quoted: bool) -> dict[str, Any]:
     return csv_answers.count(rows(path, "select count(*) from posts", quoted)[0][0])
 
 
-def by_type(path, quoted):
+def by_type(path: str, quoted: bool) -> dict[str, Any]:
     query = 'select "PostTypeId", count(*), sum("Score") from posts group by 1'
     return csv_answers.by_type(rows(path, query, quoted))
 
 
-def top_tags(path, quoted):
+def top_tags(path: str, quoted: bool) -> dict[str, Any]:
     query = """
         select tag, count(*) from (
             select unnest(string_to_array(btrim("Tags", '<>'), '><')) as tag from posts where "PostTypeId" = 1
@@ -43,7 +46,7 @@ def top_tags(path, quoted):
     return csv_answers.top_tags(rows(path, query, quoted))
 
 
-def months(path, quoted):
+def months(path: str, quoted: bool) -> dict[str, Any]:
     query = """select substr("CreationDate", 1, 7), count(*) from posts where "PostTypeId" = 1 group by 1"""
     return csv_answers.months(rows(path, query, quoted))
 

@@ -3,19 +3,22 @@
 Arguments: (none), the number of threads.
 """
 
+from __future__ import annotations
+
 import sys
+from typing import Any
 
 import duckdb
 
 import csv_answers
 import protocol
 
-connection = None
+connection: duckdb.DuckDBPyConnection
 
 
-def rows(path, query):
-    # The dialect and the columns are given, since detecting them takes half of the time. `max_line_size` keeps its default:
-    # a larger one would make the parallel reader's buffers too large to share.
+def rows(path: str, query: str) -> Any:
+    # The dialect and the columns are given, since detecting them takes half of the time. `max_line_size` keeps its
+    # default: a larger one would make the parallel reader's buffers too large to share.
     types = {name: "BIGINT" if name in csv_answers.NUMBERS else "VARCHAR" for name in csv_answers.COLUMNS}
     source = (
         f"read_csv('{path}', header = true, delim = ',', quote = '\"', escape = '\"', auto_detect = false, "
@@ -24,15 +27,15 @@ def rows(path, query):
     return connection.execute(query.replace("{posts}", source)).fetchall()
 
 
-def count(path):
+def count(path: str) -> dict[str, Any]:
     return csv_answers.count(rows(path, "select count(*) from {posts}")[0][0])
 
 
-def by_type(path):
+def by_type(path: str) -> dict[str, Any]:
     return csv_answers.by_type(rows(path, "select PostTypeId, count(*), sum(Score) from {posts} group by 1"))
 
 
-def top_tags(path):
+def top_tags(path: str) -> dict[str, Any]:
     query = """
         select tag, count(*) from (
             select unnest(string_split(trim(Tags, '<>'), '><')) as tag from {posts} where PostTypeId = 1
@@ -41,12 +44,12 @@ def top_tags(path):
     return csv_answers.top_tags(rows(path, query))
 
 
-def months(path):
+def months(path: str) -> dict[str, Any]:
     query = "select substr(CreationDate, 1, 7), count(*) from {posts} where PostTypeId = 1 group by 1"
     return csv_answers.months(rows(path, query))
 
 
-def setup():
+def setup() -> None:
     global connection
     connection = duckdb.connect(":memory:", config={"threads": int(sys.argv[2])})
 

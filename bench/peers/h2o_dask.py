@@ -1,11 +1,14 @@
 """The h2o.ai questions on dask.dataframe over a distributed cluster, with the code of that benchmark, but over Parquet
-files, as for every other system here. The eighth question (the two largest of each group) is left out: dask.dataframe could
-answer it only with a Python call for each group.
+files, as for every other system here. The eighth question (the two largest of each group) is left out: dask.dataframe
+could answer it only with a Python call for each group.
 
 Arguments: the scheduler's address, the number of workers.
 """
 
+from __future__ import annotations
+
 import sys
+from typing import Any
 
 import dask.dataframe as dd
 import pandas as pd
@@ -14,106 +17,105 @@ from distributed import Client
 import protocol
 import sql
 
-client = None
+client: Client
 # The number of row groups, of 131,072 rows each, in a partition.
 ROW_GROUPS = 8
 
 
-def table(request, name, *columns):
-    columns = list(columns) or None
-    return dd.read_parquet(request["tables"][name], columns=columns, split_row_groups=ROW_GROUPS)
+def table(request: protocol.Request, name: str, *columns: str) -> dd.DataFrame:
+    return dd.read_parquet(request["tables"][name], columns=list(columns) or None, split_row_groups=ROW_GROUPS)
 
 
-def compute(frame):
+def compute(frame: Any) -> Any:
     return client.compute(frame).result()
 
 
-def grouped(request, keys, sums):
+def grouped(request: protocol.Request, keys: list[str], sums: dict[str, str]) -> pd.DataFrame:
     frame = table(request, "x", *keys, *sums)
     return compute(frame.groupby(keys).agg(sums)).reset_index()
 
 
-def q01(request):
+def q01(request: protocol.Request) -> pd.DataFrame:
     return grouped(request, ["id1"], {"v1": "sum"})
 
 
-def q02(request):
+def q02(request: protocol.Request) -> pd.DataFrame:
     return grouped(request, ["id1", "id2"], {"v1": "sum"})
 
 
-def q03(request):
+def q03(request: protocol.Request) -> pd.DataFrame:
     return grouped(request, ["id3"], {"v1": "sum", "v3": "mean"})
 
 
-def q04(request):
+def q04(request: protocol.Request) -> pd.DataFrame:
     return grouped(request, ["id4"], {"v1": "mean", "v2": "mean", "v3": "mean"})
 
 
-def q05(request):
+def q05(request: protocol.Request) -> pd.DataFrame:
     return grouped(request, ["id6"], {"v1": "sum", "v2": "sum", "v3": "sum"})
 
 
-def q06(request):
+def q06(request: protocol.Request) -> pd.DataFrame:
     frame = table(request, "x", "id4", "id5", "v3")
     answer = compute(frame.groupby(["id4", "id5"]).agg({"v3": ["median", "std"]}))
     answer.columns = ["median_v3", "sd_v3"]
     return answer.reset_index()
 
 
-def q07(request):
+def q07(request: protocol.Request) -> pd.DataFrame:
     answer = grouped(request, ["id3"], {"v1": "max", "v2": "min"})
     return pd.DataFrame({"id3": answer.id3, "range_v1_v2": answer.v1 - answer.v2})
 
 
-def squared_correlation(group):
+def squared_correlation(group: pd.DataFrame) -> pd.Series:
     return pd.Series({"r2": group.v1.corr(group.v2) ** 2})
 
 
-def q09(request):
+def q09(request: protocol.Request) -> pd.DataFrame:
     frame = table(request, "x", "id2", "id4", "v1", "v2")
     groups = frame.groupby(["id2", "id4"]).apply(squared_correlation, meta={"r2": "float64"})
     return compute(groups).reset_index()
 
 
-def q10(request):
+def q10(request: protocol.Request) -> pd.DataFrame:
     keys = ["id1", "id2", "id3", "id4", "id5", "id6"]
     frame = table(request, "x", *keys, "v1", "v3")
     return compute(frame.groupby(keys).agg({"v3": "sum", "v1": "size"}, split_out=8)).reset_index()
 
 
-def join(request, right, key, how="inner"):
+def join(request: protocol.Request, right: str, key: str, how: str = "inner") -> pd.DataFrame:
     left = table(request, "lhs")
     return compute(left.merge(table(request, right), on=key, how=how, suffixes=("", "_right")))
 
 
-def join01(request):
+def join01(request: protocol.Request) -> pd.DataFrame:
     return join(request, "small", "id1")
 
 
-def join02(request):
+def join02(request: protocol.Request) -> pd.DataFrame:
     return join(request, "medium", "id2")
 
 
-def join03(request):
+def join03(request: protocol.Request) -> pd.DataFrame:
     return join(request, "medium", "id2", "left")
 
 
-def join04(request):
+def join04(request: protocol.Request) -> pd.DataFrame:
     return join(request, "medium", "id5")
 
 
-def join05(request):
+def join05(request: protocol.Request) -> pd.DataFrame:
     return join(request, "big", "id3")
 
 
 QUERIES = [q01, q02, q03, q04, q05, q06, q07, q09, q10, join01, join02, join03, join04, join05]
 
 
-def write(frame, path):
+def write(frame: Any, path: str) -> None:
     frame.to_parquet(path, index=False)
 
 
-def setup():
+def setup() -> None:
     global client
     client = Client(sys.argv[1])
     client.wait_for_workers(int(sys.argv[2]), timeout=30)

@@ -1,4 +1,9 @@
-"""Runs a module's command line. It ends with the program that started it, which holds the other end of standard input."""
+"""Runs a module's command line.
+
+It ends with the program that started it, which holds the other end of standard input.
+"""
+
+from __future__ import annotations
 
 import os
 import runpy
@@ -6,7 +11,7 @@ import sys
 import threading
 
 
-def end_with_starter():
+def end_with_starter() -> None:
     sys.stdin.buffer.read()
     os._exit(0)
 

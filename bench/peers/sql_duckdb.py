@@ -3,18 +3,21 @@
 Arguments: (none), the number of threads.
 """
 
+from __future__ import annotations
+
 import sys
 
 import duckdb
 import pyarrow.parquet
 
+import protocol
 import sql
 
 connection = duckdb.connect()
-registered = set()
+registered: set[str] = set()
 
 
-def ask(request):
+def ask(request: protocol.Request) -> pyarrow.Table:
     for name, path in request["tables"].items():
         if name not in registered:
             connection.execute(f"create view {name} as select * from read_parquet('{path}')")

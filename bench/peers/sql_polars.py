@@ -3,17 +3,20 @@
 Arguments: (none), the number of threads.
 """
 
+from __future__ import annotations
+
 import os
 import sys
 
 os.environ["POLARS_MAX_THREADS"] = sys.argv[2]
 
-import polars  # noqa: E402
+import polars
 
-import sql  # noqa: E402
+import protocol
+import sql
 
 
-def ask(request):
+def ask(request: protocol.Request) -> polars.DataFrame:
     context = polars.SQLContext({name: polars.scan_parquet(path) for name, path in request["tables"].items()})
     return context.execute(request["sql"]).collect(engine="streaming")
 

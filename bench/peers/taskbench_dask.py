@@ -1,39 +1,45 @@
 """METG(50%) of Task Bench's patterns on Dask: futures of the distributed client, as a user submits them.
 
 Arguments: the scheduler's address, the number of workers. A request holds the graph, `rows` of tasks, each
-`[seed, columns of the row before, whether its output is checked]`, and `threads`. The kernel keeps a core busy by the clock.
+`[seed, columns of the row before, whether its output is checked]`, and `threads`. The kernel keeps a core busy by the
+clock.
 """
+
+from __future__ import annotations
 
 import sys
 import time
+from typing import Any
 
 from distributed import Client
 
 import protocol
 
-client = None
+client: Client
 MASK = (1 << 64) - 1
 GOAL, ENOUGH = 0.5, 0.4
 FIRST_US, LARGEST_US, SMALLEST_US = 8192.0, 131072.0, 16.0
 
 
-def mixed(number):
+# Annotations would go into the pickle of each small task, so those functions have their types in comments.
+def mixed(number):  # type: (int) -> int
     number = (number + 0x9E3779B97F4A7C15) & MASK
     number = ((number ^ (number >> 30)) * 0xBF58476D1CE4E5B9) & MASK
     number = ((number ^ (number >> 27)) * 0x94D049BB133111EB) & MASK
     return number ^ (number >> 31)
 
 
-def cell(micros, seed, inputs):
+def cell(micros, seed, inputs):  # type: (float, int, list[int]) -> int
     protocol.spin(micros, None)
     for value in inputs:
         seed = mixed(seed ^ ((value << 1 | value >> 63) & MASK))
     return seed
 
 
-def run(rows, micros):
+def run(rows: list[list[Any]], micros: float) -> Any:
     """The outputs that are checked, row by row."""
-    last, before = [], []
+    last: list[Any] = []
+    before: list[Any] = []
     for row in rows:
         submitted = []
         for seed, columns, is_last in row:
@@ -45,7 +51,7 @@ def run(rows, micros):
     return client.gather(last)
 
 
-def crossing(points):
+def crossing(points: list[tuple[float, float]]) -> float:
     """The granularity at which the curve through the points, largest kernel first, last falls below the goal. `metg` in
     `src/taskbench/metg.rs` does the same."""
     above = max((at for at, (_, efficiency) in enumerate(points) if efficiency >= GOAL), default=None)
@@ -59,17 +65,17 @@ def crossing(points):
     return min(granularity, granularity * (below_granularity / granularity) ** share)
 
 
-def metg(request):
+def metg(request: protocol.Request) -> protocol.Answer:
     """Measures METG(50%) in seconds. A run is a sweep of kernels."""
-    outputs = []
+    outputs: list[int] = []
 
-    def point(micros, n):
+    def point(micros: float, n: int) -> tuple[float, float]:
         started = time.perf_counter()
         outputs[:] = run(request["rows"], micros)
         granularity = (time.perf_counter() - started) * 1e6 * request["threads"] / n
         return granularity, micros / granularity
 
-    def sweep(n):
+    def sweep(n: int) -> tuple[bool, float]:
         micros = FIRST_US
         points = [point(micros, n)]
         while points[0][1] < GOAL and micros < LARGEST_US:
@@ -85,14 +91,14 @@ def metg(request):
     return {**answer, "answer": outputs, "note": "the kernel spins by the clock"}
 
 
-def setup():
+def setup() -> None:
     global client
     client = Client(sys.argv[1])
     client.wait_for_workers(int(sys.argv[2]), timeout=30)
     run([[(1, (), False)] * 100, [(2, (0,), True)] * 100], 100.0)
 
 
-def teardown():
+def teardown() -> None:
     client.close()
 
 

@@ -3,85 +3,89 @@
 Arguments: the scheduler's address, the number of workers.
 """
 
+from __future__ import annotations
+
 import sys
+from typing import Any
 
 from distributed import Client, wait
 
 import protocol
 
-client = None
-held = []
+client: Client
+held: list[Any] = []
 
 
-def noop(x):
+# Annotations would go into the pickle of each small task, so those functions have their types in comments.
+def noop(x):  # type: (int) -> int
     return x
 
 
-def total(parts):
+def total(parts):  # type: (list[int]) -> int
     return sum(parts)
 
 
-def add(a, b):
+def add(a, b):  # type: (int, int) -> int
     return a + b
 
 
-def increment(x):
+def increment(x):  # type: (int) -> int
     return x + 1
 
 
-def producer(x):
+def producer(x):  # type: (int) -> int
     return x
 
 
-def merge(n):
+def merge(n: int) -> bool:
     parts = client.map(noop, range(n), pure=False)
-    return client.submit(total, parts, pure=False).result() == n * (n - 1) // 2
+    return bool(client.submit(total, parts, pure=False).result() == n * (n - 1) // 2)
 
 
-def tree(n):
+def tree(n: int) -> bool:
     level = client.map(noop, range(n), pure=False)
     while len(level) > 1:
         level = client.map(add, level[::2], level[1::2], pure=False)
-    return level[0].result() == n * (n - 1) // 2
+    return bool(level[0].result() == n * (n - 1) // 2)
 
 
-def chain(n):
+def chain(n: int) -> bool:
     link = client.submit(noop, 0, pure=False)
     for _ in range(n):
         link = client.submit(increment, link, pure=False)
-    return link.result() == n
+    return bool(link.result() == n)
 
 
-def shuffle(n):
+def shuffle(n: int) -> bool:
     producers = client.map(producer, range(n), pure=False)
     consumers = [client.submit(total, producers, pure=False) for _ in range(n)]
-    return client.gather(consumers) == [n * (n - 1) // 2] * n
+    return bool(client.gather(consumers) == [n * (n - 1) // 2] * n)
 
 
-def spin(n):
+def spin(n: int) -> bool:
     parts = client.map(protocol.spin, [1000] * n, range(n), pure=False)
-    return client.submit(total, parts, pure=False).result() == n * (n - 1) // 2
+    return bool(client.submit(total, parts, pure=False).result() == n * (n - 1) // 2)
 
 
-def trip(number):
+def trip(number: int) -> Any:
     return client.submit(noop, number, pure=False).result()
 
 
-def hold(request):
+def hold(request: protocol.Request) -> protocol.Answer:
     """Leaves `n` finished tasks alive, so that the program can measure the scheduler's memory."""
     held.extend(client.map(noop, range(request["n"]), pure=False))
     wait(held)
     return {"seconds": [0.0], "ok": True, "note": ""}
 
 
-def setup():
+def setup() -> None:
     global client
     client = Client(sys.argv[1])
     client.wait_for_workers(int(sys.argv[2]), timeout=30)
     merge(200)
 
 
-def teardown():
+def teardown() -> None:
     held.clear()
     client.close()
 

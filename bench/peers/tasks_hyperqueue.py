@@ -1,28 +1,34 @@
 """The graphs of `bench tasks` on HyperQueue: its tasks are programs, so a no-op is the program `true`.
 
-A task has no value, so the check is that every task of the job has finished. The library asks only once a second whether a
-job is done, which would round the time to seconds. So each graph ends with a task that creates a file, and the time ends
-when the file exists.
+A task has no value, so the check is that every task of the job has finished. The library asks only once a second
+whether a job is done, which would round the time to seconds. So each graph ends with a task that creates a file, and
+the time ends when the file exists.
 
 Arguments: (none), the number of workers of one core each.
 """
+
+from __future__ import annotations
 
 import os
 import sys
 import tempfile
 import time
+from collections.abc import Sequence
+from typing import Any
 
 import tqdm
 
 import protocol
 
-cluster = None
-client = None
-directory = None
+cluster: Any
+client: Any
+directory: tempfile.TemporaryDirectory[str]
+Job: Any
 
 
-def run(job, last):
-    """Submits the job with one more task after `last`. Returns true if all tasks finished, and the seconds until then."""
+def run(job: Any, last: Sequence[Any]) -> tuple[bool, float]:
+    """Submits the job with one more task after `last`. Returns true if all tasks finished, and the seconds until
+    then."""
     done = os.path.join(directory.name, "done")
     job.program(["touch", done], deps=last, stdout=None, stderr=None)
     started = time.perf_counter()
@@ -37,24 +43,24 @@ def run(job, last):
     return finished, seconds
 
 
-def program(job, deps=()):
+def program(job: Any, deps: Sequence[Any] = ()) -> Any:
     return job.program(["true"], deps=deps, stdout=None, stderr=None)
 
 
-def merge(n):
+def merge(n: int) -> tuple[bool, float]:
     job = Job()
     return run(job, [program(job) for _ in range(n)])
 
 
-def tree(n):
+def tree(n: int) -> tuple[bool, float]:
     job = Job()
     level = [program(job) for _ in range(n)]
     while len(level) > 2:
-        level = [program(job, pair) for pair in zip(level[::2], level[1::2])]
+        level = [program(job, pair) for pair in zip(level[::2], level[1::2], strict=False)]
     return run(job, level)
 
 
-def chain(n):
+def chain(n: int) -> tuple[bool, float]:
     job = Job()
     link = program(job)
     for _ in range(n - 1):
@@ -62,13 +68,13 @@ def chain(n):
     return run(job, [link])
 
 
-def shuffle(n):
+def shuffle(n: int) -> tuple[bool, float]:
     job = Job()
     producers = [program(job) for _ in range(n)]
     return run(job, [program(job, producers) for _ in range(n)])
 
 
-def setup():
+def setup() -> None:
     global cluster, client, directory, Job
     from hyperqueue import client as hq_client
     from hyperqueue.cluster import LocalCluster, WorkerConfig
@@ -83,7 +89,7 @@ def setup():
     client = cluster.client()
 
 
-def teardown():
+def teardown() -> None:
     cluster.stop()
     directory.cleanup()
 

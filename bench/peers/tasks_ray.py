@@ -3,70 +3,73 @@
 Arguments: (none), the number of workers, which is the number of CPUs that the node is configured with.
 """
 
+from __future__ import annotations
+
 import sys
+from typing import Any
 
 import ray
 
 import protocol
 
 
-@ray.remote
-def noop(x):
+@ray.remote  # type: ignore[untyped-decorator]
+def noop(x: int) -> int:
     return x
 
 
-@ray.remote
-def total(*parts):
+@ray.remote  # type: ignore[untyped-decorator]
+def total(*parts: int) -> int:
     return sum(parts)
 
 
-@ray.remote
-def add(a, b):
+@ray.remote  # type: ignore[untyped-decorator]
+def add(a: int, b: int) -> int:
     return a + b
 
 
-@ray.remote
-def increment(x):
+@ray.remote  # type: ignore[untyped-decorator]
+def increment(x: int) -> int:
     return x + 1
 
 
-@ray.remote
-def spin_task(micros, value):
+@ray.remote  # type: ignore[untyped-decorator]
+def spin_task(micros: float, value: int) -> Any:
     return protocol.spin(micros, value)
 
 
-def merge(n):
-    return ray.get(total.remote(*[noop.remote(i) for i in range(n)])) == n * (n - 1) // 2
+def merge(n: int) -> bool:
+    return bool(ray.get(total.remote(*[noop.remote(i) for i in range(n)])) == n * (n - 1) // 2)
 
 
-def tree(n):
+def tree(n: int) -> bool:
     level = [noop.remote(i) for i in range(n)]
     while len(level) > 1:
-        level = [add.remote(a, b) for a, b in zip(level[::2], level[1::2])]
-    return ray.get(level[0]) == n * (n - 1) // 2
+        level = [add.remote(a, b) for a, b in zip(level[::2], level[1::2], strict=False)]
+    return bool(ray.get(level[0]) == n * (n - 1) // 2)
 
 
-def chain(n):
+def chain(n: int) -> bool:
     link = noop.remote(0)
     for _ in range(n):
         link = increment.remote(link)
-    return ray.get(link) == n
+    return bool(ray.get(link) == n)
 
 
-def shuffle(n):
+def shuffle(n: int) -> bool:
     producers = [noop.remote(i) for i in range(n)]
-    return ray.get([total.remote(*producers) for _ in range(n)]) == [n * (n - 1) // 2] * n
+    return bool(ray.get([total.remote(*producers) for _ in range(n)]) == [n * (n - 1) // 2] * n)
 
 
-def spin(n):
-    return ray.get(total.remote(*[spin_task.remote(1000, i) for i in range(n)])) == n * (n - 1) // 2
+def spin(n: int) -> bool:
+    return bool(ray.get(total.remote(*[spin_task.remote(1000, i) for i in range(n)])) == n * (n - 1) // 2)
 
 
-def trip(number):
+def trip(number: int) -> Any:
     return ray.get(noop.remote(number))
 
 
-def setup():
+def setup() -> None:
     ray.init(
         num_cpus=int(sys.argv[2]),
         include_dashboard=False,

@@ -4,8 +4,12 @@ results are sorted and cut off by pandas at the client.
 Arguments: the scheduler's address, the number of workers.
 """
 
+from __future__ import annotations
+
 import re
 import sys
+from collections.abc import Callable
+from typing import Any
 
 import dask.dataframe as dd
 import pandas as pd
@@ -14,7 +18,7 @@ from distributed import Client
 import protocol
 import sql
 
-client = None
+client: Client
 # The number of row groups, of 131,072 rows each, in a partition.
 ROW_GROUPS = 4
 
@@ -22,40 +26,40 @@ ROW_GROUPS = 4
 class Tables:
     """The tables of a request by name."""
 
-    def __init__(self, request):
+    def __init__(self, request: protocol.Request) -> None:
         self.paths = request["tables"]
         self.sql = request["sql"]
 
-    def __call__(self, name, *columns):
+    def __call__(self, name: str, *columns: str) -> dd.DataFrame:
         return dd.read_parquet(self.paths[name], columns=list(columns), split_row_groups=ROW_GROUPS)
 
 
-def compute(frame):
+def compute(frame: Any) -> Any:
     return client.compute(frame).result()
 
 
-def day(text):
+def day(text: str) -> pd.Timestamp:
     return pd.Timestamp(text)
 
 
-def revenue(lines):
+def revenue(lines: dd.DataFrame) -> dd.Series:
     return lines.l_extendedprice * (1 - lines.l_discount)
 
 
-def nations_of(t, region):
+def nations_of(t: Tables, region: str) -> dd.DataFrame:
     regions = t("region", "r_regionkey", "r_name")
     nations = t("nation", "n_nationkey", "n_name", "n_regionkey")
     return regions[regions.r_name == region].merge(nations, left_on="r_regionkey", right_on="n_regionkey")
 
 
-def q01(t):
-    l = t(
+def q01(t: Tables) -> pd.DataFrame:
+    items = t(
         "lineitem", "l_returnflag", "l_linestatus", "l_quantity", "l_extendedprice", "l_discount", "l_tax", "l_shipdate"
     )
-    l = l[l.l_shipdate <= day("1998-09-02")]
-    l = l.assign(price=revenue(l))
-    l = l.assign(charge=l.price * (1 + l.l_tax))
-    sums = l.groupby(["l_returnflag", "l_linestatus"]).agg(
+    items = items[items.l_shipdate <= day("1998-09-02")]
+    items = items.assign(price=revenue(items))
+    items = items.assign(charge=items.price * (1 + items.l_tax))
+    sums = items.groupby(["l_returnflag", "l_linestatus"]).agg(
         {
             "l_quantity": ["sum", "mean", "count"],
             "l_extendedprice": ["sum", "mean"],
@@ -74,10 +78,8 @@ def q01(t):
     return answer.reset_index()
 
 
-def q02(t):
-    suppliers = t(
-        "supplier", "s_suppkey", "s_nationkey", "s_acctbal", "s_name", "s_address", "s_phone", "s_comment"
-    )
+def q02(t: Tables) -> pd.DataFrame:
+    suppliers = t("supplier", "s_suppkey", "s_nationkey", "s_acctbal", "s_name", "s_address", "s_phone", "s_comment")
     suppliers = nations_of(t, "EUROPE").merge(suppliers, left_on="n_nationkey", right_on="s_nationkey")
     offers = t("partsupp", "ps_partkey", "ps_suppkey", "ps_supplycost")
     parts = t("part", "p_partkey", "p_mfgr", "p_size", "p_type")
@@ -92,55 +94,57 @@ def q02(t):
     return answer.sort_values(order, ascending=[False, True, True, True]).head(100)
 
 
-def q03(t):
+def q03(t: Tables) -> pd.DataFrame:
     c = t("customer", "c_custkey", "c_mktsegment")
     o = t("orders", "o_orderkey", "o_custkey", "o_orderdate", "o_shippriority")
-    l = t("lineitem", "l_orderkey", "l_extendedprice", "l_discount", "l_shipdate")
+    items = t("lineitem", "l_orderkey", "l_extendedprice", "l_discount", "l_shipdate")
     c = c[c.c_mktsegment == "BUILDING"]
     o = o[o.o_orderdate < day("1995-03-15")]
-    l = l[l.l_shipdate > day("1995-03-15")]
-    lines = l.merge(o.merge(c, left_on="o_custkey", right_on="c_custkey"), left_on="l_orderkey", right_on="o_orderkey")
+    items = items[items.l_shipdate > day("1995-03-15")]
+    lines = items.merge(
+        o.merge(c, left_on="o_custkey", right_on="c_custkey"), left_on="l_orderkey", right_on="o_orderkey"
+    )
     lines = lines.assign(revenue=revenue(lines))
     sums = lines.groupby(["l_orderkey", "o_orderdate", "o_shippriority"]).revenue.sum()
     answer = compute(sums).reset_index()[["l_orderkey", "revenue", "o_orderdate", "o_shippriority"]]
     return answer.sort_values(["revenue", "o_orderdate"], ascending=[False, True]).head(10)
 
 
-def q04(t):
+def q04(t: Tables) -> pd.DataFrame:
     o = t("orders", "o_orderkey", "o_orderdate", "o_orderpriority")
-    l = t("lineitem", "l_orderkey", "l_commitdate", "l_receiptdate")
+    items = t("lineitem", "l_orderkey", "l_commitdate", "l_receiptdate")
     o = o[(o.o_orderdate >= day("1993-07-01")) & (o.o_orderdate < day("1993-10-01"))]
-    l = l[l.l_commitdate < l.l_receiptdate]
-    orders = o.merge(l, left_on="o_orderkey", right_on="l_orderkey")
+    items = items[items.l_commitdate < items.l_receiptdate]
+    orders = o.merge(items, left_on="o_orderkey", right_on="l_orderkey")
     orders = orders[["o_orderkey", "o_orderpriority"]].drop_duplicates()
     return compute(orders.groupby("o_orderpriority").size()).sort_index().rename("order_count").reset_index()
 
 
-def q05(t):
+def q05(t: Tables) -> pd.DataFrame:
     suppliers = nations_of(t, "ASIA").merge(
         t("supplier", "s_suppkey", "s_nationkey"), left_on="n_nationkey", right_on="s_nationkey"
     )
     c = t("customer", "c_custkey", "c_nationkey")
     o = t("orders", "o_orderkey", "o_custkey", "o_orderdate")
-    l = t("lineitem", "l_orderkey", "l_suppkey", "l_extendedprice", "l_discount")
+    items = t("lineitem", "l_orderkey", "l_suppkey", "l_extendedprice", "l_discount")
     o = o[(o.o_orderdate >= day("1994-01-01")) & (o.o_orderdate < day("1995-01-01"))]
     orders = o.merge(c, left_on="o_custkey", right_on="c_custkey")
-    lines = l.merge(orders, left_on="l_orderkey", right_on="o_orderkey")
+    lines = items.merge(orders, left_on="l_orderkey", right_on="o_orderkey")
     lines = lines.merge(suppliers, left_on=["l_suppkey", "c_nationkey"], right_on=["s_suppkey", "s_nationkey"])
     lines = lines.assign(revenue=revenue(lines))
     answer = compute(lines.groupby("n_name").revenue.sum()).reset_index()
     return answer.sort_values("revenue", ascending=False)
 
 
-def q06(t):
-    l = t("lineitem", "l_shipdate", "l_discount", "l_quantity", "l_extendedprice")
-    l = l[(l.l_shipdate >= day("1994-01-01")) & (l.l_shipdate < day("1995-01-01"))]
+def q06(t: Tables) -> pd.DataFrame:
+    items = t("lineitem", "l_shipdate", "l_discount", "l_quantity", "l_extendedprice")
+    items = items[(items.l_shipdate >= day("1994-01-01")) & (items.l_shipdate < day("1995-01-01"))]
     # The column has doubles, and 0.07 must be within the range.
-    l = l[(l.l_discount >= 0.05 - 1e-9) & (l.l_discount <= 0.07 + 1e-9) & (l.l_quantity < 24)]
-    return pd.DataFrame({"revenue": [compute((l.l_extendedprice * l.l_discount).sum())]})
+    items = items[(items.l_discount >= 0.05 - 1e-9) & (items.l_discount <= 0.07 + 1e-9) & (items.l_quantity < 24)]
+    return pd.DataFrame({"revenue": [compute((items.l_extendedprice * items.l_discount).sum())]})
 
 
-def q07(t):
+def q07(t: Tables) -> pd.DataFrame:
     nations = t("nation", "n_nationkey", "n_name")
     nations = nations[nations.n_name.isin(["FRANCE", "GERMANY"])]
     suppliers = t("supplier", "s_suppkey", "s_nationkey").merge(
@@ -149,9 +153,9 @@ def q07(t):
     customers = t("customer", "c_custkey", "c_nationkey").merge(
         nations.rename(columns={"n_name": "cust_nation"}), left_on="c_nationkey", right_on="n_nationkey"
     )
-    l = t("lineitem", "l_orderkey", "l_suppkey", "l_shipdate", "l_extendedprice", "l_discount")
-    l = l[(l.l_shipdate >= day("1995-01-01")) & (l.l_shipdate <= day("1996-12-31"))]
-    lines = l.merge(suppliers[["s_suppkey", "supp_nation"]], left_on="l_suppkey", right_on="s_suppkey")
+    items = t("lineitem", "l_orderkey", "l_suppkey", "l_shipdate", "l_extendedprice", "l_discount")
+    items = items[(items.l_shipdate >= day("1995-01-01")) & (items.l_shipdate <= day("1996-12-31"))]
+    lines = items.merge(suppliers[["s_suppkey", "supp_nation"]], left_on="l_suppkey", right_on="s_suppkey")
     orders = t("orders", "o_orderkey", "o_custkey").merge(
         customers[["c_custkey", "cust_nation"]], left_on="o_custkey", right_on="c_custkey"
     )
@@ -162,10 +166,10 @@ def q07(t):
     return compute(lines.groupby(keys).revenue.sum()).reset_index().sort_values(keys)
 
 
-def q08(t):
+def q08(t: Tables) -> pd.DataFrame:
     p = t("part", "p_partkey", "p_type")
     p = p[p.p_type == "ECONOMY ANODIZED STEEL"]
-    l = t("lineitem", "l_partkey", "l_suppkey", "l_orderkey", "l_extendedprice", "l_discount")
+    items = t("lineitem", "l_partkey", "l_suppkey", "l_orderkey", "l_extendedprice", "l_discount")
     o = t("orders", "o_orderkey", "o_custkey", "o_orderdate")
     o = o[(o.o_orderdate >= day("1995-01-01")) & (o.o_orderdate <= day("1996-12-31"))]
     customers = t("customer", "c_custkey", "c_nationkey").merge(
@@ -174,7 +178,7 @@ def q08(t):
     suppliers = t("supplier", "s_suppkey", "s_nationkey").merge(
         t("nation", "n_nationkey", "n_name"), left_on="s_nationkey", right_on="n_nationkey"
     )
-    lines = l.merge(p, left_on="l_partkey", right_on="p_partkey")
+    lines = items.merge(p, left_on="l_partkey", right_on="p_partkey")
     lines = lines.merge(o, left_on="l_orderkey", right_on="o_orderkey")
     lines = lines.merge(customers[["c_custkey"]], left_on="o_custkey", right_on="c_custkey")
     lines = lines.merge(suppliers[["s_suppkey", "n_name"]], left_on="l_suppkey", right_on="s_suppkey")
@@ -184,11 +188,11 @@ def q08(t):
     return (sums.brazil / sums.volume).rename("mkt_share").reset_index()
 
 
-def q09(t):
+def q09(t: Tables) -> pd.DataFrame:
     p = t("part", "p_partkey", "p_name")
     p = p[p.p_name.str.contains("green", regex=False)]
-    l = t("lineitem", "l_partkey", "l_suppkey", "l_orderkey", "l_quantity", "l_extendedprice", "l_discount")
-    lines = l.merge(p[["p_partkey"]], left_on="l_partkey", right_on="p_partkey")
+    items = t("lineitem", "l_partkey", "l_suppkey", "l_orderkey", "l_quantity", "l_extendedprice", "l_discount")
+    lines = items.merge(p[["p_partkey"]], left_on="l_partkey", right_on="p_partkey")
     offers = t("partsupp", "ps_partkey", "ps_suppkey", "ps_supplycost")
     lines = lines.merge(offers, left_on=["l_partkey", "l_suppkey"], right_on=["ps_partkey", "ps_suppkey"])
     suppliers = t("supplier", "s_suppkey", "s_nationkey").merge(
@@ -203,12 +207,12 @@ def q09(t):
     return answer.sort_values(["n_name", "o_year"], ascending=[True, False])
 
 
-def q10(t):
+def q10(t: Tables) -> pd.DataFrame:
     c = t("customer", "c_custkey", "c_name", "c_acctbal", "c_phone", "c_nationkey", "c_address", "c_comment")
     o = t("orders", "o_orderkey", "o_custkey", "o_orderdate")
     o = o[(o.o_orderdate >= day("1993-10-01")) & (o.o_orderdate < day("1994-01-01"))]
-    l = t("lineitem", "l_orderkey", "l_returnflag", "l_extendedprice", "l_discount")
-    lines = l[l.l_returnflag == "R"].merge(o, left_on="l_orderkey", right_on="o_orderkey")
+    items = t("lineitem", "l_orderkey", "l_returnflag", "l_extendedprice", "l_discount")
+    lines = items[items.l_returnflag == "R"].merge(o, left_on="l_orderkey", right_on="o_orderkey")
     lines = lines.assign(revenue=revenue(lines))
     sums = lines.groupby("o_custkey").revenue.sum().reset_index()
     customers = c.merge(t("nation", "n_nationkey", "n_name"), left_on="c_nationkey", right_on="n_nationkey")
@@ -218,7 +222,7 @@ def q10(t):
     return answer[columns].sort_values("revenue", ascending=False)
 
 
-def q11(t):
+def q11(t: Tables) -> pd.DataFrame:
     nations = t("nation", "n_nationkey", "n_name")
     suppliers = t("supplier", "s_suppkey", "s_nationkey").merge(
         nations[nations.n_name == "GERMANY"], left_on="s_nationkey", right_on="n_nationkey"
@@ -228,22 +232,28 @@ def q11(t):
     offers = offers.assign(value=offers.ps_supplycost * offers.ps_availqty)
     values = compute(offers.groupby("ps_partkey").value.sum())
     # The share depends on the scale factor.
-    share = float(re.search(r"\* (0\.\d+)", t.sql).group(1))
+    found = re.search(r"\* (0\.\d+)", t.sql)
+    assert found is not None
+    share = float(found.group(1))
     answer = values[values > values.sum() * share].reset_index()
     return answer.sort_values("value", ascending=False)
 
 
-def q12(t):
-    l = t("lineitem", "l_orderkey", "l_shipmode", "l_commitdate", "l_receiptdate", "l_shipdate")
-    l = l[l.l_shipmode.isin(["MAIL", "SHIP"]) & (l.l_commitdate < l.l_receiptdate) & (l.l_shipdate < l.l_commitdate)]
-    l = l[(l.l_receiptdate >= day("1994-01-01")) & (l.l_receiptdate < day("1995-01-01"))]
-    lines = l.merge(t("orders", "o_orderkey", "o_orderpriority"), left_on="l_orderkey", right_on="o_orderkey")
+def q12(t: Tables) -> pd.DataFrame:
+    items = t("lineitem", "l_orderkey", "l_shipmode", "l_commitdate", "l_receiptdate", "l_shipdate")
+    items = items[
+        items.l_shipmode.isin(["MAIL", "SHIP"])
+        & (items.l_commitdate < items.l_receiptdate)
+        & (items.l_shipdate < items.l_commitdate)
+    ]
+    items = items[(items.l_receiptdate >= day("1994-01-01")) & (items.l_receiptdate < day("1995-01-01"))]
+    lines = items.merge(t("orders", "o_orderkey", "o_orderpriority"), left_on="l_orderkey", right_on="o_orderkey")
     high = lines.o_orderpriority.isin(["1-URGENT", "2-HIGH"])
     lines = lines.assign(high=high.astype("int64"), low=(~high).astype("int64"))
     return compute(lines.groupby("l_shipmode")[["high", "low"]].sum()).sort_index().reset_index()
 
 
-def q13(t):
+def q13(t: Tables) -> pd.DataFrame:
     o = t("orders", "o_orderkey", "o_custkey", "o_comment")
     o = o[~o.o_comment.str.contains("special.*requests", regex=True)][["o_orderkey", "o_custkey"]]
     customers = t("customer", "c_custkey").merge(o, how="left", left_on="c_custkey", right_on="o_custkey")
@@ -252,21 +262,21 @@ def q13(t):
     return answer.sort_values(["custdist", "c_count"], ascending=[False, False])
 
 
-def q14(t):
-    l = t("lineitem", "l_partkey", "l_shipdate", "l_extendedprice", "l_discount")
-    l = l[(l.l_shipdate >= day("1995-09-01")) & (l.l_shipdate < day("1995-10-01"))]
-    lines = l.merge(t("part", "p_partkey", "p_type"), left_on="l_partkey", right_on="p_partkey")
+def q14(t: Tables) -> pd.DataFrame:
+    items = t("lineitem", "l_partkey", "l_shipdate", "l_extendedprice", "l_discount")
+    items = items[(items.l_shipdate >= day("1995-09-01")) & (items.l_shipdate < day("1995-10-01"))]
+    lines = items.merge(t("part", "p_partkey", "p_type"), left_on="l_partkey", right_on="p_partkey")
     lines = lines.assign(revenue=revenue(lines))
     lines = lines.assign(promo=lines.revenue.where(lines.p_type.str.startswith("PROMO"), 0.0))
     sums = compute(lines[["promo", "revenue"]].sum())
     return pd.DataFrame({"promo_revenue": [100.0 * sums.promo / sums.revenue]})
 
 
-def q15(t):
-    l = t("lineitem", "l_suppkey", "l_shipdate", "l_extendedprice", "l_discount")
-    l = l[(l.l_shipdate >= day("1996-01-01")) & (l.l_shipdate < day("1996-04-01"))]
-    l = l.assign(total_revenue=revenue(l))
-    sums = compute(l.groupby("l_suppkey").total_revenue.sum()).reset_index()
+def q15(t: Tables) -> pd.DataFrame:
+    items = t("lineitem", "l_suppkey", "l_shipdate", "l_extendedprice", "l_discount")
+    items = items[(items.l_shipdate >= day("1996-01-01")) & (items.l_shipdate < day("1996-04-01"))]
+    items = items.assign(total_revenue=revenue(items))
+    sums = compute(items.groupby("l_suppkey").total_revenue.sum()).reset_index()
     # Sums of doubles differ in their last digits, so those that nearly equal the largest count as the largest.
     best = sums[sums.total_revenue >= sums.total_revenue.max() * (1 - 1e-12)]
     suppliers = t("supplier", "s_suppkey", "s_name", "s_address", "s_phone")
@@ -275,7 +285,7 @@ def q15(t):
     return answer[["s_suppkey", "s_name", "s_address", "s_phone", "total_revenue"]]
 
 
-def q16(t):
+def q16(t: Tables) -> pd.DataFrame:
     s = t("supplier", "s_suppkey", "s_comment")
     complained = compute(s[s.s_comment.str.contains("Customer.*Complaints", regex=True)].s_suppkey)
     p = t("part", "p_partkey", "p_brand", "p_type", "p_size")
@@ -290,18 +300,18 @@ def q16(t):
     return answer.sort_values(["supplier_cnt", *keys], ascending=[False, True, True, True])
 
 
-def q17(t):
+def q17(t: Tables) -> pd.DataFrame:
     p = t("part", "p_partkey", "p_brand", "p_container")
     p = p[(p.p_brand == "Brand#23") & (p.p_container == "MED BOX")][["p_partkey"]]
-    l = t("lineitem", "l_partkey", "l_quantity", "l_extendedprice")
-    lines = l.merge(p, left_on="l_partkey", right_on="p_partkey")
+    items = t("lineitem", "l_partkey", "l_quantity", "l_extendedprice")
+    lines = items.merge(p, left_on="l_partkey", right_on="p_partkey")
     means = (0.2 * lines.groupby("l_partkey").l_quantity.mean()).rename("least").reset_index()
     lines = lines.merge(means, on="l_partkey")
     total = compute(lines[lines.l_quantity < lines.least].l_extendedprice.sum())
     return pd.DataFrame({"avg_yearly": [total / 7.0]})
 
 
-def q18(t):
+def q18(t: Tables) -> pd.DataFrame:
     sums = t("lineitem", "l_orderkey", "l_quantity").groupby("l_orderkey").l_quantity.sum().rename("quantity")
     sums = sums.reset_index()
     o = t("orders", "o_orderkey", "o_custkey", "o_orderdate", "o_totalprice")
@@ -312,15 +322,13 @@ def q18(t):
     return answer.sort_values(["o_totalprice", "o_orderdate"], ascending=[False, True]).head(100)
 
 
-def q19(t):
-    l = t(
-        "lineitem", "l_partkey", "l_quantity", "l_extendedprice", "l_discount", "l_shipmode", "l_shipinstruct"
-    )
-    l = l[l.l_shipmode.isin(["AIR", "AIR REG"]) & (l.l_shipinstruct == "DELIVER IN PERSON")]
+def q19(t: Tables) -> pd.DataFrame:
+    items = t("lineitem", "l_partkey", "l_quantity", "l_extendedprice", "l_discount", "l_shipmode", "l_shipinstruct")
+    items = items[items.l_shipmode.isin(["AIR", "AIR REG"]) & (items.l_shipinstruct == "DELIVER IN PERSON")]
     p = t("part", "p_partkey", "p_brand", "p_container", "p_size")
-    lines = l.merge(p, left_on="l_partkey", right_on="p_partkey")
+    lines = items.merge(p, left_on="l_partkey", right_on="p_partkey")
 
-    def kind(brand, size, containers, most, least):
+    def kind(brand: str, size: str, containers: list[str], most: int, least: int) -> dd.Series:
         containers = [f"{size} {container}" for container in containers]
         chosen = (lines.p_brand == brand) & lines.p_container.isin(containers) & lines.p_size.between(1, most)
         return chosen & lines.l_quantity.between(least, least + 10)
@@ -333,13 +341,13 @@ def q19(t):
     return pd.DataFrame({"revenue": [compute(revenue(lines).sum())]})
 
 
-def q20(t):
+def q20(t: Tables) -> pd.DataFrame:
     p = t("part", "p_partkey", "p_name")
     p = p[p.p_name.str.startswith("forest")][["p_partkey"]]
-    l = t("lineitem", "l_partkey", "l_suppkey", "l_quantity", "l_shipdate")
-    l = l[(l.l_shipdate >= day("1994-01-01")) & (l.l_shipdate < day("1995-01-01"))]
-    l = l.merge(p, left_on="l_partkey", right_on="p_partkey")
-    halves = (0.5 * l.groupby(["l_partkey", "l_suppkey"]).l_quantity.sum()).rename("half").reset_index()
+    items = t("lineitem", "l_partkey", "l_suppkey", "l_quantity", "l_shipdate")
+    items = items[(items.l_shipdate >= day("1994-01-01")) & (items.l_shipdate < day("1995-01-01"))]
+    items = items.merge(p, left_on="l_partkey", right_on="p_partkey")
+    halves = (0.5 * items.groupby(["l_partkey", "l_suppkey"]).l_quantity.sum()).rename("half").reset_index()
     offers = t("partsupp", "ps_partkey", "ps_suppkey", "ps_availqty")
     offers = offers.merge(halves, left_on=["ps_partkey", "ps_suppkey"], right_on=["l_partkey", "l_suppkey"])
     offers = offers[offers.ps_availqty > offers.half][["ps_suppkey"]].drop_duplicates()
@@ -351,11 +359,12 @@ def q20(t):
     return compute(suppliers[["s_name", "s_address"]]).sort_values("s_name")
 
 
-def q21(t):
-    l = t("lineitem", "l_orderkey", "l_suppkey", "l_receiptdate", "l_commitdate")
-    late = l[l.l_receiptdate > l.l_commitdate][["l_orderkey", "l_suppkey"]]
-    # An order has several suppliers if the smallest id differs from the largest, and one late supplier if both are equal.
-    every = l.groupby("l_orderkey").l_suppkey.agg(["min", "max"]).reset_index()
+def q21(t: Tables) -> pd.DataFrame:
+    items = t("lineitem", "l_orderkey", "l_suppkey", "l_receiptdate", "l_commitdate")
+    late = items[items.l_receiptdate > items.l_commitdate][["l_orderkey", "l_suppkey"]]
+    # An order has several suppliers if the smallest id differs from the largest, and one late supplier if both are
+    # equal.
+    every = items.groupby("l_orderkey").l_suppkey.agg(["min", "max"]).reset_index()
     several = every[every["min"] != every["max"]][["l_orderkey"]]
     alone = late.groupby("l_orderkey").l_suppkey.agg(["min", "max"]).reset_index()
     alone = alone[alone["min"] == alone["max"]][["l_orderkey"]]
@@ -371,7 +380,7 @@ def q21(t):
     return answer.sort_values(["numwait", "s_name"], ascending=[False, True]).head(100)
 
 
-def q22(t):
+def q22(t: Tables) -> pd.DataFrame:
     c = t("customer", "c_custkey", "c_phone", "c_acctbal")
     c = c.assign(cntrycode=c.c_phone.str.slice(0, 2))
     c = c[c.cntrycode.isin(["13", "31", "23", "29", "30", "18", "17"])]
@@ -387,15 +396,15 @@ def q22(t):
 QUERIES = [q01, q02, q03, q04, q05, q06, q07, q08, q09, q10, q11, q12, q13, q14, q15, q16, q17, q18, q19, q20, q21, q22]
 
 
-def write(frame, path):
+def write(frame: Any, path: str) -> None:
     frame.to_parquet(path, index=False)
 
 
-def case(query):
+def case(query: Callable[[Tables], pd.DataFrame]) -> protocol.Case:
     return sql.case(lambda request: query(Tables(request)), write)
 
 
-def setup():
+def setup() -> None:
     global client
     client = Client(sys.argv[1])
     client.wait_for_workers(int(sys.argv[2]), timeout=30)

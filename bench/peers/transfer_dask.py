@@ -3,38 +3,42 @@
 Arguments: the scheduler's address, the number of workers.
 """
 
+from __future__ import annotations
+
 import os
 import sys
 import time
+from collections.abc import Callable
+from typing import Any
 
 import pyarrow
 from distributed import Client, wait
 
 import protocol
 
-client = None
-workers = []
+client: Client
+workers: list[str] = []
 
 
-def make_bytes(nbytes):
+def make_bytes(nbytes: int) -> bytes:
     return os.getpid().to_bytes(8, "little") + bytes(nbytes - 8)
 
 
-def take_bytes(value):
+def take_bytes(value: bytes) -> tuple[int, int, int]:
     return int.from_bytes(value[:8], "little"), os.getpid(), len(value)
 
 
-def make_arrow(nbytes):
+def make_arrow(nbytes: int) -> pyarrow.Table:
     rows = nbytes // 8
     column = pyarrow.py_buffer(bytearray(os.getpid().to_bytes(8, "little") + bytes(rows * 8 - 8)))
     return pyarrow.table({"value": pyarrow.Array.from_buffers(pyarrow.int64(), rows, [None, column])})
 
 
-def take_arrow(value):
+def take_arrow(value: pyarrow.Table) -> tuple[int, int, int]:
     return value.column(0)[0].as_py(), os.getpid(), value.num_rows * 8
 
 
-def moved(request, make, take):
+def moved(request: protocol.Request, make: Callable[..., Any], take: Callable[..., Any]) -> protocol.Answer:
     """The seconds from the consumer's submission to its result. The value is created before."""
     nbytes = request["n"]
     seconds, ok = [], True
@@ -52,7 +56,7 @@ def moved(request, make, take):
     return {"seconds": seconds, "ok": ok, "note": "not encrypted"}
 
 
-def setup():
+def setup() -> None:
     global client
     client = Client(sys.argv[1])
     client.wait_for_workers(int(sys.argv[2]), timeout=30)

@@ -3,9 +3,13 @@
 Arguments: the scheduler's address, the number of workers, and for Starling the file with the cluster's secret.
 """
 
+from __future__ import annotations
+
 import math
 import sys
 import time
+from collections.abc import Callable
+from typing import Any
 
 import dask.array as da
 import dask.dataframe as dd
@@ -15,31 +19,32 @@ import pandas as pd
 import protocol
 
 PARTITIONS = 20
-client = None
+client: Any
 
 
-def noop(x):
+# Annotations would go into the pickle of each small task, so those functions have their types in comments.
+def noop(x):  # type: (int) -> int
     return x
 
 
-def tasks(n):
+def tasks(n: int) -> bool:
     parts = client.map(noop, range(n), pure=False)
-    return client.submit(sum, parts, pure=False).result() == n * (n - 1) // 2
+    return bool(client.submit(sum, parts, pure=False).result() == n * (n - 1) // 2)
 
 
-def trip(number):
+def trip(number: int) -> Any:
     return client.submit(noop, number, pure=False).result()
 
 
-def make_block(nbytes):
+def make_block(nbytes: int) -> np.ndarray:
     return np.ones(nbytes // 8)
 
 
-def take_block(block):
+def take_block(block: np.ndarray) -> tuple[int, float]:
     return len(block), float(block[-1])
 
 
-def pass_block(n, maker, taker):
+def pass_block(n: int, maker: list[str] | None, taker: list[str] | None) -> tuple[bool, float]:
     """A block that one task makes and the next one takes. Only the second one counts."""
     made = client.submit(make_block, n, pure=False, workers=maker)
     made.exception()
@@ -48,17 +53,17 @@ def pass_block(n, maker, taker):
     return tuple(taken) == (n // 8, 1.0), time.perf_counter() - started
 
 
-def block(n):
+def block(n: int) -> tuple[bool, float]:
     return pass_block(n, None, None)
 
 
-def moved_block(n):
+def moved_block(n: int) -> tuple[bool, float]:
     """As `block`, from one worker to another. With one worker it stays there."""
     workers = sorted(client.scheduler_info()["workers"])
     return pass_block(n, workers[:1], workers[-1:])
 
 
-def start(_):
+def start(_: int) -> tuple[bool, float]:
     """A cluster of its own that computes one task. Its end does not count."""
     started = time.perf_counter()
     with type(client)(n_workers=1, threads_per_worker=1, set_as_default=False) as own:
@@ -67,73 +72,73 @@ def start(_):
     return right, took
 
 
-def blocks(n):
+def blocks(n: int) -> bool:
     """Many small blocks, each of which costs a task or more."""
     return float(da.ones(n, chunks=1).sum().compute()) == n
 
 
-def make_part(number, rows, keys):
+def make_part(number: int, rows: int, keys: int) -> pd.DataFrame:
     """A partition of `rows` rows in all. `x` has each number below `rows` once, spread over all partitions."""
     # A prime that does not divide the number of rows.
     x = np.arange(number * rows // PARTITIONS, (number + 1) * rows // PARTITIONS) * 1_000_003 % rows
     return pd.DataFrame({"id": x % keys, "x": x})
 
 
-def frame(rows, keys):
+def frame(rows: int, keys: int) -> dd.DataFrame:
     """A frame that the workers make, so that the client sends no data."""
     meta = pd.DataFrame({"id": [0], "x": [0]}).iloc[:0]
     return dd.from_map(make_part, range(PARTITIONS), rows=rows, keys=keys, meta=meta)
 
 
-def merge(rows):
+def merge(rows: int) -> bool:
     keys = rows // 10
     sums = frame(rows, keys).merge(frame(keys, keys), on="id")[["x_x", "x_y"]].sum().compute()
     return list(sums) == [rows * (rows - 1) // 2, rows * (keys - 1) // 2]
 
 
-def groupby(rows):
+def groupby(rows: int) -> bool:
     sums = frame(rows, rows // 100).groupby("id").x.sum().compute()
     return (len(sums), int(sums.sum())) == (rows // 100, rows * (rows - 1) // 2)
 
 
-def count_if_sorted(part):
+def count_if_sorted(part: pd.DataFrame) -> pd.Series:
     return pd.Series([len(part) if part.index.is_monotonic_increasing else 0])
 
 
-def set_index(rows):
+def set_index(rows: int) -> bool:
     counts = frame(rows, rows // 10).set_index("x").map_partitions(count_if_sorted, meta=(None, "int64"))
     return int(counts.sum().compute()) == rows
 
 
-def columns(elements):
+def columns(elements: int) -> da.Array:
     """A square of random numbers in blocks of columns. Blocks of equal numbers would take no memory."""
     side = math.isqrt(elements)
     return da.random.default_rng(1).random((side, side), chunks=(side, side // PARTITIONS))
 
 
-def mean(elements):
+def mean(elements: int) -> bool:
     return abs(float(columns(elements).mean().compute()) - 0.5) < 0.01
 
 
-def rechunk(elements):
+def rechunk(elements: int) -> bool:
     square = columns(elements)
     return abs(float(square.rechunk(square.chunks[::-1]).mean().compute()) - 0.5) < 0.01
 
 
-def setup():
+def setup() -> None:
     global client
     if len(sys.argv) > 3:
         from starling import Client
 
         client = Client(sys.argv[1], secret_file=sys.argv[3])
     else:
-        from distributed import Client
+        from distributed import Client  # type: ignore[no-redef]
 
         client = Client(sys.argv[1])
     client.wait_for_workers(int(sys.argv[2]), timeout=30)
 
 
-def timed(run):
+def timed(run: Callable[[int], bool | tuple[bool, float]]) -> protocol.Case:
     return lambda request: protocol.timed(request, run)
 
 
