@@ -591,4 +591,3 @@ def map_overlap(x):
 @method
 def from_npy(x):
     return np.load(io.BytesIO(x.tobytes()))
-

@@ -9,7 +9,16 @@ ZEROS = {"clip", "sort", "topk", "cummax", "cummin", "unique"}
 
 # Sums of products. Their errors are limited by the same sums of the absolute values.
 SUMS = {
-    "cumulative_sum", "nancumsum", "matmul", "dot", "tensordot", "einsum", "outer", "vecdot", "kron", "trace",
+    "cumulative_sum",
+    "nancumsum",
+    "matmul",
+    "dot",
+    "tensordot",
+    "einsum",
+    "outer",
+    "vecdot",
+    "kron",
+    "trace",
 }
 
 

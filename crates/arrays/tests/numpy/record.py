@@ -155,10 +155,25 @@ def operations():
 
     # The range in which each function is looked at, beside all numbers.
     ranges = {
-        "Sqrt": (0, 9), "Exp": (-700, 700), "Expm1": (-1e-3, 1e-3), "Log": (0, 9), "Log1p": (-1e-3, 1e-3),
-        "Log2": (0, 9), "Log10": (0, 9), "Sin": (-1e3, 1e3), "Cos": (-1e3, 1e3), "Tan": (-1e3, 1e3), "Asin": (-1, 1),
-        "Acos": (-1, 1), "Atan": (-9, 9), "Sinh": (-9, 9), "Cosh": (-9, 9), "Tanh": (-3, 3), "Asinh": (-9, 9),
-        "Acosh": (1, 9), "Atanh": (-1, 1),
+        "Sqrt": (0, 9),
+        "Exp": (-700, 700),
+        "Expm1": (-1e-3, 1e-3),
+        "Log": (0, 9),
+        "Log1p": (-1e-3, 1e-3),
+        "Log2": (0, 9),
+        "Log10": (0, 9),
+        "Sin": (-1e3, 1e3),
+        "Cos": (-1e3, 1e3),
+        "Tan": (-1e3, 1e3),
+        "Asin": (-1, 1),
+        "Acos": (-1, 1),
+        "Atan": (-9, 9),
+        "Sinh": (-9, 9),
+        "Cosh": (-9, 9),
+        "Tanh": (-3, 3),
+        "Asinh": (-9, 9),
+        "Acosh": (1, 9),
+        "Atanh": (-1, 1),
     }
     for op, (low, high) in ranges.items():
         for dtype in FLOATS:
@@ -207,9 +222,18 @@ def views():
         return wild(next(dtypes), *shape)
 
     slices = [
-        [part(1, 4)], [ROWS, part(0, None, 2)], [part(0, None, -1)], [part(1, 6, -2), part(2)], [{"index": 2}],
-        [{"index": -1}, part(-4, -1)], [ROWS, {"index": 0}], [NEW, ROWS, NEW, part(1, 3)], [part(3, 3)],
-        [part(6, None, 3), part(0, None, -3)], [{"index": 1}, {"index": -2}], [part(0, None, 9), part(4, None, -9)],
+        [part(1, 4)],
+        [ROWS, part(0, None, 2)],
+        [part(0, None, -1)],
+        [part(1, 6, -2), part(2)],
+        [{"index": 2}],
+        [{"index": -1}, part(-4, -1)],
+        [ROWS, {"index": 0}],
+        [NEW, ROWS, NEW, part(1, 3)],
+        [part(3, 3)],
+        [part(6, None, 3), part(0, None, -3)],
+        [{"index": 1}, {"index": -2}],
+        [part(0, None, 9), part(4, None, -9)],
     ]
     for parts in slices:
         yield call("slice", x(7, 6), parts=parts)
@@ -248,9 +272,15 @@ def views():
 def assignments():
     dtypes = itertools.cycle(ALL)
     slices = [
-        ([part(1, 4)], (3, 6)), ([ROWS, part(0, None, 2)], (3,)), ([part(1, 6, -2), part(2)], (3, 4)),
-        ([{"index": -1}, part(1, 3)], ()), ([ROWS, {"index": 0}], (7,)), ([part(3, 3)], (6,)), ([], (7, 6)),
-        ([{"index": 2}, {"index": 3}], ()), ([NEW, part(0, None, 3), part(0, None, -1)], (3, 6)),
+        ([part(1, 4)], (3, 6)),
+        ([ROWS, part(0, None, 2)], (3,)),
+        ([part(1, 6, -2), part(2)], (3, 4)),
+        ([{"index": -1}, part(1, 3)], ()),
+        ([ROWS, {"index": 0}], (7,)),
+        ([part(3, 3)], (6,)),
+        ([], (7, 6)),
+        ([{"index": 2}, {"index": 3}], ()),
+        ([NEW, part(0, None, 3), part(0, None, -1)], (3, 6)),
     ]
     for parts, shape in slices:
         dtype = next(dtypes)
@@ -275,8 +305,16 @@ def arrangements():
         return wild(next(dtypes), *shape)
 
     for shape, other in [
-        ((12,), (3, 4)), ((6, 4), (2, 3, 4)), ((6, 4), (-1,)), ((4, 6), (8, 3)), ((2, 3, 4), (6, 4)), ((1,), ()),
-        ((0, 3), (3, 0, 2)), ((), (1, 1)), ((5, 4), (4, -1)), ((3, 1, 4), (3, 4)),
+        ((12,), (3, 4)),
+        ((6, 4), (2, 3, 4)),
+        ((6, 4), (-1,)),
+        ((4, 6), (8, 3)),
+        ((2, 3, 4), (6, 4)),
+        ((1,), ()),
+        ((0, 3), (3, 0, 2)),
+        ((), (1, 1)),
+        ((5, 4), (4, -1)),
+        ((3, 1, 4), (3, 4)),
     ]:
         yield call("reshape", x(*shape), shape=other)
     yield call("ravel", call("t", x(5, 7)))
@@ -327,18 +365,39 @@ def creations():
     yield call("full", shape=[0, 2], value=2.5, dtype="Float32")
     yield call("full_like", wild("int32", 3, 2), value=7)
     for start, stop, step, dtype in [
-        (0, 10, 1, "Int64"), (10, 0, -3, "Int16"), (-100, 100, 50, "Int8"), (5, 5, 1, "UInt8"), (0, 5, 0.5, "Float64"),
-        (1, -1, -0.1, "Float64"), (0, 3, 0.25, "Float32"), (3, 0, 1, "Float32"), (0, 200, 7, "UInt64"),
+        (0, 10, 1, "Int64"),
+        (10, 0, -3, "Int16"),
+        (-100, 100, 50, "Int8"),
+        (5, 5, 1, "UInt8"),
+        (0, 5, 0.5, "Float64"),
+        (1, -1, -0.1, "Float64"),
+        (0, 3, 0.25, "Float32"),
+        (3, 0, 1, "Float32"),
+        (0, 200, 7, "UInt64"),
     ]:
         yield call("arange", start=start, stop=stop, step=step, dtype=dtype)
     for start, stop, len, dtype in [
-        (0, 1, 7, "Float64"), (-3, 5, 50, "Float32"), (2, 2, 3, "Float64"), (1, 5, 1, "Float64"), (1, 5, 0, "Float32"),
+        (0, 1, 7, "Float64"),
+        (-3, 5, 50, "Float32"),
+        (2, 2, 3, "Float64"),
+        (1, 5, 1, "Float64"),
+        (1, 5, 0, "Float32"),
     ]:
         yield call("linspace", start=start, stop=stop, len=len, dtype=dtype)
 
 
 FOLDS = [
-    "Sum", "Prod", "Min", "Max", "Any", "All", "CountNonzero", "ArgMin", "ArgMax", "Mean", {"Var": {"correction": 0}},
+    "Sum",
+    "Prod",
+    "Min",
+    "Max",
+    "Any",
+    "All",
+    "CountNonzero",
+    "ArgMin",
+    "ArgMax",
+    "Mean",
+    {"Var": {"correction": 0}},
     {"Std": {"correction": 1}},
 ]
 ORDERS = ["Min", "Max", "ArgMin", "ArgMax"]
@@ -450,15 +509,24 @@ def products():
     for dtype in ALL:
         yield call("matmul", plain(dtype, 4, 5), plain(dtype, 5, 3))
     for one, other in [
-        ((5,), (5,)), ((3, 5), (5,)), ((5,), (5, 2)), ((2, 3, 4), (4, 2)), ((2, 1, 3, 4), (5, 4, 3)), ((3, 0), (0, 2)),
+        ((5,), (5,)),
+        ((3, 5), (5,)),
+        ((5,), (5, 2)),
+        ((2, 3, 4), (4, 2)),
+        ((2, 1, 3, 4), (5, 4, 3)),
+        ((3, 0), (0, 2)),
     ]:
         yield call("matmul", within(-1, 1, "float64", *one), within(-1, 1, "float64", *other))
     yield call("matmul", call("t", within(-1, 1, "float32", 30, 20)), within(-1, 1, "float32", 30, 25))
     yield call("dot", plain("int32", 2, 3, 4), plain("int32", 5, 4, 2))
     yield call("tensordot", plain("float64", 3, 4, 5), plain("float64", 5, 3, 2), axes=[0, 2], others=[1, 0])
     for subscripts, *shapes in [
-        ("ij,jk->ik", (3, 4), (4, 2)), ("ii->i", (4, 4)), ("ij->", (3, 4)), ("ai,bi,ci->abc", (2, 5), (3, 5), (2, 5)),
-        ("...i,i", (2, 3, 4), (4,)), ("ij,ij->j", (3, 4), (3, 4)),
+        ("ij,jk->ik", (3, 4), (4, 2)),
+        ("ii->i", (4, 4)),
+        ("ij->", (3, 4)),
+        ("ai,bi,ci->abc", (2, 5), (3, 5), (2, 5)),
+        ("...i,i", (2, 3, 4), (4,)),
+        ("ij,ij->j", (3, 4), (3, 4)),
     ]:
         yield call("einsum", *(plain("int64", *shape) for shape in shapes), subscripts=subscripts)
     yield call("outer", plain("float32", 2, 3), plain("float32", 4))
@@ -501,8 +569,16 @@ SHARE_ERROR = 0.025
 def distributions():
     """The share of random numbers that are not above some limits."""
     for distribution, *parameters in [
-        ("uniform", -1.0, 3.0), ("normal", 3.0, 2.0), ("exponential", 2.5), ("gamma", 0.5, 2.0), ("gamma", 7.0, 1.0),
-        ("integers", -5, 12), ("poisson", 0.7), ("poisson", 80.0), ("binomial", 10, 0.3), ("binomial", 500, 0.6),
+        ("uniform", -1.0, 3.0),
+        ("normal", 3.0, 2.0),
+        ("exponential", 2.5),
+        ("gamma", 0.5, 2.0),
+        ("gamma", 7.0, 1.0),
+        ("integers", -5, 12),
+        ("poisson", 0.7),
+        ("poisson", 80.0),
+        ("binomial", 10, 0.3),
+        ("binomial", 500, 0.6),
         ("geometric", 0.2),
     ]:
         numbers = call("random", distribution=distribution, parameters=parameters, seed=7, len=20_000)
@@ -556,8 +632,22 @@ def main():
     warnings.simplefilter("ignore")
     elements, cases = Elements(), []
     topics = [
-        conversions, operations, far_complex, views, assignments, arrangements, creations, reductions, orders,
-        statistics, products, blocks, files, distributions, matrices, transforms,
+        conversions,
+        operations,
+        far_complex,
+        views,
+        assignments,
+        arrangements,
+        creations,
+        reductions,
+        orders,
+        statistics,
+        products,
+        blocks,
+        files,
+        distributions,
+        matrices,
+        transforms,
     ]
     for topic in topics:
         for expression in topic():
