@@ -55,6 +55,7 @@ pub enum BlockingError {
 ///
 /// ```no_run
 /// # use starling_runtime::task::Call;
+/// # use starling_actors as _;
 /// use starling_client::blocking::Cluster;
 ///
 /// # fn run(square: fn(i64) -> Call<i64>) -> Result<(), starling_client::blocking::BlockingError> {

@@ -122,6 +122,7 @@ impl CurrentNode {
     }
 
     /// The node's name, for people.
+    #[doc(hidden)]
     pub fn name(&self) -> &str {
         &self.0.name
     }

@@ -62,12 +62,14 @@ impl NodeLog {
     }
 
     /// The last lines of this process, oldest first.
+    #[doc(hidden)]
     pub fn last_lines(lines_max: u32) -> Vec<LogLine> {
         let kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
         kept.iter().skip(kept.len().saturating_sub(lines_max as usize)).cloned().collect()
     }
 
     /// Asks nodes for their last lines. Those that do not answer in time are left out.
+    #[doc(hidden)]
     pub fn ask_all<'a>(mesh: &'a Mesh, nodes: &[NodeId], lines_max: u32) -> BoxFuture<'a, Vec<NodeLog>> {
         let asking = |node: &NodeId| in_time(ask(mesh, *node, lines_max)).boxed();
         let questions: Vec<BoxFuture<'a, Option<NodeLog>>> = nodes.iter().map(asking).collect();

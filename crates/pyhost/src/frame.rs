@@ -1,4 +1,4 @@
-//! Frames, the messages between this process and a Python process. `python/starling/_wire.py` is the other side.
+//! Frames, the messages between this process and a Python process. `python/starling/_protocol/wire.py` is the other side.
 
 use std::os::fd::OwnedFd;
 

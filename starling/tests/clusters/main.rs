@@ -4,11 +4,15 @@
 
 #[cfg(all(feature = "array", feature = "frame"))]
 mod array_frames;
+#[cfg(feature = "array")]
+mod arrays;
 mod blocking;
 mod common;
 mod delayed;
 mod detached;
 mod performance;
 mod profile;
+#[cfg(all(feature = "array-linalg", feature = "array-zarr", feature = "formats", feature = "frame"))]
+mod released_tasks;
 mod remote;
 mod spawning;

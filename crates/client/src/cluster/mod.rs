@@ -154,6 +154,7 @@ impl Cluster {
     }
 
     /// Connects by a mesh that the client owns. The mesh and the nodes of an embedded cluster end with the client.
+    #[doc(hidden)]
     pub async fn connect_to(
         addrs: &[Multiaddr],
         secret: Option<ClusterSecret>,
@@ -472,6 +473,7 @@ impl Cluster {
     }
 
     /// The nodes of an embedded cluster, which the client only keeps.
+    #[doc(hidden)]
     pub fn embedded(&self) -> Option<&dyn EmbeddedNodes> {
         self.client.embedded()
     }

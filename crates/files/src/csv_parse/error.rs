@@ -139,6 +139,7 @@ pub enum CsvError {
 
 impl CsvError {
     /// Converts the error of a record. `line_at` returns the line of a place in the file.
+    #[doc(hidden)]
     pub fn malformed(path: &str, malformed: Malformed, line_at: impl FnOnce(u64) -> u64) -> CsvError {
         let path = path.to_owned();
         if let RecordFault::Io(source) = malformed.fault {

@@ -41,6 +41,7 @@ impl Compression {
     }
 
     /// The name of the compression, for errors.
+    #[doc(hidden)]
     pub fn name(self) -> &'static str {
         match self {
             Compression::ByName | Compression::None => "plain",
@@ -52,6 +53,7 @@ impl Compression {
     }
 
     /// The end of names of such files.
+    #[doc(hidden)]
     pub fn extension(self) -> &'static str {
         match self {
             Compression::ByName | Compression::None => "",
@@ -63,6 +65,7 @@ impl Compression {
     }
 
     /// The name without an end that shows a compression.
+    #[doc(hidden)]
     pub fn without_extension(name: &str) -> &str {
         let end = |compression: Compression| Some(compression.extension()).filter(|end| !end.is_empty());
         let all = [Compression::Gzip, Compression::Zstd, Compression::Bzip2, Compression::Xz];
@@ -70,6 +73,7 @@ impl Compression {
     }
 
     /// A compressor with an empty output.
+    #[doc(hidden)]
     pub fn pack(self) -> Result<Packer, ReadError> {
         let bytes = Vec::new();
         Ok(match self {

@@ -14,6 +14,7 @@ use crate::csv_parse::CsvError;
 impl Compression {
     /// Unpacks `input`. If `input` returns [`io::ErrorKind::WouldBlock`], so does the result, and reading can go on
     /// later.
+    #[doc(hidden)]
     pub fn unpack<'a>(self, input: impl BufRead + Send + 'a) -> Result<Box<dyn Read + Send + 'a>, ReadError> {
         Ok(match self {
             Compression::ByName | Compression::None => Box::new(input),
@@ -33,6 +34,7 @@ impl Compression {
 
     /// Converts an error of reading the file at `path`, which has this compression. Errors of stores keep their own
     /// text.
+    #[doc(hidden)]
     pub fn io_error(self, path: &str, source: io::Error) -> ReadError {
         let path = path.to_owned();
         let source = match source.downcast::<ReadError>() {

@@ -1,8 +1,5 @@
 //! The example `array` from the outside: it must find the trends that it has put into its record.
 
-#![cfg(feature = "array")]
-#![allow(clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
-
 use std::fs::{self, File};
 use std::io::BufReader;
 use std::path::Path;

@@ -1,7 +1,5 @@
 //! The command of the main job from the outside: its output, and errors for wrong input.
 
-#![allow(clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
-
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 

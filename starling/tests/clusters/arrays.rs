@@ -1,14 +1,11 @@
 //! Arrays as a program gets them: by the prelude, with the output that their page shows.
 
-#![cfg(feature = "array")]
-#![allow(missing_docs, clippy::unwrap_used)]
-
 use starling::array::random;
 use starling::prelude::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn programs_print_what_their_page_shows() {
-    let page = include_str!("../../docs/arrays.md");
+    let page = include_str!("../../../docs/arrays.md");
     let cluster = Cluster::local(2).await.unwrap();
 
     let numbers = Array::arange(&cluster, 1, 10_001_i64, 1, Blocks::Auto);
