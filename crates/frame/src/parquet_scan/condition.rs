@@ -12,7 +12,7 @@ use datafusion::error::Result;
 use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
 use datafusion::physical_expr::{PhysicalExpr, conjunction};
 
-use super::file::{SievedFile, SomeColumns};
+use super::file::{FilteredFile, SomeColumns};
 use crate::keys::KeySet;
 
 /// A hint that keeps more than this share of a window's rows rests for [`RESTING_WINDOWS`] windows.
@@ -87,7 +87,12 @@ impl Condition {
     }
 
     /// Drops the rows that do not meet the condition. `rows` is `None` as long as all `window` rows are left.
-    pub(super) fn sieve(&mut self, file: &mut SievedFile, window: usize, rows: &mut Option<UInt32Array>) -> Result<()> {
+    pub(super) fn apply(
+        &mut self,
+        file: &mut FilteredFile,
+        window: usize,
+        rows: &mut Option<UInt32Array>,
+    ) -> Result<()> {
         if self.resting > 0 {
             self.resting -= 1;
             return Ok(());
@@ -121,7 +126,7 @@ impl Condition {
     /// The rows that meet the condition, by its answers for the dictionary; `None` if it is cheaper to ask each row.
     fn by_dictionary(
         &mut self,
-        file: &mut SievedFile,
+        file: &mut FilteredFile,
         window: usize,
         rows: Option<&UInt32Array>,
     ) -> Result<Option<Vec<u32>>> {

@@ -31,7 +31,7 @@ use super::unknown;
 const HEADER_BYTES: usize = 512;
 
 /// A file whose rows are read in windows.
-pub(super) struct SievedFile {
+pub(super) struct FilteredFile {
     bytes: Arc<FileBytes>,
     metadata: Arc<ParquetMetaData>,
     /// All columns of the file.
@@ -57,7 +57,7 @@ struct FileColumn {
     cells: Option<Cells>,
 }
 
-impl SievedFile {
+impl FilteredFile {
     /// # Errors
     /// The file lacks a column of `used`, or has it with another type, or in a way that only DataFusion reads.
     pub(super) fn new(
@@ -66,7 +66,7 @@ impl SievedFile {
         metadata: Arc<ParquetMetaData>,
         used: SchemaRef,
         metrics: ParquetFileMetrics,
-    ) -> Result<SievedFile> {
+    ) -> Result<FilteredFile> {
         let leaves = metadata.file_metadata().schema_descr();
         let schema = parquet_to_arrow_schema(leaves, metadata.file_metadata().key_value_metadata())?;
         let schema = apply_file_schema_type_coercions(&used, &schema).unwrap_or(schema);
@@ -86,7 +86,7 @@ impl SievedFile {
         let bytes =
             FileBytes { file: Arc::new(file), len: listed.object_meta.size, read: metrics.bytes_scanned.clone() };
         let (bytes, groups) = (Arc::new(bytes), groups.build());
-        Ok(SievedFile { bytes, metadata, schema, used, columns, groups, group: 0, window: 0..0, metrics })
+        Ok(FilteredFile { bytes, metadata, schema, used, columns, groups, group: 0, window: 0..0, metrics })
     }
 
     /// True if the file has a Bloom filter of one of these columns.

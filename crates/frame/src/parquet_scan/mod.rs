@@ -1,16 +1,16 @@
 //! Reads Parquet files of a worker's disk together with the filters above their scan.
 //!
-//! DataFusion decodes all rows of all columns, and then drops most of them. The sieve asks one condition after the
+//! DataFusion decodes all rows of all columns, and then drops most of them. The filtered scan asks one condition after the
 //! other, each about the rows that are left, and decodes the other columns for those that remain. A condition on a
 //! column with a dictionary is asked once for each value of the dictionary.
 //!
 //! ```text
-//!  KeyFilterExec*  ->  FilterExec?  ->  DataSourceExec        the operators that one SieveExec stands for
+//!  KeyFilterExec*  ->  FilterExec?  ->  DataSourceExec        the operators that one FilteredScanExec stands for
 //!
 //!  scan -> file -> condition -> column -> runs, plain         who calls whom
 //! ```
 //!
-//! The sieve knows flat columns in the usual encodings, and reports no errors of its own. At anything else, a damaged
+//! The filtered scan knows flat columns in the usual encodings, and reports no errors of its own. At anything else, a damaged
 //! page and an expression that fails included, DataFusion's operators read the rest of that file.
 
 mod column;
@@ -43,17 +43,17 @@ use futures::{TryStreamExt, stream};
 use super::keys::KeyFilterExec;
 use super::movable::is_movable;
 use super::plan_methods::unchanging;
-use scan::SieveScan;
+use scan::ScanRun;
 
 /// The metric of a scan that counts the files of which DataFusion has read the rest.
 const HANDED_OVER: &str = "files_handed_over";
 
-/// The plan of a task in which sieves do the work of the scans that they can stand for.
-pub(super) fn with_sieves(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+/// The plan of a task in which filtered scans do the work of the scans that they can stand for.
+pub(super) fn with_filtered_scans(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let replaced = plan.transform_down(|node| {
-        Ok(match Sieve::of(&node)? {
-            Some(sieve) => {
-                let exec = SieveExec { sieve: Arc::new(sieve), top: node };
+        Ok(match FilteredScan::of(&node)? {
+            Some(spec) => {
+                let exec = FilteredScanExec { spec: Arc::new(spec), top: node };
                 Transformed::new(Arc::new(exec) as _, true, TreeNodeRecursion::Jump)
             }
             None => Transformed::no(node),
@@ -64,12 +64,12 @@ pub(super) fn with_sieves(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Execut
 
 /// The reason why DataFusion reads the rest of a file.
 fn unknown(what: impl fmt::Display) -> DataFusionError {
-    DataFusionError::NotImplemented(format!("the sieve does not read {what}"))
+    DataFusionError::NotImplemented(format!("the filtered scan does not read {what}"))
 }
 
 /// What a scan and the filters above it compute. All expressions are over the table's columns.
 #[derive(Debug)]
-struct Sieve {
+struct FilteredScan {
     config: FileScanConfig,
     source: ParquetSource,
     filter: Option<Arc<dyn ExecutionPlan>>,
@@ -83,9 +83,9 @@ struct Sieve {
     metrics: ExecutionPlanMetricsSet,
 }
 
-impl Sieve {
+impl FilteredScan {
     /// `None` if the plan is not a scan with filters, or one that is left to DataFusion.
-    fn of(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Sieve>> {
+    fn of(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<FilteredScan>> {
         let (mut below, mut key_filters) = (plan, Vec::new());
         while let Some(filter) = below.downcast_ref::<KeyFilterExec>() {
             key_filters.push(filter);
@@ -130,25 +130,25 @@ impl Sieve {
         }
         let (config, source, filter) = (config.clone(), source.clone(), filter.map(|_| Arc::clone(below)));
         let metrics = ExecutionPlanMetricsSet::new();
-        Ok(Some(Sieve { config, source, filter, outputs, terms, dynamic, keyed, metrics }))
+        Ok(Some(FilteredScan { config, source, filter, outputs, terms, dynamic, keyed, metrics }))
     }
 }
 
-/// Runs a sieve. It has the name and the children of the topmost operator that it stands for, so that the metrics of a
+/// Runs a filtered scan. It has the name and the children of the topmost operator that it stands for, so that the metrics of a
 /// task keep their places.
 #[derive(Debug)]
-struct SieveExec {
-    sieve: Arc<Sieve>,
+struct FilteredScanExec {
+    spec: Arc<FilteredScan>,
     top: Arc<dyn ExecutionPlan>,
 }
 
-impl DisplayAs for SieveExec {
+impl DisplayAs for FilteredScanExec {
     fn fmt_as(&self, format: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.top.fmt_as(format, f)
     }
 }
 
-impl ExecutionPlan for SieveExec {
+impl ExecutionPlan for FilteredScanExec {
     fn name(&self) -> &str {
         self.top.name()
     }
@@ -164,7 +164,7 @@ impl ExecutionPlan for SieveExec {
     unchanging!();
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let begun = SieveScan::begin(Arc::clone(&self.sieve), self.schema(), partition, context);
+        let begun = ScanRun::begin(Arc::clone(&self.spec), self.schema(), partition, context);
         let batches = stream::once(begun).map_ok(|scan| {
             stream::try_unfold(scan, |mut scan| async { Ok(scan.next().await?.map(|batch| (batch, scan))) })
         });
@@ -172,6 +172,6 @@ impl ExecutionPlan for SieveExec {
     }
 
     fn metrics(&self) -> Option<MetricsSet> {
-        if self.top.is::<DataSourceExec>() { self.top.metrics() } else { Some(self.sieve.metrics.clone_inner()) }
+        if self.top.is::<DataSourceExec>() { self.top.metrics() } else { Some(self.spec.metrics.clone_inner()) }
     }
 }

@@ -1,4 +1,4 @@
-//! One run of a sieve over the files of a partition.
+//! One run of a filtered scan over the files of a partition.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ use futures::TryStreamExt;
 use object_store::{GetResultPayload, ObjectStoreExt};
 
 use super::condition::{Condition, columns_of};
-use super::file::{SievedFile, SomeColumns};
-use super::{HANDED_OVER, Sieve, unknown};
+use super::file::{FilteredFile, SomeColumns};
+use super::{FilteredScan, HANDED_OVER, unknown};
 use crate::keys::KeySet;
 
 /// The state of a run.
-pub(super) struct SieveScan {
-    sieve: Arc<Sieve>,
+pub(super) struct ScanRun {
+    spec: Arc<FilteredScan>,
     context: Arc<TaskContext>,
     partition: usize,
     files: VecDeque<PartitionedFile>,
@@ -50,47 +50,47 @@ pub(super) struct SieveScan {
     batches: BatchCoalescer,
     /// The metrics of the scan, and of the topmost filter.
     scanned: BaselineMetrics,
-    sieved: BaselineMetrics,
+    filtered: BaselineMetrics,
 }
 
 /// The file that is being read.
 enum Reading {
-    /// By the sieve. Its row groups were pruned at this generation of the dynamic filters.
-    Own { listed: Box<PartitionedFile>, file: Box<SievedFile>, pruned_at: Option<u64> },
+    /// By the filtered scan. Its row groups were pruned at this generation of the dynamic filters.
+    Own { listed: Box<PartitionedFile>, file: Box<FilteredFile>, pruned_at: Option<u64> },
     /// By DataFusion's operators.
     Theirs(SendableRecordBatchStream),
 }
 
-impl SieveScan {
+impl ScanRun {
     pub(super) async fn begin(
-        sieve: Arc<Sieve>,
+        spec: Arc<FilteredScan>,
         schema: SchemaRef,
         partition: usize,
         context: Arc<TaskContext>,
-    ) -> Result<SieveScan> {
-        let predicate = sieve.source.filter();
-        let named = sieve.outputs.iter().chain(&sieve.terms).chain(&predicate);
-        let used = columns_of(named, sieve.config.file_schema())?.schema;
-        let mut files: VecDeque<_> = sieve.config.file_groups[partition].iter().cloned().collect();
-        let (mut conditions, mut ranges) = (Condition::all(&sieve.terms, &used)?, Vec::new());
-        for (column, keys) in &sieve.keyed {
+    ) -> Result<ScanRun> {
+        let predicate = spec.source.filter();
+        let named = spec.outputs.iter().chain(&spec.terms).chain(&predicate);
+        let used = columns_of(named, spec.config.file_schema())?.schema;
+        let mut files: VecDeque<_> = spec.config.file_groups[partition].iter().cloned().collect();
+        let (mut conditions, mut ranges) = (Condition::all(&spec.terms, &used)?, Vec::new());
+        for (column, keys) in &spec.keyed {
             let keys = Arc::new(KeySet::read(keys, &context).await?);
             if keys.is_empty() {
                 files.clear();
             }
-            ranges.extend(keys.range_of(column, &column.data_type(sieve.config.file_schema())?));
+            ranges.extend(keys.range_of(column, &column.data_type(spec.config.file_schema())?));
             conditions.push(Condition::is_in(column, keys, &used)?);
         }
-        let output_columns = columns_of(&sieve.outputs, &used)?;
-        let outputs = sieve.outputs.iter().map(|expr| reassign_expr_columns(Arc::clone(expr), &output_columns.schema));
+        let output_columns = columns_of(&spec.outputs, &used)?;
+        let outputs = spec.outputs.iter().map(|expr| reassign_expr_columns(Arc::clone(expr), &output_columns.schema));
         let rows = context.session_config().batch_size();
-        Ok(SieveScan {
+        Ok(ScanRun {
             outputs: outputs.collect::<Result<_>>()?,
             output_columns,
             batches: BatchCoalescer::new(schema, rows).with_biggest_coalesce_batch_size(Some(rows / 2)),
-            scanned: BaselineMetrics::new(sieve.source.metrics(), partition),
-            sieved: BaselineMetrics::new(&sieve.metrics, partition),
-            sieve,
+            scanned: BaselineMetrics::new(spec.source.metrics(), partition),
+            filtered: BaselineMetrics::new(&spec.metrics, partition),
+            spec,
             context,
             partition,
             files,
@@ -123,11 +123,11 @@ impl SieveScan {
                 },
             };
         }
-        Ok(self.batches.next_completed_batch().inspect(|batch| self.sieved.record_output(batch.num_rows())))
+        Ok(self.batches.next_completed_batch().inspect(|batch| self.filtered.record_output(batch.num_rows())))
     }
 
-    async fn open(&mut self, listed: &PartitionedFile) -> Result<SievedFile> {
-        let Sieve { config, source, .. } = &*self.sieve;
+    async fn open(&mut self, listed: &PartitionedFile) -> Result<FilteredFile> {
+        let FilteredScan { config, source, .. } = &*self.spec;
         let readers = source.parquet_file_reader_factory().ok_or_else(|| unknown("a scan without readers"))?;
         let hint = source.table_parquet_options().global.metadata_size_hint;
         let mut reader = readers.create_reader(self.partition, listed.clone(), hint, source.metrics())?;
@@ -138,7 +138,7 @@ impl SieveScan {
             return Err(unknown("a file of another node"));
         };
         let metrics = ParquetFileMetrics::new(self.partition, location.as_ref(), source.metrics());
-        let file = SievedFile::new(file, listed, metadata, Arc::clone(&self.used), metrics)?;
+        let file = FilteredFile::new(file, listed, metadata, Arc::clone(&self.used), metrics)?;
         // DataFusion asks them for the values that a column is compared with, and may then read nothing at all.
         if self.pruning().is_some_and(|pruning| file.has_bloom_filter(&pruning.literal_columns())) {
             return Err(unknown("Bloom filters"));
@@ -162,7 +162,7 @@ impl SieveScan {
                 let Some(window) = file.next_window(self.context.session_config().batch_size()) else {
                     return Ok(None);
                 };
-                match self.sieve_window(&mut file, window) {
+                match self.filter_window(&mut file, window) {
                     Ok(batch) => (batch, Reading::Own { listed, file, pruned_at }),
                     Err(reason) => (None, self.hand_over(listed.with_extension(file.into_rest()), &reason)?),
                 }
@@ -174,7 +174,7 @@ impl SieveScan {
         Ok(Some(rest))
     }
 
-    fn begin_group(&mut self, file: &mut SievedFile, pruned_at: &mut Option<u64>) {
+    fn begin_group(&mut self, file: &mut FilteredFile, pruned_at: &mut Option<u64>) {
         self.conditions.iter_mut().chain(&mut self.dynamic).for_each(Condition::begin_group);
         let generation = self.generation_now();
         if pruned_at.replace(generation) != Some(generation)
@@ -185,12 +185,12 @@ impl SieveScan {
     }
 
     /// The rows of the window that meet all conditions; `None` if there are none.
-    fn sieve_window(&mut self, file: &mut SievedFile, window: usize) -> Result<Option<RecordBatch>> {
+    fn filter_window(&mut self, file: &mut FilteredFile, window: usize) -> Result<Option<RecordBatch>> {
         self.follow_dynamic_filters()?;
         self.conditions.sort_by(|one, other| one.cost().total_cmp(&other.cost()));
         let mut rows = None;
         for condition in self.conditions.iter_mut().chain(&mut self.dynamic) {
-            condition.sieve(file, window, &mut rows)?;
+            condition.apply(file, window, &mut rows)?;
             if rows.as_ref().is_some_and(|rows| rows.is_empty()) {
                 self.scanned.record_output(window);
                 return Ok(None);
@@ -208,7 +208,7 @@ impl SieveScan {
 
     /// A number that changes when a dynamic filter does.
     fn generation_now(&self) -> u64 {
-        self.sieve.dynamic.iter().map(snapshot_generation).fold(0, u64::wrapping_add)
+        self.spec.dynamic.iter().map(snapshot_generation).fold(0, u64::wrapping_add)
     }
 
     fn follow_dynamic_filters(&mut self) -> Result<()> {
@@ -217,9 +217,9 @@ impl SieveScan {
             return Ok(());
         }
         // A set of keys tells the same as the filter of its join, and faster.
-        let keyed: Vec<_> = self.sieve.keyed.iter().flat_map(|(column, _)| collect_columns(column)).collect();
+        let keyed: Vec<_> = self.spec.keyed.iter().flat_map(|(column, _)| collect_columns(column)).collect();
         self.dynamic.clear();
-        for filter in &self.sieve.dynamic {
+        for filter in &self.spec.dynamic {
             let now = snapshot_physical_expr(Arc::clone(filter))?;
             if collect_columns(&now).iter().any(|column| !keyed.contains(column)) {
                 self.dynamic.push(Condition::of(now, &self.used, true)?);
@@ -231,7 +231,7 @@ impl SieveScan {
     fn pruning(&mut self) -> Option<Arc<PruningPredicate>> {
         let generation = self.generation_now();
         if self.pruning.as_ref().is_none_or(|(made_at, _)| *made_at != generation) {
-            let Sieve { config, source, .. } = &*self.sieve;
+            let FilteredScan { config, source, .. } = &*self.spec;
             let terms = conjunction_opt(source.filter().into_iter().chain(self.ranges.iter().cloned()));
             let terms = terms.filter(|_| source.table_parquet_options().global.pruning);
             let pruning = terms.and_then(|terms| build_pruning_predicate(terms, config.file_schema(), &Count::new()));
@@ -243,11 +243,11 @@ impl SieveScan {
     /// Has DataFusion's scan and filter read a file, or the rest of it.
     fn hand_over(&self, listed: PartitionedFile, reason: &DataFusionError) -> Result<Reading> {
         tracing::debug!(file = %listed.object_meta.location, %reason, "DataFusion reads the rest of a file");
-        MetricBuilder::new(self.sieve.source.metrics()).counter(HANDED_OVER, self.partition).add(1);
-        let scan = FileScanConfigBuilder::from(self.sieve.config.clone());
+        MetricBuilder::new(self.spec.source.metrics()).counter(HANDED_OVER, self.partition).add(1);
+        let scan = FileScanConfigBuilder::from(self.spec.config.clone());
         let scan = scan.with_file_groups(vec![FileGroup::new(vec![listed])]).with_output_partitioning(None);
         let mut plan: Arc<dyn ExecutionPlan> = DataSourceExec::from_data_source(scan.build());
-        if let Some(filter) = &self.sieve.filter {
+        if let Some(filter) = &self.spec.filter {
             plan = replace_children_if_necessary(Arc::clone(filter), vec![plan])?;
         }
         Ok(Reading::Theirs(plan.execute(0, Arc::clone(&self.context))?))

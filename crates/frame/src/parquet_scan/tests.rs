@@ -1,4 +1,4 @@
-//! Compares the sieve with DataFusion's operators, on files of many kinds.
+//! Compares the filtered scan with DataFusion's operators, on files of many kinds.
 
 use std::fs::File;
 
@@ -36,7 +36,7 @@ const TERMS: [&str; 14] = [
     "nothing IS NULL",
 ];
 
-/// Columns of every type that the sieve reads. This share of the cells is NULL.
+/// Columns of every type that the filtered scan reads. This share of the cells is NULL.
 fn rows(random: &mut ChaCha8Rng, nulls: f64) -> RecordBatch {
     let numbers: Vec<i64> =
         (0..ROWS).map(|row| if row / 200 % 3 == 0 { 5 } else { random.random_range(-99..99) }).collect();
@@ -99,15 +99,15 @@ impl Table {
         Ok(concat_batches(&plan.schema(), &collect(Arc::clone(plan), self.context.task_ctx()).await?)?)
     }
 
-    /// Asserts that a sieve gives DataFusion's answer, and returns the metrics of its scan.
+    /// Asserts that a filtered scan gives DataFusion's answer, and returns the metrics of its scan.
     async fn compare(&self, query: &str) -> MetricsSet {
-        let sieved = with_sieves(self.plan(query).await).unwrap();
-        assert_eq!(self.rows(&sieved).await.unwrap(), self.rows(&self.plan(query).await).await.unwrap(), "{query}");
-        let mut plan = &sieved;
-        while !plan.is::<SieveExec>() {
-            plan = plan.children().pop().unwrap_or_else(|| panic!("no sieve reads {query}"));
+        let filtered = with_filtered_scans(self.plan(query).await).unwrap();
+        assert_eq!(self.rows(&filtered).await.unwrap(), self.rows(&self.plan(query).await).await.unwrap(), "{query}");
+        let mut plan = &filtered;
+        while !plan.is::<FilteredScanExec>() {
+            plan = plan.children().pop().unwrap_or_else(|| panic!("no filtered scan reads {query}"));
         }
-        plan.downcast_ref::<SieveExec>().unwrap().sieve.source.metrics().clone_inner()
+        plan.downcast_ref::<FilteredScanExec>().unwrap().spec.source.metrics().clone_inner()
     }
 }
 
@@ -166,8 +166,8 @@ async fn datafusion_reads_a_file_that_lacks_a_column() {
 #[tokio::test]
 async fn a_term_that_fails_has_the_error_of_datafusion() {
     let table = Table::of(&[usual_rows()], small_pages()).await;
-    let sieved = with_sieves(table.plan("SELECT id FROM t WHERE 5 / (id - 2000) > 1").await).unwrap();
-    assert!(table.rows(&sieved).await.unwrap_err().to_string().contains("Divide by zero"));
+    let filtered = with_filtered_scans(table.plan("SELECT id FROM t WHERE 5 / (id - 2000) > 1").await).unwrap();
+    assert!(table.rows(&filtered).await.unwrap_err().to_string().contains("Divide by zero"));
 }
 
 #[tokio::test]
@@ -202,9 +202,9 @@ async fn damaged_pages_give_what_datafusion_makes_of_them() {
         let (mut bytes, at) = (whole.clone(), random.random_range(4..4_000));
         bytes[at] = random.random();
         std::fs::write(&path, bytes).unwrap();
-        let sieved = table.rows(&with_sieves(table.plan("SELECT * FROM t").await).unwrap()).await;
+        let filtered = table.rows(&with_filtered_scans(table.plan("SELECT * FROM t").await).unwrap()).await;
         if let Ok(theirs) = table.rows(&table.plan("SELECT * FROM t").await).await {
-            assert_eq!(sieved.unwrap(), theirs, "byte {at}");
+            assert_eq!(filtered.unwrap(), theirs, "byte {at}");
         }
     }
 }

@@ -27,7 +27,7 @@ pub(super) struct WithBarriers(pub(super) Arc<dyn PhysicalOptimizerRule + Send +
 impl PhysicalOptimizerRule for WithBarriers {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         let barred = plan.transform_up(|input| {
-            Ok(match has_namesakes(&input) {
+            Ok(match has_duplicate_names(&input) {
                 true => Transformed::yes(Arc::new(BarrierExec { input }) as _),
                 false => Transformed::no(input),
             })
@@ -50,7 +50,7 @@ impl PhysicalOptimizerRule for WithBarriers {
     }
 }
 
-fn has_namesakes(plan: &Arc<dyn ExecutionPlan>) -> bool {
+fn has_duplicate_names(plan: &Arc<dyn ExecutionPlan>) -> bool {
     let repeats_a_name = |plan: &Arc<dyn ExecutionPlan>| {
         let (schema, mut names) = (plan.schema(), HashSet::new());
         !schema.fields().iter().all(|field| names.insert(field.name()))
@@ -69,8 +69,8 @@ fn has_false_key(join: &HashJoinExec) -> bool {
         _ => return false,
     };
     join.on().iter().map(|(left, right)| [index_of(left), index_of(right)]).any(|key| {
-        let namesake = key[own].and_then(|column| sides[other].index_of(sides[own].field(column).name()).ok());
-        namesake.is_some() && namesake != key[other]
+        let same_name = key[own].and_then(|column| sides[other].index_of(sides[own].field(column).name()).ok());
+        same_name.is_some() && same_name != key[other]
     })
 }
 
