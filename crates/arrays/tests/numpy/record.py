@@ -29,7 +29,7 @@ FLOATS = ["float32", "float64"]
 COMPLEX = ["complex64", "complex128"]
 REAL = INTEGERS + FLOATS
 NUMBERS = REAL + COMPLEX
-ALL = ["bool"] + NUMBERS
+ALL = ["bool", *NUMBERS]
 
 random = np.random.default_rng(SEED)
 
@@ -74,9 +74,9 @@ def wild(dtype, *shape):
     else:
         digits = 30 if dtype == np.float32 else 250
         x = (random.normal(size=shape) * 10.0 ** random.uniform(-digits, digits, shape)).astype(dtype)
-        ends = SPECIAL + [np.finfo(dtype).max, np.finfo(dtype).smallest_subnormal]
+        ends = [*SPECIAL, np.finfo(dtype).max, np.finfo(dtype).smallest_subnormal]
     flat = x.reshape(-1)
-    for place, value in zip(random.permutation(flat.size)[: flat.size // 2], random.permutation(ends)):
+    for place, value in zip(random.permutation(flat.size)[: flat.size // 2], random.permutation(ends), strict=False):
         flat[place] = value
     return flat.reshape(shape)
 
@@ -122,7 +122,7 @@ def operations():
         for dtype in dtypes:
             yield elementwise(op, numbers(dtype, *next(pairs)[0]))
 
-    bits = ["bool"] + INTEGERS
+    bits = ["bool", *INTEGERS]
     for op, left in [("Add", wild), ("Mul", tame), ("Eq", plain), ("Ne", plain)]:
         yield from both(op, ALL, left, plain if left is tame else left)
     yield from both("Sub", NUMBERS)
@@ -130,7 +130,7 @@ def operations():
     for op in ["FloorDiv", "Rem"]:
         yield from both(op, REAL, wild, plain)
         yield from both(op, FLOATS)
-    for op, dtype in thinned(itertools.product(["Min", "Max", "Lt", "Le", "Gt", "Ge"], ["bool"] + REAL)):
+    for op, dtype in thinned(itertools.product(["Min", "Max", "Lt", "Le", "Gt", "Ge"], ["bool", *REAL])):
         yield from both(op, [dtype])
     for op, dtype in thinned(itertools.product(["And", "Or", "Xor", "Not"], bits)):
         yield from both(op, [dtype]) if op != "Not" else each(op, [dtype])
@@ -143,14 +143,14 @@ def operations():
         yield from both(op, FLOATS)
     yield from both("LogAddExp", FLOATS, plain, plain)
 
-    for op, dtype in thinned(itertools.product(["Neg", "Abs", "Sign", "Square"], REAL + ["complex64"])):
+    for op, dtype in thinned(itertools.product(["Neg", "Abs", "Sign", "Square"], [*REAL, "complex64"])):
         yield from each(op, [dtype], tame)
     for op in ["Floor", "Ceil", "Trunc", "Round"]:
         yield from each(op, ["int8", "uint64"])
         yield from each(op, FLOATS)
         yield from each(op, FLOATS, plain)
     for op in ["Conj", "Real", "Imag", "IsNan", "IsFinite", "IsInf"]:
-        yield from each(op, ["int16"] + FLOATS + COMPLEX)
+        yield from each(op, ["int16", *FLOATS, *COMPLEX])
     yield from each("SignBit", FLOATS)
 
     # The range in which each function is looked at, beside all numbers.
@@ -611,7 +611,7 @@ def matrices():
 
 def transforms():
     for (shape, axis), (real, complex_) in itertools.product(
-        [((16,), 0), ((7, 3), 0), ((2, 13), -1), ((3, 6, 2), 1)], zip(FLOATS, COMPLEX)
+        [((16,), 0), ((7, 3), 0), ((2, 13), -1), ((3, 6, 2), 1)], zip(FLOATS, COMPLEX, strict=False)
     ):
         functions = [("fft", real), ("fft", complex_), ("ifft", complex_), ("rfft", real), ("irfft", complex_)]
         for function, dtype in functions:

@@ -1,4 +1,4 @@
-"""Counts posts.csv with Python's csv module and prints counts.json: the truths of the tests come from no code of Starling's."""
+"""Counts posts.csv with the csv module and prints counts.json, so that no expected value comes from Starling."""
 
 import csv
 import json
