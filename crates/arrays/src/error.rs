@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use starling_bag::BagError;
 use starling_bag::ReadError;
-#[cfg(feature = "frame")]
+#[cfg(feature = "frame-common")]
 use starling_frame_common::FrameError;
 use starling_kernels::{DType, Dims, KernelError};
 use starling_runtime::task::ClientError;
@@ -48,7 +48,7 @@ pub enum ArrayError {
     #[error(transparent)]
     Bag(Arc<BagError>),
     /// A data frame cannot be computed.
-    #[cfg(feature = "frame")]
+    #[cfg(feature = "frame-common")]
     #[error(transparent)]
     Frame(Arc<FrameError>),
     /// The elements do not allow an operation that this process was to do itself.
@@ -157,7 +157,7 @@ impl From<ReadError> for ArrayError {
     }
 }
 
-#[cfg(feature = "frame")]
+#[cfg(feature = "frame-common")]
 impl From<FrameError> for ArrayError {
     fn from(error: FrameError) -> ArrayError {
         ArrayError::Frame(Arc::new(error))

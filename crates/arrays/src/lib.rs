@@ -63,11 +63,14 @@ mod view;
 // `Cluster::local` needs the nodes of this crate.
 #[cfg(test)]
 use starling_actors as _;
+// `Array::to_frame` needs the engine of this crate.
+#[cfg(feature = "frame")]
+use starling_collections as _;
 
 pub use arrange::PadMode;
 pub use block::{AnyBlock, Block};
 pub use compute::{ArrayTypes, IntoArrays, TypeTuple, compute_all};
-#[cfg(feature = "frame")]
+#[cfg(feature = "frame-common")]
 pub use convert::Nulls;
 pub use create::{Indexing, NewArrays, meshgrid};
 pub use elementwise::IntoOperand;

@@ -4,7 +4,7 @@ use starling_core::failure::{FailureCause, TaskFailure};
 use starling_runtime::task::ClientError;
 use starling_runtime::value::CodecError;
 
-use crate::csv::CsvError;
+use crate::csv_files::CsvError;
 use starling_files::input::ReadError;
 
 /// The reason why a bag has no result. Nothing of the result is stored. If a node was lost, computing the bag again may

@@ -80,9 +80,9 @@
 
 mod aggregate;
 mod combine;
-pub mod csv;
+// Not `csv`, which `use starling::bag::*` would bring into conflict with the crate of that name.
+pub mod csv_files;
 mod error;
-mod frame_row;
 mod json;
 #[cfg(test)]
 mod operation_tests;
@@ -107,6 +107,7 @@ mod steps;
 mod targets;
 #[cfg(test)]
 mod tests;
+mod to_frame;
 mod writing;
 
 // `Cluster::local` needs the nodes of this crate.
@@ -114,13 +115,14 @@ mod writing;
 use starling_actors as _;
 
 pub use error::BagError;
-pub use frame_row::FrameRow;
 pub use json::Json;
 pub use pluck::{Field, JsonItem, Plucked};
 pub use reading::{JsonErrors, JsonOptions, Paths, TextErrors, TextOptions};
 pub use scalar::{Number, Scalar};
 pub use starling_files::input::{Compression, ReadError};
 pub use targets::WrittenFile;
+#[doc(hidden)]
+pub use to_frame::RowsToFrame;
 pub use writing::WriteOptions;
 
 use std::hash::Hash;
@@ -128,7 +130,7 @@ use std::marker::PhantomData;
 use std::ops::Range;
 use std::sync::Arc;
 
-use ::csv::ByteRecord;
+use csv::ByteRecord;
 use serde::de::DeserializeOwned;
 use starling_client::Cluster;
 use starling_core::failure::FailureCause;
@@ -138,7 +140,7 @@ use starling_runtime::task::items::{
 };
 use starling_runtime::value::{CodecError, Data};
 
-use crate::csv::{CsvError, CsvFiles, WantedColumns};
+use crate::csv_files::{CsvError, CsvFiles, WantedColumns};
 use plan::{BagPlan, BagStep, Grouping, Source, StageEnd};
 use run::{BagRun, Only, ProgressHook, Retries};
 use source::{SourceFiles, Unfit};

@@ -15,7 +15,7 @@ use super::pluck::Pluck;
 use super::render::Rendering;
 use super::source::{FileRange, SourceFiles};
 use super::statistics::Statistic;
-use crate::csv::{CsvFiles, FileStamp, Range, WantedColumns};
+use crate::csv_files::{CsvFiles, FileStamp, Range, WantedColumns};
 use starling_files::csv_parse::{CsvLayout, Given};
 
 /// The source and steps of a bag, without the type of its items.

@@ -8,7 +8,7 @@ use super::Bag;
 use super::plan::Source;
 pub use super::source::TextErrors;
 use super::source::{Reading, SourceFiles, SourceFormat, Unfit};
-use crate::csv::{CsvFileOptions, CsvFiles, CsvOptions, OnBadRow, WantedColumns};
+use crate::csv_files::{CsvFileOptions, CsvFiles, CsvOptions, OnBadRow, WantedColumns};
 use crate::stackexchange::Post;
 pub use starling_files::Paths;
 use starling_files::csv_parse::Given;
@@ -206,7 +206,7 @@ impl<T: Data> Bag<T> {
     ///
     /// ```no_run
     /// # use starling_bag::Bag;
-    /// # use starling_bag::csv::CsvFileOptions;
+    /// # use starling_bag::csv_files::CsvFileOptions;
     /// # #[derive(Clone, serde::Serialize, serde::Deserialize)]
     /// # struct Price { article: String, price: Option<f64> }
     /// # async fn run(cluster: starling_actors::Cluster) -> Result<(), starling_bag::BagError> {

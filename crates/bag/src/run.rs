@@ -18,7 +18,7 @@ use super::plan::{
 };
 use super::stage::{merge_call, program, stage_call, value_call};
 use crate::combine::tasks::{pick, unkeyed};
-use crate::csv::KnownFiles;
+use crate::csv_files::KnownFiles;
 
 /// The default number of outputs that meet in one task of a tree.
 const FAN_IN: usize = 8;

@@ -21,7 +21,7 @@ use super::render::render_sink;
 use super::source::Skipped;
 use super::statistics::statistic_sink;
 use crate::combine::tasks::firsts;
-use crate::csv::{ColumnMask, CsvError, fault, open_records};
+use crate::csv_files::{ColumnMask, CsvError, fault, open_records};
 use starling_files::csv_parse::Given;
 
 /// Runs a program over one partition. `inputs` hold its items if the source says so. If the program splits items by

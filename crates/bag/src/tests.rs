@@ -17,7 +17,7 @@ use super::plan::{Program, StageEnd, StageSource};
 use super::run::{BagRun, PROGRAM_BYTES_MAX, Retries};
 use super::stage::stage_call;
 use super::{Bag, BagError, WriteOptions};
-use crate::csv::{CsvFiles, CsvOptions};
+use crate::csv_files::{CsvFiles, CsvOptions};
 
 macro_rules! task {
     ($($input:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($input)*) };

@@ -1,9 +1,11 @@
 //! Bags of rows as data frames. `starling-frame` does the work, so that this crate needs no DataFusion.
 
+use starling_client::Cluster;
+
 use crate::Bag;
 
-/// An item that is a row of a data frame: `starling::frame::Row`.
-pub trait FrameRow: Sized {
+/// Makes frames from bags of `T`. The only implementation is that for `starling::frame::Row`, so the compiler infers `T`.
+pub trait RowsToFrame<T> {
     /// `starling::frame::Frames`.
     type Frames;
     /// Arrow's `SchemaRef`.
@@ -15,18 +17,25 @@ pub trait FrameRow: Sized {
 
     /// Does the work of [`Bag::to_frame`].
     fn frame_of(
-        rows: Bag<Self>,
+        rows: Bag<T>,
         frames: &Self::Frames,
         schema: Self::Schema,
     ) -> impl Future<Output = Result<Self::Frame, Self::Error>> + Send;
 }
 
-impl<T: FrameRow> Bag<T> {
+impl<T> Bag<T>
+where
+    Cluster: RowsToFrame<T>,
+{
     /// Makes a frame with these columns from the rows: see `Frames::from_bag`.
     ///
     /// # Errors
     /// As `Frames::from_bag`.
-    pub async fn to_frame(self, frames: &T::Frames, schema: T::Schema) -> Result<T::Frame, T::Error> {
-        T::frame_of(self, frames, schema).await
+    pub async fn to_frame(
+        self,
+        frames: &<Cluster as RowsToFrame<T>>::Frames,
+        schema: <Cluster as RowsToFrame<T>>::Schema,
+    ) -> Result<<Cluster as RowsToFrame<T>>::Frame, <Cluster as RowsToFrame<T>>::Error> {
+        Cluster::frame_of(self, frames, schema).await
     }
 }

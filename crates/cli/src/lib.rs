@@ -358,8 +358,6 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
     };
     log::init(cli.command.as_ref().map_or(LOG_OF_NODE, NodeCommand::log), cli.launch.log_format);
-    #[cfg(feature = "frame")]
-    starling_pyhost::answer_queries_with(sql::python::rows);
     let outcome = match cli.command {
         None => launch::launch(&cli.launch, &cli.node, &matches, &args),
         Some(NodeCommand::Explain(options)) => ask::explain(&options),

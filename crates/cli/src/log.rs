@@ -45,10 +45,15 @@ enum Importance {
 }
 
 /// Targets of the log that stand for other crates, too.
-const PARTS: [(&str, &[&str]); 3] = [
-    ("starling_actors", &["starling_client", "starling_link"]),
-    ("starling_collections", &["starling_bag", "starling_files", "starling_frame"]),
-    ("starling::cli", &["starling_cli"]),
+const PARTS: [(&str, &str); 8] = [
+    ("starling_actors::client", "starling_client"),
+    ("starling_actors::link", "starling_link"),
+    ("starling_collections::bag", "starling_bag"),
+    ("starling_collections::csv", "starling_bag::csv_files"),
+    ("starling_collections::stackexchange", "starling_bag::stackexchange"),
+    ("starling_collections::files", "starling_files"),
+    ("starling_collections::frame", "starling_frame"),
+    ("starling::cli", "starling_cli"),
 ];
 
 /// Repeats the directives of a filter for the [`PARTS`] of their targets. The repetitions come first, so that a directive
@@ -57,8 +62,13 @@ fn with_parts(filter: &str) -> String {
     let mut directives = Vec::new();
     for directive in filter.split(',') {
         let (target, level) = directive.split_at(directive.find('=').unwrap_or(directive.len()));
-        let parts = PARTS.iter().filter(|(whole, _)| *whole == target).flat_map(|(_, parts)| *parts);
-        directives.extend(parts.map(|part| format!("{part}{level}")));
+        for (path, part) in PARTS {
+            if let Some(module) = target.strip_prefix(path) {
+                directives.push(format!("{part}{module}{level}"));
+            } else if path.split_once("::").is_some_and(|(whole, _)| whole == target) {
+                directives.push(format!("{part}{level}"));
+            }
+        }
     }
     directives.push(filter.to_owned());
     directives.join(",")
@@ -171,6 +181,7 @@ mod tests {
     fn a_target_stands_for_its_parts_unless_they_have_a_level_of_their_own() {
         let filter = with_parts("warn,starling_actors=debug,starling_link=off");
         assert_eq!(filter, "starling_client=debug,starling_link=debug,warn,starling_actors=debug,starling_link=off");
+        assert!(with_parts("starling::cli::serve=debug").starts_with("starling_cli::serve=debug,"));
         let read = EnvFilter::try_new(filter).unwrap().to_string();
         assert!(read.contains("starling_link=off") && !read.contains("starling_link=debug"), "{read}");
     }

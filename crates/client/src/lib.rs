@@ -16,6 +16,7 @@ mod job;
 mod locked;
 mod node_client;
 mod node_error;
+mod query_answerer;
 mod report;
 mod spawning;
 
@@ -31,6 +32,8 @@ pub use node_client::CurrentNode;
 #[doc(hidden)]
 pub use node_client::NodeClient;
 pub use node_error::{DataError, NodeError};
+#[doc(hidden)]
+pub use query_answerer::QueryAnswerer;
 pub use report::ReportError;
 pub use spawning::{ActorEnv, ActorsError, BoxError, RemoteActor, Snapshot, SpawnError, Spawning};
 #[doc(hidden)]

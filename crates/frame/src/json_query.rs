@@ -10,10 +10,13 @@ use datafusion::prelude::DataFrame;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use serde::Deserialize;
-use starling_actors::Cluster;
-use starling_frame::{FrameError, FrameExt, TableSource};
+use starling_client::{Cluster, QueryAnswerer};
 use starling_runtime::value::shared::SharedWriter;
 use tokio::sync::Mutex;
+
+use crate::{FrameError, FrameExt, TableSource};
+
+inventory::submit! { QueryAnswerer(rows) }
 
 /// Held while a query's tables are registered and it is planned, so that another query with tables of the same names
 /// does not come between.
@@ -29,7 +32,7 @@ struct Query {
 }
 
 /// The rows of a query that the Python package has written in JSON.
-pub(crate) fn rows(cluster: Cluster, query: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+fn rows(cluster: Cluster, query: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
     Box::pin(async move {
         let query: Query =
             serde_json::from_slice(&query).map_err(|error| format!("this release cannot read the query: {error}"))?;
@@ -74,7 +77,7 @@ mod tests {
     async fn answer(sql: &str) -> Result<Bytes, String> {
         let cluster = Cluster::local(1).await.unwrap();
         let query = serde_json::json!({ "sql": sql }).to_string();
-        let rows = rows(cluster.clone(), query.into()).await;
+        let rows = QueryAnswerer::linked().unwrap().0(cluster.clone(), query.into()).await;
         cluster.shutdown().await;
         rows
     }

@@ -35,6 +35,7 @@ mod functions;
 mod guard;
 mod idle_filters;
 mod json;
+mod json_query;
 mod keys;
 mod labels;
 mod low_memory;

@@ -16,7 +16,7 @@ use datafusion::datasource::MemTable;
 use datafusion::logical_expr::Expr;
 use datafusion::prelude::DataFrame;
 use serde::{Deserialize, Serialize};
-use starling_bag::FrameRow;
+use starling_bag::RowsToFrame;
 use starling_client::Cluster;
 use starling_frame_common::outputs::batches_in;
 use starling_macros::task;
@@ -195,7 +195,7 @@ pub(super) async fn outputs(frame: DataFrame) -> Result<(Cluster, Vec<Future<Par
     Ok((cluster, outputs))
 }
 
-impl FrameRow for Row {
+impl RowsToFrame<Row> for Cluster {
     type Frames = Frames;
     type Schema = SchemaRef;
     type Frame = DataFrame;

@@ -11,14 +11,20 @@ use quote::{format_ident, quote};
 use syn::parse::{Parse, ParseStream};
 use syn::punctuated::Punctuated;
 use syn::spanned::Spanned;
-use syn::{Error, Expr, ExprClosure, Ident, Pat, Path, Result, Token, Type, bracketed, parse_quote};
+use syn::{Error, Expr, ExprClosure, Ident, LitStr, Pat, Path, Result, Token, Type, bracketed, parse_quote};
 
 use crate::lent::{self, BorrowedOutput};
 use crate::unlisted;
 
+mod keyword {
+    syn::custom_keyword!(module);
+}
+
 /// The content of `task!( ... )`.
 pub(crate) struct ClosureInput {
     krate: Path,
+    /// Stands for the path of the module in the name, for built-in closures that have moved.
+    module: Option<LitStr>,
     pub(crate) captures: Vec<Capture>,
     pub(crate) closure: ExprClosure,
 }
@@ -37,6 +43,13 @@ impl Parse for ClosureInput {
             input.parse::<Token![crate]>()?;
             input.parse::<Token![=]>()?;
             krate = input.call(Path::parse_mod_style)?;
+            input.parse::<Token![,]>()?;
+        }
+        let mut module = None;
+        if input.peek(keyword::module) && input.peek2(Token![=]) {
+            input.parse::<keyword::module>()?;
+            input.parse::<Token![=]>()?;
+            module = Some(input.parse()?);
             input.parse::<Token![,]>()?;
         }
         let mut captures = Vec::new();
@@ -58,7 +71,7 @@ impl Parse for ClosureInput {
         if !input.is_empty() {
             return Err(input.error("unexpected tokens after the closure"));
         }
-        Ok(ClosureInput { krate, captures, closure })
+        Ok(ClosureInput { krate, module, captures, closure })
     }
 }
 
@@ -147,7 +160,7 @@ fn check(closure: &ExprClosure) -> Result<()> {
 }
 
 fn generate(input: &ClosureInput, parameters: &[ClosureParameter], lent: Option<&BorrowedOutput>) -> TokenStream {
-    let ClosureInput { krate, captures, closure } = input;
+    let ClosureInput { krate, module, captures, closure } = input;
     let private = quote!(#krate::__private);
     let capture_names: Vec<_> = captures.iter().map(|capture| &capture.name).collect();
     let capture_types: Vec<_> = captures.iter().map(|capture| &capture.ty).collect();
@@ -178,9 +191,11 @@ fn generate(input: &ClosureInput, parameters: &[ClosureParameter], lent: Option<
         }
     };
 
+    let module = module.as_ref().map_or_else(|| quote!(::std::module_path!()), |module| quote!(#module));
+
     quote! {{
         static __TASK: #private::TaskDef = #private::TaskDef {
-            name: ::std::concat!(::std::module_path!(), "::{closure}:", ::std::line!(), ":", ::std::column!()),
+            name: ::std::concat!(#module, "::{closure}:", ::std::line!(), ":", ::std::column!()),
             signature: #signature,
             version: 0,
             json: ::std::option::Option::None,

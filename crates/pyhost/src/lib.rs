@@ -25,4 +25,3 @@ use starling_actors as _;
 
 pub use error::HostError;
 pub use pool::{beside_program, host};
-pub use session::query::{AnswerQuery, answer_queries_with};

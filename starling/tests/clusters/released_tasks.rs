@@ -1,15 +1,15 @@
-//! A task's id is a hash of its name, and published data sets store these ids. So built-in tasks keep the names that
-//! they were released with, wherever their code moves.
+//! The kind of a task is a hash of its name. Published data sets store kinds, and nodes with different kinds refuse each
+//! other. So built-in tasks keep the names that they were released with, wherever their code moves.
 
 use std::collections::BTreeSet;
 
 use starling_runtime::task::Tasks;
 
 #[test]
-fn built_in_tasks_keep_their_released_ids() {
+fn built_in_tasks_keep_their_released_kinds() {
     let linked: BTreeSet<String> =
         Tasks::linked().infos().iter().map(|info| format!("{:016x} {}", info.kind.0, info.name)).collect();
     let missing: Vec<&str> =
         include_str!("released_tasks.txt").lines().filter(|line| !linked.contains(*line)).collect();
-    assert!(missing.is_empty(), "give these their released path with `#[task(module = ...)]`: {missing:#?}");
+    assert!(missing.is_empty(), "keep their path with `module = ...`, and a closure's line and column: {missing:#?}");
 }

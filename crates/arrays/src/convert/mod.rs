@@ -4,12 +4,12 @@
 //! the lengths of the blocks, and keep the blocks as long as the array is used.
 
 mod bag;
-#[cfg(feature = "frame")]
+#[cfg(feature = "frame-common")]
 mod frame;
 #[cfg(test)]
 mod tests;
 
-#[cfg(feature = "frame")]
+#[cfg(feature = "frame-common")]
 pub use frame::Nulls;
 
 use std::iter::once;

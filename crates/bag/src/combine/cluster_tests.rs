@@ -225,7 +225,8 @@ async fn records_that_have_no_type_yet_are_sampled_but_do_not_meet() {
     let path = folder.path().join("rows.csv");
     let rows: String = (0..50).map(|n| format!("{n},row {n}\n")).collect();
     std::fs::write(&path, format!("id,text\n{rows}")).unwrap();
-    let rows = Bag::<(u32, String)>::read_csv(&cluster, path.to_str().unwrap(), crate::csv::CsvOptions::default());
+    let rows =
+        Bag::<(u32, String)>::read_csv(&cluster, path.to_str().unwrap(), crate::csv_files::CsvOptions::default());
     let sampled = rows.clone().random_sample(0.5, 3).collect().await.unwrap();
     assert!((10..40).contains(&sampled.len()));
     let chosen = rows.sample(3, 1).await.unwrap();

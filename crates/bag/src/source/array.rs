@@ -7,7 +7,7 @@ use starling_runtime::task::items::{Content, RawSink, Record, RecordPlace, Stop}
 
 use super::read::{Halt, Skipped};
 use super::{FileRange, Unfit};
-use crate::csv::BYTE_ORDER_MARK;
+use crate::csv_files::BYTE_ORDER_MARK;
 use starling_files::input::{ItemEnd, ItemScan};
 
 const REMEDY: &str = "; correct the item, or set JsonOptions::errors to JsonErrors::Skip to leave such items out";

@@ -97,7 +97,7 @@ pub(super) fn feed(range: &FileRange, sink: &mut dyn RawSink) -> Result<(), Halt
     let failed = |error| failed(&range.file, error);
     let reader = open(&range.file)?;
     if number >= reader.num_row_groups() as u64 {
-        return Err(crate::csv::CsvError::Changed { path: range.file.path().to_owned() }.into());
+        return Err(crate::csv_files::CsvError::Changed { path: range.file.path().to_owned() }.into());
     }
     let wanted = projection(reader.metadata().file_metadata().schema(), range.reading.wanted.as_deref());
     let group = reader.get_row_group(number as usize).map_err(failed)?;

@@ -7,7 +7,7 @@ use starling_runtime::executor::{Cancellation, stop_if_cancelled};
 use starling_runtime::task::items::{Cell, Content, RawSink, Record, RecordPlace, Stop, encode_to};
 
 use super::{FileRange, SourceFormat, Span, TextErrors, Unfit, xml};
-use crate::csv::{BYTE_ORDER_MARK, CsvError};
+use crate::csv_files::{BYTE_ORDER_MARK, CsvError};
 use starling_files::csv_parse::{Given, RecordFault};
 use starling_files::input::{LineRead, LineReader, ReadError};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use starling_client::{Cluster, LocalOptions};
 
-use crate::csv::CsvOptions;
+use crate::csv_files::CsvOptions;
 use crate::{Bag, JsonOptions, TextOptions, WriteOptions};
 use starling_files::input::{Compression, set_environment};
 use starling_files::stores::server::{KEY, Manner, Server, Tags};

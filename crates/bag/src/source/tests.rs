@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use starling_client::Cluster;
 use tempfile::TempDir;
 
-use crate::csv::{CsvOptions, KnownPosts, known_posts};
+use crate::csv_files::{CsvOptions, KnownPosts, known_posts};
 use crate::stackexchange::{GenerateOptions, Post, generate};
 use crate::{Bag, BagError, Json, JsonErrors, JsonOptions, TextErrors, TextOptions};
 use starling_files::input::Compression;

@@ -15,11 +15,11 @@ use starling_client::Cluster;
 
 use super::post::{ANSWER, QUESTION, tags};
 use super::time::Moment;
-use crate::csv::{CsvFiles, CsvOptions};
+use crate::csv_files::{CsvFiles, CsvOptions};
 use crate::{Bag, BagError};
 
 macro_rules! task {
-    ($($input:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($input)*) };
+    ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, module = "starling_collections::stackexchange::report", $($t)*) };
 }
 
 /// The number of tags in the report.

@@ -4,7 +4,7 @@ use starling_client::Cluster;
 
 use super::time::{Moment, Month};
 use super::*;
-use crate::csv::{CsvFiles, CsvOptions, KnownPosts, known_posts};
+use crate::csv_files::{CsvFiles, CsvOptions, KnownPosts, known_posts};
 
 fn written(options: &GenerateOptions) -> (Vec<u8>, Facts) {
     let mut bytes = Vec::new();

@@ -21,7 +21,6 @@ mod names;
 mod output;
 mod problem;
 mod progress;
-pub(crate) mod python;
 mod shell;
 mod statements;
 mod tables;

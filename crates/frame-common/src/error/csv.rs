@@ -5,7 +5,7 @@ use arrow::error::ArrowError;
 use datafusion_common::DataFusionError;
 use starling_runtime::task::ClientError;
 
-use starling_bag::csv::CsvError;
+use starling_bag::csv_files::CsvError;
 use starling_files::FilesError;
 
 /// The reason why a CSV table cannot be opened or read. Nothing was changed; the same files give the same error.

@@ -17,7 +17,7 @@ use super::CsvTableError;
 use super::part::{FilePart, FilePlace, RemoteObject, TableFile};
 use super::source;
 use super::table::where_it_is;
-use starling_bag::csv::{BlockScan, BlocksScanner, CsvError, scan_task, trusted_ends};
+use starling_bag::csv_files::{BlockScan, BlocksScanner, CsvError, scan_task, trusted_ends};
 use starling_files::csv_parse::Marks;
 
 /// The approximate number of bytes that one task scans.

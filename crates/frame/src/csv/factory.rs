@@ -20,7 +20,7 @@ use super::CsvTableError;
 use super::options::CsvReadOptions;
 use super::table::{CreateStatement, CsvTable};
 use super::tasks::has_extension;
-use starling_bag::csv::CsvError;
+use starling_bag::csv_files::CsvError;
 use starling_files::FilesError;
 
 /// Makes [`CsvTable`]s for SQL statements. It takes DataFusion's options for CSV, except `null_regex`, and those of

@@ -2,7 +2,7 @@
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::arrow::error::ArrowError;
-use starling_bag::csv::CsvError;
+use starling_bag::csv_files::CsvError;
 use starling_frame_common::CsvTableError;
 
 /// A fault, and its offset in the file in bytes.

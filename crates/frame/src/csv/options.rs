@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::CsvTableError;
 
 use super::seen::{Decimals, Numerals};
-pub use starling_bag::csv::OnBadRow;
+pub use starling_bag::csv_files::OnBadRow;
 use starling_files::csv_parse::{Dialect, ENCODING_NAMES, Encoding, Given, Marks};
 
 /// Options for reading CSV files. By default the files have a header line, and their syntax is inferred.

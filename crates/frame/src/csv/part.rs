@@ -9,7 +9,7 @@ use super::CsvTableError;
 
 use super::options::{Compression, Format};
 use super::reader::ColumnOrigin;
-use starling_bag::csv::FileStamp;
+use starling_bag::csv_files::FileStamp;
 use starling_files::csv_parse::{Dialect, Encoding};
 
 /// The place of a file.

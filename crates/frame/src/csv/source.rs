@@ -27,7 +27,7 @@ use super::part::{FilePart, FilePlace, RemoteObject, TableFile, TableSpec};
 use super::reader::{BatchProgress, BatchReader, BatchReaderConfig};
 use crate::decompress;
 use crate::utf8::in_utf8;
-use starling_bag::csv::{CsvError, FileStamp};
+use starling_bag::csv_files::{CsvError, FileStamp};
 
 /// One partition of a scan.
 pub(super) struct PartitionScan {

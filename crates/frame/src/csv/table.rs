@@ -39,7 +39,7 @@ use super::part::{FilePart, FilePlace, RemoteObject, TableFile, TableSpec, deal,
 use super::source;
 use super::tasks::{self, Sample};
 use super::union;
-use starling_bag::csv::{CsvError, FileStamp};
+use starling_bag::csv_files::{CsvError, FileStamp};
 use starling_files::MeshFile;
 use starling_files::paths::absolute;
 

@@ -14,7 +14,7 @@ use super::notes;
 use super::options::{Compression, Format};
 use super::seen::{ColumnSample, Decimals, Numerals};
 use crate::decompress;
-use starling_bag::csv::{BlockScan, CsvError, FileStamp};
+use starling_bag::csv_files::{BlockScan, CsvError, FileStamp};
 use starling_files::csv_parse::{
     Dialect, Encoding, Given, LOOK_BYTES, could_be_western, is_blank, numbered, trimmed, unique,
 };

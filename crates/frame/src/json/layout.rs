@@ -11,7 +11,7 @@ use serde::de::IgnoredAny;
 use super::encoding::utf_16_name;
 use super::records::RecordLayout;
 use crate::decompress::unpack_stream;
-use starling_bag::csv::BYTE_ORDER_MARK;
+use starling_bag::csv_files::BYTE_ORDER_MARK;
 
 /// The number of files that are looked at. If another file has a different layout, its read fails.
 const FILES_MAX: usize = 16;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::encoding::utf_16_name;
 use super::repair::{MendedEnd, mend};
 use super::value::JsonValue;
-use starling_bag::csv::BYTE_ORDER_MARK;
+use starling_bag::csv_files::BYTE_ORDER_MARK;
 use starling_files::input::{ItemEnd, ItemScan};
 
 /// The layout of the records in a file.

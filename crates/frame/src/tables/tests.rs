@@ -11,7 +11,7 @@ use starling_client::Cluster;
 use tempfile::TempDir;
 
 use super::*;
-use starling_bag::csv::{KnownPosts, known_posts};
+use starling_bag::csv_files::{KnownPosts, known_posts};
 
 struct Folder {
     folder: TempDir,

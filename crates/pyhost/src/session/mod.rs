@@ -6,7 +6,7 @@
 
 mod keeping;
 mod options;
-pub(crate) mod query;
+mod query;
 mod questions;
 mod replies;
 mod shared;

@@ -6,7 +6,7 @@ use datafusion::arrow::datatypes::{DataType, Field, Int64Type};
 use super::super::OnBadRow;
 use super::*;
 use starling_bag::Bag;
-use starling_bag::csv::CsvOptions;
+use starling_bag::csv_files::CsvOptions;
 
 /// Rows on two lines each, enough for several partitions.
 fn filler(rows: usize) -> String {

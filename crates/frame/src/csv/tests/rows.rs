@@ -9,7 +9,7 @@ use super::super::fault::RowFaultKind;
 use super::super::options::Format;
 use super::super::reader::{BatchProgress, BatchReader, BatchReaderConfig, ColumnOrigin};
 use super::*;
-use starling_bag::csv::{BlockScan, KnownPosts, known_posts, written};
+use starling_bag::csv_files::{BlockScan, KnownPosts, known_posts, written};
 use starling_bag::stackexchange::{GenerateOptions, generate};
 use starling_files::csv_parse::Marks;
 
