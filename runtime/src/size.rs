@@ -1,6 +1,6 @@
 //! Estimates the size of a value in bytes without encoding it.
 //!
-//! The estimate comes from a serde serializer that only counts. It measures the first [`SAMPLE`] elements of a sequence
+//! The estimate comes from a serde serializer that only counts. It measures the first `SAMPLE` elements of a sequence
 //! or map and takes the rest to be like them: walking through a partition of ten million records after every task would
 //! take too long.
 //!

@@ -41,7 +41,7 @@
 //! ```
 //!
 //! [`Cluster`] is the client. It submits [`Call`]s, which [`task`](macro@task) generates for functions, and returns
-//! typed [`Future`]s. [`Bag`](bag::Bag) builds on it, as do data frames (feature `frame`) and arrays (feature `array`).
+//! typed [`Future`]s. [`Bag`] builds on it, as do data frames (feature `frame`) and arrays (feature `array`).
 //! [`Node`] embeds a node in your program, and [`main`] makes your program a full `node` with your tasks.
 
 pub use starling_actors::blocking;

@@ -118,7 +118,7 @@ impl DirectoryLink {
     }
 
     /// Waits until the directory knows this node for the first time. Returns at once if no node may lead, and after
-    /// [`KNOWN_TIMEOUT`] in any case.
+    /// `KNOWN_TIMEOUT` in any case.
     pub async fn known(&self) {
         let mut is_confirmed = self.shared.is_confirmed.subscribe();
         if self.is_there() {

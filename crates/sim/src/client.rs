@@ -1,5 +1,5 @@
 //! A simulated client: the tasks and requests that it sends, and its reactions to the scheduler's answers. The oracles
-//! of [`crate::check`] know which answers are right.
+//! of `crate::check` know which answers are right.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;

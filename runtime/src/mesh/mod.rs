@@ -1,14 +1,14 @@
 //! The mesh: nodes that know each other, and send each other frames and blocks.
 //!
-//! libp2p gives identity, encryption and streams. The mesh adds admission ([`admission`]), the list of members
-//! ([`membership`]), ordered frames between two nodes ([`Link`]), and blocks that go from store to store
+//! libp2p gives identity, encryption and streams. The mesh adds admission (`admission`), the list of members
+//! (`membership`), ordered frames between two nodes ([`Link`]), and blocks that go from store to store
 //! ([`Mesh::fetch`], [`Mesh::put`]). It knows nothing of tasks beyond their ids and decides nothing about them; its
 //! owner decides what follows when a member is down.
 //!
 //! Two nodes are joined by up to two connections, control and bulk, each admitted by the proof of the cluster's secret.
 //! Both are under the node's one identity: the admission handshake names the plane, and binds the connection to it. If
 //! one side cannot dial the other, it asks to be dialed back, and if neither can dial, a third node relays. Blocks mostly
-//! leave their connection for something faster, which it arranges: see [`bulk`].
+//! leave their connection for something faster, which it arranges: see `bulk`.
 //!
 //! ```text
 //! Mesh (handle) --commands--> driver: swarm + membership      one task, never waits for another

@@ -2,9 +2,9 @@
 //! in bounded memory.
 //!
 //! - [`open`] makes a store from a URL and the node's own environment, so that no plan holds a secret.
-//! - [`ranges`] reads files in bounded ranges, one ahead of the reader. It retries each range by itself, and all ranges
+//! - `ranges` reads files in bounded ranges, one ahead of the reader. It retries each range by itself, and all ranges
 //!   are of one version of the file. It writes files in parts, and leaves none after a failure.
-//! - [`connection`] runs HTTP on threads of its own. It bounds the data that waits for the reader, limits the time
+//! - `connection` runs HTTP on threads of its own. It bounds the data that waits for the reader, limits the time
 //!   without any data instead of the time of a response, and waits when a busy server asks for it.
 
 mod answers;

@@ -1,8 +1,8 @@
 //! Functions without types, with which a collection's task runs closures item by item.
 //!
 //! A collection's task is one function for all types: it gets the ids of closures and finds their [`ItemFns`] here.
-//! Each of these builds one link of a chain of sinks ([`sink`]), in which only neighbours share a type. `task!` writes
-//! the functions ([`shape`]) and gives the caller a typed handle, [`TaskFn`].
+//! Each of these builds one link of a chain of sinks (`sink`), in which only neighbours share a type. `task!` writes
+//! the functions (`shape`) and gives the caller a typed handle, [`TaskFn`].
 
 mod block;
 mod cell;
