@@ -3,6 +3,7 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
@@ -432,6 +433,8 @@ fn start_runtime(threads: usize) -> Result<tokio::runtime::Runtime, CliError> {
 /// Runs a command to its end on a runtime of its own.
 fn block_on<T>(command: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
     let runtime = start_runtime(io_threads())?;
+    // Boxed, so that tokio's code is compiled once for each type of result, and not for each command.
+    let command: Pin<Box<dyn Future<Output = _> + '_>> = Box::pin(command);
     let outcome = runtime.block_on(command);
     // Tasks of user code may still run. The command does not wait for them.
     runtime.shutdown_background();
