@@ -35,7 +35,8 @@
 //! # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
 //! use futures::future::try_join_all;
 //! use starling_actors::Cluster;
-//! use starling_bag::{Bag, files};
+//! use starling_bag::Bag;
+//! use starling_files as files;
 //! use starling_runtime::task::{Call, ClientError, Future};
 //!
 //! type Failed = Box<dyn std::error::Error + Send + Sync>;
