@@ -1,8 +1,8 @@
 //! A named task graph, checked before it is sent.
 //!
-//! A [`TaskGraph`] holds tasks under keys of the program's choosing, in any order. [`TaskGraph::lower`] numbers them
-//! depth first, every input before its users, so that tasks that belong together run together: the scheduler begins
-//! tasks in the order of their numbers. Nothing here recurses, so a chain may be as long as a job.
+//! A [`TaskGraph`] holds tasks under keys of the program's choosing, in any order. [`TaskGraph::lower`] numbers them in
+//! their [order](crate::order), every input before its users: the scheduler begins tasks in the order of their numbers.
+//! Nothing here recurses, so a chain may be as long as a job.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 
 use crate::fixed::FixedMap;
 use crate::ids::{JobId, KindId, TaskId};
+use crate::order::low_memory;
 use crate::spec::{TaskOptions, TaskSpec};
 
 /// The reason why tasks do not form a graph.
@@ -171,14 +172,14 @@ impl TaskGraph {
         Ok(())
     }
 
-    /// Checks the graph and numbers its tasks from `first_index` on. Takes time and memory in proportion to the number
-    /// of tasks and inputs.
+    /// Checks the graph and numbers its tasks from `first_index` on. Takes memory in proportion to the number of
+    /// tasks and inputs, and hardly more time.
     pub fn lower(self, job: JobId, first_index: u32) -> Result<Lowered, GraphError> {
         if self.nodes.len() as u64 + u64::from(first_index) > u64::from(u32::MAX) {
             return Err(GraphError::JobFull);
         }
         let edges = self.edges(first_index)?;
-        let order = depth_first(&edges).map_err(|cycle| self.name_cycle(&cycle))?;
+        let order = reordered(depth_first(&edges).map_err(|cycle| self.name_cycle(&cycle))?, &edges);
         let mut index_of = vec![0u32; self.nodes.len()];
         for (index, number) in (first_index..).zip(&order) {
             index_of[*number as usize] = index;
@@ -235,6 +236,18 @@ type Edges = SmallVec<[u32; 3]>;
 
 /// The largest number of tasks that an error names of a cycle.
 const CYCLE_KEYS_MAX: usize = 100;
+
+/// Improves an order of all numbers, in which each one stands after its inputs.
+fn reordered(order: Vec<u32>, edges: &[Edges]) -> Vec<u32> {
+    let mut place_of = vec![0; order.len()];
+    order.iter().zip(0..).for_each(|(number, place)| place_of[*number as usize] = place);
+    let by_place = |number: &u32| edges[*number as usize].iter().map(|input| place_of[*input as usize]).collect();
+    let inputs: Vec<Edges> = order.iter().map(by_place).collect();
+    let Some(places) = low_memory(0, order.len(), |at| &inputs[at]) else { return order };
+    let mut better = vec![0; order.len()];
+    order.into_iter().zip(places).for_each(|(number, place)| better[place as usize] = number);
+    better
+}
 
 /// Orders all numbers depth first, beginning with those that are nobody's input, and each one after its inputs. The
 /// error is a cycle in the order of its edges, with its first number repeated at the end.

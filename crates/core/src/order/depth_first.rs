@@ -1,9 +1,8 @@
-//! The order in which the tasks of a graph should run, so that few outputs exist at a time.
+//! The depth-first order, which is the best one if no output has several users.
 //!
-//! The order is depth first, as `dask.order` describes it. A branch that is begun is finished before another one
-//! begins, so that an output is used soon after it was made and can be dropped. Of a task's inputs the one with the
-//! most work below it comes first, because then fewer outputs wait beside it (Sethi and Ullman's rule for registers).
-//! Independent tasks keep the order in which they were submitted.
+//! A branch that is begun is finished before another one begins. Of a task's inputs the one with the most work below it
+//! comes first, because then fewer outputs wait beside it (Sethi and Ullman's rule for registers). Independent tasks
+//! keep the order in which they were submitted.
 
 use smallvec::SmallVec;
 
@@ -73,29 +72,11 @@ const OPEN: u32 = u32::MAX - 1;
 mod tests {
     use proptest::prelude::*;
 
+    use super::super::tests::alive_max;
     use super::*;
 
     fn order(first: u32, graph: &[Vec<u32>]) -> Option<Vec<u32>> {
         depth_first(first, graph.len(), |at| graph[at].as_slice())
-    }
-
-    /// The largest number of outputs that exist at a time if the tasks run in this order and each output is dropped
-    /// after its last user.
-    fn alive_max(graph: &[Vec<u32>], places: &[u32]) -> usize {
-        let mut by_place: Vec<usize> = (0..graph.len()).collect();
-        by_place.sort_by_key(|at| places[*at]);
-        let mut users = vec![0; graph.len()];
-        graph.iter().flatten().for_each(|input| users[*input as usize] += 1);
-        let (mut alive, mut most) = (0, 0);
-        for at in by_place {
-            alive += 1;
-            most = most.max(alive);
-            for input in &graph[at] {
-                users[*input as usize] -= 1;
-                alive -= usize::from(users[*input as usize] == 0);
-            }
-        }
-        most
     }
 
     #[test]
