@@ -11,6 +11,7 @@ import types
 from typing import Any, Final, NoReturn
 
 from starling._client.notebook import performance_report, progress
+from starling._protocol.call_format import StandIn
 from starling._worker.slot import get_worker
 from starling._worker.task_api import fire_and_forget, rejoin, secede, worker_client
 from starling.client import Client, LocalCluster, default_client, get_client
@@ -70,11 +71,11 @@ _MODULES: dict[str, tuple[str, ...]] = {
 _INSTEAD: Final = {
     "Actor": "keep the state in a task's result, and pass it on",
     "MultiLock": "take each `Lock` in the order of the names",
-    "NannyPlugin": "start what a plugin starts in a task by `client.run`",
+    "NannyPlugin": "give its `setup` to `client.register_worker_callbacks`",
     "PipInstall": "install the packages where the workers run",
     "SchedulerPlugin": "the scheduler runs no Python: use `starling replay` to look into it",
     "SSHCluster": "start the nodes by `starling ssh`, and give `Client` the address",
-    "WorkerPlugin": "start what a plugin starts in a task by `client.run`",
+    "WorkerPlugin": "give its `setup` to `client.register_worker_callbacks`",
     "get_task_stream": "use `with starling.performance_report():`",
 }
 """Names of Dask's package that this one does not have, with what does the work."""
@@ -94,16 +95,43 @@ def _import_term(name: str) -> Any:
 
 
 def as_distributed() -> None:
-    """Has `import distributed` and `dask.distributed` give Starling's client, so that libraries find it there. Dask and
-    xarray then also use locks of the whole cluster when they write files.
+    """After this, `import distributed` and `dask.distributed` give Starling's client, so that libraries find it there.
+    The same holds in the tasks that this program submits afterwards.
 
     Call it before anything imports the real `distributed`.
     """
     present = sys.modules.get("distributed")
-    if present is not None:
-        if getattr(present, "__starling__", False):
-            return
+    if present is not None and not getattr(present, "__starling__", False):
         raise ImportError("distributed is imported already: call starling.as_distributed() before that")
+    # From now on, no task switches this off.
+    StandIn.is_used, StandIn.switch = True, None
+    if present is None:
+        _install()
+
+
+_set_aside: dict[str, types.ModuleType] = {}
+"""In a slot: the modules of the package that the last task did not want, of the real one and the stand-in."""
+
+
+def switch(is_wanted: bool) -> None:
+    """In a slot, which may run the tasks of several clients: has `distributed` name the stand-in, or the real one."""
+    names = [
+        name for name in list(sys.modules) if name.partition(".")[0] == "distributed" or name == "dask.distributed"
+    ]
+    present = {name: sys.modules.pop(name) for name in names}
+    sys.modules.update(_set_aside)
+    _set_aside.clear()
+    _set_aside.update(present)
+    if (dask := sys.modules.get("dask")) is not None:
+        dask.__dict__.pop("distributed", None)
+        if "dask.distributed" in sys.modules:
+            dask.__dict__["distributed"] = sys.modules["dask.distributed"]
+    StandIn.is_used = is_wanted
+    if is_wanted and "distributed" not in sys.modules:
+        _install()
+
+
+def _install() -> None:
     ours = _module("distributed", _NAMES)
     ours.__dict__.update(__all__=list(_NAMES), __path__=[], __starling__=True, __version__="0+starling")
     for name, members in _MODULES.items():

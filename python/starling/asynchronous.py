@@ -21,6 +21,7 @@ _AWAITED: Final = (
     "ncores",
     "publish_dataset",
     "rebalance",
+    "register_worker_callbacks",
     "replicate",
     "restart",
     "retire_workers",

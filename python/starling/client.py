@@ -6,7 +6,6 @@ import atexit
 import contextlib
 import functools
 import gc
-import inspect
 import itertools
 import json
 import math
@@ -18,13 +17,13 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
-from starling._client import dask_config, gathering, versions
+from starling._client import dask_config, everywhere, gathering, versions
 from starling._client.companion import Companion
 from starling._client.session import CANCELLED, ERROR, FINISHED, Failure, Question, Session
 from starling._protocol import call_format, serialization, wire
 from starling.datasets import Datasets
-from starling.errors import KilledWorker, VersionMismatch
-from starling.future import Future, call_when_done, deadline, futures_of, seconds, wait_for
+from starling.errors import VersionMismatch
+from starling.future import Future, deadline, futures_of, seconds, wait_for
 from starling.local_cluster import _WITHOUT_EFFECT
 from starling.local_cluster import LOCAL_DIRECTORY as LOCAL_DIRECTORY
 from starling.local_cluster import LocalCluster as LocalCluster
@@ -34,8 +33,8 @@ if TYPE_CHECKING:
     from starling.executor import ClientExecutor
 
 _INSTEAD: Final = {
-    "register_worker_plugin": "start what a plugin starts in a task by `client.run`",
-    "register_plugin": "start what a plugin starts in a task by `client.run`",
+    "register_worker_plugin": "give its `setup` to `client.register_worker_callbacks`",
+    "register_plugin": "give its `setup` to `client.register_worker_callbacks`",
     "register_scheduler_plugin": "the scheduler runs no Python: use `starling replay` to look into it",
     "run_on_scheduler": "the scheduler runs no Python: use `client.run`, or `client.scheduler_info()`",
     "scheduler": "the scheduler takes no calls from Python: use `client.scheduler_info()`, or `starling status`",
@@ -54,8 +53,6 @@ _HELD_CALLS_MIN: Final = 32
 """The number of calls from which that is worth a task, and a smaller function is compressed."""
 _SHARED_BYTES_MIN: Final = 64 * 1024
 """From this size on, a keyword argument of a `map` is sent once."""
-_WORKER_LOOK_SECONDS: Final = 1.0
-"""The time between two looks at whether the worker of a `run` is still there."""
 
 
 class Client:
@@ -195,7 +192,10 @@ class Client:
         # An input that was submitted again has its old key. The old task may fail with the old input.
         if task and not is_named and session.may_fail(task) and any(its.number > task.number for its in arguments[1]):
             task = None
-        return Future(task or session.submit(key, function.call(arguments), options), self)
+        if task is None:
+            task = session.submit(key, function.call(arguments), options)
+            task.is_named = is_named
+        return Future(task, self)
 
     def map(
         self,
@@ -298,7 +298,8 @@ class Client:
         """Puts values on workers: each item of a list, tuple or set, each value of a dict, or else the value itself.
         Returns futures in the same form. With `broadcast` each value goes to every worker.
 
-        Equal values share one future, unless `hash` is false. A value is lost with the workers that hold it.
+        Equal values share one future, unless `hash` is false. The futures of a dict have its keys, unless other futures
+        have these already. If a value's workers are lost, the client sends it again.
 
         `direct` and `asynchronous` are accepted for Dask's sake, and have no effect.
         """
@@ -326,7 +327,10 @@ class Client:
             key = same or f"{name}-{uuid.uuid4()}"
             if found := self._session.usable(self._session.find_all([key])):
                 return Future(found[key], self)
-        return Future(self._session.scatter(key, pieces, options), self)
+            return Future(self._session.scatter(key, pieces, options), self)
+        task = self._session.scatter(f"{key}-{uuid.uuid4()}" if self._session.is_taken(key) else key, pieces, options)
+        task.is_named = True
+        return Future(task, self)
 
     # Results.
 
@@ -437,7 +441,8 @@ class Client:
     # The cluster.
 
     def scheduler_info(self, n_workers: int = -1) -> dict[str, Any]:
-        """The cluster's `workers` by address, each with `name`, `host`, `nthreads`, `memory_limit` and `resources`."""
+        """The cluster's `workers` by address, each with `name`, `host`, `nthreads`, `memory_limit`, `resources`, and
+        `python`: its version, such as `"3.11"`, or `None`."""
         workers = self._session.ask("workers")
         workers = workers if n_workers < 0 else workers[:n_workers]
         return {"type": "Scheduler", "workers": {worker.pop("address"): worker for worker in workers}}
@@ -472,46 +477,46 @@ class Client:
         on_error: str = "raise",
         **kwargs: Any,
     ) -> Any:
-        """Runs a function once on each worker. Returns the results by the workers' addresses.
+        """Runs `function(*args, **kwargs)` on each worker, at once, even if all its slots are busy.
 
-        `nanny` is accepted for Dask's sake, and has no effect.
+        A worker has several processes. One of them gives the result. If the call returns there, each other process
+        repeats it before its next task, and so does each new one, until :meth:`restart`. So tasks see what it has set
+        up. Workers that join later do not: see :meth:`register_worker_callbacks`.
+
+        Parameters
+        ----------
+        function, *args, **kwargs
+            The call. A parameter named `dask_worker` gets the :class:`Worker`.
+        workers
+            Names or addresses. The default is all workers with this version of Python.
+        wait
+            False to return `None` at once.
+        nanny
+            Accepted for Dask's sake, and has no effect.
+        on_error
+            `"raise"` the first exception, `"return"` exceptions as results, or `"ignore"` these workers.
+
+        Returns
+        -------
+        The results by the workers' addresses, or by what `workers` has.
         """
         if on_error not in ("raise", "return", "ignore"):
             raise ValueError(f"on_error is {on_error!r}: give 'raise', 'return' or 'ignore'")
-        if inspect.isfunction(function) and "dask_worker" in inspect.signature(function).parameters:
-            function = functools.partial(_with_worker, function)
-        addresses = list(self.scheduler_info()["workers"]) if workers is None else list(workers)
-        futures = {
-            address: self.submit(function, *args, workers=[address], pure=False, priority=_PRIORITY_MAX, **kwargs)
-            for address in addresses
-        }
-        if not wait:
-            for future in futures.values():
-                call_when_done(future._task, lambda: None)
-            return None
-        results: dict[str, Any] = {}
-        for address, future in futures.items():
-            error = self._end_on(address, future)
-            if error is None:
-                results[address] = future._load()
-            elif on_error == "raise":
-                raise error
-            elif on_error == "return":
-                results[address] = error
-        return results
+        tasks = everywhere.start(self._session, everywhere.pickle_call(function, args, kwargs), workers, sets_up=True)
+        return everywhere.results(self._session, tasks, on_error) if wait else everywhere.keep(tasks)
 
-    def _end_on(self, worker: str, future: Future) -> BaseException | None:
-        """Waits for a task that only this worker may run, as long as the worker is there. Returns its exception."""
-        while True:
-            with contextlib.suppress(TimeoutError):
-                future._task.wait(_WORKER_LOOK_SECONDS)
-                return future._exception()
-            present = self.scheduler_info()["workers"].items()
-            if not any(address.startswith(worker) or worker in (its["name"], its["host"]) for address, its in present):
-                return KilledWorker(f"there is no worker {worker!r}, or it has left: scheduler_info() lists them")
+    def register_worker_callbacks(self, setup: Callable[..., Any]) -> dict[str, Any]:
+        """As :meth:`run` for `setup()`, which also holds after a restart, and on workers that join later.
+
+        The cluster keeps the pickles of all such functions, up to 1 MiB together. Returns `{"status": "OK"}` for each
+        worker, and raises the first exception of `setup`.
+        """
+        done = everywhere.set_up_for_good(self._session, everywhere.pickle_call(setup, (), {}))
+        return {address: {"status": "OK"} for address in done}
 
     def restart(self, timeout: float | str | None = None, wait_for_workers: bool = True) -> Client:
-        """Cancels all tasks of this client, and drops their results.
+        """Cancels all tasks of this client, drops their results, and gives all later tasks new processes. These import
+        modules anew, and have nothing that tasks or :meth:`run` have set. Running tasks of other clients go on.
 
         `wait_for_workers` is accepted for Dask's sake, and has no effect.
         """
@@ -522,10 +527,16 @@ class Client:
         """The versions of Python, of the packages that matter for pickles, and of further `packages`: under `client`,
         and under `workers` by address. With `check`, a difference raises `VersionMismatch`."""
         names = (*versions.PACKAGES, *packages)
-        own, workers = versions.here(names), Client.run(self, versions.here, names)
+        own, call = versions.here(names), everywhere.pickle_call(versions.here, (names,), {})
+        workers = everywhere.results(self._session, everywhere.start(self._session, call, None))
         for address, its in workers.items() if check else ():
             if difference := versions.differences(own, its):
                 raise VersionMismatch(versions.told(address, difference))
+        for address, its in self.scheduler_info()["workers"].items():
+            if its["python"] is not None and not versions.runs_here(its):
+                if check:
+                    raise VersionMismatch(versions.other_python(its))
+                workers[address] = {"python": its["python"]}
         by_address = {address: {"packages": its} for address, its in workers.items()}
         return {"client": {"packages": dict(own)}, "workers": by_address}
 

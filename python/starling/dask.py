@@ -7,11 +7,22 @@ of the cluster, but for those that only name another one.
 from __future__ import annotations
 
 import functools
+import inspect
 import operator
-import re
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
+import uuid
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
+
+from starling._client import dask_config, graph_order
+from starling._client.session import Session, Task, has_token
+from starling._protocol import call_format, serialization
+from starling.client import Client, _options, _timeout_ms
+from starling.errors import VersionMismatch
+from starling.future import Future
+
+if _problem := dask_config.too_old():
+    raise VersionMismatch(_problem)
 
 from dask._expr import FinalizeCompute, HLGExpr, _ExprSequence
 from dask._task_spec import Alias, DataNode, GraphNode, TaskRef, convert_legacy_graph, cull
@@ -21,17 +32,10 @@ from dask.core import flatten
 from dask.delayed import delayed
 from dask.utils import key_split
 
-from starling._client.session import Task
-from starling._protocol import call_format, serialization
-from starling.client import Client, _options, _timeout_ms
-from starling.future import Future
-
 _SMALL_MAX: Final = 16 * 1024
 """A value of a graph with at most this size goes into the tasks that take it."""
 _OPTIONS: Final = ("workers", "resources", "retries", "priority", "allow_other_workers", "task_timeout")
 
-_TOKEN: Final = re.compile("[0-9a-f]{12}")
-"""A piece of the hashes and UUIDs in the keys that Dask makes."""
 _TRAVERSED: Final = (list, set, tuple, dict, Iterator)
 
 Graph = Mapping[Any, GraphNode]
@@ -48,8 +52,7 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
     `optimize_graph` is accepted for Dask's sake, and has no effect.
     """
     graph, keys, annotations = _lower(dsk, keys)
-    tasks = _submit(client, graph, set(flatten([keys])), annotations, options, are_kept=not sync)
-    futures = _map(keys, lambda key: Future(tasks[key], client, key))
+    futures = _map(keys, _submit(client, graph, flatten([keys]), annotations, options, are_kept=not sync).__getitem__)
     return Client.gather(client, futures) if sync else futures
 
 
@@ -82,9 +85,18 @@ def persist(client: Client, collections: Any, optimize_graph: bool = True, **opt
         return convert_legacy_graph(expression.__dask_graph__()), expression.__dask_keys__(), _annotations(expression)
 
     for at, futures in _submit_together(client, given, optimize_graph, lower, options).items():
-        rebuild, state = given[at].__dask_postpersist__()
-        given[at] = rebuild(futures, *state)
+        given[at] = _rebuild(given[at], futures)
     return given
+
+
+def _rebuild(collection: Any, futures: dict[Any, Future]) -> Any:
+    """The collection of these futures. It takes their names if it can, so that a graph may also have the collection
+    that had its name before."""
+    rebuild, state = collection.__dask_postpersist__()
+    names = {_name_of(key): _name_of(future.key) for key, future in futures.items() if future.key != key}
+    if names and {"rename", "kwargs"} & inspect.signature(rebuild).parameters.keys():
+        return rebuild({future.key: future for future in futures.values()}, *state, rename=names)
+    return rebuild(futures, *state)
 
 
 def _submit_together(
@@ -108,8 +120,8 @@ def _submit_together(
         keys.update({at: list(flatten([each])) for at, each in zip(expressions, own_keys, strict=True)})
         for name, by_key in own_annotations.items():
             annotations.setdefault(name, {}).update(by_key)
-    tasks = _submit(client, graph, {key for own in keys.values() for key in own}, annotations, options, are_kept=True)
-    return {at: {key: Future(tasks[key], client, key) for key in own} for at, own in keys.items()}
+    futures = _submit(client, graph, (key for own in keys.values() for key in own), annotations, options, are_kept=True)
+    return {at: {key: Future(futures[key]._task, client, futures[key].key) for key in own} for at, own in keys.items()}
 
 
 def _lower(dsk: Any, keys: Any) -> _Lowered:
@@ -152,16 +164,17 @@ def _map(keys: Any, function: Callable[[Any], Any]) -> Any:
 def _submit(
     client: Client,
     graph: Graph,
-    wanted: set[Any],
+    keys: Iterable[Any],
     annotations: Mapping[str, Any],
     options: Mapping[str, Any],
     are_kept: bool = False,
-) -> dict[Any, Task]:
-    """Submits what the wanted keys need. Returns their tasks."""
-    session = client._session
+) -> dict[Any, Future]:
+    """Submits what these keys need. Returns their futures. If they `are_kept`, later graphs may have them."""
+    session, wanted = client._session, dict.fromkeys(keys).keys()
     # What the program has a future of is not computed again.
     found = session.find_all(graph)
-    done = session.usable({key: task for key, task in found.items() if _names_its_work(key, graph[key])})
+    named = _named_by_hand(graph) if found or are_kept else set()
+    done = session.usable({key: task for key, task in found.items() if key not in named})
     culled = cull({key: node for key, node in graph.items() if key not in done}, wanted - done.keys())
     options_of = _options_of(annotations, options)
     run, split, take = (call_format.PickledFunction("dask", pickled, True) for pickled in (_RUN, _SPLIT, _TAKE))
@@ -187,11 +200,11 @@ def _submit(
         return session.submit(key, call, options, key not in told, is_listed=False)
 
     try:
-        for key in _in_order(culled, wanted - done.keys()):
+        for key in graph_order.in_order(session, wanted, functools.partial(_inputs_of, culled)):
             if key in done:
                 continue
             node = culled.get(key)
-            if node is None or _is_future(key, node):
+            if node is None:
                 task = session.find(key)
                 if task is None:
                     raise KeyError(f"the graph has no task {key!r}, and no future has this key")
@@ -212,26 +225,58 @@ def _submit(
             else:
                 values[key] = send(key, run, node, taken={name: values[name] for name in node.dependencies})
         if scattered := [value for value in data if isinstance(value, Task)]:
-            # They stay until the end, since the outputs of their tasks may be lost.
+            # They stay until the end, since outputs may be lost, and the client may not be able to send them again.
             for key in wanted - done.keys():
                 values[key].when_done(functools.partial(_keep, scattered))
-        if are_kept:
-            for key in wanted:
-                session.name(key, values[key])
-        return {key: values[key] for key in wanted}
+        tasks = {key: values[key] for key in wanted}
+        listed = _list(session, tasks, named) if are_kept else {}
+        return {key: Future(task, client, listed.get(key, key)) for key, task in tasks.items()}
     finally:
         # `send` refers to itself and to these. The cluster would keep all outputs until the garbage collector runs.
         values.clear()
 
 
-def _is_future(key: Any, node: GraphNode) -> bool:
-    """True if the graph has only a future under this key, and nothing to compute."""
-    return isinstance(node, Alias) and node.target == key
+def _inputs_of(graph: Graph, key: Any) -> Collection[Any]:
+    return () if (node := graph.get(key)) is None else node.dependencies
 
 
-def _names_its_work(key: Any, node: GraphNode) -> bool:
-    """True if any task of this key does what the node does. A name without a token may be given to other work."""
-    return not _is_future(key, node) and _TOKEN.search(str(key)) is not None
+def _named_by_hand(graph: Graph) -> set[Any]:
+    """The keys that may stand for other work at other times: those without a token, and those whose token Dask has
+    made from such a key."""
+    inputs = {name for node in graph.values() for name in node.dependencies}
+    keys = graph.keys() | inputs
+    plain = {name for name in set(map(_name_of, keys)) if not has_token(name)}
+    named = {key for key in keys if _name_of(key) in plain and not has_token(key)} if plain else set()
+    users: dict[Any, list[Any]] = {}
+    for key, node in graph.items() if named else ():
+        for name in node.dependencies:
+            users.setdefault(name, []).append(key)
+    stack = list(named)
+    while stack:
+        new = [user for user in users.get(stack.pop(), ()) if user not in named]
+        named.update(new)
+        stack += new
+    return named
+
+
+def _name_of(key: Any) -> Any:
+    """What a key shares with the other keys of its collection."""
+    return _name_of(key[0]) if type(key) is tuple and key else key
+
+
+def _list(session: Session, tasks: Mapping[Any, Task], named: set[Any]) -> dict[Any, Any]:
+    """Lets later graphs find the tasks. Returns new keys for those whose names belong to earlier futures."""
+    taken = {_name_of(key) for key, task in tasks.items() if key in named and session.is_taken(key, task)}
+    suffix = uuid.uuid4().hex if taken else ""
+
+    def renamed(key: Any) -> Any:
+        return (renamed(key[0]), *key[1:]) if type(key) is tuple and key else f"{key}-{suffix}"
+
+    listed = {key: renamed(key) for key in tasks if _name_of(key) in taken}
+    for key, task in tasks.items():
+        task.is_named |= key in named
+        session.name(listed.get(key, key), task)
+    return listed
 
 
 def _keep(tasks: list[Task]) -> None:
@@ -358,23 +403,6 @@ def _take(values: Mapping[Any, Any]) -> Any:
 
 
 _RUN, _SPLIT, _TAKE = (bytes(serialization.dumps(function)[0]) for function in (_run, _split, _take))
-
-
-def _in_order(graph: Graph, wanted: Iterable[Any]) -> Iterable[Any]:
-    """The keys that the wanted ones need, each behind those that it needs, depth first: so that outputs are used soon
-    after they were computed."""
-    seen: set[Any] = set()
-    for first in wanted:
-        stack = [(first, False)]
-        while stack:
-            key, are_inputs_done = stack.pop()
-            if are_inputs_done:
-                yield key
-            elif key not in seen:
-                seen.add(key)
-                stack.append((key, True))
-                node = graph.get(key)
-                stack += [(name, False) for name in (node.dependencies if node is not None else ()) if name not in seen]
 
 
 def _options_of(annotations: Mapping[str, Any], options: Mapping[str, Any]) -> Callable[[Any, Any], bytes]:

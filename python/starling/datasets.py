@@ -1,20 +1,24 @@
 """Values with futures that the cluster keeps under a name.
 
-The first output of a data set is the pickled value. Its futures are pickled as the numbers of the other outputs.
+The first output of a data set is the pickled value. Its futures are pickled as the numbers of the other outputs. A task
+returns that pickle, so that the ledger has it with the tasks that compute the others.
 """
 
 from __future__ import annotations
 
 import threading
+import uuid
 from collections.abc import Iterator, MutableMapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
-from starling._client.session import Task
+from starling._client.session import Task, has_token
 from starling._protocol import serialization
 from starling.future import Future
 
 if TYPE_CHECKING:
     from starling.client import Client
+
+_DURABLE: Final = b'{"durable": true}'
 
 
 class Datasets(MutableMapping[str, Any]):
@@ -42,7 +46,7 @@ class Datasets(MutableMapping[str, Any]):
             if not override:
                 raise KeyError(f"the data set {name!r} exists already: give override=True, or another name")
             del self[name]
-        tasks = [self._session.scatter(f"dataset-{name}", pieces, is_listed=False), *numbers]
+        tasks = [self._session.scatter(f"dataset-{name}", pieces, _DURABLE, is_listed=False), *numbers]
         self._session.ask("publish", name=name, tasks=[task.number for task in tasks])
 
     def __getitem__(self, name: str) -> Any:
@@ -94,8 +98,11 @@ def _future(number: int, key: Any) -> Future:
     """Called by pickles: the future of the output with this number."""
     session = _loading.client._session
     task = _loading.tasks[number]
-    task.key = key
     # Dask's graphs name a future by its key. A second task of this key would hide the first.
+    task.is_named = not has_token(key)
+    if task.is_named and session.is_taken(key, task):
+        key = f"{key}-{uuid.uuid4()}"
+    task.key = key
     task = session.find(key) or task
     session.name(key, task)
     return Future(task, _loading.client, key)

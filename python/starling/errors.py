@@ -45,15 +45,16 @@ class TaskError(StarlingError):
 
 
 class VersionMismatch(StarlingError):
-    """The client and a worker run different versions of Python, or `Client.get_versions` has found other packages."""
+    """The client and a worker run different versions of Python, `Client.get_versions` has found other packages, or Dask
+    is too old."""
 
 
 class VersionMismatchWarning(Warning):
     """A worker has other versions than the client, with which tasks may fail or give other results."""
 
 
-class ProcessEnded(StarlingError):
-    """The process that ran the task ended, as by `os._exit`, a crash in compiled code, or lack of memory."""
+class ProcessEnded(KilledWorker):
+    """Every process that ran the task ended, as by `os._exit`, a crash in compiled code, or lack of memory."""
 
 
 RAISED: Final = 1

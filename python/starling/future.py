@@ -48,8 +48,7 @@ class Future:
     def __class__(self) -> Any:
         # Dask finds the futures in its graphs by `isinstance(future, TaskRef)`. Inheriting from that class would have
         # every process import Dask, which takes longer than all the rest.
-        dask = sys.modules.get("dask._task_spec")
-        return Future if dask is None else dask.TaskRef
+        return getattr(sys.modules.get("dask._task_spec"), "TaskRef", Future)
 
     def substitute(self, subs: dict[Any, Any], key: Any = None) -> Any:
         """Dask calls this for the futures in the graphs that it rewrites."""

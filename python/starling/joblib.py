@@ -43,6 +43,9 @@ class StarlingBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
             future.add_done_callback(callback)
         return future
 
+    apply_async = submit
+    """The name that joblib calls up to version 1.4."""
+
     def retrieve_result_callback(self, out: Future) -> Any:
         """The results of a batch that has ended."""
         self._futures.discard(out)

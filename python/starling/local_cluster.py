@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import platform
 import shutil
 import sys
 import tempfile
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from starling._client import dask_config
 from starling._client.companion import Companion
+from starling._client.program import Program
 from starling.future import seconds
 
 if TYPE_CHECKING:
@@ -40,13 +42,17 @@ _WITHOUT_EFFECT: Final = {
 LOCAL_DIRECTORY: Final = "STARLING_LOCAL_DIRECTORY"
 """The environment variable with the folder in which workers make their own ones."""
 
+_is_importing_script = False
+"""True while a process for tasks imports the program's script."""
+
 
 class LocalCluster:
     """A cluster on this machine, which ends with this object's :meth:`close` or with the program.
 
     It has `n_workers` workers, each of which runs `threads_per_worker` tasks at a time, each task in a process of its
-    own. Without these numbers it has one worker that uses all cores. `env` has further environment variables for the
-    tasks. `local_directory` is the folder for temporary files, also for results that do not fit into `memory_limit`.
+    own. Without these numbers it has one worker that uses all cores that this program may use. `memory_limit` holds
+    for each worker with its processes. `env` has further environment variables for the tasks.
+    `local_directory` is the folder for temporary files, also for results that do not fit into `memory_limit`.
 
     `dashboard`, `dashboard_address`, `direct_to_workers`, `heartbeat_interval`, `name`, `processes`, `scheduler_port`,
     `silence_logs` and `worker_dashboard_address` are accepted for Dask's sake, and have no effect.
@@ -68,27 +74,30 @@ class LocalCluster:
                 f"a local cluster has no option {', '.join(unknown)}: it takes n_workers, threads_per_worker, "
                 "memory_limit, resources, local_directory and env; start `starling` for a cluster with other options"
             )
-        cores = os.cpu_count() or 1
+        if _is_importing_script:
+            raise RuntimeError(
+                "each process for tasks would start a cluster: make it below `if __name__ == '__main__':`"
+            )
         workers = 1 if n_workers is None else n_workers
         if workers < 1:
             raise ValueError(f"n_workers is {n_workers}: a cluster needs at least one worker")
-        threads = max(1, cores // workers) if threads_per_worker is None else threads_per_worker
-        if threads < 1:
+        if threads_per_worker is not None and threads_per_worker < 1:
             raise ValueError(f"threads_per_worker is {threads_per_worker}: a worker needs at least one")
-        arguments = ["--workers", str(workers), "--threads", str(threads), "--python", sys.executable]
+        arguments = ["--workers", str(workers), "--threads", str(threads_per_worker or 0)]
+        arguments += ["--python", sys.executable, "--python-version", platform.python_version()]
         if memory_limit != "auto":
-            arguments += ["--memory-limit", _size(memory_limit)]
+            arguments += _memory_option(memory_limit)
         if resources:
             arguments += ["--resources", ",".join(f"{name}={amount}" for name, amount in resources.items())]
-        # The tasks can import what this program can.
-        environment = {"PYTHONPATH": os.pathsep.join(path or os.getcwd() for path in sys.path)}
+        env = {name: str(value) for name, value in (env or {}).items()}
+        environment = Program.of_this_process(env.get("PYTHONPATH", "")).environment()
         environment |= dask_config.for_tasks()
         if local_directory is not None:
             os.makedirs(local_directory, exist_ok=True)
             environment["TMPDIR"] = os.path.abspath(local_directory)
         # The first task that asks for its worker's folder makes this one.
         self._folder = os.path.join(environment.get("TMPDIR") or tempfile.gettempdir(), f"starling-{uuid.uuid4().hex}")
-        environment |= {**(env or {}), LOCAL_DIRECTORY: self._folder}
+        environment |= {**env, LOCAL_DIRECTORY: self._folder}
         self._companion = Companion(arguments, seconds(timeout), environment)
 
     def close(self, timeout: float | None = None) -> None:
@@ -120,10 +129,9 @@ class LocalCluster:
         self.close()
 
 
-def _size(limit: str | float | None) -> str:
-    if limit is None or limit == 0:
-        return "none"
+def _memory_option(limit: str | float | None) -> list[str]:
     if isinstance(limit, float) and 0 < limit <= 1:
-        # As a part of the machine's memory.
-        limit *= os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    return str(int(limit)) if isinstance(limit, (int, float)) else limit.replace(" ", "")
+        return ["--memory-fraction", str(limit)]
+    if limit is None or limit == 0:
+        return ["--memory-limit", "none"]
+    return ["--memory-limit", str(int(limit)) if isinstance(limit, (int, float)) else limit.replace(" ", "")]

@@ -3,23 +3,54 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
+import os
 import threading
 import uuid
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from starling import errors
 from starling._client.questions import ask, is_awaited
 from starling._client.session import Question
+from starling._protocol import wire
 from starling.client import Client, get_client
 from starling.future import seconds
 
 _Self = TypeVar("_Self", bound="_Leased")
+
+_SLOT_SECONDS: Final = 1.0
+"""The time for which a task that waits for a lock keeps its slot."""
+_PROCESS_SECONDS: Final = 10.0
+"""The further time for which it keeps its process. It may hold a lock of that process, which the next task would take
+after ours. Only a holder that waits for queued tasks needs the room."""
+
+_sharing: set[Question] = set()
+"""The questions of the tasks of this process that have waited for longer."""
+
+
+def _wait_for_lease(question: Question) -> Any:
+    """Asks, and waits for the answer. A task gives way to others in steps."""
+    session = question.ask()._session
+    keeping = (None, _SLOT_SECONDS), (wire.NOT_FOR_TASKS | wire.KEEPS_PROCESS, _PROCESS_SECONDS)
+    if _sharing or not any(session.wait_for(question.arrived, seconds, flags) for flags, seconds in keeping):
+        _sharing.add(question)
+        try:
+            session.wait_for(question.arrived, None, wire.NOT_FOR_TASKS)
+        finally:
+            _sharing.discard(question)
+    return question.told()
+
+
+def _wait_in_place(question: Question) -> Any:
+    """Asks, and waits for the answer. No other task runs instead."""
+    return question.answer(flags=None)
 
 
 class _Leased:
     """What has a limited number of holders at a time."""
 
     _leases: int | None = None
+    _wait = staticmethod(_wait_for_lease)
 
     def __init__(self, name: str | None, client: Client | None) -> None:
         self.name = name or f"{type(self).__name__.lower()}-{uuid.uuid4().hex}"
@@ -35,7 +66,7 @@ class _Leased:
     def _acquire(self, limit: float | None) -> bool:
         client = self._own_client()
         question = Question(client._session, "acquire", {"name": self.name, "wait": limit, "leases": self._leases})
-        return ask(client, question, self._take, self._give_back)
+        return ask(client, question, self._take, self._give_back, self._wait)
 
     def _take(self, token: int | None) -> bool:
         if token is not None:
@@ -53,7 +84,7 @@ class _Leased:
         if not self._tokens or self._client is None:
             raise RuntimeError(f"the {type(self).__name__.lower()} {self.name} is not held: acquire it first")
         question = Question(self._client._session, "release", {"name": self.name, "token": self._tokens.pop()})
-        return ask(self._client, question, lambda _: None)
+        return ask(self._client, question, lambda _: None, wait=_wait_in_place)
 
     def acquire(self) -> bool:
         raise NotImplementedError
@@ -102,6 +133,22 @@ class Lock(_Leased):
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Lock, (self.name,)
+
+
+class _FileLock(Lock):
+    """The lock under which Dask and xarray write a file. Its holders wait for no task, so nobody has to give way."""
+
+    _wait = staticmethod(_wait_in_place)
+
+    @classmethod
+    def of(cls, path: object) -> _FileLock:
+        """The lock of this file, or a new one for something else."""
+        if not isinstance(path, (str, os.PathLike)):
+            return cls()
+        return cls(f"file-{hashlib.sha256(os.fsencode(os.path.realpath(path))).hexdigest()}")
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _FileLock, (self.name,)
 
 
 class Semaphore(_Leased):

@@ -1,4 +1,4 @@
-"""The worker of a task, and the program that a node starts to run tasks: `python -m starling.worker --fd N`."""
+"""The worker of a task, and the program that a node starts to run tasks."""
 
 from starling._worker.main import main
 from starling._worker.slot import Worker, get_worker

@@ -84,7 +84,7 @@ def main() -> int:
         chosen += ["-W", "ignore::pytest.PytestUnknownMarkWarning"]
         chosen += [str(tests / f"{name}.py") for name in CLIENT]
     # Dask's tests are small. More threads for each array would only be in each other's way.
-    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths), "OMP_NUM_THREADS": "1"}
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
     # Long tracebacks print arguments, and a test that is known to fail has an array whose memory it has closed.
     command = [sys.executable, "-m", "pytest", "-q", "--tb=short", *chosen, *options]
     return subprocess.run(command, env=environment).returncode

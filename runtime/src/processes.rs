@@ -18,6 +18,9 @@ const LIST_AGE_MAX: Duration = Duration::from_secs(10);
 /// The largest number of looks at the processes, if one of them ends during each.
 const LOOKS_MAX: usize = 3;
 
+/// The largest number of processes below one that are searched for further ones.
+const TREE_MAX: usize = 4096;
+
 /// The resources that processes use.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ProcessUse {
@@ -55,7 +58,8 @@ impl ProcessMeter {
         if let Some((processes, cpu_time)) = self.list.look() {
             self.add(Instant::now(), cpu_time);
             // The first one is this process.
-            memory_bytes += processes.iter().skip(1).filter_map(|process| anonymous_bytes(*process)).sum::<u64>();
+            let is_child = |process: &&u32| self.list.parents.get(process) == processes.first();
+            memory_bytes += processes.iter().filter(is_child).map(|child| tree_bytes(*child)).sum::<u64>();
         }
         ProcessUse { memory_bytes, cpu_percent: self.cpu_percent }
     }
@@ -153,9 +157,29 @@ fn own_number() -> Option<u32> {
     fs::read_link("/proc/self").ok()?.to_str()?.parse().ok()
 }
 
-/// The resident bytes that only this process uses. The memory that it shares counts where outputs are kept.
-fn anonymous_bytes(process: u32) -> Option<u64> {
-    kib_after(&read(process, "status")?, "RssAnon:")
+/// The resident bytes of a process and of those that it has started. Pages that they share after a fork count once.
+/// Shared memory counts where outputs are kept, and not here.
+pub fn tree_bytes(process: u32) -> u64 {
+    let mut tree = vec![process];
+    let mut at = 0;
+    while let Some(&parent) = tree.get(at).filter(|_| at < TREE_MAX) {
+        tree.extend(children_of(parent));
+        at += 1;
+    }
+    // The system walks all pages for the second figure.
+    let resident = |process| kib_after(&read(process, "status")?, "RssAnon:");
+    let share = |process| kib_after(&read(process, "smaps_rollup")?, "Pss_Anon:");
+    match tree[..] {
+        [only] => resident(only).unwrap_or(0),
+        _ => tree.into_iter().filter_map(|process| share(process).or_else(|| resident(process))).sum(),
+    }
+}
+
+fn children_of(process: u32) -> Vec<u32> {
+    let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+    let lists: Vec<String> =
+        threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
+    lists.iter().flat_map(|list| list.split_whitespace()).filter_map(|child| child.parse().ok()).collect()
 }
 
 fn read(process: u32, file: &str) -> Option<String> {

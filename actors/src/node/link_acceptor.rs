@@ -1,9 +1,10 @@
 //! Handles the events of the mesh, and serves the links that other nodes open.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_client::{NodeClient, PythonAnswerer};
 use starling_remote::Actors;
 use starling_runtime::mesh::{DownReason, Link, Mesh, MeshEvent, Role};
 use starling_runtime::task::Tasks;
@@ -33,6 +34,7 @@ pub(crate) struct LinkAcceptor {
     pub(crate) profiler: Arc<Profiler>,
     pub(crate) name: String,
     pub(crate) vitals: VitalsTeller,
+    pub(crate) node_client: Weak<NodeClient>,
 }
 
 impl LinkAcceptor {
@@ -98,6 +100,7 @@ impl LinkAcceptor {
                 return question::answer(link, &holders).await;
             }
             (Ok(Hello::Vitals), _) => return self.vitals.answer(link).await,
+            (Ok(Hello::Python), _) => return PythonAnswerer::serve(link, &self.node_client).await,
             (Ok(Hello::Log { lines_max }), _) => return question::answer(link, &NodeLog::last_lines(lines_max)).await,
             (Ok(Hello::Profile { ms }), _) => {
                 let table = self.profiler.profile(Duration::from_millis(ms.into())).await;

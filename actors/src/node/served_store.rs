@@ -59,6 +59,6 @@ impl BlockStore for ServedStore {
         // Only the machine knows whether a running task or fetch may still write an output with this id.
         let (answer, answered) = std::sync::mpsc::sync_channel(1);
         worker.push(WorkerInput::Put { task, value, answer });
-        answered.recv().unwrap_or_else(|_| Err("the node is shutting down".to_owned()))
+        answered.recv().unwrap_or_else(|_| Err(format!("the node is shutting down: {}", starling_link::TRY_AGAIN)))
     }
 }

@@ -157,6 +157,7 @@ impl Node {
             profiler: profiler.clone(),
             name: config.name.clone(),
             vitals: VitalsTeller::new(&config, &mesh, &store, &tally),
+            node_client: Arc::downgrade(&node_client),
         };
         // This comes before joining, because other nodes may ask at once.
         tasks.push(spawn(acceptor.watch(events)));

@@ -25,7 +25,7 @@ use super::actor_host::NodeActor;
 use super::registry_actor::{self, Locator};
 use super::spans::WorkerSpans;
 use starling_link::background::spawn_on;
-use starling_link::{Outbox, find};
+use starling_link::{Outbox, TRY_AGAIN, find};
 
 /// The longest time for which completions wait for others while tasks run here.
 const GATHER: Duration = Duration::from_millis(2);
@@ -160,10 +160,10 @@ impl WorkerActor {
         // Earlier events may free an output with this id, which must not remove the new value.
         self.perform();
         if self.outbox.is_none() {
-            return Err("the worker has no scheduler".to_owned());
+            return Err(format!("the worker has no scheduler: {TRY_AGAIN}"));
         }
         if !self.machine.accepts(task) {
-            return Err(format!("task {task} still runs or is fetched on this worker"));
+            return Err(format!("task {task} still runs or is fetched on this worker: {TRY_AGAIN}"));
         }
         let nbytes = self.store.place(task, value);
         self.event(Event::Stored { task, nbytes });

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use clap::Args;
 use starling_actors::{Cluster, LocalOptions};
 use starling_core::spec::Resources;
-use starling_pyhost::HostError;
 use starling_pyhost::companion::Companion;
+use starling_pyhost::{HostError, Hosting, Interpreter, Workers};
 use starling_runtime::store::MemoryConfig;
 
 use super::connection::ConnectionOptions;
@@ -31,13 +31,18 @@ pub(super) struct ClientOptions {
     #[arg(long, value_name = "N", conflicts_with = "join")]
     workers: Option<usize>,
 
-    /// The number of tasks that each of these workers runs at the same time.
+    /// The number of tasks that each of these workers runs at the same time; 0 for an equal share of the cores that this
+    /// process may use.
     #[arg(long, value_name = "N", default_value_t = 1)]
     threads: u32,
 
-    /// The memory for the outputs of each of these workers.
+    /// The memory that each of these workers may use.
     #[arg(long, value_name = "SIZE", value_parser = parse_memory_limit)]
     memory_limit: Option<u64>,
+
+    /// The same as a fraction of the memory that this process may use.
+    #[arg(long, value_name = "FRACTION", conflicts_with = "memory_limit")]
+    memory_fraction: Option<f64>,
 
     /// The resources of each of these workers.
     #[arg(long, value_name = "NAME=AMOUNT,...", value_parser = parse_resources)]
@@ -46,14 +51,18 @@ pub(super) struct ClientOptions {
     /// The interpreter that runs the tasks of these workers.
     #[arg(long, value_name = "PATH")]
     python: Option<PathBuf>,
+
+    /// The version of that interpreter. Without it, the interpreter is started once to find out.
+    #[arg(long, value_name = "VERSION")]
+    python_version: Option<String>,
 }
 
 /// Carries out the requests of the Python program until it ends.
 pub(super) fn client(options: &ClientOptions) -> Result<(), CliError> {
     let companion = Companion::open(options.fd).map_err(HostError::from)?;
     let runtime = start_runtime(io_threads())?;
-    let cluster = match runtime.block_on(cluster(options)) {
-        Ok(cluster) => cluster,
+    let (cluster, hosting) = match runtime.block_on(cluster(options)) {
+        Ok(started) => started,
         Err(error) => {
             // The program raises it as an exception, so it is not printed as well.
             companion.refuse(&error.to_string());
@@ -61,20 +70,35 @@ pub(super) fn client(options: &ClientOptions) -> Result<(), CliError> {
         }
     };
     let served = companion.serve(cluster.clone(), runtime.handle().clone());
+    drop(hosting);
     runtime.block_on(cluster.shutdown());
     runtime.shutdown_background();
     Ok(served?)
 }
 
-async fn cluster(options: &ClientOptions) -> Result<Cluster, CliError> {
+/// The cluster, and the Python processes of its workers if these are in this process.
+async fn cluster(options: &ClientOptions) -> Result<(Cluster, Option<Hosting>), CliError> {
     let Some(workers) = options.workers else {
-        return ask::connect_as(&options.connection, options.name.clone()).await;
+        return Ok((ask::connect_as(&options.connection, options.name.clone()).await?, None));
     };
-    if let Some(python) = options.python.clone().or_else(starling_pyhost::beside_program) {
-        starling_pyhost::host(python, workers * options.threads as usize);
+    let mut local =
+        LocalOptions { resources: options.resources.clone().unwrap_or_default(), ..LocalOptions::new(workers) };
+    if options.threads > 0 {
+        local.nthreads = options.threads;
     }
-    let defaults = LocalOptions::new(workers);
-    let memory = options.memory_limit.map_or(defaults.memory.clone(), MemoryConfig::limited);
-    let resources = options.resources.clone().unwrap_or_default();
-    Ok(Cluster::local_with(LocalOptions { nthreads: options.threads, memory, resources, ..defaults }).await?)
+    let of_fraction = |fraction: f64| (MemoryConfig::of_each(1).limit as f64 * fraction) as u64;
+    if let Some(limit) = options.memory_limit.or(options.memory_fraction.map(of_fraction)) {
+        local.memory = MemoryConfig::limited(limit);
+    }
+    let interpreter = options.python.clone().or_else(starling_pyhost::beside_program).map(|path| {
+        match options.python_version.clone() {
+            Some(version) => Ok(Interpreter::of_version(path, version)),
+            None => Interpreter::probe(path),
+        }
+    });
+    let hosting = interpreter.transpose()?.map(|interpreter| {
+        interpreter.add_to(&mut local.resources);
+        starling_pyhost::host(interpreter, workers * local.nthreads as usize, Workers::OfLocalCluster)
+    });
+    Ok((Cluster::local_with(local).await?, hosting))
 }

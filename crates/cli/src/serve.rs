@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use starling_actors::{DataDir, NodeConfig, NodeRole, RecordConfig};
 use starling_core::spec::Resources;
+use starling_pyhost::{Hosting, Interpreter, Workers};
 use starling_runtime::memory::SystemLimits;
 use starling_runtime::mesh::{Multiaddr, Protocol};
 
@@ -122,9 +123,8 @@ pub(super) fn serve(options: &NodeOptions, lifetime: Option<Duration>) -> Result
     if options.data_dir.is_none() && file.data_dir.is_none() {
         config.data_dir = config.data_dir.map(DataDir::of_machine);
     }
-    if let Some(python) = python(options, &file, &config)? {
-        starling_pyhost::host(python, config.nthreads as usize);
-    }
+    let python = python(options, &file, &config)?.filter(|_| config.role.runs_tasks());
+    let _hosting = python.and_then(|python| host_python(python, &mut config));
     let scheduler_file = scheduler_file(options, &file, &config)?;
     let dashboard = options.dashboard.plan(&file, &config)?;
     let traces = options.traces.plan(&file)?;
@@ -135,6 +135,14 @@ pub(super) fn serve(options: &NodeOptions, lifetime: Option<Duration>) -> Result
         export.finish().await;
         served
     })
+}
+
+/// Lets the node run Python tasks, if this interpreter can. Otherwise it runs only other tasks.
+fn host_python(python: PathBuf, config: &mut NodeConfig) -> Option<Hosting> {
+    let warn = |error: &_| eprint_line(format_args!("warning: this node runs no Python tasks: {error}"));
+    let interpreter = Interpreter::probe(python).inspect_err(warn).ok()?;
+    interpreter.add_to(&mut config.resources);
+    Some(starling_pyhost::host(interpreter, config.nthreads as usize, Workers::Joining))
 }
 
 /// The use that the node makes of a scheduler file, if one is named.

@@ -228,6 +228,9 @@ impl JobLink {
         if self.for_tasks {
             connected.send(&FromClient::ForTasks).await?;
         }
+        if let Some(offer) = self.client.upgrade().and_then(|client| client.offer_to_resend()) {
+            connected.send(&offer).await?;
+        }
         let resume = FromClient::Resume { token: 0, job: self.job, name: self.name.clone() };
         let (_, early) = connected.open_job(&resume).await?;
         let Some(client) = self.client.upgrade() else { return Ok(None) };

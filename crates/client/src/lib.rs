@@ -16,6 +16,7 @@ mod job;
 mod locked;
 mod node_client;
 mod node_error;
+mod python_answerer;
 mod query_answerer;
 mod report;
 mod spawning;
@@ -27,11 +28,13 @@ pub use cluster::{
 pub use cluster_error::ClusterError;
 pub use embed::{LocalOptions, ProcessesError};
 #[doc(hidden)]
-pub use job::{EndListener, JobClient, TaskEnd};
+pub use job::{EndListener, JobClient, ResendableValue, TaskEnd};
 pub use node_client::CurrentNode;
 #[doc(hidden)]
 pub use node_client::NodeClient;
 pub use node_error::{DataError, NodeError};
+#[doc(hidden)]
+pub use python_answerer::PythonAnswerer;
 #[doc(hidden)]
 pub use query_answerer::QueryAnswerer;
 pub use report::ReportError;

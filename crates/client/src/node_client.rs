@@ -99,7 +99,8 @@ impl NodeClient {
 }
 
 /// The node on which the current task runs.
-pub struct CurrentNode(Arc<NodeClient>);
+#[derive(Clone)]
+pub struct CurrentNode(pub(crate) Arc<NodeClient>);
 
 impl CurrentNode {
     /// The node whose task runs on this thread. `None` on threads that are not the executor's.
@@ -114,6 +115,23 @@ impl CurrentNode {
 
     pub(crate) fn client(&self) -> Result<Arc<JobClient>, ClusterError> {
         self.0.client()
+    }
+
+    /// As [`Cluster::current`], on any thread that may block.
+    #[doc(hidden)]
+    pub fn cluster(&self) -> Result<Cluster, ClusterError> {
+        Ok(Cluster::of_node(self.client()?, self.0.label(), 0))
+    }
+
+    /// A client for a short errand. Unlike the shared one, it leaves with its last handle.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn connect_apart(&self) -> BoxFuture<'_, Result<Cluster, ClusterError>> {
+        Box::pin(async move {
+            let NodeClient { mesh, leaders, actors, .. } = &*self.0;
+            let client = open(mesh, leaders, actors, MeshHold::Nodes, String::new(), self.0.label(), PATIENCE).await?;
+            Ok(Cluster::of_node(client, self.0.label(), 0))
+        })
     }
 
     /// The node's id.

@@ -163,6 +163,9 @@ impl fmt::Display for Explanation {
                  takes more when some of them are released"
             ),
             Why::Released => write!(f, " is released: nobody needs its output now"),
+            Why::Waiting { inputs, more: 0 } if inputs.is_empty() => {
+                write!(f, " is on no worker, and waits for its client to send it")
+            }
             Why::Waiting { inputs, more } => {
                 write!(f, " waits for {} inputs:", inputs.len() as u64 + u64::from(*more))?;
                 write_awaited(f, inputs, *more)
@@ -234,6 +237,9 @@ impl fmt::Display for ObstacleKind {
                 write!(f, "has {processing} tasks, which are expected to take {} ms", occupancy_us / 1000)
             }
             ObstacleKind::Restricted => write!(f, "is none of the workers that the task is restricted to"),
+            ObstacleKind::Lacks { resource, needed: 0, .. } => {
+                write!(f, "does not run {resource}, which the task needs")
+            }
             ObstacleKind::Lacks { resource, needed, total } => {
                 write!(f, "has {} of the resource {resource}, and the task takes {}", Amount(*total), Amount(*needed))
             }

@@ -84,7 +84,21 @@ const DATA_BYTES_MAX: usize = 17 * 1024;
 /// The largest number of sources that a failure keeps.
 const SOURCES_MAX: usize = 16;
 
+/// The data of [`FailureCause::process_ended`].
+const PROCESS_ENDED: &[u8] = &[5];
+
 impl FailureCause {
+    /// The failure of a task whose process has ended under it, while the worker goes on. The scheduler counts it like a
+    /// lost worker, and runs the task again.
+    pub fn process_ended(message: String) -> FailureCause {
+        FailureCause::Raised { message, data: Bytes::from_static(PROCESS_ENDED) }
+    }
+
+    /// True for the failure of [`FailureCause::process_ended`].
+    pub fn is_process_ended(&self) -> bool {
+        matches!(self, FailureCause::Raised { data, .. } if data == PROCESS_ENDED)
+    }
+
     /// Cuts long texts and drops the last sources. A failure is sent to every client that waits for a task which needs
     /// the failed one, so its size is bounded.
     pub fn shortened(mut self) -> FailureCause {
@@ -155,6 +169,7 @@ impl fmt::Display for FailureCause {
             }
             FailureCause::Codec { message } => write!(f, "could not be encoded or decoded: {message}"),
             FailureCause::Store { message } => write!(f, "could not store what it needs or returned: {message}"),
+            FailureCause::Raised { message, .. } if self.is_process_ended() => write!(f, "was given up: {message}"),
             FailureCause::Raised { message, .. } => write!(f, "raised {message}"),
         }
     }

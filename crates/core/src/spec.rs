@@ -107,13 +107,26 @@ pub const NAME_BYTES_MAX: usize = 256;
 /// The resources and workers that a task needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Requirements {
-    /// The amounts of the worker's resources that the task uses while it runs.
+    /// The amounts of the worker's resources that the task uses while it runs. An amount of 0 names a *capability*,
+    /// such as a version of Python: the worker has to have the resource, in any amount.
     pub resources: Resources,
     /// The workers that may run the task, each by its name, its host or the beginning of its node's id. Every worker
     /// may if the list is empty.
     pub workers: Vec<String>,
     /// True if other workers may run the task while none of `workers` is connected.
     pub allow_other_workers: bool,
+}
+
+impl Requirements {
+    /// The resources of which the task uses some.
+    pub(crate) fn used(&self) -> impl Iterator<Item = (&String, &Amount)> {
+        self.resources.iter().filter(|(_, amount)| amount.0 > 0)
+    }
+
+    /// True if the task needs nothing but capabilities.
+    pub(crate) fn are_only_capabilities(&self) -> bool {
+        self.workers.is_empty() && self.used().next().is_none()
+    }
 }
 
 /// Amounts of abstract resources by name, such as `gpu`: those that a worker has, or that a task uses.

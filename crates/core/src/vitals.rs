@@ -19,9 +19,9 @@ pub struct WorkerVitals {
     pub cpu_percent: f32,
     /// The worker's memory limit in bytes; `None` without one.
     pub memory_limit: Option<u64>,
-    /// The bytes of the node's process above which outputs go to disk, even if they are few.
+    /// The `process_bytes` above which outputs go to disk, even if they are few.
     pub spill_at: Option<u64>,
-    /// The bytes, of outputs or of the node's process, above which the worker begins no task.
+    /// The bytes, of outputs or of the processes, above which the worker begins no task.
     pub pause_at: Option<u64>,
     /// The bytes of outputs in memory.
     pub memory_outputs: u64,

@@ -23,7 +23,7 @@ use crate::task_stream::StreamPage;
 /// The version of the messages in this module. Nodes of different versions refuse each other at admission.
 ///
 /// Recordings contain messages, so a later version only adds variants at the end of enums.
-pub const PROTOCOL_VERSION: u32 = 7;
+pub const PROTOCOL_VERSION: u32 = 8;
 
 /// The largest encoded result, in bytes, that is sent with the task's completion. Larger results are fetched from their
 /// worker.
@@ -54,7 +54,7 @@ pub struct WorkerInfo {
     pub host: String,
     /// The number of tasks that the worker runs at once, at least 1.
     pub nthreads: u32,
-    /// The largest number of bytes of outputs that the worker holds in memory; 0 for no limit.
+    /// The memory that the worker may use, in bytes; 0 for no limit.
     pub memory_limit: u64,
     /// The worker's abstract resources.
     pub resources: Resources,
@@ -82,6 +82,10 @@ pub enum FromClient {
         tasks: Vec<TaskSpec>,
     },
     /// Reports values that the client has put on workers. They count as outputs that the client wants.
+    ///
+    /// Without any values, it says that this client may be able to send its values again. The scheduler then asks for
+    /// a needed value that no worker has by [`ToClient::Recomputing`], and tasks wait for it. The answer is this message
+    /// with the value's index, and without holders if the client does not have the value either.
     Scattered {
         /// The values' job.
         job: JobId,
@@ -306,7 +310,8 @@ pub enum ToClient {
         /// The reason.
         failure: TaskFailure,
     },
-    /// A wanted output that the client was told of is lost, and is computed again.
+    /// A wanted output that the client was told of is lost, and is computed again. For a scattered value, this asks
+    /// the client to [send it again](FromClient::Scattered).
     Recomputing {
         /// The task.
         task: TaskId,

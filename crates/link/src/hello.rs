@@ -44,6 +44,9 @@ pub enum Hello {
     /// To any node but a client: a question for the last warnings and errors. The answer is a list of
     /// [`LogLine`](crate::LogLine)s.
     Log { lines_max: u32 },
+    /// To a worker: a request for the host of its Python processes follows, and is answered. Both are
+    /// [long messages](crate::question::send_long).
+    Python,
 }
 
 /// The answer to a [`Hello`].

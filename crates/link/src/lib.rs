@@ -28,3 +28,6 @@ pub use self::node_log::{LogLine, NodeLog};
 pub use self::node_status::{MemberStatus, NodeStatus, QuorumStatus};
 pub use self::outbox::{Outbox, frame_with};
 pub use starling_core::vitals::WorkerVitals;
+
+/// The end of a worker's reason to refuse a value, if that reason passes by itself.
+pub const TRY_AGAIN: &str = "try again in a moment";

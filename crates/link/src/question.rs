@@ -8,13 +8,15 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use starling_core::ids::NodeId;
-use starling_runtime::mesh::{Link, Mesh, MeshError};
+use starling_runtime::mesh::{Link, LinkError, LinkReceiver, LinkSender, Mesh, MeshError};
 use tokio::time::timeout;
 
 use crate::{Hello, encode_one};
 
 /// The longest wait for an answer that the node has at hand.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The largest piece of a long message, in bytes.
+const PIECE_BYTES: usize = 4 * 1024 * 1024;
 
 /// Sends the answer to the question that has opened this link.
 pub async fn answer(link: Link, answer: &impl Serialize) {
@@ -23,6 +25,25 @@ pub async fn answer(link: Link, answer: &impl Serialize) {
         let _ = link.tx.send(frame).await;
         link.tx.closed().await;
     }
+}
+
+/// Sends a message of any length: a frame with its length, and then its pieces.
+pub async fn send_long(link: &LinkSender, mut message: Bytes) -> Result<(), LinkError> {
+    link.send(Bytes::copy_from_slice(&(message.len() as u64).to_le_bytes())).await?;
+    while !message.is_empty() {
+        link.send(message.split_to(PIECE_BYTES.min(message.len()))).await?;
+    }
+    Ok(())
+}
+
+/// Receives what [`send_long`] has sent. `None` if the link is closed first.
+pub async fn receive_long(link: &mut LinkReceiver) -> Option<Bytes> {
+    let length = u64::from_le_bytes(link.recv().await?[..].try_into().ok()?);
+    let mut message = Vec::new();
+    while (message.len() as u64) < length {
+        message.extend_from_slice(&link.recv().await?);
+    }
+    Some(message.into())
 }
 
 /// Asks a node a question that it can answer without a scheduler.

@@ -168,7 +168,8 @@ impl Ahead {
 
 impl TakesAhead for Ahead {
     fn take(&self, task: TaskId, attempt: Attempt, args: &mut TaskArgs) -> bool {
-        let Some(process) = self.process.upgrade() else { return false };
+        // This is looked at once the task is here. A set-up call or a restart that came before it has taken effect then.
+        let Some(process) = self.process.upgrade().filter(|process| process.takes_tasks_ahead()) else { return false };
         let Ok((call, inputs)) = arguments(args) else { return false };
         let number = process.number_task();
         let Some(mut message) = message(number, &call, &inputs) else { return false };
@@ -202,9 +203,7 @@ fn message(number: u64, call: &PyValue, inputs: &[Arc<PyValue>]) -> Option<Vec<u
 
 #[cfg(test)]
 mod tests {
-    use std::process::{Command, Stdio};
-
-    use starling_core::ids::{JobId, NodeId};
+    use starling_core::ids::JobId;
 
     use super::*;
     use crate::task::call;
@@ -219,8 +218,7 @@ mod tests {
     }
 
     fn with_tasks(count: u32) -> (Arc<Process>, Ahead, TrayFiles) {
-        let child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
-        let process = Arc::new(Process::new(child, NodeId::default()));
+        let process = Arc::new(Process::of_cat());
         let (ahead, its) = Ahead::new(&process).unwrap();
         for index in 0..count {
             let payload = call(PyValue::default(), Vec::new(), None).into_parts().unwrap().payload;

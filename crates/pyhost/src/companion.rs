@@ -11,8 +11,9 @@ use tokio::runtime::Handle;
 
 use crate::error::HostError;
 use crate::frame::{Kind, PROTOCOL};
-use crate::session::Session;
-use crate::slot::{Outlet, lock};
+use crate::lock;
+use crate::session::{Session, Whereabouts, watch_for_suspensions};
+use crate::slot::Outlet;
 use crate::socket::{FrameReader, FrameWriter, Received};
 
 /// The socket to the program that has started this one.
@@ -44,7 +45,11 @@ impl Companion {
     /// The program does not keep to the protocol, or the socket fails.
     pub fn serve(self, cluster: Cluster, runtime: Handle) -> Result<(), HostError> {
         self.greet(&json!({"protocol": PROTOCOL}))?;
-        let session = Session::new(cluster, self.outlet, runtime)?;
+        let whereabouts = if cluster.embedded().is_some() { Whereabouts::WithWorkers } else { Whereabouts::Apart };
+        if whereabouts == Whereabouts::Apart {
+            runtime.spawn(watch_for_suspensions());
+        }
+        let session = Session::new(cluster, self.outlet, runtime, whereabouts)?;
         let mut reader = FrameReader::new(self.socket);
         loop {
             match reader.next()? {

@@ -7,6 +7,8 @@ use std::process::ExitStatus;
 use starling_client::ClusterError;
 use starling_core::failure::FailureCause;
 
+use crate::memory::OverLimit;
+
 /// Errors of talking to a Python process.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
@@ -23,8 +25,8 @@ pub enum HostError {
     },
     /// The interpreter ended before it was ready.
     #[error(
-        "{} ended before it ran a task ({status}): install starling for this interpreter; its own message is in the \
-         node's log",
+        "{} ended before it ran a task ({status}): install this release of starling for it; its own message is in \
+         the node's log",
         .python.display()
     )]
     NotReady {
@@ -45,6 +47,12 @@ pub enum HostError {
         /// The exit code or signal.
         status: ExitStatus,
     },
+    /// The task's process was killed, so that its worker stays within the memory limit.
+    #[error("{0}")]
+    OverLimit(OverLimit),
+    /// The node is ending, and starts no process.
+    #[error("the task's node has ended its Python processes")]
+    Closed,
     /// The task was cancelled, or ran out of time.
     #[error("the task was cancelled")]
     Cancelled,
@@ -70,8 +78,8 @@ impl HostError {
     pub(crate) fn into_cause(self) -> FailureCause {
         match self {
             HostError::Cancelled => FailureCause::Cancelled,
-            HostError::Ended { .. } => {
-                FailureCause::Raised { message: self.to_string(), data: vec![reason::PROCESS_ENDED].into() }
+            HostError::Ended { .. } | HostError::OverLimit(_) | HostError::Closed => {
+                FailureCause::process_ended(self.to_string())
             }
             other => FailureCause::Error { message: other.to_string(), sources: Vec::new() },
         }

@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 use crate::error::HostError;
 
 /// The version of the protocol.
-pub(crate) const PROTOCOL: u32 = 3;
+pub(crate) const PROTOCOL: u32 = 4;
 /// The length of a frame's header in bytes.
 pub(crate) const HEADER_BYTES: usize = 16;
 /// The largest body in bytes.
@@ -23,6 +23,9 @@ pub(crate) const QUIET: u16 = 4;
 
 /// The flag of a `Waits` for something else than tasks, such as a lock.
 pub(crate) const NOT_FOR_TASKS: u16 = 8;
+
+/// The flag of a `Waits` during which no other task may begin in the process.
+pub(crate) const KEEPS_PROCESS: u16 = 16;
 
 /// The kind of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +46,8 @@ pub(crate) enum Kind {
     SubmitAll = 13,
     /// The outputs of several tasks.
     Values = 14,
+    /// A call for one worker, which needs no slot.
+    RunOn = 15,
     Input = 16,
     Run = 17,
     /// Brings a slot the pipe with the tickets for its next tasks.
@@ -59,10 +64,12 @@ pub(crate) enum Kind {
     Inputs = 25,
     /// Brings a slot the pipe whose end kills it, with the processes that its tasks have started.
     Lifeline = 26,
+    /// Asks for the order of a graph.
+    Order = 27,
 }
 
 impl Kind {
-    const ALL: [Kind; 25] = [
+    const ALL: [Kind; 27] = [
         Kind::Hello,
         Kind::Submit,
         Kind::Scatter,
@@ -77,6 +84,7 @@ impl Kind {
         Kind::Query,
         Kind::SubmitAll,
         Kind::Values,
+        Kind::RunOn,
         Kind::Input,
         Kind::Run,
         Kind::Ahead,
@@ -88,6 +96,7 @@ impl Kind {
         Kind::Tray,
         Kind::Inputs,
         Kind::Lifeline,
+        Kind::Order,
     ];
 
     fn of(byte: u8) -> Option<Kind> {

@@ -6,22 +6,37 @@
 
 mod ahead;
 pub mod companion;
+mod ending;
 mod error;
 mod frame;
+mod interpreter;
+mod memory;
 mod outcome;
 mod pool;
 mod prefetch;
 mod process;
 mod profile;
+mod requests;
+mod router;
 mod session;
+mod setup;
 mod slot;
 mod socket;
 mod task;
 mod value;
+mod worker;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 // `Cluster::local` needs the nodes of this crate.
 #[cfg(test)]
 use starling_actors as _;
 
 pub use error::HostError;
-pub use pool::{beside_program, host};
+pub use interpreter::{Interpreter, beside_program, python_of};
+pub use pool::{Hosting, Workers, host};
+
+/// Locks a mutex. None of this crate guards a state that a panic could leave half changed.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

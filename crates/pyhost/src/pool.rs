@@ -1,44 +1,72 @@
 //! The Python processes of this process's nodes.
 
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::time::Instant;
 
 use starling_client::CurrentNode;
 use starling_core::ids::{Attempt, NodeId, TaskId};
 use starling_runtime::executor::preparing;
 
 use crate::error::HostError;
+use crate::interpreter::Interpreter;
 use crate::process::Process;
 use crate::slot::Slot;
+use crate::worker::PythonWorker;
+use crate::{ending, lock, memory};
 
 /// The largest number of tasks, unless twice the number that run at the same time is larger. Each that waits for others
 /// keeps a thread of its process.
 const TASKS_MAX: usize = 256;
+/// The largest number of a worker's processes whose task waits for a lock and has given its slot up.
+const RESERVED_MAX: usize = 8;
 
 static HOST: OnceLock<PythonHost> = OnceLock::new();
 
-/// Lets the nodes of this process run Python tasks, by this interpreter. `slots` is the number of tasks that they run at
-/// the same time. Later calls have no effect.
-pub fn host(python: PathBuf, slots: usize) {
-    let host = PythonHost { python, idle_max: slots.max(1), processes: Mutex::default() };
-    if HOST.set(host).is_err() {
-        tracing::warn!("this process runs Python already, and keeps its interpreter");
-    }
+/// The workers of this process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Workers {
+    /// They are the whole cluster, and begin with it.
+    OfLocalCluster,
+    /// They join a cluster, which may have lasting set-up calls.
+    Joining,
 }
 
-/// The interpreter beside this program, if a wheel has installed both.
-pub fn beside_program() -> Option<PathBuf> {
-    let program = std::env::current_exe().ok()?;
-    let python = program.with_file_name("python3");
-    (program.file_stem()? == "starling" && python.exists()).then_some(python)
+/// Lets the nodes of this process run Python tasks, by this interpreter, until the result is dropped. `slots` is the
+/// number of tasks that they run at the same time. Later calls have no effect.
+pub fn host(interpreter: Interpreter, slots: usize, workers: Workers) -> Hosting {
+    let (processes, is_closed) = (Mutex::default(), AtomicBool::new(false));
+    if HOST.set(PythonHost { interpreter, workers, idle_max: slots.max(1), processes, is_closed }).is_err() {
+        tracing::warn!("this process runs Python already, and keeps its interpreter");
+    } else if let Err(error) = std::thread::Builder::new().name("python-memory".to_owned()).spawn(guard_memory) {
+        tracing::warn!(%error, "Python processes do not count toward the memory limit");
+    }
+    Hosting(())
+}
+
+fn guard_memory() {
+    HOST.get().into_iter().for_each(memory::guard);
+}
+
+/// Dropping this ends all Python processes in order, and waits for that.
+#[must_use = "dropping it ends the Python processes"]
+#[derive(Debug)]
+pub struct Hosting(());
+
+impl Drop for Hosting {
+    fn drop(&mut self) {
+        HOST.get().into_iter().for_each(PythonHost::close);
+    }
 }
 
 /// The processes, and the settings for new ones.
 pub(crate) struct PythonHost {
-    python: PathBuf,
+    pub(crate) interpreter: Interpreter,
+    workers: Workers,
     /// The number of processes that are kept for later tasks.
     idle_max: usize,
     processes: Mutex<Processes>,
+    is_closed: AtomicBool,
 }
 
 #[derive(Default)]
@@ -50,13 +78,26 @@ struct Processes {
     busy: usize,
 }
 
+/// The process that a task needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    Any,
+    /// A new one that no other task shares. Another task may have ended the last process of this one. Alone, it fails
+    /// only by its own fault.
+    Own,
+    /// A new one, with room for this many bytes. The last one was killed when others had the rest of the memory.
+    Room(u64),
+    /// Any, without waiting for room.
+    AtOnce,
+}
+
 impl PythonHost {
     pub(crate) fn get() -> Result<&'static PythonHost, HostError> {
         HOST.get().ok_or(HostError::NoPython)
     }
 
     fn processes(&self) -> MutexGuard<'_, Processes> {
-        self.processes.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.processes)
     }
 
     fn tasks_max(&self) -> usize {
@@ -66,6 +107,12 @@ impl PythonHost {
     /// True if the limit of tasks leaves room for no more than one in each slot.
     pub(crate) fn is_crowded(&self) -> bool {
         self.processes().busy + self.idle_max >= self.tasks_max()
+    }
+
+    /// True if the worker can afford another process while one more waits for a lock.
+    pub(crate) fn may_reserve(&self, worker: &PythonWorker) -> bool {
+        let reserved = self.of_node(worker.node).iter().filter(|process| process.is_reserved()).count();
+        reserved < RESERVED_MAX && !worker.memory.as_ref().is_some_and(|memory| memory.is_short())
     }
 
     /// Counts one more task, until the returned value is dropped.
@@ -78,31 +125,64 @@ impl PythonHost {
         Ok(Place(self))
     }
 
-    /// A process for a task of this node: the one that was used last, which has warm caches, or a new one.
-    pub(crate) fn take(&self, node: &CurrentNode) -> Result<Slot, HostError> {
-        while let Some(slot) = self.take_idle(node) {
-            if slot.is_free() {
-                return Ok(slot);
-            }
+    /// A process for a task of this node: the one that was used last, which has warm caches, or a new one. The wait for
+    /// that does not count toward the task's time limit: a limit that ends the process would leave the next task with
+    /// the same start.
+    pub(crate) fn take(&self, node: &CurrentNode, need: Need) -> Result<Slot, HostError> {
+        let worker = PythonWorker::of(node);
+        let memory = worker.memory.as_ref().filter(|_| need != Need::AtOnce);
+        let take_idle = || matches!(need, Need::Any | Need::AtOnce).then(|| self.take_idle(worker.node)).flatten();
+        if !memory.is_some_and(|memory| memory.has_queue())
+            && let Some(slot) = take_idle()
+        {
+            return Ok(slot);
         }
-        self.start(node)
+        preparing(|| {
+            if self.workers == Workers::Joining {
+                worker.setup.read_lasting(node)?;
+            }
+            let mut slot = match memory {
+                None => self.spawn(&worker, 0)?,
+                Some(memory) => memory.in_turn(|| {
+                    let nbytes = if let Need::Room(nbytes) = need { nbytes } else { memory.usual_bytes() };
+                    let has_room = || memory.has_room(&self.of_node(worker.node), nbytes);
+                    take_idle().map(Ok).or_else(|| has_room().then(|| self.spawn(&worker, nbytes)))
+                })??,
+            };
+            slot.greet(&self.interpreter, node)?;
+            Ok(slot)
+        })
     }
 
-    /// A new process for a task of this node. Its start does not count toward the task's time limit: a limit that ends
-    /// the process would leave the next task with the same start.
-    pub(crate) fn start(&self, node: &CurrentNode) -> Result<Slot, HostError> {
-        let slot = preparing(|| Slot::start(&self.python, node))?;
+    /// Starts a process that is expected to reach this size.
+    fn spawn(&self, worker: &Arc<PythonWorker>, nbytes: u64) -> Result<Slot, HostError> {
+        // Under this lock, a restart either retires the process or comes before its start.
         let mut processes = self.processes();
+        if self.is_closed() {
+            return Err(HostError::Closed);
+        }
+        let slot = Slot::spawn(&self.interpreter, worker)?;
+        slot.process().memory.expect(nbytes);
         processes.started.retain(|process| process.strong_count() > 0);
         processes.started.push(Arc::downgrade(slot.process()));
-        drop(processes);
         Ok(slot)
     }
 
-    /// The processes of this node, also those that run tasks.
+    /// The processes that have not ended, also those that run tasks.
+    pub(crate) fn all(&self) -> Vec<Arc<Process>> {
+        let mut started: Vec<Arc<Process>> = self.processes().started.iter().filter_map(Weak::upgrade).collect();
+        started.retain(|process| process.is_alive());
+        started
+    }
+
+    /// As [`PythonHost::all`], of this node.
     pub(crate) fn of_node(&self, node: NodeId) -> Vec<Arc<Process>> {
-        let started: Vec<Arc<Process>> = self.processes().started.iter().filter_map(Weak::upgrade).collect();
-        started.into_iter().filter(|process| process.node == node).collect()
+        self.all().into_iter().filter(|process| process.worker.node == node).collect()
+    }
+
+    /// True if this process has no task at all.
+    pub(crate) fn is_idle(&self, process: &Arc<Process>) -> bool {
+        self.processes().idle.iter().any(|slot| Arc::ptr_eq(slot.process(), process) && slot.is_alone_in_process())
     }
 
     /// The process that was given this task before its turn, and the task's number there.
@@ -113,19 +193,35 @@ impl PythonHost {
         Some((processes.idle.remove(at), number))
     }
 
-    fn take_idle(&self, node: &CurrentNode) -> Option<Slot> {
-        let mut processes = self.processes();
-        let at = processes.idle.iter().rposition(|slot| slot.node() == node.node() && !slot.has_tasks_ahead())?;
-        Some(processes.idle.remove(at))
+    fn take_idle(&self, node: NodeId) -> Option<Slot> {
+        loop {
+            let mut processes = self.processes();
+            let is_fit = |slot: &Slot| slot.process().worker.node == node && !slot.has_tasks_ahead();
+            let at = processes.idle.iter().rposition(is_fit)?;
+            let slot = processes.idle.remove(at);
+            drop(processes);
+            if slot.is_free() {
+                return Some(slot);
+            }
+        }
+    }
+
+    /// As [`PythonHost::put_back`], for a slot whose task has ended.
+    pub(crate) fn after_task(&self, slot: Slot) {
+        if let Some(memory) = &slot.process().worker.memory {
+            memory.after_task(slot.process());
+        }
+        self.put_back(slot);
     }
 
     /// Keeps the slot for a later task, unless its process has another one. If there are too many, the one that was used
     /// longest ago goes.
     pub(crate) fn put_back(&self, slot: Slot) {
+        let worker = Arc::clone(&slot.process().worker);
         let mut processes = self.processes();
         let is_only = !processes.idle.iter().any(|other| other.is_beside(&slot));
         let mut dropped = None;
-        if !is_only || !slot.process().is_free() {
+        if !is_only || !slot.process().is_free() || is_done(&slot) {
             dropped = Some(slot);
         } else {
             processes.idle.push(slot);
@@ -138,6 +234,7 @@ impl PythonHost {
         // The lock is released first, so that other threads need not wait for the end of the slot.
         drop(processes);
         drop(dropped);
+        worker.memory.iter().for_each(|memory| memory.wake_queue());
     }
 
     /// Lets no other task begin in the process of this one, which has waited and goes on.
@@ -148,6 +245,45 @@ impl PythonHost {
         drop(processes);
         drop(taken);
     }
+
+    /// Ends the idle processes that are retired.
+    pub(crate) fn drop_retired(&self) {
+        let retired: Vec<Slot> = self.processes().idle.extract_if(.., |slot| is_done(slot)).collect();
+        drop(retired);
+    }
+
+    /// Gives all later tasks of this worker new processes, without the set-up calls of `client.run`. Waits until the
+    /// idle ones have ended.
+    pub(crate) fn restart(&self, worker: &PythonWorker) {
+        worker.setup.restart();
+        self.of_node(worker.node).iter().for_each(|process| process.retire());
+        self.drop_retired();
+        ending::wait_for_all();
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Acquire)
+    }
+
+    fn close(&self) {
+        self.is_closed.store(true, Ordering::Release);
+        let (processes, deadline) = (self.all(), Instant::now() + ending::END_MAX);
+        processes.iter().for_each(|process| process.retire());
+        // The guard may stop a process once more.
+        while Instant::now() < deadline && processes.iter().any(|process| process.is_alive()) {
+            processes.iter().for_each(|process| process.close());
+            std::thread::sleep(ending::LOOK_EVERY);
+        }
+        // If this fails, the process has ended.
+        processes.iter().for_each(|process| drop(process.end()));
+        self.drop_retired();
+        ending::wait_for_all();
+    }
+}
+
+/// True if the slot's process is retired, and has no task left for it.
+fn is_done(slot: &Slot) -> bool {
+    slot.process().is_retired() && !slot.has_tasks_ahead()
 }
 
 /// The place of a task among those of this process.

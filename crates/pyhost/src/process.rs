@@ -1,38 +1,55 @@
-//! A Python process that several tasks may share, and the way from its socket to their threads.
+//! A Python process that several tasks may share.
 
-use std::collections::{HashMap, HashSet};
 use std::io::{self, PipeReader, PipeWriter};
+use std::net::Shutdown;
 use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::process::{Child, ExitStatus};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard};
 
-use starling_core::ids::NodeId;
-use tokio::sync::mpsc;
+use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::frame::Frame;
+use crate::memory::ProcessMemory;
 use crate::profile::ProfileSocket;
-use crate::session::Session;
+use crate::setup::SetUpProgress;
+use crate::worker::PythonWorker;
+use crate::{ending, lock};
 
-/// The number of frames that may wait for the thread that runs a task.
-const FRAMES_MAX: usize = 16;
-/// The time that a process with several tasks has to answer the cancellation of one.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
-
-/// A process, which ends when this is dropped.
+/// A process, which ends in order when this is dropped.
 pub(crate) struct Process {
-    child: Mutex<Child>,
-    /// The node whose tasks it runs.
-    pub(crate) node: NodeId,
+    /// `None` only while this is dropped.
+    child: Mutex<Option<Child>>,
+    pub(crate) id: u32,
+    /// The node's end of the socket for tasks.
+    socket: UnixStream,
+    /// The worker whose tasks it runs.
+    pub(crate) worker: Arc<PythonWorker>,
     /// The number of the last task.
     last_task: AtomicU64,
-    /// The number of tasks that run and do not wait for others.
+    /// The number of tasks that run and do not wait.
     awake: AtomicUsize,
+    /// The number of tasks that wait, and let no other one begin here meanwhile.
+    alone: AtomicUsize,
     /// True once a task was given up that may still run. Then no other one begins.
     is_left: AtomicBool,
+    /// True if it runs only the tasks that it has already.
+    is_retired: AtomicBool,
+    pub(crate) setup: SetUpProgress,
+    pub(crate) memory: ProcessMemory,
     profiles: Option<Mutex<ProfileSocket>>,
     lifeline: Mutex<Option<Lifeline>>,
+}
+
+/// The current task of a slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TaskState {
+    None,
+    Runs,
+    /// The task waits, and another one may run in its process.
+    Waits,
+    /// The task waits, and may hold a lock of its process. Another one may run in another process.
+    WaitsAlone,
 }
 
 /// A pipe into which nothing is written. Python has the system kill its process group once the writing end is closed.
@@ -52,21 +69,32 @@ impl Lifeline {
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Process {
-    pub(crate) fn new(child: Child, node: NodeId) -> Process {
+    /// The process of `child`, which leads a process group and ends with `socket`.
+    pub(crate) fn new(child: Child, socket: UnixStream, worker: Arc<PythonWorker>) -> Process {
         Process {
-            child: Mutex::new(child),
-            node,
+            id: child.id(),
+            child: Mutex::new(Some(child)),
+            socket,
+            worker,
             last_task: AtomicU64::new(0),
             awake: AtomicUsize::new(0),
+            alone: AtomicUsize::new(0),
             is_left: AtomicBool::new(false),
+            is_retired: AtomicBool::new(false),
+            setup: SetUpProgress::default(),
+            memory: ProcessMemory::default(),
             profiles: None,
             lifeline: Mutex::new(None),
         }
+    }
+
+    /// A process of a worker without a memory limit, which ends when its socket does.
+    #[cfg(test)]
+    pub(crate) fn of_cat() -> Process {
+        let (own, its) = UnixStream::pair().unwrap();
+        let child = std::process::Command::new("cat").stdin(OwnedFd::from(its)).spawn().unwrap();
+        Process::new(child, own, Arc::new(PythonWorker::new(Default::default(), None)))
     }
 
     /// The process with a socket by which it is asked for profiles.
@@ -83,7 +111,7 @@ impl Process {
 
     /// The socket for profiles of this process. One profile is taken at a time.
     pub(crate) fn profiles(&self) -> Option<MutexGuard<'_, ProfileSocket>> {
-        self.profiles.as_ref().map(locked)
+        self.profiles.as_ref().map(lock)
     }
 
     /// The number for a new task.
@@ -91,19 +119,31 @@ impl Process {
         self.last_task.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Counts a task that runs, or that goes on.
-    pub(crate) fn wake(&self) {
-        self.awake.fetch_add(1, Ordering::Relaxed);
+    /// Counts a task whose state changes.
+    pub(crate) fn count(&self, before: TaskState, after: TaskState) {
+        let counter = |state| match state {
+            TaskState::Runs => Some(&self.awake),
+            TaskState::WaitsAlone => Some(&self.alone),
+            TaskState::None | TaskState::Waits => None,
+        };
+        // In this order, the process never seems free in between.
+        counter(after).map(|count| count.fetch_add(1, Ordering::Relaxed));
+        counter(before).map(|count| count.fetch_sub(1, Ordering::Relaxed));
     }
 
-    /// Counts a task that has ended, or that waits.
-    pub(crate) fn rest(&self) {
-        self.awake.fetch_sub(1, Ordering::Relaxed);
+    /// True if a task runs here and does not wait.
+    pub(crate) fn is_running(&self) -> bool {
+        self.awake.load(Ordering::Relaxed) > 0
+    }
+
+    /// True if a task waits here that lets no other one begin.
+    pub(crate) fn is_reserved(&self) -> bool {
+        self.alone.load(Ordering::Relaxed) > 0
     }
 
     /// True if all tasks there wait, so that another one may begin.
     pub(crate) fn is_free(&self) -> bool {
-        self.awake.load(Ordering::Relaxed) == 0 && !self.is_left()
+        !self.is_running() && !self.is_reserved() && !self.is_left()
     }
 
     /// True if the process may still run a task that was given up.
@@ -111,20 +151,54 @@ impl Process {
         self.is_left.load(Ordering::Relaxed)
     }
 
-    /// Begins no other task there. The process ends with those that it has.
+    /// Begins no other task there, because one was given up. The process ends with those that it has.
     pub(crate) fn leave(&self) {
         self.is_left.store(true, Ordering::Relaxed);
     }
 
-    /// False if the process has ended.
-    pub(crate) fn is_alive(&self) -> bool {
-        matches!(locked(&self.child).try_wait(), Ok(None))
+    /// Gives the process no further tasks. It ends after those that it has, also those that it has ahead.
+    pub(crate) fn retire(&self) {
+        self.is_retired.store(true, Ordering::Release);
     }
 
-    /// Ends the process and all of its tasks, with the processes that these have started.
+    pub(crate) fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::Acquire)
+    }
+
+    /// True if the process may get tasks before their turn. Otherwise the pool has to see it between two tasks.
+    pub(crate) fn takes_tasks_ahead(&self) -> bool {
+        let has_queue = self.worker.memory.as_ref().is_some_and(|memory| memory.has_queue());
+        !self.is_retired() && !has_queue && self.worker.setup.is_seen(&self.setup)
+    }
+
+    /// False if the process has ended.
+    pub(crate) fn is_alive(&self) -> bool {
+        lock(&self.child).as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
+    }
+
+    /// Sends a signal to the process and to those that its tasks have started.
+    pub(crate) fn signal(&self, signal: Signal) {
+        // As long as the child is locked and has not been waited for, its id is nobody else's.
+        if let Some(child) = lock(&self.child).as_mut()
+            && matches!(child.try_wait(), Ok(None))
+        {
+            // It may end in this moment.
+            let _ = kill_process_group(Pid::from_child(child), signal);
+        }
+    }
+
+    /// Tells the process to end in order, even if it runs a task.
+    pub(crate) fn close(&self) {
+        // If this fails, the process has closed the socket.
+        let _ = self.socket.shutdown(Shutdown::Write);
+        self.signal(Signal::CONT);
+    }
+
+    /// Kills the process and all of its tasks, with the processes that these have started.
     pub(crate) fn end(&self) -> io::Result<ExitStatus> {
-        locked(&self.lifeline).take();
-        let mut child = locked(&self.child);
+        lock(&self.lifeline).take();
+        let mut child = lock(&self.child);
+        let child = child.as_mut().ok_or(io::ErrorKind::NotFound)?;
         // It may have ended already.
         let _ = child.kill();
         child.wait()
@@ -133,127 +207,57 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // If this fails, there is no process to end.
-        let _ = self.end();
-    }
-}
-
-/// Passes on what a process says about its tasks, once a thread of its own reads the socket.
-pub(crate) struct Router {
-    /// The process as a client of the cluster.
-    pub(crate) session: Arc<Session>,
-    /// The threads of the tasks that run, by the tasks' numbers. `None` once the process has closed the socket.
-    tasks: Mutex<Option<HashMap<u64, mpsc::Sender<Frame>>>>,
-    /// True if the process had several tasks when it closed the socket.
-    was_shared: AtomicBool,
-    /// The tasks that were given up, until the process has answered that.
-    unanswered: Mutex<HashSet<u64>>,
-}
-
-impl Router {
-    pub(crate) fn new(session: Arc<Session>) -> Router {
-        Router {
-            session,
-            tasks: Mutex::new(Some(HashMap::new())),
-            was_shared: AtomicBool::new(false),
-            unanswered: Mutex::default(),
+        if self.is_left() || !self.is_alive() {
+            // If this fails, there is no process to end.
+            let _ = self.end();
+            return;
         }
-    }
-
-    /// The frames about the task with this number. They end when the process does.
-    pub(crate) fn follow(&self, task: u64) -> mpsc::Receiver<Frame> {
-        let (sender, frames) = mpsc::channel(FRAMES_MAX);
-        match &mut *locked(&self.tasks) {
-            Some(tasks) => drop(tasks.insert(task, sender)),
-            // The task before this one has ended the process.
-            None => self.was_shared.store(true, Ordering::Relaxed),
+        self.close();
+        if let Some(child) = lock(&self.child).take() {
+            ending::reap(child, lock(&self.lifeline).take());
         }
-        frames
-    }
-
-    /// Drops what is said about this task from now on. Returns the number of the others.
-    pub(crate) fn forget(&self, task: u64) -> usize {
-        locked(&self.tasks).as_mut().map_or(0, |tasks| {
-            tasks.remove(&task);
-            tasks.len()
-        })
-    }
-
-    /// Ends the process unless it soon says something about this task, which is given up. If it cannot, some task does
-    /// not let go of the interpreter's lock, and would hold up all others.
-    pub(crate) fn expect_answer(self: &Arc<Router>, task: u64, process: &Arc<Process>) -> io::Result<()> {
-        locked(&self.unanswered).insert(task);
-        let (router, process) = (Arc::downgrade(self), Arc::downgrade(process));
-        let watch = move || {
-            std::thread::sleep(ANSWER_MAX);
-            let is_silent = router.upgrade().is_some_and(|router| locked(&router.unanswered).remove(&task));
-            if is_silent && let Some(process) = process.upgrade() {
-                // If this fails, the process has ended.
-                let _ = process.end();
-            }
-        };
-        std::thread::Builder::new().name("python-cancel".to_owned()).spawn(watch).map(drop)
-    }
-
-    /// Hands a frame to its task. Waits while that has many.
-    pub(crate) fn pass(&self, frame: Frame) {
-        locked(&self.unanswered).remove(&frame.number);
-        let sender = locked(&self.tasks).as_ref().and_then(|tasks| tasks.get(&frame.number).cloned());
-        if let Some(sender) = sender {
-            // The task may have been given up meanwhile.
-            let _ = sender.blocking_send(frame);
-        }
-    }
-
-    /// Tells all tasks that the process has closed the socket.
-    pub(crate) fn close(&self) {
-        let tasks = locked(&self.tasks).take().unwrap_or_default();
-        self.was_shared.fetch_or(tasks.len() > 1, Ordering::Relaxed);
-        drop(tasks);
-    }
-
-    /// True if the process had several tasks when it ended, each of which may have ended it.
-    pub(crate) fn was_shared(&self) -> bool {
-        self.was_shared.load(Ordering::Relaxed)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::process::{Command, Stdio};
-
     use super::*;
 
-    fn process() -> Process {
-        Process::new(Command::new("cat").stdin(Stdio::piped()).spawn().unwrap(), NodeId::default())
+    fn is_free_after(states: &[TaskState]) -> bool {
+        let process = Process::of_cat();
+        states.windows(2).for_each(|change| process.count(change[0], change[1]));
+        process.is_free()
     }
 
     #[test]
     fn a_process_with_a_running_task_is_not_free() {
-        let process = process();
-        process.wake();
-        assert!(!process.is_free());
+        assert!(!is_free_after(&[TaskState::None, TaskState::Runs]));
     }
 
     #[test]
-    fn a_process_whose_task_waits_is_free() {
-        let process = process();
-        process.wake();
-        process.rest();
-        assert!(process.is_free());
+    fn a_process_whose_task_waits_is_free_unless_that_waits_alone() {
+        let is_free = |state| is_free_after(&[TaskState::None, TaskState::Runs, state]);
+        assert_eq!([TaskState::Waits, TaskState::WaitsAlone].map(is_free), [true, false]);
     }
 
     #[test]
     fn a_process_that_was_left_is_never_free() {
-        let process = process();
+        let process = Process::of_cat();
         process.leave();
         assert!(!process.is_free());
     }
 
     #[test]
     fn a_process_that_was_ended_is_not_alive() {
-        let process = process();
+        let process = Process::of_cat();
         process.end().unwrap();
         assert!(!process.is_alive());
+    }
+
+    #[test]
+    fn a_process_that_is_dropped_is_waited_for() {
+        let id = Process::of_cat().id;
+        ending::wait_for_all();
+        assert!(!std::path::Path::new(&format!("/proc/{id}")).exists());
     }
 }

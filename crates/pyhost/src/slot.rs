@@ -10,31 +10,35 @@ use std::collections::VecDeque;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt;
-use std::path::Path;
-use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::Stdio;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 use starling_client::{Cluster, CurrentNode};
-use starling_core::ids::{Attempt, NodeId, TaskId};
-use starling_runtime::executor::{TakesAhead, block_on, is_cancelled, pass_on, take_all_back};
+use starling_core::ids::{Attempt, TaskId};
+use starling_runtime::executor::{TakesAhead, block_on, is_cancelled, pass_on, preparing, take_all_back};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use crate::ahead::Ahead;
 use crate::error::HostError;
-use crate::frame::{Frame, Kind, NOT_FOR_TASKS, PROTOCOL};
+use crate::frame::{Frame, KEEPS_PROCESS, Kind, NOT_FOR_TASKS, PROTOCOL};
+use crate::interpreter::{Interpreter, START_MAX, version_in};
+use crate::lock;
 use crate::outcome::Outcome;
 use crate::pool::PythonHost;
 use crate::prefetch::TrayFiles;
-use crate::process::{Lifeline, Process, Router};
+use crate::process::{Lifeline, Process, TaskState};
 use crate::profile::ProfileSocket;
-use crate::session::Session;
+use crate::router::Router;
+use crate::session::{Session, Whereabouts};
+use crate::setup::SetUpCall;
 use crate::socket::{FrameReader, FrameWriter, Received, task_frames};
 use crate::task::PYTHON;
 use crate::value::PyValue;
+use crate::worker::PythonWorker;
 
 /// The time between two looks at whether the task was cancelled.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -42,8 +46,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 const TRAY_LOOK_MIN: Duration = Duration::from_micros(50);
 /// The divisor of the time that a task has taken so far, which gives the time until the next of these looks.
 const TRAY_DELAY_PART: u32 = 4;
-/// The longest time that an interpreter takes to start.
-const START_MAX: Duration = Duration::from_secs(120);
 /// The number of tasks after which a process gets further ones, while their ends are there already.
 const GIVE_AHEAD_EVERY: u64 = 32;
 
@@ -63,15 +65,10 @@ pub(crate) struct Slot {
     /// The number of the current task, or of the last one.
     task: u64,
     state: TaskState,
-}
-
-/// The current task of a slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum TaskState {
-    None,
-    Runs,
-    /// The task waits for others.
-    Waits,
+    /// The files for a process that has not been greeted yet.
+    files: Vec<(Kind, OwnedFd)>,
+    /// The node, during a call that is no task of its executor.
+    outside: Option<CurrentNode>,
 }
 
 /// The reading side of the socket.
@@ -84,43 +81,47 @@ enum Incoming {
     Closed,
 }
 
-pub(crate) fn lock(outlet: &Outlet) -> MutexGuard<'_, FrameWriter> {
-    outlet.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Slot {
-    /// Starts a process for tasks of this node, and waits until it is ready.
-    pub(crate) fn start(python: &Path, node: &CurrentNode) -> Result<Slot, HostError> {
+    /// Starts a process for tasks of this worker. It is ready after [`Slot::greet`].
+    pub(crate) fn spawn(interpreter: &Interpreter, worker: &Arc<PythonWorker>) -> Result<Slot, HostError> {
         let (own, its) = UnixStream::pair()?;
         own.set_read_timeout(Some(LOOK_EVERY))?;
+        let (written, closed) = (own.try_clone()?, own.try_clone()?);
         let (profiles, its_profiles) = ProfileSocket::pair()?;
         let (lifeline, its_lifeline) = Lifeline::pair()?;
-        let process = Command::new(python)
-            .args(["-u", "-m", "starling.worker", "--fd", "0"])
+        let child = interpreter
+            .command()
+            .args(["--fd", "0"])
             .stdin(Stdio::from(OwnedFd::from(its)))
             // Ctrl-C in the node's terminal is for the node, which lets its tasks end.
             .process_group(0)
             .spawn()
-            .map_err(|source| HostError::Start { python: python.to_owned(), source })?;
-        let process = Arc::new(Process::new(process, node.node()).profiled_by(profiles).held_by(lifeline));
-        let outlet = Arc::new(Mutex::new(FrameWriter::new(own.try_clone()?)));
-        let incoming = Incoming::Direct(FrameReader::new(own));
+            .map_err(|source| HostError::Start { python: interpreter.path.clone(), source })?;
+        let process = Arc::new(Process::new(child, closed, Arc::clone(worker)).profiled_by(profiles).held_by(lifeline));
         let (ahead, TrayFiles { memory, tickets }) = Ahead::new(&process)?;
-        let ahead = Some(Arc::new(ahead));
-        let mut slot =
-            Slot { process, outlet, incoming, ahead, early: VecDeque::new(), task: 0, state: TaskState::None };
-        let files = [
+        let files = vec![
             (Kind::Lifeline, its_lifeline),
             (Kind::Profile, its_profiles),
             (Kind::Tray, memory),
             (Kind::Ahead, tickets),
         ];
-        slot.greet(python, node, &files)?;
+        let outlet = Arc::new(Mutex::new(FrameWriter::new(written)));
+        let mut slot = Slot::new(process, outlet, Incoming::Direct(FrameReader::new(own)));
+        (slot.ahead, slot.files) = (Some(Arc::new(ahead)), files);
         Ok(slot)
     }
 
-    /// Greets the process, which gets its other files, and waits for its answer.
-    fn greet(&mut self, python: &Path, node: &CurrentNode, files: &[(Kind, OwnedFd)]) -> Result<(), HostError> {
+    fn new(process: Arc<Process>, outlet: Outlet, incoming: Incoming) -> Slot {
+        let (early, files) = (VecDeque::new(), Vec::new());
+        Slot { process, outlet, incoming, ahead: None, early, task: 0, state: TaskState::None, files, outside: None }
+    }
+
+    /// Greets a new process, which gets its other files, and waits for its answer.
+    pub(crate) fn greet(&mut self, interpreter: &Interpreter, node: &CurrentNode) -> Result<(), HostError> {
+        let files = std::mem::take(&mut self.files);
+        if files.is_empty() {
+            return Ok(());
+        }
         let id = node.node().hex();
         let hello = json!({"protocol": PROTOCOL, "name": node.name(), "node": id, "address": id});
         let started = Instant::now();
@@ -131,18 +132,15 @@ impl Slot {
         });
         match self.next() {
             Ok(frame) if frame.kind == Kind::Hello => {
-                let told: serde_json::Value = serde_json::from_slice(&frame.body).unwrap_or_default();
-                tracing::debug!(python = %told["python"], after = ?started.elapsed(), "a Python process is ready");
-                if told["protocol"] == PROTOCOL {
-                    return Ok(());
-                }
-                Err(HostError::Protocol(format!(
-                    "version {} of the protocol, and this node speaks {PROTOCOL}: install the same release for both",
-                    told["protocol"]
-                )))
+                let python = version_in(&frame.body)?;
+                tracing::debug!(python, after = ?started.elapsed(), "a Python process is ready");
+                Ok(())
             }
             Ok(frame) => Err(HostError::Protocol(format!("a message {:?} before its greeting", frame.kind))),
-            Err(HostError::Ended { status }) => Err(HostError::NotReady { python: python.to_owned(), status }),
+            // A signal comes from outside, and says nothing about the next process.
+            Err(HostError::Ended { status }) if status.signal().is_none() => {
+                Err(HostError::NotReady { python: interpreter.path.clone(), status })
+            }
             Err(error) => Err(error),
         }
     }
@@ -151,14 +149,14 @@ impl Slot {
         &self.process
     }
 
-    /// The node whose tasks it runs.
-    pub(crate) fn node(&self) -> NodeId {
-        self.process.node
+    /// True if a task may begin here: the process is there and stays, and all of its tasks wait for others.
+    pub(crate) fn is_free(&self) -> bool {
+        self.process.is_free() && !self.process.is_retired() && self.process.is_alive()
     }
 
-    /// True if a task may begin here: the process is there, and all of its tasks wait for others.
-    pub(crate) fn is_free(&self) -> bool {
-        self.process.is_free() && self.process.is_alive()
+    /// True if the process of this idle slot has no task, neither one that waits nor one ahead.
+    pub(crate) fn is_alone_in_process(&self) -> bool {
+        !self.has_tasks_ahead() && !matches!(&self.incoming, Incoming::Routed { router, .. } if router.has_tasks())
     }
 
     /// True if the process has tasks before their turn.
@@ -186,16 +184,33 @@ impl Slot {
         let Incoming::Routed { router, .. } = &self.incoming else { return None };
         // Each task gets frames of its own when it begins.
         let incoming = Incoming::Routed { frames: mpsc::channel(1).1, router: Arc::clone(router) };
-        let (process, outlet) = (Arc::clone(&self.process), Arc::clone(&self.outlet));
-        Some(Slot {
-            process,
-            outlet,
-            incoming,
-            ahead: None,
-            early: VecDeque::new(),
-            task: self.task,
-            state: TaskState::None,
-        })
+        let mut other = Slot::new(Arc::clone(&self.process), Arc::clone(&self.outlet), incoming);
+        other.task = self.task;
+        Some(other)
+    }
+
+    /// Runs the set-up calls that the process has not seen. That does not count toward the time limit of a task.
+    pub(crate) fn set_up(&mut self) -> Result<(), HostError> {
+        while let Some(call) = self.process.worker.setup.next_for(&self.process.setup) {
+            // It has worked once. A call that makes a folder, say, need not work again.
+            if let Outcome::Raised { message, .. } = preparing(|| self.run_call(&call))? {
+                tracing::warn!(error = message, "a call of client.run has failed in a further process of this worker");
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets the process up and runs a call, on a thread that is not one of the executor's.
+    pub(crate) fn run_outside(&mut self, node: &CurrentNode, call: &SetUpCall) -> Result<Outcome, HostError> {
+        self.outside = Some(node.clone());
+        let outcome = self.set_up().and_then(|()| self.run_call(call));
+        self.outside = None;
+        outcome
+    }
+
+    fn run_call(&mut self, call: &SetUpCall) -> Result<Outcome, HostError> {
+        let inputs: Vec<Arc<PyValue>> = call.inputs.iter().cloned().map(Arc::new).collect();
+        self.run(&call.call, &inputs, None)
     }
 
     /// Runs a call to its end. While it waits for others, `host` may run another task in the process. On an error the
@@ -221,7 +236,7 @@ impl Slot {
     pub(crate) fn run_given(&mut self, task: u64, host: &PythonHost) -> Result<Option<Outcome>, HostError> {
         self.begin(task)?;
         let outcome = self.run_to_end(task, Some(host));
-        let has_ended = matches!(outcome, Err(HostError::Ended { .. }));
+        let has_ended = matches!(outcome, Err(HostError::Ended { .. } | HostError::OverLimit(_)));
         if has_ended && self.ahead.as_ref().is_some_and(|ahead| matches!(ahead.end(), Ok(Some(_)))) {
             return Ok(None);
         }
@@ -232,7 +247,7 @@ impl Slot {
         self.task = task;
         if let Incoming::Routed { frames, router } = &mut self.incoming {
             // The tasks that this one submits go before others of its own priority.
-            router.session.use_cluster(Cluster::current()?);
+            router.session.use_cluster(cluster(self.outside.as_ref())?);
             *frames = router.follow(task);
         }
         self.enter(TaskState::Runs);
@@ -262,7 +277,7 @@ impl Slot {
         let has_to_wait = self.early.is_empty() && reader.is_empty();
         if has_to_wait || task.is_multiple_of(GIVE_AHEAD_EVERY) {
             let taker: Arc<dyn TakesAhead> = Arc::<Ahead>::clone(ahead);
-            while ahead.has_room() && pass_on(&PYTHON, &taker) {}
+            while ahead.has_room() && self.process.takes_tasks_ahead() && pass_on(&PYTHON, &taker) {}
             if let Err(error) = ahead.hand_over() {
                 tracing::debug!(%error, "a Python process gets no tasks ahead");
                 take_all_back();
@@ -304,12 +319,7 @@ impl Slot {
 
     /// Changes the task's state, and counts it among those of the process.
     fn enter(&mut self, state: TaskState) {
-        match (self.state == TaskState::Runs, state == TaskState::Runs) {
-            (false, true) => self.process.wake(),
-            (true, false) => self.process.rest(),
-            _ => {}
-        }
-        self.state = state;
+        self.process.count(std::mem::replace(&mut self.state, state), state);
     }
 
     /// Waits for the end of a task.
@@ -320,7 +330,7 @@ impl Slot {
             let early = self.early.iter().position(|frame| frame.number <= task);
             let frame = match early.and_then(|at| self.early.remove(at)) {
                 Some(frame) => frame,
-                None if self.state == TaskState::Waits => self.next_lending_slot()?,
+                None if self.state != TaskState::Runs => self.next_lending_slot()?,
                 None if let Some(end) = self.next_in_tray()? => end,
                 None => self.next()?,
             };
@@ -334,13 +344,8 @@ impl Slot {
                 }
                 Kind::Waits => {
                     waiting += 1;
-                    // Any number of tasks may wait for a lock. Those that would fail here stay in the queue.
-                    let keeps_slot = frame.flags & NOT_FOR_TASKS != 0 && host.is_some_and(PythonHost::is_crowded);
-                    if self.state != TaskState::Waits && !keeps_slot {
-                        self.enter(TaskState::Waits);
-                        if let (Some(host), Some(other)) = (host, self.another()) {
-                            host.put_back(other);
-                        }
+                    if self.state == TaskState::Runs {
+                        self.wait(frame.flags, host);
                     }
                 }
                 Kind::GoesOn => {
@@ -354,6 +359,24 @@ impl Slot {
                 }
                 kind => return Err(HostError::Protocol(format!("a message {kind:?} in the middle of a task"))),
             }
+        }
+    }
+
+    /// Lets another task run while the current one waits, as far as the flags of its message and the limits allow.
+    fn wait(&mut self, flags: u16, host: Option<&PythonHost>) {
+        // Any number of tasks may wait for a lock. Those that would fail here stay in the queue.
+        if flags & NOT_FOR_TASKS != 0 && host.is_some_and(PythonHost::is_crowded) {
+            return;
+        }
+        // The tasks that it waits for must not wait for its memory.
+        self.process.memory.expect(0);
+        match host {
+            Some(host) if flags & KEEPS_PROCESS == 0 => {
+                self.enter(TaskState::Waits);
+                self.another().into_iter().for_each(|other| host.put_back(other));
+            }
+            Some(host) if !host.may_reserve(&self.process.worker) => {}
+            _ => self.enter(TaskState::WaitsAlone),
         }
     }
 
@@ -405,7 +428,13 @@ impl Slot {
 
     /// Makes a client for this process, whose first request is `frame`, and has a thread read from now on.
     fn route(&mut self, frame: Frame) -> Result<(), HostError> {
-        let session = Session::new(Cluster::current()?, Arc::clone(&self.outlet), Handle::current())?;
+        let session = Session::new(
+            cluster(self.outside.as_ref())?,
+            Arc::clone(&self.outlet),
+            Handle::current(),
+            Whereabouts::Task,
+        )?;
+        session.use_python(&PythonHost::get()?.interpreter.version);
         let router = Arc::new(Router::new(Arc::clone(&session)));
         let routed = Incoming::Routed { frames: router.follow(self.task), router: Arc::clone(&router) };
         let Incoming::Direct(mut reader) = std::mem::replace(&mut self.incoming, routed) else {
@@ -450,7 +479,8 @@ impl Slot {
             self.incoming = Incoming::Closed;
         }
         // A process that has closed the socket and goes on would never be done.
-        Ok(HostError::Ended { status: self.process.end()? })
+        let status = self.process.end()?;
+        Ok(self.process.memory.over_limit.get().map_or(HostError::Ended { status }, |it| HostError::OverLimit(*it)))
     }
 
     /// Ends the current task.
@@ -475,6 +505,11 @@ impl Slot {
         // If this fails, the process has ended.
         let _ = self.process.end();
     }
+}
+
+/// The cluster for the current task, or for a call that runs `outside` of the executor on this node.
+fn cluster(outside: Option<&CurrentNode>) -> Result<Cluster, HostError> {
+    Ok(outside.map_or_else(Cluster::current, CurrentNode::cluster)?)
 }
 
 impl Drop for Slot {

@@ -216,6 +216,8 @@ impl FrameWriter {
         let sent = loop {
             match sendmsg(self.socket.as_fd(), &[IoSlice::new(frame)], &mut control, SendFlags::NOSIGNAL) {
                 Err(Errno::INTR) => {}
+                // The limit of open files also holds for the descriptors that a user has on their way.
+                Err(Errno::TOOMANYREFS) => std::thread::sleep(std::time::Duration::from_millis(1)),
                 sent => break sent?,
             }
         };

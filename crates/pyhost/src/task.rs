@@ -1,4 +1,4 @@
-//! The one task that runs every Python function.
+//! The one task that runs every Python function, and the one that returns a Python value.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use starling_runtime::value::Value;
 
 use crate::error::HostError;
 use crate::outcome::Outcome;
-use crate::pool::PythonHost;
+use crate::pool::{Need, PythonHost};
+use crate::slot::Slot;
 use crate::value::PyValue;
 
 /// Takes a call, which only Python understands, and the outputs that it refers to. For a task that takes parts of
@@ -26,6 +27,20 @@ pub(crate) static PYTHON: TaskDef = TaskDef {
 };
 
 inventory::submit! { Linked(&PYTHON) }
+
+/// Returns its argument. The ledger keeps the calls of a data set, and so a value that is wrapped in this one.
+static VALUE: TaskDef = TaskDef {
+    name: "starling::python_value",
+    signature: "(value: PyValue) -> PyValue",
+    version: 0,
+    json: None,
+    entries: || Entries { call: Arc::new(|args| Ok(Value::live(PyValue::clone(&*args.shared(0)?)))), items: None },
+};
+
+inventory::submit! { Linked(&VALUE) }
+
+/// The largest number of times that a task runs again within one try.
+const RERUNS_MAX: usize = 8;
 
 /// The part of some outputs that a task takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,20 +64,17 @@ pub(crate) fn call(call: PyValue, mut inputs: Vec<Future<PyValue>>, part: Option
     calling.part(part.number as usize, part.of as usize, from)
 }
 
-/// Whether a task may share its process with others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Company {
-    Any,
-    /// Another task may have ended the last process of this one. Alone, it fails only by its own fault.
-    Alone,
+/// A call that returns this value, before other tasks and without Python.
+pub(crate) fn returning(value: PyValue) -> Call<PyValue> {
+    Call::new(&VALUE).arg::<PyValue>(value).priority(i32::MAX)
 }
 
 fn run(args: &mut TaskArgs) -> Result<Value, FailureCause> {
     let outcome = match run_given().map_err(HostError::into_cause)? {
         ControlFlow::Break(outcome) => outcome,
-        ControlFlow::Continue(company) => {
+        ControlFlow::Continue(need) => {
             let (call, inputs) = arguments(args)?;
-            run_in_slot(&call, &inputs, company).map_err(HostError::into_cause)?
+            run_in_slot(&call, &inputs, need).map_err(HostError::into_cause)?
         }
     };
     match outcome {
@@ -98,34 +110,46 @@ fn parts(args: &mut TaskArgs) -> Result<Vec<Arc<PyValue>>, FailureCause> {
 
 /// The outcome of the current task if a process was given it before its turn. The task still has to run if none was, or
 /// if that process ended before it had begun the task, or with other tasks in it.
-fn run_given() -> Result<ControlFlow<Outcome, Company>, HostError> {
+fn run_given() -> Result<ControlFlow<Outcome, Need>, HostError> {
     let host = PythonHost::get()?;
     let _place = host.enter()?;
     let given = current_task().and_then(|current| host.take_given(current.task, current.attempt));
-    let Some((mut slot, number)) = given else { return Ok(ControlFlow::Continue(Company::Any)) };
+    let Some((mut slot, number)) = given else { return Ok(ControlFlow::Continue(Need::Any)) };
     match slot.run_given(number, host) {
         Ok(Some(outcome)) => {
-            host.put_back(slot);
+            host.after_task(slot);
             Ok(ControlFlow::Break(outcome))
         }
-        Ok(None) => Ok(ControlFlow::Continue(Company::Any)),
-        Err(HostError::Ended { .. }) if slot.was_shared() => Ok(ControlFlow::Continue(Company::Alone)),
-        Err(error) => Err(error),
+        Ok(None) => Ok(ControlFlow::Continue(Need::Any)),
+        Err(error) => need_after(error, &slot).map(ControlFlow::Continue),
     }
 }
 
-fn run_in_slot(call: &PyValue, inputs: &[Arc<PyValue>], company: Company) -> Result<Outcome, HostError> {
+fn run_in_slot(call: &PyValue, inputs: &[Arc<PyValue>], mut need: Need) -> Result<Outcome, HostError> {
     let host = PythonHost::get()?;
     let node = CurrentNode::get().ok_or(HostError::NoPython)?;
     let _place = host.enter()?;
-    // If a run fails or unwinds, its slot is dropped, which gives the task up.
-    if company == Company::Any {
-        let mut slot = host.take(&node)?;
-        match slot.run(call, inputs, Some(host)) {
-            Err(HostError::Ended { .. }) if slot.was_shared() => {}
-            outcome => return outcome.inspect(|_| host.put_back(slot)),
+    let mut reruns = 0;
+    loop {
+        // If a run fails or unwinds, its slot is dropped, which gives the task up.
+        let mut slot = host.take(&node, need)?;
+        match slot.set_up().and_then(|()| slot.run(call, inputs, Some(host).filter(|_| need != Need::Own))) {
+            Ok(outcome) => {
+                host.after_task(slot);
+                return Ok(outcome);
+            }
+            Err(error) if reruns < RERUNS_MAX => need = need_after(error, &slot)?,
+            Err(error) => return Err(error),
         }
+        reruns += 1;
     }
-    let mut slot = host.start(&node)?;
-    slot.run(call, inputs, None).inspect(|_| host.put_back(slot))
+}
+
+/// The process in which a task runs again at once, if its last one may have ended by the fault of other tasks.
+fn need_after(error: HostError, slot: &Slot) -> Result<Need, HostError> {
+    match error {
+        HostError::Ended { .. } | HostError::OverLimit(_) if slot.was_shared() => Ok(Need::Own),
+        HostError::OverLimit(over) if over.is_crowded_out => Ok(Need::Room(over.nbytes)),
+        error => Err(error),
+    }
 }

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
+import os
 import sys
 import threading
 import types
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final, cast
+import warnings
+from typing import TYPE_CHECKING, Any, Final
+
+from starling import errors
+from starling._client import file_locks, import_hooks
 
 if TYPE_CHECKING:
-    from importlib.machinery import ModuleSpec
-
     from starling.client import Client
 
 _BY_TASKS: Final = {"dataframe.shuffle.method": "tasks", "array.rechunk.method": "tasks"}
@@ -25,6 +27,9 @@ while each step copies the whole array. A program's own threshold stays."""
 _HIDDEN: Final = "admin.traceback.shorten"
 _OWN_FRAMES: Final = r"starling[\\/](client|dask|_client[\\/]dask_config)\.py"
 """Dask leaves the frames of these files out of the tracebacks of tasks, as it does with its own."""
+_PRE_SPAWN_ENVIRON: Final = "distributed.nanny.pre-spawn-environ"
+_ENVIRON: Final = "distributed.nanny.environ"
+"""Dask's settings with environment variables for workers."""
 _VARIABLE_BYTES_MAX: Final = 120 * 1024
 """Linux starts no program with a variable that is much longer."""
 
@@ -34,17 +39,28 @@ _made: dict[str, tuple[Any, Any]] = {}
 """The settings that were made, each with the value that it had before."""
 
 
-def want(scheduler: Client | None, has_clients: bool) -> None:
+def want(scheduler: Client | _Scheduler | None, has_clients: bool) -> None:
     """Has Dask compute with this client, if there is one, and shuffle as clusters need it. Settings that are not wanted
     any more get their earlier values."""
     with _lock:
         _wanted.clear()
         _wanted.update({**_BY_TASKS, _THRESHOLD: _THRESHOLD_WANTED} if has_clients else {})
         _wanted.update({} if scheduler is None else {"scheduler": scheduler})
-        if _finder not in sys.meta_path:
-            sys.meta_path.insert(0, _finder)
-    if sys.modules.get("dask") is not None:
-        _make()
+    import_hooks.after_import("dask", _make)
+    if has_clients:
+        file_locks.install()
+
+
+def too_old() -> str | None:
+    """A sentence for the user if the imported Dask lacks what `starling.dask` needs."""
+    import dask.base
+
+    if hasattr(dask.base, "collections_to_expr"):
+        return None
+    return (
+        f"Dask {dask.__version__} is too old for Starling, so its collections use Dask's own schedulers: "
+        "install Dask 2026.1 or later to compute them on the cluster"
+    )
 
 
 def for_tasks() -> dict[str, str]:
@@ -55,7 +71,12 @@ def for_tasks() -> dict[str, str]:
     # A task that computes a collection does so by itself, and objects such as clients cannot be sent.
     settings = {name: value for name, value in config.config.items() if name != "scheduler" and _is_json(value)}
     text = config.serialize(settings)
-    return {"DASK_INTERNAL_INHERIT_CONFIG": text} if len(text) <= _VARIABLE_BYTES_MAX else {}
+    inherited = {"DASK_INTERNAL_INHERIT_CONFIG": text} if len(text) <= _VARIABLE_BYTES_MAX else {}
+    chosen = {**(config.get(_PRE_SPAWN_ENVIRON, None) or {}), **(config.get(_ENVIRON, None) or {})}
+    # Dask's default for this one makes every large array a new mapping, which is slow.
+    unwanted = ("MALLOC_TRIM_THRESHOLD_", "65536")
+    given = [(name, str(value)) for name, value in chosen.items() if value is not None and name not in os.environ]
+    return inherited | dict(variable for variable in given if variable != unwanted)
 
 
 def _is_json(value: Any) -> bool:
@@ -66,9 +87,13 @@ def _is_json(value: Any) -> bool:
     return True
 
 
-def _make() -> None:
+def _make(_: types.ModuleType) -> None:
     import dask.base
 
+    if problem := too_old():
+        if "scheduler" in _wanted:
+            warnings.warn(problem, errors.VersionMismatchWarning, stacklevel=1)
+        return
     dask.base.named_schedulers.setdefault("starling", _Scheduler())
     with _lock:
         if (hidden := dask.config.get(_HIDDEN, None)) and _OWN_FRAMES not in hidden:
@@ -99,36 +124,5 @@ class _Scheduler:
         return get_client().persist(collections, **options)
 
 
-class _Finder:
-    """Finds Dask where the other finders do, and gives it a :class:`_Loader`."""
-
-    def find_spec(
-        self, name: str, path: Sequence[str] | None, target: types.ModuleType | None = None
-    ) -> ModuleSpec | None:
-        if name != "dask":
-            return None
-        for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
-            spec = finder.find_spec(name, path, target) if hasattr(finder, "find_spec") else None
-            if spec is not None:
-                spec.loader = spec.loader and cast(Any, _Loader(spec.loader))
-                return spec
-        return None
-
-
-class _Loader:
-    """Loads Dask by its own loader, and then makes the settings."""
-
-    def __init__(self, own: Any) -> None:
-        self._own = own
-
-    def exec_module(self, module: types.ModuleType) -> None:
-        assert module.__spec__ is not None
-        module.__loader__ = module.__spec__.loader = self._own
-        self._own.exec_module(module)
-        _make()
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._own, name)
-
-
-_finder: Final = _Finder()
+TASKS_SCHEDULER: Final = _Scheduler()
+"""The scheduler of tasks that compute collections, where Dask would find its client in the real `distributed`."""

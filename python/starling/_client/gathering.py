@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from starling._client.session import PENDING, Fetch, Task
@@ -48,11 +49,23 @@ def gather(futures: Any, skips: bool) -> Any:
 
 async def until_ended(futures: Any, skips: bool) -> None:
     """Waits until :func:`gather` has to wait for no task."""
-    for task in tasks_of(futures):
-        if task.status == PENDING:
-            await called_back(task.when_done)
-        if task.failure is not None and not skips:
-            return
+    tasks = {task.number: task for task in tasks_of(futures)}
+
+    def register(wake: Callable[[], None]) -> None:
+        def count(number: int) -> None:
+            task = tasks.pop(number, None)
+            if task is not None and (not tasks or (task.failure is not None and not skips)):
+                wake()
+
+        for number, task in list(tasks.items()):
+            task.when_done(functools.partial(count, number))
+
+    try:
+        if tasks:
+            await called_back(register)
+    finally:
+        # The callbacks of pending tasks stay, and must not keep all others.
+        tasks.clear()
 
 
 def _replace(value: Any, results: Mapping[Task, Any]) -> Any:

@@ -26,14 +26,18 @@ def is_awaited(client: Client) -> bool:
 
 
 def ask(
-    client: Client, question: Question, then: Callable[[Any], _T], give_back: Callable[[Any], None] = lambda _: None
+    client: Client,
+    question: Question,
+    then: Callable[[Any], _T],
+    give_back: Callable[[Any], None] = lambda _: None,
+    wait: Callable[[Question], Any] = Question.answer,
 ) -> _T:
     """What `then` makes of the answer; if :func:`is_awaited`, an awaitable of that. If Ctrl-C or a cancellation
-    ends the wait, the answer goes to `give_back`."""
+    ends the wait, the answer goes to `give_back`. Threads get the answer by `wait`."""
     if is_awaited(client):
         return cast(_T, _ask_async(question, then, give_back))
     try:
-        answer = question.answer()
+        answer = wait(question)
     except BaseException:
         question.withdraw(give_back)
         raise

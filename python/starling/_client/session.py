@@ -9,6 +9,7 @@ import contextlib
 import itertools
 import json
 import os
+import re
 import struct
 import threading
 import weakref
@@ -30,12 +31,17 @@ LOST: Final = "lost"
 _SUBMIT: Final = struct.Struct("<II")
 _FAILED: Final = struct.Struct("<BI")
 _ENDS: Final = (wire.VALUE, wire.ENDED, wire.FAILED)
+_TOKEN: Final = re.compile("[0-9a-f]{12}")
 _SCATTERED_MIN: Final = 1024 * 1024
 """From this size on, a call's arguments go to a worker by themselves, and not through the scheduler."""
-_WITH_BACKUP: Final = b'{"backup": true}'
 
 
 _sessions: weakref.WeakSet[Session] = weakref.WeakSet()
+
+
+def has_token(key: Any) -> bool:
+    """True if the key has a hash or UUID, so that all tasks of this key do the same."""
+    return _TOKEN.search(str(key)) is not None
 
 
 class Failure:
@@ -73,6 +79,7 @@ class Task:
         "_successor",
         "_value",
         "failure",
+        "is_named",
         "key",
         "number",
         "status",
@@ -85,6 +92,8 @@ class Task:
         self._session = session
         self.number = number
         self.key = key
+        self.is_named = False
+        """True if the key says nothing about the value, since the program has chosen it."""
         self.status = PENDING
         self.failure: Failure | None = None
         # The value if it was small enough to come with the news of its end.
@@ -112,13 +121,13 @@ class Task:
                 return
         callback()
 
-    def wait(self, timeout: float | None = None) -> None:
-        """Waits until the task has ended."""
+    def wait(self, timeout: float | None = None, flags: int | None = 0) -> None:
+        """Waits until the task has ended. `flags` are those of :meth:`Session.wait_for`."""
         if self.status != PENDING:
             return
         ended = threading.Event()
         self.when_done(ended.set)
-        if not self._session.wait_for(ended, timeout):
+        if not self._session.wait_for(ended, timeout, flags):
             raise TimeoutError(f"{self.key} has not ended in time: it goes on, and can be waited for again")
 
     def wait_or_fail(self, failures: int) -> None:
@@ -242,10 +251,10 @@ class Question:
         session._connection.wake()
         return self
 
-    def answer(self, timeout: float | None = None) -> Any:
-        """Asks, and waits for the answer."""
+    def answer(self, timeout: float | None = None, flags: int | None = wire.NOT_FOR_TASKS) -> Any:
+        """Asks, and waits for the answer. `flags` are those of :meth:`Session.wait_for`."""
         self.ask()
-        if not self._session.wait_for(self.arrived, timeout, is_for_tasks=False):
+        if not self._session.wait_for(self.arrived, timeout, flags):
             raise TimeoutError(f"the cluster has not answered {self._name!r} after {timeout} s")
         return self.told()
 
@@ -306,9 +315,11 @@ class Session:
         self._wait_for_failure: set[threading.Event] = set()
         self._over: Failure | None = None
         self._is_forked = False
-        self.before_waiting: Callable[[bool], Callable[[], None] | None] | None = None
-        """In a slot: tells the node that a task waits, and whether for other tasks. Returns what tells it that the task
+        self.before_waiting: Callable[[int], Callable[[], None] | None] | None = None
+        """In a slot: tells the node that a task waits, by a WAITS with these flags. Returns what tells it that the task
         goes on."""
+        self.has_submitted = False
+        """True once the client has submitted a call."""
         connection.start_writer()
         _sessions.add(self)
 
@@ -319,6 +330,7 @@ class Session:
     ) -> Task:
         """Submits a call without waiting. If it is listed, :meth:`find` finds it."""
         pieces, inputs = call
+        self.has_submitted = True
         if sum(map(len, pieces)) >= _SCATTERED_MIN:
             # The scheduler takes only small calls. This one becomes the task's last input.
             pieces, inputs = [], [*inputs, self.send_ahead(f"call-{key}", pieces)]
@@ -338,6 +350,7 @@ class Session:
         """As :meth:`submit` for small calls. Each has one piece, which consists of `head` and its tail."""
         if not keys:
             return []
+        self.has_submitted = True
         before = _SUBMIT.pack(len(options), len(inputs)) + options + self._numbers_of(inputs)
         numbers = list(itertools.islice(self._numbers, len(keys)))
         tasks = [Task(self, number, key) for number, key in zip(numbers, keys, strict=True)]
@@ -372,8 +385,20 @@ class Session:
         return task
 
     def send_ahead(self, key: Any, pieces: Sequence[Buffer]) -> Task:
-        """Scatters a value for tasks to come. Since the program has not asked for that, it has to outlast a worker."""
-        return self.scatter(key, pieces, _WITH_BACKUP, is_listed=False)
+        """Scatters a value for tasks to come."""
+        return self.scatter(key, pieces, is_listed=False)
+
+    def request(self, kind: int, key: Any, pieces: Sequence[Buffer], before: bytes = b"") -> Task:
+        """Sends a request that a value answers, which no worker keeps."""
+        task = self.new_task(key)
+        self._connection.send(*wire.value_frame(kind, task.number, pieces, 0, before))
+        return task
+
+    def run_on(self, key: Any, call: PickledCall, options: Mapping[str, Any]) -> Task:
+        """Sends a call straight to the worker that the options name, without waiting."""
+        (pieces, inputs), encoded = call, json.dumps(options).encode()
+        before = _SUBMIT.pack(len(encoded), len(inputs)) + encoded + self._numbers_of(inputs)
+        return self.request(wire.RUN_ON, key, pieces, before)
 
     def query(self, query: bytes) -> Task:
         """Runs a query without waiting. Its value has one piece: the rows."""
@@ -394,12 +419,23 @@ class Session:
                 self._forget_gone()
         return task
 
+    def failed(self, key: Any, failure: Failure) -> Task:
+        """A task that has failed before the cluster heard of it."""
+        task = self.new_task(key)
+        with self._lock:
+            task._end(ERROR, None, failure)
+        return task
+
     def name(self, key: Any, task: Task) -> None:
         """Lets :meth:`find` find the task by this key."""
         with self._lock:
             if key in self._by_key and (before := self.find(key)) and before.number < task.number:
                 before._successor = task
             self._by_key[key] = weakref.ref(task)
+
+    def is_taken(self, key: Any, task: Task | None = None) -> bool:
+        """True if futures of another task have this key. Dask's graphs find them by it, so it has to stay theirs."""
+        return self.find(key) not in (None, task)
 
     def _forget_gone(self) -> None:
         """Removes the keys of the tasks that are gone. The lock is held."""
@@ -428,7 +464,8 @@ class Session:
         finished = [task.number for task in tasks.values() if task.status == FINISHED]
         lost = set(finished)
         if finished:
-            lost -= {number for number, holders in self.ask("who_has", tasks=finished) if holders}
+            held = Question(self, "who_has", {"tasks": finished}).answer(flags=None)
+            lost -= {number for number, holders in held if holders}
         return {key: task for key, task in tasks.items() if task.number not in lost and not self.may_fail(task)}
 
     def listed(self) -> dict[Any, Task]:
@@ -460,7 +497,7 @@ class Session:
         self.ask("retry", tasks=[task.number for task in tasks])
 
     def restart(self, timeout: float | None) -> None:
-        """Has the cluster drop all tasks, which then count as cancelled."""
+        """Has the cluster drop all tasks, which then count as cancelled, and replace its processes."""
         with self._lock:
             tasks = self._tasks()
         self.ask("restart", timeout)
@@ -480,12 +517,13 @@ class Session:
         """Asks the cluster, and waits for the answer."""
         return Question(self, question, details).answer(timeout)
 
-    def wait_for(self, event: threading.Event, timeout: float | None = None, is_for_tasks: bool = True) -> bool:
-        """Waits for an event that this session's reader sets. A task that waits lets another one run meanwhile."""
+    def wait_for(self, event: threading.Event, timeout: float | None = None, flags: int | None = 0) -> bool:
+        """Waits for an event that this session's reader sets. A task that waits lets another one run meanwhile, as far
+        as the `flags` of a WAITS allow; with `None` not at all."""
         if event.is_set():
             return True
         thread = threading.get_ident()
-        with self.waiting(is_for_tasks):
+        with self.waiting(flags):
             self._awaited[thread] = event
             try:
                 return event.wait(timeout)
@@ -498,10 +536,10 @@ class Session:
             event.set()
 
     @contextlib.contextmanager
-    def waiting(self, is_for_tasks: bool = True) -> Iterator[None]:
+    def waiting(self, flags: int | None = 0) -> Iterator[None]:
         """Tells the node that this task waits inside of the block."""
         self.check()
-        goes_on = self.before_waiting(is_for_tasks) if self.before_waiting else None
+        goes_on = self.before_waiting(flags) if self.before_waiting and flags is not None else None
         try:
             yield
         finally:

@@ -8,13 +8,14 @@ import platform
 import time
 import warnings
 from collections.abc import Mapping
-from typing import Final
+from typing import Any, Final
 
 from starling import errors
 from starling._client.session import Question, Session, Task
 from starling._protocol import call_format
 
 PACKAGES: Final = ("cloudpickle", "dask", "numpy", "pandas", "pyarrow")
+_PYTHON: Final = ".".join(platform.python_version_tuple()[:2])
 _PAUSE_SECONDS: Final = 1.0
 """The shortest time between two looks at the workers, of which many may join at once."""
 _LOOK_EVERY_SECONDS: Final = 60.0
@@ -37,7 +38,7 @@ def here(packages: tuple[str, ...] = PACKAGES) -> Versions:
 
 def differences(own: Versions, its: Versions) -> str:
     """The client's packages that a worker lacks or has in another version, in words; empty if there are none. Python
-    itself is compared with each call."""
+    itself decides which workers get tasks."""
     return ", ".join(
         f"{name} is {version} here and {its.get(name) or 'missing'} there"
         for name, version in own.items()
@@ -50,41 +51,65 @@ def told(worker: str, difference: str) -> str:
     return f"the worker {worker} has other packages than this client ({difference}): install the same versions for both"
 
 
+def runs_here(worker: Mapping[str, Any]) -> bool:
+    """True if a worker of `scheduler_info` can run this process's tasks."""
+    return bool(worker["python"] == _PYTHON)
+
+
+def other_python(worker: Mapping[str, Any]) -> str:
+    """The message about a worker that cannot."""
+    if worker["python"] is None:
+        return f"the worker {worker['name']} runs no Python: start it with `--python PATH`, and look into its log"
+    return (
+        f"the worker {worker['name']} runs Python {worker['python']} and this client {_PYTHON}, so it gets none of its "
+        "tasks: start both with the same version"
+    )
+
+
 def watch(session: Session) -> None:
     """Compares each worker with this process, also those that join later, until the session ends. Warns once of each
     difference."""
     from starling.client import _PRIORITY_MAX, _options
     from starling.future import call_when_done
 
-    call = call_format.pickle_call(call_format.pickle_function(here), (), {})
     asked: dict[str, Task] = {}
     warned: set[str] = set()
 
-    def compare(worker: str, task: Task) -> None:
-        try:
-            difference = differences(here(), task.fetch().load(session))
-            message = told(worker, difference)
-        except errors.VersionMismatch as error:
-            difference, message = str(error), f"the worker {worker} refuses tasks: {error}"
-        except (errors.StarlingError, errors.FutureCancelledError):
-            # The worker has left, or runs no Python. A task that goes there says so.
-            return
+    def warn(difference: str, message: str) -> None:
         if difference and difference not in warned:
             warned.add(difference)
             warnings.warn(message, errors.VersionMismatchWarning, stacklevel=1)
 
+    def compare(worker: str, task: Task) -> None:
+        # The worker may have left.
+        with contextlib.suppress(errors.StarlingError, errors.FutureCancelledError):
+            difference = differences(here(), task.fetch().load(session))
+            warn(difference, told(worker, difference))
+
     while not session.is_over:
         with contextlib.suppress(errors.StarlingError):
-            names = {worker["address"]: worker["name"] for worker in session.ask("workers")}
+            workers = session.ask("workers")
+            names = {worker["address"]: worker["name"] for worker in workers if runs_here(worker)}
+            for worker in workers:
+                if worker["python"] is not None and not runs_here(worker):
+                    warn(worker["python"], other_python(worker))
             for address in asked.keys() - names.keys():
                 session.cancel([asked.pop(address)])
             for address in names.keys() - asked.keys():
+                call = call_format.pickle_call(call_format.pickle_function(here), (), {})
                 options = _options([address], None, None, _PRIORITY_MAX, False, "versions")
                 task = asked[address] = session.submit(f"versions-{address}", call, options, is_listed=False)
                 call_when_done(task, functools.partial(compare, names[address], task))
-            another = Question(session, "wait_for_workers", {"count": len(names) + 1})
-            try:
-                another.answer(_LOOK_EVERY_SECONDS)
-            except TimeoutError:
-                another.withdraw()
+            if not workers or names:
+                _wait_for_more(session, len(workers))
+            elif session.has_submitted:
+                warn("none", f"tasks wait, since no worker can run them: {other_python(workers[0])}")
         time.sleep(_PAUSE_SECONDS)
+
+
+def _wait_for_more(session: Session, count: int) -> None:
+    another = Question(session, "wait_for_workers", {"count": count + 1})
+    try:
+        another.answer(_LOOK_EVERY_SECONDS)
+    except TimeoutError:
+        another.withdraw()

@@ -22,8 +22,11 @@ from starling._protocol.wire import Buffer, Received
 from starling.errors import VersionMismatch
 
 _HEAD: Final = struct.Struct("<BBBBI")
-"""Python's major and minor version, whether the function may be kept, whether its pickle is compressed, and the length
-of that pickle, which is 0 if the function is an input."""
+"""Python's major and minor version, the flags below, whether the function's pickle is compressed, and the length of
+that pickle, which is 0 if the function is an input."""
+_MAY_BE_KEPT: Final = 1
+_AS_DISTRIBUTED: Final = 2
+"""The flag of a client that has called `as_distributed`."""
 _PYTHON: Final = sys.version_info[:2]
 _HEAD_ALONE: Final = _HEAD.pack(*_PYTHON, 0, 0, 0)
 _KEPT_MAX: Final = 512
@@ -46,9 +49,18 @@ class Input(Protocol):
 
     key: Any
     number: int
+    is_named: bool
 
     @property
     def _session(self) -> object: ...
+
+
+class StandIn:
+    """Whether `distributed` names Starling's client. Tasks follow their client in that."""
+
+    is_used = False
+    switch: Callable[[bool], None] | None = None
+    """In a slot: changes that, if the real package is there to choose."""
 
 
 class PickledFunction:
@@ -58,7 +70,8 @@ class PickledFunction:
 
     def __init__(self, name: str, pickled: bytes, may_be_kept: bool) -> None:
         self.name = name
-        self.head = _HEAD.pack(*_PYTHON, may_be_kept, 0, len(pickled)) + pickled
+        flags = may_be_kept * _MAY_BE_KEPT | StandIn.is_used * _AS_DISTRIBUTED
+        self.head = _HEAD.pack(*_PYTHON, flags, 0, len(pickled)) + pickled
         """The beginning of the first piece of its calls."""
         self.holder: Input | None = None
         """The task whose output is `head`, if the calls leave that out."""
@@ -66,11 +79,11 @@ class PickledFunction:
 
     def compress(self) -> None:
         """Makes `head` shorter, if slots need to load it only once. That is worth its time only for many calls."""
-        _, _, may_be_kept, is_compressed, length = _HEAD.unpack_from(self.head)
-        if may_be_kept and not is_compressed:
+        _, _, flags, is_compressed, length = _HEAD.unpack_from(self.head)
+        if flags & _MAY_BE_KEPT and not is_compressed:
             compressed = function_pickles.compress(self.head[_HEAD.size :])
             if len(compressed) < length:
-                self.head = _HEAD.pack(*_PYTHON, True, True, len(compressed)) + compressed
+                self.head = _HEAD.pack(*_PYTHON, flags, True, len(compressed)) + compressed
 
     def call(self, arguments: PickledCall) -> PickledCall:
         """Turns what :func:`pickle_arguments` has made into a call of this function."""
@@ -88,7 +101,8 @@ class PickledFunction:
         for piece in pieces:
             digest.update(piece)
         for task in inputs:
-            digest.update(repr(task.key).encode())
+            # A key that the program has chosen may stand for other values at other times.
+            digest.update(repr((task.key, task.number) if task.is_named else task.key).encode())
         return f"{self.name}-{digest.hexdigest()}"
 
     def keys(self, pickles: Iterable[bytes]) -> list[str]:
@@ -227,15 +241,21 @@ _last: tuple[bytes, Callable[..., Any]] | None = None
 
 def _function(head: bytes) -> Callable[..., Any]:
     """Loads the function from the beginning of a call, and keeps it if it may."""
-    major, minor, may_be_kept, is_compressed, _ = _HEAD.unpack_from(head)
+    global _last
+    major, minor, flags, is_compressed, _ = _HEAD.unpack_from(head)
     if (major, minor) != _PYTHON:
         raise VersionMismatch(
             f"the client runs Python {major}.{minor} and the worker {_PYTHON[0]}.{_PYTHON[1]}: "
             "start both with the same version"
         )
+    if StandIn.switch is not None and StandIn.is_used != bool(flags & _AS_DISTRIBUTED):
+        StandIn.switch(bool(flags & _AS_DISTRIBUTED))
+        # So the next call of the other kind comes here, too.
+        _kept.clear()
+        _last = None
     pickled = memoryview(head)[_HEAD.size :]
     function: Callable[..., Any] = pickle.loads(function_pickles.decompress(pickled) if is_compressed else pickled)
-    if may_be_kept:
+    if flags & _MAY_BE_KEPT:
         if len(_kept) >= _KEPT_MAX:
             _kept.clear()
         _kept[head] = function

@@ -1,4 +1,4 @@
-"""The memory that this process can still get. The figures come from `/proc` and the control groups."""
+"""The memory that this process can still get. The figures come from `/proc` and the cgroups."""
 
 from __future__ import annotations
 
@@ -23,19 +23,28 @@ def check_room(nbytes: int) -> None:
 
 
 def _free() -> Iterator[int]:
-    """The free bytes of the machine, and of each control group around this process that has a limit."""
+    """The free bytes of the machine, and of each cgroup around this process that has a limit."""
     with contextlib.suppress(OSError, KeyError):
         machine = _figures("/proc/meminfo")
         swap = machine["SwapFree:"] * 1024
         yield machine["MemAvailable:"] * 1024 + swap
-        groups = [line[3:] for line in _read("/proc/self/cgroup").splitlines() if line.startswith("0::")]
-        folder = os.path.normpath(_GROUPS + "".join(groups))
-        while folder.startswith(_GROUPS):
-            # Without a limit, the file is missing or says `max`.
-            with contextlib.suppress(OSError, KeyError, ValueError):
-                limit, used = int(_read(f"{folder}/memory.max")), _figures(f"{folder}/memory.stat")
-                yield max(0, limit - used["anon"] - used["shmem"]) + swap
-            folder = os.path.dirname(folder)
+        for _, controllers, group in (line.split(":", 2) for line in _read("/proc/self/cgroup").splitlines()):
+            if not controllers:
+                yield from (free + swap for free in _free_in(_GROUPS, group, "memory.max", "anon", "shmem"))
+            elif "memory" in controllers.split(","):
+                names = "memory.limit_in_bytes", "total_rss", "total_shmem"
+                yield from (free + swap for free in _free_in(f"{_GROUPS}/memory", group, *names))
+
+
+def _free_in(top: str, group: str, limit: str, *used: str) -> Iterator[int]:
+    """The free bytes of a cgroup and of its parents, by the file with the limit and the lines of `memory.stat`."""
+    folder = os.path.normpath(top + group)
+    while folder.startswith(top):
+        # Without a limit, the file is missing or says `max`.
+        with contextlib.suppress(OSError, KeyError, ValueError):
+            figures = _figures(f"{folder}/memory.stat")
+            yield max(0, int(_read(f"{folder}/{limit}")) - sum(figures[name] for name in used))
+        folder = os.path.dirname(folder)
 
 
 def _figures(path: str) -> dict[str, int]:

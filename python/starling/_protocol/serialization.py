@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import cloudpickle
 
+from starling._protocol import open_files
 from starling._protocol.wire import Buffer
 
 PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes))
@@ -38,9 +39,13 @@ def _code(make: Callable[..., types.CodeType], args: tuple[Any, ...], filename: 
 
 
 class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
-    """Keeps the files of functions, which cloudpickle leaves out. Tracebacks need them to show their lines."""
+    """Keeps the files of functions, which cloudpickle leaves out. Tracebacks need them to show their lines. Knows
+    open files."""
 
-    dispatch_table: Final = ChainMap({types.CodeType: _reduce_code}, *cloudpickle.Pickler.dispatch_table.maps)
+    def __init__(self, file: io.BytesIO, **options: Any) -> None:
+        own = {types.CodeType: _reduce_code, **open_files.reducers()}
+        self.dispatch_table = ChainMap(own, *cloudpickle.Pickler.dispatch_table.maps)
+        super().__init__(file, **options)
 
 
 def dumps_by_value(value: object, buffer_callback: Callable[[pickle.PickleBuffer], None] | None = None) -> bytes:

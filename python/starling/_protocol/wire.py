@@ -12,10 +12,10 @@ import itertools
 import mmap
 import os
 import queue
-import resource
 import socket
 import struct
 import threading
+import time
 import weakref
 from collections import deque
 from collections.abc import Iterable, Sequence
@@ -23,7 +23,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from starling._protocol import memfd, oom
 
-PROTOCOL: Final = 3
+PROTOCOL: Final = 4
 
 # Both ways.
 HELLO: Final = 1
@@ -36,6 +36,8 @@ CANCEL: Final = 6
 ASK: Final = 7
 QUERY: Final = 12
 SUBMIT_ALL: Final = 13
+RUN_ON: Final = 15
+ORDER: Final = 27
 # From the host to a client.
 VALUE: Final = 8
 ENDED: Final = 9
@@ -65,6 +67,8 @@ QUIET: Final = 4
 """The flag of a task's first frame in the tray, if the task's output may be left there."""
 NOT_FOR_TASKS: Final = 8
 """The flag of a WAITS for something else than tasks, such as a lock."""
+KEEPS_PROCESS: Final = 16
+"""The flag of a WAITS during which no other task may begin in this process."""
 
 HEADER: Final = struct.Struct("<IBBHQ")
 _HEADER_BYTES: Final = HEADER.size
@@ -81,7 +85,8 @@ _IN_BODY: Final = 2**64 - 1
 """In place of an offset in shared memory: the piece is in the frame's body."""
 _ALIGNMENT: Final = 64
 _READ_BYTES: Final = 256 * 1024
-_MAPPINGS_MAX: Final = 4096
+_MAPPINGS_MAX: Final = 16 * 1024
+"""Linux allows a process 65,530 mappings by default."""
 _QUEUED_MAX: Final = 64 * 1024 * 1024
 _DESCRIPTOR_BYTES: Final = 1024 * 1024
 """What a queued descriptor counts for, so that there are never many."""
@@ -216,10 +221,20 @@ class Connection:
     def _send_with(self, data: bytes, descriptor: int) -> None:
         try:
             rights = (socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [descriptor]))
-            sent = self._socket.sendmsg([data], [rights])
+            while (sent := self._try_to_send(data, rights)) is None:
+                time.sleep(0.001)
         finally:
             os.close(descriptor)
         self._socket.sendall(memoryview(data)[sent:])
+
+    def _try_to_send(self, data: bytes, rights: tuple[int, int, array.array[int]]) -> int | None:
+        try:
+            return self._socket.sendmsg([data], [rights])
+        except OSError as error:
+            # The limit of open files also holds for the descriptors that a user has on their way.
+            if error.errno == errno.ETOOMANYREFS:
+                return None
+            raise
 
     def receive(self) -> list[Frame] | None:
         """Waits for frames. `None` at the end of the connection."""
@@ -394,11 +409,17 @@ class _Closing:
 class Value:
     """A received value. Its shared memory, if it has any, is let go with this object."""
 
-    __slots__ = ("_body", "_closing", "_descriptor")
+    __slots__ = ("_attached", "_body", "_closing", "_descriptor")
 
     def __init__(self, body: bytes, descriptor: int = -1) -> None:
         self._body, self._descriptor = body, descriptor
         self._closing = _Closing(descriptor) if descriptor >= 0 else None
+        self._attached: list[Buffer] | None = None
+
+    def attach(self) -> None:
+        """Maps the shared memory now, and closes its descriptor. From then on :meth:`pieces` gives the same ones."""
+        if self._descriptor >= 0:
+            self._attached, self._descriptor, self._closing = self.pieces(), -1, None
 
     def block(self) -> tuple[bytes, int]:
         """The value as it came, for another frame. The caller has the descriptor."""
@@ -406,6 +427,8 @@ class Value:
 
     def pieces(self) -> list[Buffer]:
         """The pieces of the value. All but the first can be written to, and belong to the caller alone."""
+        if self._attached is not None:
+            return self._attached
         body = self._body
         rest = len(body) - _ONE_PIECE_BYTES
         if rest >= 0 and _ONE_PIECE.unpack_from(body) == (1, rest):
@@ -452,13 +475,12 @@ def _attach(descriptor: int, places: Sequence[tuple[int, int]]) -> list[memoryvi
     size = max(offset + length for offset, length in places) - start
     if start + size > os.fstat(descriptor).st_size:
         raise ProtocolError("a value came with less shared memory than it needs")
-    if size == 0 or len(_mappings) >= min(_MAPPINGS_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4):
-        # Each mapping takes a descriptor and one of the process's limited number of mappings.
+    if size == 0 or len(_mappings) >= _MAPPINGS_MAX:
         memory, at = memoryview(bytearray(size)), 0
         while at < size:
             at += os.preadv(descriptor, [memory[at:]], start + at)
     else:
-        mapping = mmap.mmap(descriptor, size, mmap.MAP_PRIVATE, mmap.PROT_READ | mmap.PROT_WRITE, offset=start)
+        mapping = memfd.map_privately(descriptor, size, start)
         _mappings.add(mapping)
         memory = memoryview(mapping)
     return [memory[offset - start : offset - start + length] for offset, length in places]

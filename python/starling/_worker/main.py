@@ -1,35 +1,27 @@
-"""The program of a slot, which a node starts: `python -m starling.worker --fd N`."""
+"""The program of a slot, which a node starts with `--fd N`."""
 
 from __future__ import annotations
 
 import argparse
 import os
-import select
 import socket
 import sys
-import threading
 
-from starling._client import dask_config
-from starling._distributed import as_distributed
 from starling._protocol import oom
 from starling._protocol.wire import Connection
-from starling._worker.slot import serve
-
-
-def _end_with_node(descriptor: int) -> None:
-    """Ends this process, whatever its task does, when the node has closed the connection. That may be before its
-    lifeline has come."""
-    closed = select.poll()
-    closed.register(descriptor, 0)
-    closed.poll()
-    os._exit(0)
+from starling._worker import ending, environment, slot
 
 
 def main() -> None:
     """Runs tasks until the node ends."""
     parser = argparse.ArgumentParser(prog="python -m starling.worker", description="Runs Python tasks of a node.")
-    parser.add_argument("--fd", type=int, required=True, help="the number of the open socket to the node")
+    modes = parser.add_mutually_exclusive_group(required=True)
+    modes.add_argument("--fd", type=int, help="the number of the open socket to the node")
+    modes.add_argument("--describe", action="store_true", help="print the versions of Python and of the protocol")
     given = parser.parse_args().fd
+    if given is None:
+        sys.stdout.write(f"\n{slot.hello()}\n")
+        return
     # Tasks may read standard input, and start processes that must not have the socket.
     own = socket.socket(fileno=os.dup(given))
     if given == 0:
@@ -38,11 +30,8 @@ def main() -> None:
         os.close(nothing)
     else:
         os.close(given)
-    threading.Thread(target=_end_with_node, args=(own.fileno(),), daemon=True).start()
-    if "" not in sys.path:
-        sys.path.insert(0, "")
-    # Tasks may come from libraries that look for their client there.
-    as_distributed()
-    dask_config.want(None, has_clients=True)
+    ending.watch(own.fileno(), slot.is_waiting_for_tasks)
     oom.be_killed_first()
-    serve(Connection(own))
+    environment.prepare()
+    slot.serve(Connection(own))
+    ending.finish()

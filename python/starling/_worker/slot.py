@@ -33,6 +33,9 @@ from starling.local_cluster import LOCAL_DIRECTORY
 
 _OF_NODE: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wire.RUN)
 """The kinds of the frames that are for a slot, and not for a client in it."""
+_OPEN_INPUTS_MAX: Final = 32
+"""The number of a task's inputs that may keep a descriptor open until they are loaded."""
+_ENDS_PROGRAM: Final = (SystemExit, KeyboardInterrupt, GeneratorExit)
 
 
 class Worker:
@@ -87,8 +90,7 @@ class Slot:
 
     def serve(self) -> None:
         """Runs tasks until the node ends the connection."""
-        hello = {"protocol": wire.PROTOCOL, "python": platform.python_version()}
-        self._connection.put(wire.HELLO, 0, json.dumps(hello).encode())
+        self._connection.put(wire.HELLO, 0, hello().encode())
         self._connection.flush()
         while self._calls is None:
             if self._prefetch is not None and self._is_next(self._prefetch):
@@ -131,6 +133,8 @@ class Slot:
         """Takes a frame of the node. Returns a call once it is there with its inputs."""
         if frame.kind in (wire.INPUT, wire.INPUTS):
             self._inputs += wire.inputs_of(frame)
+            if len(self._inputs) > _OPEN_INPUTS_MAX and isinstance(last := self._inputs[-1], Value):
+                last.attach()
         elif frame.kind == wire.RUN:
             inputs, self._inputs = self._inputs, []
             return frame.number, Value(frame.body, frame.descriptor), inputs
@@ -168,7 +172,7 @@ class Slot:
         try:
             return _run(number, call, inputs, thread)
         except BaseException as error:
-            text, pickled = errors.pack(_with_advice(error))
+            text, pickled = errors.pack(_for_client(error))
             told = text.encode(errors="replace")[: 8 * 1024]
             body = struct.pack("<I", len(told)) + told + pickled
             return wire.HEADER.pack(len(body), wire.RAISED, 0, 0, number) + body, -1
@@ -213,17 +217,17 @@ class Slot:
             calls.put(None)
             session.lose("the node of this task has ended")
 
-    def _waits(self, is_for_tasks: bool) -> Callable[[], None] | None:
+    def _waits(self, flags: int) -> Callable[[], None] | None:
         """Tells the node that a task waits, so that it sends another one."""
         running = dict(self._running)
         # A thread that a task has started is taken for one of the last task.
         task = running.get(threading.get_ident()) or max(running.values(), default=None)
         if task is None:
             return None
-        if not self._free:
+        if not self._free and not flags & wire.KEEPS_PROCESS:
             arguments = (self._calls, False)
             threading.Thread(target=self._serve_calls, args=arguments, name="starling-task", daemon=True).start()
-        self._connection.put(wire.WAITS, task, flags=0 if is_for_tasks else wire.NOT_FOR_TASKS)
+        self._connection.put(wire.WAITS, task, flags=flags)
         self._connection.wake()
 
         def goes_on() -> None:
@@ -240,6 +244,11 @@ def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tu
     except ModuleNotFoundError as error:
         advice = "install the module where the workers run, or define the function in the program itself"
         raise ModuleNotFoundError(f"{error}, which the task needs: {advice}", name=error.name) from None
+    except AttributeError as error:
+        if "__main__" not in str(error):
+            raise
+        advice = "move it into a module, or make a local cluster below `if __name__ == '__main__':` in a script"
+        raise AttributeError(f"{error}: it cannot be sent with its code; {advice}") from None
     inputs.clear()
     _called[thread] = function
     try:
@@ -251,10 +260,7 @@ def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tu
     except BaseException as error:
         if _is_forked:
             _end_child(error)
-        if not isinstance(error, (SystemExit, KeyboardInterrupt, GeneratorExit)):
-            raise
-        # Raised again in the client, it would end that one.
-        raise errors.TaskError(f"the task raised {error!r}, which ends a program: return or raise another") from error
+        raise
     if _is_forked:
         _end_child(SystemExit())
     del args, kwargs
@@ -278,8 +284,13 @@ def _end_child(error: BaseException) -> NoReturn:
         os._exit(code)
 
 
-def _with_advice(error: BaseException) -> BaseException:
+def _for_client(error: BaseException) -> BaseException:
     """The exception of a task for its client. One about memory says what to do."""
+    if isinstance(error, _ENDS_PROGRAM):
+        # Raised again in the client, it would end that one.
+        harmless = errors.TaskError(f"the task raised {error!r}, which ends a program: return or raise another")
+        harmless.__cause__ = error
+        return harmless
     if not isinstance(error, MemoryError) or oom.ADVICE in str(error):
         return error
     told = MemoryError(f"{str(error) or 'the task has run out of memory'}: {oom.ADVICE}")
@@ -287,6 +298,16 @@ def _with_advice(error: BaseException) -> BaseException:
 
 
 _slot: Slot | None = None
+
+
+def hello() -> str:
+    """What this process tells its node about itself."""
+    return json.dumps({"protocol": wire.PROTOCOL, "python": platform.python_version()})
+
+
+def is_waiting_for_tasks() -> bool:
+    """True if the slot is ready, and no task runs."""
+    return _slot is not None and not _called
 
 
 def get_worker() -> Worker:
@@ -302,5 +323,5 @@ def serve(connection: Connection) -> None:
     _slot = Slot(connection)
     os.register_at_fork(after_in_child=_slot.forked)
     # The node may end while a task runs.
-    with contextlib.suppress(BrokenPipeError):
+    with contextlib.suppress(BrokenPipeError, ConnectionResetError):
         _slot.serve()

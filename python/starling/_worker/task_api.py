@@ -30,7 +30,7 @@ def secede() -> None:
     if before_waiting is None:
         raise ValueError("no task runs here: call secede in a task")
     rejoin()
-    _place.take_back = before_waiting(True)
+    _place.take_back = before_waiting(0)
 
 
 def rejoin() -> None:

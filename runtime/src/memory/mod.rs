@@ -1,9 +1,11 @@
 //! Watches a worker's memory, has the store spill outputs, and tells the worker when to pause. `limits` finds out how
-//! much memory there is.
+//! much memory there is, and `task_processes` counts the processes that run tasks for the worker.
 
 mod limits;
+mod task_processes;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use starling_core::wire::WorkerStatus;
@@ -12,6 +14,8 @@ pub(crate) use self::limits::kib_after;
 #[cfg(target_os = "linux")]
 pub(crate) use self::limits::limiting_group;
 pub use self::limits::{Limit, LimitedBy, SystemLimits};
+#[doc(hidden)]
+pub use self::task_processes::{TaskProcessMemory, WorkerUse};
 use crate::store::{Store, Thresholds};
 use crate::value::shared;
 
@@ -35,7 +39,7 @@ struct MemorySample {
     at: Instant,
     /// Bytes of outputs in memory.
     managed: u64,
-    /// Resident bytes of the process, if they count.
+    /// Resident bytes of the processes that count, with the outputs. `None` if none does.
     process: Option<u64>,
     /// Bytes that spilling has freed since the start.
     freed: u64,
@@ -80,7 +84,7 @@ impl Pressure {
     }
 
     fn sample(&mut self, sample: MemorySample) -> Decision {
-        let Thresholds { limit, target, spill, pause, refuse } = self.thresholds;
+        let Thresholds { limit, pause, refuse, .. } = self.thresholds;
         let process = sample.process.unwrap_or(0);
         let used = process.max(sample.managed);
         let hysteresis = limit / HYSTERESIS_PART;
@@ -114,14 +118,19 @@ impl Pressure {
             }
             on @ Pause::On { .. } => on,
         };
-        // Outputs are spilled down to the target, as for managed bytes, but never more than there are.
-        let excess = if process > spill { process.saturating_sub(target.min(spill)).min(sample.managed) } else { 0 };
+        let excess = excess(self.thresholds, process, sample.managed);
         Decision { paused: matches!(self.pause, Pause::On { .. }), excess, is_short: process > refuse }
     }
 }
 
-/// Watches the memory that `store` uses and, if `counts_process` is set, that of the process, for as long as it is
-/// polled. Calls `report` at once when the worker has to pause or to go on, and about once a second if numbers have
+/// The bytes to spill because processes use too much. Outputs are spilled down to the target, as for managed bytes, but
+/// never more than there are.
+fn excess(Thresholds { target, spill, .. }: Thresholds, process: u64, managed: u64) -> u64 {
+    if process > spill { process.saturating_sub(target.min(spill)).min(managed) } else { 0 }
+}
+
+/// Watches the memory of `store`, of the processes that run tasks and, if `counts_process` is set, of this process, for
+/// as long as it is polled. Calls `report` at once when the worker has to pause or to go on, and about once a second if numbers have
 /// changed.
 pub async fn watch(store: Arc<Store>, counts_process: bool, report: impl Fn(WorkerStatus) + Send) {
     let mut pressure = store.thresholds().map(Pressure::new);
@@ -142,7 +151,9 @@ pub async fn watch(store: Arc<Store>, counts_process: bool, report: impl Fn(Work
             threads_abandoned: 0,
         };
         if let Some(pressure) = &mut pressure {
-            let process = if counts_process { resident_bytes() } else { None };
+            let own = if counts_process { resident_bytes() } else { None };
+            let of_tasks = store.task_process_bytes.load(Ordering::Relaxed);
+            let process = if of_tasks > 0 { Some(own.unwrap_or(managed) + of_tasks) } else { own };
             let freed = store.spilled_bytes_total();
             let decision = pressure.sample(MemorySample { at, managed, process, freed });
             store.set_other_bytes(process.map_or(0, |process| process.saturating_sub(managed)));

@@ -5,12 +5,13 @@ use std::path::PathBuf;
 use crate::memory::SystemLimits;
 
 /// A worker's memory limit, and Dask's four thresholds as fractions of it: `distributed.worker.memory.target`, `spill`,
-/// `pause` and `terminate`. Where Dask terminates the worker, this one refuses outputs (`refuse`); nothing is ever
-/// killed.
+/// `pause` and `terminate`. Where Dask terminates the worker, this one refuses outputs (`refuse`), and ends the
+/// process of a Python task if that is the cause. The worker itself is never killed.
 ///
 /// Two figures are compared with them. The *managed* bytes are the outputs that the store holds in memory, each with
 /// the size of its encoding. They leave out the data that running tasks work on, and memory that the allocator keeps.
-/// *Process memory* is what the system reports as resident, and counts only if [`MemoryConfig::counts_process`] is set.
+/// *Process memory* is what the system reports as resident for the processes of Python tasks, and for the node's own if
+/// [`MemoryConfig::counts_process`] is set.
 ///
 /// A fraction of 0 switches its threshold off; a `limit` of 0 switches all of them off, and nothing is spilled.
 /// `refuse` falls back to the limit itself.

@@ -64,6 +64,8 @@ pub struct Store {
     nbytes: AtomicU64,
     /// The bytes that are on disk only.
     spilled: AtomicU64,
+    /// The bytes of the processes that run tasks for this node.
+    pub(crate) task_process_bytes: AtomicU64,
     /// `None` without a limit.
     spill: Option<Arc<Spill>>,
 }
@@ -255,7 +257,8 @@ impl Store {
     }
 
     fn with(spill: Option<Arc<Spill>>) -> Store {
-        Store { values: DashMap::default(), nbytes: AtomicU64::new(0), spilled: AtomicU64::new(0), spill }
+        let [nbytes, spilled, task_process_bytes] = [0; 3].map(AtomicU64::new);
+        Store { values: DashMap::default(), nbytes, spilled, task_process_bytes, spill }
     }
 
     /// Stores `value` as the output of `task`, in place of an earlier one. Returns its size in bytes. May wait for the

@@ -200,6 +200,13 @@ impl<R> Call<R> {
         self
     }
 
+    /// Begins with these requirements, which many calls share, in place of earlier ones. For the host of Python.
+    #[doc(hidden)]
+    pub fn requiring(mut self, requirements: Arc<Requirements>) -> Call<R> {
+        self.untyped.options.requirements = Some(requirements);
+        self
+    }
+
     /// Lets only these workers run the task. Each is given by its name, its host's name, or the beginning of its node's
     /// id. An empty list is no restriction.
     ///

@@ -24,6 +24,7 @@ use super::{CliError, block_on, print_text, units};
 mod finding;
 mod machine;
 mod network;
+mod python;
 
 /// The longest wait for a scheduler file.
 const FILE_PATIENCE: Duration = Duration::from_secs(5);
@@ -128,7 +129,7 @@ async fn ask_workers(
     if workers.is_empty() {
         return Ok(vec![Finding::note("workers", "there are none: start one by `node --join ADDRESS`")]);
     }
-    let mut findings = Vec::new();
+    let mut findings = Vec::from_iter(python::versions(&workers));
     // Connections need no answer: they are complete once the system has accepted them.
     let listener = match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await {
         Ok(listener) => Some(listener),

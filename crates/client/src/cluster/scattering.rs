@@ -1,11 +1,14 @@
 //! Puts values of the client on workers.
 
+use std::sync::Arc;
+
 use futures::{StreamExt, TryStreamExt, stream};
 use starling_core::ids::WorkerId;
 use starling_runtime::task::{ClientError, Future};
 use starling_runtime::value::{Data, Encoded};
 
 use super::Cluster;
+use crate::job::ResendableValue;
 
 /// The number of values that are sent at the same time.
 const PUT_AT_ONCE: usize = 16;
@@ -101,6 +104,21 @@ impl Cluster {
         let (among, copies) = (&among[..], options.copies);
         let put = |value: T| async move { self.scatter_among(&value, among, copies).await };
         stream::iter(values.into_iter().map(put)).buffered(PUT_AT_ONCE).try_collect().await
+    }
+
+    /// As [`Cluster::scatter_with`], without waiting: the future ends once a worker has the value. As long as the second
+    /// result exists, the client sends the value again whenever no worker has it. For the host of Python.
+    ///
+    /// # Errors
+    /// The value cannot be encoded. The future has all other errors.
+    #[doc(hidden)]
+    pub fn scatter_resendable<T: Data>(
+        &self,
+        value: &T,
+        options: ScatterOptions,
+    ) -> Result<(Future<T>, Arc<ResendableValue>), ClientError> {
+        let (task, value) = self.client.scatter_resendable(Encoded::of(value)?, options.workers, options.copies);
+        Ok((Future::new(task, self.source()), value))
     }
 
     async fn scatter_among<T: Data>(

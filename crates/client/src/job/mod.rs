@@ -25,6 +25,7 @@ mod leaving;
 mod listening;
 mod open_graph;
 mod reporting;
+mod resending;
 mod resuming;
 mod scattering;
 mod seeking;
@@ -63,6 +64,7 @@ pub(crate) use self::fetching::FutureOrigin;
 pub(crate) use self::hold::ClientHandle;
 pub(crate) use self::keeping::KeptResults;
 pub use self::listening::{EndListener, TaskEnd};
+pub use self::resending::ResendableValue;
 pub(crate) use self::streaming::PendingPage;
 
 use self::detaching::Detaching;
@@ -70,6 +72,7 @@ use self::keeping::KeptTask;
 use self::labels::TaskLabels;
 use self::listening::Listening;
 use self::open_graph::OpenGraph;
+use self::resending::Resending;
 use self::sending::Queued;
 
 /// The largest number of ids in one message.
@@ -168,6 +171,7 @@ struct JobState {
     /// The nodes whose workers are gone. As long as the mesh has such a node, its worker may come back.
     missing_nodes: BTreeSet<NodeId>,
     next_scatter: usize,
+    resending: Resending,
     /// The notifications to send once the lock is free.
     notifications: Notifications,
     /// The reason, once no scheduler can be found.
@@ -405,7 +409,7 @@ impl JobClient {
                 ToClient::Failed { task, failure } => {
                     let is_unknown_watch = state.is_unknown_watch(&failure);
                     let is_old = state.retrying.contains_key(&task.index);
-                    let outcome = Err(ClientError::Failed(with_function_name(failure)));
+                    let outcome = Err(state.resending.error_of(with_function_name(failure), self.job));
                     state.settle_watched(task, &outcome);
                     if task.job == self.job && !is_unknown_watch && !is_old {
                         state.settle(task.index, outcome);
@@ -418,6 +422,9 @@ impl JobClient {
                         state.tasks.get_mut(&task.index).filter(|_| task.job == self.job && !is_forgotten)
                     {
                         entry.outcome = None;
+                    }
+                    if task.job == self.job {
+                        self.resend(&mut state, task);
                     }
                 }
                 ToClient::JobOpened { token, job, .. } => state.detached_is_open(token, job),

@@ -21,6 +21,7 @@ impl JobClient {
             let there = std::mem::take(&mut state.workers);
             state.missing_nodes.extend(there.into_values().map(|info| info.node));
             state.forget_locations();
+            state.forget_resending(self.job);
             let mut messages: Vec<FromClient> = state.labels.take_all().into_iter().collect();
             messages.extend(state.restore_messages(self.job));
             messages.extend(state.restore_detaching());

@@ -3,13 +3,14 @@
 use smallvec::SmallVec;
 use starling_core::ids::{NodeId, TaskId, WorkerId};
 use starling_core::wire::ResultAt;
-use starling_runtime::mesh::Mesh;
+use starling_runtime::mesh::{Mesh, MeshError};
 use starling_runtime::task::ClientError;
 use starling_runtime::value::Encoded;
 use tokio::sync::oneshot;
 
-use super::JobClient;
 use super::sending::Queued;
+use super::{JobClient, JobState};
+use starling_link::TRY_AGAIN;
 use starling_link::background::spawn;
 
 impl JobClient {
@@ -32,13 +33,7 @@ impl JobClient {
                 return (TaskId::new(self.job, state.fail_unsent(error)), outcome);
             }
             let index = state.next_index();
-            let all = state.workers.iter().filter(|(worker, _)| among.is_empty() || among.contains(worker));
-            let mut targets: Vec<_> = all.map(|(&worker, info)| (worker, info.node)).collect();
-            if !targets.is_empty() {
-                let turn = state.next_scatter % targets.len();
-                targets.rotate_left(turn);
-            }
-            state.next_scatter = state.next_scatter.wrapping_add(1);
+            let targets = state.next_targets(among);
             state.queue.push_back(Queued::Scatter { index, placed: on });
             (TaskId::new(self.job, index), targets)
         };
@@ -46,7 +41,7 @@ impl JobClient {
         let (mesh, own) = (self.mesh.clone(), self.own.clone());
         spawn(async move {
             let nbytes = value.nbytes();
-            let put = put_on(&mesh, task, value, targets, copies).await;
+            let put = put_on(&mesh, task, value, targets, copies).await.map_err(|refusal| refusal.error);
             let _ = placed.send(put.as_ref().ok().map(|workers| (workers.clone(), nbytes)));
             if let Some(client) = own.upgrade() {
                 // The scheduler sends a message about a scattered value only if the value is lost.
@@ -59,15 +54,36 @@ impl JobClient {
     }
 }
 
+impl JobState {
+    /// The workers in `among`, or all if that is empty, beginning with the one whose turn it is.
+    pub(super) fn next_targets(&mut self, among: &[WorkerId]) -> Vec<(WorkerId, NodeId)> {
+        let all = self.workers.iter().filter(|(worker, _)| among.is_empty() || among.contains(worker));
+        let mut targets: Vec<_> = all.map(|(&worker, info)| (worker, info.node)).collect();
+        if !targets.is_empty() {
+            let turn = self.next_scatter % targets.len();
+            targets.rotate_left(turn);
+        }
+        self.next_scatter = self.next_scatter.wrapping_add(1);
+        targets
+    }
+}
+
+/// The reason why no worker has taken a value.
+pub(super) struct Refusal {
+    pub(super) error: ClientError,
+    /// True if every worker would refuse it again, such as for its size.
+    pub(super) is_final: bool,
+}
+
 /// Puts a value on the first of these workers that accept it, until there are `copies` copies.
-async fn put_on(
+pub(super) async fn put_on(
     mesh: &Mesh,
     task: TaskId,
     value: Encoded,
     targets: Vec<(WorkerId, NodeId)>,
     copies: usize,
-) -> Result<Vec<WorkerId>, ClientError> {
-    let mut why = "there are no workers".to_owned();
+) -> Result<Vec<WorkerId>, Refusal> {
+    let (mut why, mut is_final) = ("there are no workers".to_owned(), !targets.is_empty());
     let mut holders = Vec::new();
     for (worker, node) in targets {
         if holders.len() >= copies {
@@ -77,9 +93,13 @@ async fn put_on(
             Ok(()) => holders.push(worker),
             Err(error) => {
                 tracing::warn!(%task, %node, %error, "a value could not be put on a worker");
+                is_final &= match &error {
+                    MeshError::PutRefused { why, .. } => !why.ends_with(TRY_AGAIN),
+                    error => matches!(error, MeshError::TooLarge { .. }),
+                };
                 why = error.to_string();
             }
         }
     }
-    if holders.is_empty() { Err(ClientError::NotPlaced(why)) } else { Ok(holders) }
+    if holders.is_empty() { Err(Refusal { error: ClientError::NotPlaced(why), is_final }) } else { Ok(holders) }
 }

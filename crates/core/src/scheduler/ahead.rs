@@ -9,7 +9,6 @@ use crate::wire::ToWorker;
 
 use super::Effects;
 use super::board::Board;
-use super::classes::ClassId;
 use super::pool::PoolSlot;
 use super::record::{ProcessingPhase, StateData};
 
@@ -67,7 +66,7 @@ impl Board {
         let job = self.jobs.job(task.job)?;
         let record = job.get(task.index)?;
         let StateData::Waiting { unfinished } = record.state else { return None };
-        if unfinished == 0 || record.inputs.len() > INPUTS_MAX || record.class != ClassId::ANY {
+        if unfinished == 0 || record.inputs.len() > INPUTS_MAX || !self.runs_freely_at(record.class, slot) {
             return None;
         }
         let mut bytes_elsewhere = 0_u64;

@@ -5,12 +5,13 @@
 use crate::ids::{Attempt, TaskId, Time};
 
 use super::Config;
-use super::classes::Classes;
+use super::classes::{ClassId, Classes};
 use super::kinds::Kinds;
 use super::place::PlacementScratch;
 use super::pool::{PoolSlot, WorkerPool};
 use super::queue::ReadyQueue;
 use super::record::JobTable;
+use super::rules::Rules;
 use super::steal::Stealing;
 
 /// The tasks, the workers, and the queues between them.
@@ -33,6 +34,7 @@ pub(super) struct Board {
     pub(super) placement: PlacementScratch,
     pub(super) stealing: Stealing,
     pub(super) may_send_ahead: bool,
+    pub(super) rules: Rules,
 }
 
 /// Tasks and workers that must be looked at before the event ends. Empty between events.
@@ -76,7 +78,25 @@ impl Board {
             placement: PlacementScratch::default(),
             stealing: Stealing::new(config.stealing),
             may_send_ahead: config.send_ahead,
+            rules: Rules::default(),
         }
+    }
+
+    /// True if every worker may run any number of tasks of this class.
+    pub(super) fn runs_anywhere(&self, class: ClassId) -> bool {
+        self.classes.is_open_to(class, self.pool.len())
+    }
+
+    /// True if this worker may run any number of tasks of this class.
+    pub(super) fn runs_freely_at(&self, class: ClassId, slot: PoolSlot) -> bool {
+        self.classes
+            .get(class)
+            .is_none_or(|class| class.requirements.are_only_capabilities() && class.is_eligible(slot))
+    }
+
+    /// The expected run time of a task with this function or label, in microseconds, at least 1.
+    pub(super) fn expected_us(&self, kind: u32) -> u32 {
+        self.kinds.expected_us(kind, self.rules)
     }
 }
 

@@ -1,7 +1,8 @@
 //! The requirements of tasks, each distinct set once, with the workers that meet it.
 //!
 //! Tasks without requirements are in class [`ClassId::ANY`] and are not handled here. If no worker has room for a task
-//! of another class, it waits in the queue of its class, because it would hold up the tasks in a shared queue.
+//! of another class, it waits in the queue of its class, because it would hold up the tasks in a shared queue. A
+//! class that needs only capabilities uses the shared queues as long as every worker has them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,6 +52,10 @@ impl Class {
         self.eligible().binary_search(&slot).is_ok()
     }
 
+    fn is_open_to(&self, workers: usize) -> bool {
+        self.others.len() == workers && self.requirements.are_only_capabilities()
+    }
+
     fn add_worker(&mut self, slot: PoolSlot, info: &WorkerInfo) {
         let needs = &self.requirements.resources;
         let has_all = needs.iter().all(|(name, needed)| info.resources.get(name).is_some_and(|has| has >= needed));
@@ -73,6 +78,9 @@ impl Class {
 
 /// True if the requirements name this worker, by its name, its host or the beginning of its node's id.
 pub(super) fn is_named(requirements: &Requirements, info: &WorkerInfo) -> bool {
+    if requirements.workers.is_empty() {
+        return false;
+    }
     let id = info.node.hex();
     let names = |name: &String| {
         *name == info.name
@@ -112,6 +120,16 @@ impl Classes {
 
     pub(super) fn get_mut(&mut self, id: ClassId) -> Option<&mut Class> {
         self.classes.get_mut((id.0 as usize).checked_sub(1)?)?.as_deref_mut()
+    }
+
+    /// True if tasks of this class need only capabilities, and these many workers have them.
+    pub(super) fn is_open_to(&self, id: ClassId, workers: usize) -> bool {
+        self.get(id).is_none_or(|class| class.is_open_to(workers))
+    }
+
+    /// The number of classes whose tasks need only capabilities that these many workers have.
+    pub(super) fn count_open_to(&self, workers: usize) -> usize {
+        self.iter().filter(|(_, class)| class.is_open_to(workers)).count()
     }
 
     /// True if no task has requirements.
@@ -206,7 +224,7 @@ impl Classes {
         self.waiting.iter().copied()
     }
 
-    /// All classes, for checks.
+    /// All classes.
     pub(super) fn iter(&self) -> impl Iterator<Item = (ClassId, &Class)> {
         let places = self.classes.iter().zip(1..);
         places.filter_map(|(class, number)| class.as_deref().map(|class| (ClassId(number), class)))
@@ -227,5 +245,5 @@ impl Classes {
 }
 
 fn is_empty(requirements: &Requirements) -> bool {
-    requirements.workers.is_empty() && requirements.resources.values().all(|amount| amount.0 == 0)
+    requirements.workers.is_empty() && requirements.resources.is_empty()
 }

@@ -28,7 +28,7 @@ impl Board {
     fn why(&self, task: TaskId, record: &SchedulerTask) -> Why {
         match &record.state {
             StateData::Released => Why::Released,
-            StateData::Waiting { .. } => {
+            StateData::Waiting { .. } | StateData::AtClient => {
                 let (inputs, more) = self.missing_inputs(task, record);
                 Why::Waiting { inputs, more }
             }
@@ -116,9 +116,10 @@ impl Board {
         let class = self.classes.get(class_id);
         if let Some(class) = class {
             for (name, needed) in &class.requirements.resources {
-                let total = worker.info.resources.get(name).copied().unwrap_or_default();
-                if total < *needed {
-                    return ObstacleKind::Lacks { resource: name.clone(), needed: needed.0, total: total.0 };
+                let total = worker.info.resources.get(name);
+                if total < Some(needed) {
+                    let total = total.map_or(0, |total| total.0);
+                    return ObstacleKind::Lacks { resource: name.clone(), needed: needed.0, total };
                 }
             }
             if !class.is_eligible(slot) {

@@ -113,12 +113,19 @@ impl Scheduler {
             .count() as u32;
         match &record.state {
             StateData::Released => assert!(!record.is_needed(), "{task} is needed and released"),
+            StateData::AtClient => {
+                let client = self.recovery.client_of(task.job).unwrap_or(job.client);
+                let is_asked = self.resending.clients.contains(&client) || self.recovery.awaits(task.job);
+                assert!(is_asked && !record.is_computable(), "{task} waits for a client that does not send it");
+            }
             StateData::Waiting { unfinished } => {
                 assert!(*unfinished > 0, "{task} is ready and was not placed");
                 assert_eq!(*unfinished, not_there, "{task} waits for something else");
             }
             StateData::Queued { at } => {
                 assert_eq!(not_there, 0, "{task} is queued without its inputs");
+                let is_in_class = matches!(at, QueuedAt::Class(_));
+                assert!(is_in_class || self.board.runs_anywhere(record.class), "{task} is queued for all workers");
                 let queue = match at {
                     QueuedAt::Roots => {
                         sums.roots += 1;
@@ -147,6 +154,8 @@ impl Scheduler {
                 sums.parked += 1;
             }
             StateData::Processing { worker, position, expected_us, phase } => {
+                let class = self.board.classes.get(record.class).filter(|it| it.requirements.are_only_capabilities());
+                assert!(class.is_none_or(|class| class.is_eligible(*worker)), "{task} is where it cannot run");
                 self.board.check_phase(task, job, record, *worker, *phase, not_there, sums);
                 let at = self.board.pool.get(*worker).and_then(|worker| worker.processing.get(*position as usize));
                 assert_eq!(at, Some(&task), "{task} is not where it is processed");
@@ -154,7 +163,7 @@ impl Scheduler {
                 *sums.occupancy_us.entry(*worker).or_default() += u64::from(*expected_us);
                 if let Some(class) = self.board.classes.get(record.class) {
                     let used = sums.used.entry(*worker).or_default();
-                    for (name, needed) in &class.requirements.resources {
+                    for (name, needed) in class.requirements.used() {
                         used.entry(name.clone()).or_default().0 += needed.0;
                     }
                 }
@@ -175,10 +184,7 @@ impl Scheduler {
             }
         }
         assert!(!record.announced || (record.wanted && record.state.is_memory()), "{task} was announced and is gone");
-        assert!(
-            record.is_computable()
-                || matches!(record.state, StateData::Memory { .. } | StateData::Erred { .. } | StateData::Released)
-        );
+        assert!(record.is_computable() || !record.state.is_pending() || matches!(record.state, StateData::AtClient));
     }
 }
 

@@ -145,7 +145,14 @@ impl Scheduler {
         }
     }
 
-    fn on_held(&mut self, slot: PoolSlot, task: TaskId, attempt: Attempt, nbytes: u64, effects: &mut Effects) {
+    pub(super) fn on_held(
+        &mut self,
+        slot: PoolSlot,
+        task: TaskId,
+        attempt: Attempt,
+        nbytes: u64,
+        effects: &mut Effects,
+    ) {
         if self.board.jobs.get(task).is_none() && self.may_be_wanted(task) {
             return self.orphans.add(task, Orphan { slot, attempt, nbytes });
         }

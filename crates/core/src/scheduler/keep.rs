@@ -187,7 +187,10 @@ impl Scheduler {
             None => {}
         }
         match self.describe_kept(client, &name, job, &wanted) {
-            Ok(kept) => {
+            Ok(mut kept) => {
+                if self.resending.clients.contains(&client) && !kept.values.is_empty() {
+                    self.keep_two_copies(&mut kept);
+                }
                 let values = kept.values.iter().map(|(index, _)| *index).collect();
                 let waiter = LedgerWaiter { client, token, name: name.clone(), is_forget: false };
                 if self.kept_outputs.waiters.len() < WAITERS_MAX {
@@ -196,6 +199,19 @@ impl Scheduler {
                 self.kept_outputs.ask(waiter, Some(Entry::Keep(Arc::new(kept))), effects);
             }
             Err(problem) => effects.tell_client(client, done(token, problem)),
+        }
+    }
+
+    /// Has two workers hold each output that is kept. They come from values that only their client could send again,
+    /// and it may leave.
+    fn keep_two_copies(&mut self, kept: &mut KeptEntry) {
+        let wanted: BTreeSet<u32> = kept.wanted.iter().copied().collect();
+        for spec in kept.tasks.iter_mut().filter(|spec| wanted.contains(&spec.task.index)) {
+            spec.options.replicas = spec.options.replicas.max(2);
+        }
+        for index in wanted {
+            self.board.raise_copies(TaskId::new(kept.job, index), 2);
+            self.look_at_copies(TaskId::new(kept.job, index));
         }
     }
 
@@ -364,6 +380,7 @@ impl Scheduler {
                 self.board.due.unneeded.push(TaskId::new(id, index));
             }
         }
+        self.require_values_anew(id, effects);
     }
 
     /// Lets a client watch kept tasks, and tells it the outcome of those that have ended.

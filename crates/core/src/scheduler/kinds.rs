@@ -14,6 +14,7 @@ use crate::wire::KindInfo;
 
 use super::pool::UNKNOWN_US;
 use super::record::{KIND_LABEL_MIN, KIND_MISSING_MIN, KIND_SCATTERED};
+use super::rules::Rules;
 use super::submit::nameless;
 
 /// The longest run time that the scheduler accepts from a worker, in microseconds: one hour.
@@ -124,10 +125,12 @@ impl Kinds {
     }
 
     /// The expected run time of a task with this function, in microseconds, at least 1. A label has run times of its
-    /// own as soon as one of its tasks has finished.
-    pub(super) fn expected_us(&self, kind: u32) -> u32 {
+    /// own. Those of its function may be of quite other work: after many small tasks, all tasks of a new label would be
+    /// sent at once.
+    pub(super) fn expected_us(&self, kind: u32, rules: Rules) -> u32 {
         let of_label = self.stats(kind).and_then(|label| label.mean.0);
-        let of_function = || self.kinds.get(self.function(kind) as usize).and_then(|kind| kind.mean.0);
+        let function = if rules.distrusts_new_labels { kind } else { self.function(kind) };
+        let of_function = || self.kinds.get(function as usize).and_then(|kind| kind.mean.0);
         match of_label.or_else(of_function) {
             None => UNKNOWN_US,
             Some(mean) => (mean / 16).clamp(1, u64::from(u32::MAX)) as u32,

@@ -15,8 +15,9 @@
 //! From every state a task is forgotten when its client does not hold it and no known task names it as an input. Until
 //! then its description is kept, because a lost output may have to be computed again from the beginning.
 //!
-//! **Order.** The user's priority decides first, then the order of submission, then the depth-first order within a
-//! submission ([`order`](crate::order)). Tasks without inputs wait in one queue, the roots. Workers get only as many of
+//! **Order.** The user's priority decides first, then the order of submission, then the
+//! [order](crate::order) within a submission. The only user of unfinished inputs takes their place in the order, so that
+//! a chain is followed to its end even if its links were submitted level by level. Tasks without inputs wait in one queue, the roots. Workers get only as many of
 //! them as keep their threads busy for a while, so that few tasks are begun at a time. A task whose inputs are finished
 //! goes at once to the worker that has to fetch the fewest bytes, and among equal ones to the least busy. If that
 //! worker is full, the task waits in its queue. A worker with room takes from its own queue first, then from the roots,
@@ -26,7 +27,8 @@
 //! will have them, such as a function or its settings.
 //!
 //! **Requirements.** Tasks that need resources or certain workers are placed among the workers that fit. They wait in a
-//! queue of their own class, so that they do not hold up other tasks.
+//! queue of their own class, so that they do not hold up other tasks. Capabilities that all workers have are no
+//! requirement.
 //!
 //! **Phases.** A processing task may have been sent ahead of its inputs (`ahead`), or be asked back for an idle worker
 //! (`steal`). It is suspended while it waits for tasks that it has submitted itself.
@@ -38,11 +40,11 @@
 //! - `recover`: jobs that clients resume; `take_up`: the tasks of these jobs; `inventory`: outputs and tasks that
 //!   workers have from before; `keep`: outputs that are kept without a client.
 //! - `submit`: the messages of clients; `admit`: the limit on known tasks; `retry`: failed tasks that run again;
-//!   `workers`: joining, leaving and the messages of workers.
+//!   `resend`: scattered values that their clients send again; `workers`: joining, leaving and the messages of workers.
 //! - `transitions`: the consequences of a change of state; `place`: the choice of a worker; `ahead`: tasks that are
 //!   sent before their inputs; `steal`: tasks that are asked back; `moves`: copies on request, and workers that leave;
 //!   `copies`: the upkeep of replicas; `listing`: the outputs that workers list in the registry.
-//! - `stream`: the records of the task stream.
+//! - `stream`: the records of the task stream; `rules`: the rules that differ between protocols.
 //! - `invariants`: the conditions that hold between events.
 
 mod admit;
@@ -65,7 +67,9 @@ mod queue;
 mod record;
 mod recover;
 mod report;
+mod resend;
 mod retry;
+mod rules;
 mod steal;
 mod stream;
 mod submit;
@@ -96,6 +100,8 @@ use self::listing::PendingListings;
 use self::moves::Moves;
 use self::record::{JobTable, NOBODY};
 use self::recover::Recovery;
+use self::resend::Resending;
+use self::rules::Rules;
 use self::stream::StreamRecorder;
 pub use self::stream::{PAGE_RECORDS_MAX, RECORDS_MAX};
 pub use self::view::{JobView, StateCounts, TaskState, WorkerView};
@@ -183,7 +189,7 @@ pub struct Config {
     /// The functions in this binary, and so in every worker that may join. A submission that names another function is
     /// refused.
     pub kinds: Vec<KindInfo>,
-    /// The number of workers that may be lost while they run a task before the task is given up.
+    /// The number of workers or processes that may be lost while they run a task before the task is given up.
     pub allowed_failures: u32,
     /// The saturation: the amount of work that each thread of a worker is given in advance, in microseconds. Run times
     /// are estimated from earlier tasks of the same function. A larger value hides longer round trips; a smaller one
@@ -243,6 +249,7 @@ pub struct Scheduler {
     /// The outputs and tasks that workers have of unknown tasks.
     orphans: Orphans,
     kept_outputs: KeptOutputs,
+    resending: Resending,
     stream: StreamRecorder,
     /// The number of events since the last check of the invariants.
     #[cfg(debug_assertions)]
@@ -266,6 +273,7 @@ impl Scheduler {
             recovery: Recovery::default(),
             orphans: Orphans::default(),
             kept_outputs: KeptOutputs::default(),
+            resending: Resending::default(),
             stream: StreamRecorder::default(),
             #[cfg(debug_assertions)]
             unchecked: 0,
@@ -315,7 +323,7 @@ impl Scheduler {
             Event::Logged(entry) => self.on_logged(&entry, effects),
             Event::NotLogged { entry, problem } => self.on_not_logged(&entry, &problem, effects),
             Event::RestoredLabels(labels) => drop(self.recovery.labels.insert(labels.name.clone(), labels)),
-            Event::OfProtocol(version) => self.board.placement.follows_common_inputs = version <= 6,
+            Event::OfProtocol(version) => self.board.rules = Rules::of_protocol(version),
         }
         self.settle(effects);
         self.board.place_ready(effects);
@@ -325,6 +333,7 @@ impl Scheduler {
         self.board.steal(effects);
         self.keep_up_copies(effects);
         self.let_retired_go(effects);
+        self.ask_for_values(effects);
         #[cfg(debug_assertions)]
         self.check_sometimes();
     }

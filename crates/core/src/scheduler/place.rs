@@ -38,8 +38,6 @@ pub(super) struct PlacementScratch {
     cursor: usize,
     /// The input bytes of a task at each worker, indexed by slot. All are zero between uses.
     pub(super) bytes_at: Vec<u64>,
-    /// True if tasks with common inputs are no roots, as in records of protocol 6.
-    pub(super) follows_common_inputs: bool,
 }
 
 impl Board {
@@ -61,7 +59,7 @@ impl Board {
             return;
         }
         let priority = record.priority;
-        if record.class != ClassId::ANY {
+        if !self.runs_anywhere(record.class) {
             return self.place_restricted(task, effects);
         }
         if self.pool.is_empty() {
@@ -90,7 +88,7 @@ impl Board {
 
     /// True if the task takes only a few small inputs, each of which more than two tasks for each worker take.
     fn has_only_common_inputs(&self, task: TaskId) -> bool {
-        let Some(job) = self.jobs.job(task.job).filter(|_| !self.placement.follows_common_inputs) else { return false };
+        let Some(job) = self.jobs.job(task.job).filter(|_| self.rules.has_common_inputs) else { return false };
         let is_common = |input: &SchedulerTask| {
             input.dependents_live as usize > DEPENDENTS_MAX.max(2 * self.pool.len())
                 && matches!(input.state, StateData::Memory { nbytes, .. } if nbytes <= COMMON_BYTES_MAX)
@@ -378,7 +376,7 @@ impl Board {
             .collect();
         let Some(record) = job.get_mut(task.index) else { return };
         record.attempt.0 = record.attempt.max(self.attempts.after).0.wrapping_add(1);
-        let class = self.classes.get(record.class);
+        let class = self.classes.get(record.class).filter(|class| !class.requirements.are_only_capabilities());
         let assignment = Assignment {
             task,
             attempt: record.attempt,
@@ -393,9 +391,9 @@ impl Board {
             part: record.part,
         };
         if let Some((class, worker)) = class.zip(self.pool.get_mut(slot)) {
-            worker.take_resources(&class.requirements.resources);
+            worker.take_resources(&class.requirements);
         }
-        let expected_us = self.kinds.expected_us(record.kind);
+        let expected_us = self.kinds.expected_us(record.kind, self.rules);
         let may_be_followed = record.has_followers && record.dependents.len() <= DEPENDENTS_MAX;
         let phase = if unfinished > 0 { ProcessingPhase::Ahead { unfinished } } else { ProcessingPhase::Sent };
         let position = self.pool.begin(slot, task, expected_us, phase, self.now);

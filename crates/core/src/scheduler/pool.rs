@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use smallvec::SmallVec;
 
 use crate::ids::{TaskId, Time, WorkerId};
-use crate::spec::{Amount, Resources};
+use crate::spec::{Amount, Requirements, Resources};
 use crate::wire::{WorkerInfo, WorkerStatus};
 
 use super::queue::ReadyQueue;
@@ -225,15 +225,15 @@ impl PoolWorker {
     }
 
     /// Counts the resources of a task that begins.
-    pub(super) fn take_resources(&mut self, needs: &Resources) {
-        for (name, needed) in needs {
+    pub(super) fn take_resources(&mut self, requirements: &Requirements) {
+        for (name, needed) in requirements.used() {
             self.used.entry(name.clone()).or_default().0 += needed.0;
         }
     }
 
     /// Frees the resources of a task that has ended.
-    pub(super) fn give_resources_back(&mut self, needs: &Resources) {
-        for (name, needed) in needs {
+    pub(super) fn give_resources_back(&mut self, requirements: &Requirements) {
+        for (name, needed) in requirements.used() {
             if let Some(used) = self.used.get_mut(name) {
                 used.0 = used.0.saturating_sub(needed.0);
             }

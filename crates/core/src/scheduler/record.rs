@@ -77,6 +77,8 @@ pub(super) enum StateData {
     Queued { at: QueuedAt },
     /// The task is needed and its inputs are in memory, but no worker may run it.
     NoWorker,
+    /// The scattered value is needed, no worker has it, and its client is asked to send it again.
+    AtClient,
     /// The task is assigned under the record's current attempt. `position` is its place in the worker's list.
     Processing { worker: PoolSlot, position: u32, expected_us: u32, phase: ProcessingPhase },
     /// These workers hold the output. There is at least one between events.
@@ -88,10 +90,7 @@ pub(super) enum StateData {
 impl StateData {
     /// True if the task has to be computed. Then each of its inputs counts it as a waiter.
     pub(super) fn is_pending(&self) -> bool {
-        matches!(
-            self,
-            StateData::Waiting { .. } | StateData::Queued { .. } | StateData::NoWorker | StateData::Processing { .. }
-        )
+        !matches!(self, StateData::Released | StateData::Memory { .. } | StateData::Erred { .. })
     }
 
     pub(super) fn is_memory(&self) -> bool {
@@ -105,7 +104,7 @@ impl StateData {
     pub(super) fn view(&self) -> TaskState {
         match self {
             StateData::Released => TaskState::Released,
-            StateData::Waiting { .. } => TaskState::Waiting,
+            StateData::Waiting { .. } | StateData::AtClient => TaskState::Waiting,
             StateData::Queued { .. } => TaskState::Queued,
             StateData::NoWorker => TaskState::NoWorker,
             StateData::Processing { .. } => TaskState::Processing,
@@ -142,7 +141,7 @@ pub(super) struct SchedulerTask {
     /// The last assigned attempt; 0 if there was none.
     pub(super) attempt: Attempt,
     pub(super) retries_left: u16,
-    /// The number of workers that were lost while they ran this task.
+    /// The number of workers and processes that were lost while they ran this task.
     pub(super) workers_lost: u16,
     /// True if the client holds the result.
     pub(super) wanted: bool,

@@ -110,7 +110,7 @@ impl Recovery {
     }
 
     /// The client of a job that is not completely restored yet.
-    fn client_of(&self, job: JobId) -> Option<ClientId> {
+    pub(super) fn client_of(&self, job: JobId) -> Option<ClientId> {
         self.restoring.get(&job).map(|restoring| restoring.client)
     }
 

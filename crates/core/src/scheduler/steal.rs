@@ -131,7 +131,7 @@ impl Board {
         let class_id = self.jobs.get(task).map_or(ClassId::ANY, |record| record.class);
         match self.classes.get(class_id) {
             None => true,
-            Some(class) => class.requirements.resources.is_empty() && class.is_eligible(to),
+            Some(class) => class.requirements.used().next().is_none() && class.is_eligible(to),
         }
     }
 
@@ -170,7 +170,7 @@ impl Board {
             }
         } else if matches!(phase, Some(ProcessingPhase::Asked { .. })) {
             let kind = self.jobs.get(task).map_or(0, |record| record.kind);
-            self.change_phase(task, ProcessingPhase::Begun, self.kinds.expected_us(kind));
+            self.change_phase(task, ProcessingPhase::Begun, self.expected_us(kind));
             // The expected run time may be lower than when the task was sent.
             self.due.with_room.push(slot);
         }

@@ -7,13 +7,13 @@ use smallvec::SmallVec;
 use crate::failure::{FailureCause, TaskFailure};
 use crate::graph::GraphError;
 use crate::ids::{ClientId, JobId, KindId, TaskId, WorkerId};
-use crate::order::depth_first;
+use crate::order::{depth_first, low_memory};
 use crate::spec::TaskSpec;
 use crate::wire::{FromClient, KindInfo, Priority, ResultAt, SubmitError, ToClient};
 
 use super::ahead;
 use super::board::Board;
-use super::classes::{self, ClassId};
+use super::classes;
 use super::pool::{NBYTES_MAX, PoolSlot};
 use super::record::{Job, QueuedAt, SchedulerTask, StateData};
 use super::recover::JobPieces;
@@ -36,6 +36,7 @@ impl Scheduler {
         self.kept_outputs.stop_watching(client);
         self.stream.end(client);
         self.admission.for_tasks.remove(&client);
+        self.resending.clients.remove(&client);
         self.recovery.forget_client(client);
         for job in self.clients.remove(&client).unwrap_or_default() {
             self.leave_job(job, effects);
@@ -69,6 +70,11 @@ impl Scheduler {
         if !self.clients.contains_key(&client) {
             return;
         }
+        // This is not deferred, since it matters while the client's job is taken up.
+        if matches!(&message, FromClient::Scattered { values, .. } if values.is_empty()) {
+            self.resending.clients.insert(client);
+            return;
+        }
         let now = if self.recovery.is_idle() { Some(message) } else { self.defer(client, message, effects) };
         let Some(message) = now else { return };
         match message {
@@ -77,6 +83,9 @@ impl Scheduler {
                 self.clients.entry(client).or_default().push(job);
                 effects.tell_client(client, ToClient::JobOpened { token, job, term: self.term });
                 self.reserve_jobs(effects);
+            }
+            FromClient::Scattered { job, values } if self.are_resent(client, job, &values) => {
+                self.on_resent(job, values, effects);
             }
             FromClient::Submit { .. } | FromClient::Scattered { .. } => match self.put_off(client, message, effects) {
                 Some(FromClient::Submit { job, token, kinds, tasks }) => {
@@ -206,11 +215,16 @@ impl Scheduler {
         let submission = self.submission;
         self.submission = self.submission.wrapping_add(1);
         let first = tasks.first().map_or(0, |spec| spec.task.index);
-        let places = depth_first(first, tasks.len(), |at| tasks.get(at).map_or(&[], |spec| spec.inputs.as_slice()));
+        let inputs = |at: usize| tasks.get(at).map_or(&[][..], |spec| spec.inputs.as_slice());
+        let places = match self.board.rules.orders_for_memory {
+            true => low_memory(first, tasks.len(), inputs),
+            false => depth_first(first, tasks.len(), inputs),
+        };
         let place_of = |at: usize| places.as_ref().and_then(|places| places.get(at).copied()).unwrap_or(at as u32);
         let mut unwanted = Vec::new();
         for ((at, spec), kind) in tasks.into_iter().enumerate().zip(kinds) {
             let priority = Priority { user: spec.options.priority.saturating_neg(), submission, order: place_of(at) };
+            let priority = self.board.chained_priority(&spec, priority).unwrap_or(priority);
             if !spec.options.wanted {
                 unwanted.push(spec.task);
             }
@@ -247,7 +261,8 @@ impl Scheduler {
         }
         let workers = self.board.pool.iter().map(|(slot, worker)| (slot, &worker.info));
         let class = self.board.classes.enter(&spec.options.requirements, workers);
-        let state = match (spec.inputs.is_empty() && class == ClassId::ANY, self.board.pool.is_empty()) {
+        let is_root = spec.inputs.is_empty() && self.board.classes.is_open_to(class, self.board.pool.len());
+        let state = match (is_root, self.board.pool.is_empty()) {
             (false, _) => StateData::Waiting { unfinished },
             (true, false) => StateData::Queued { at: QueuedAt::Roots },
             (true, true) => StateData::NoWorker,
@@ -321,6 +336,23 @@ impl Scheduler {
 impl Board {
     pub(super) fn is_of(&self, client: ClientId, job: JobId) -> bool {
         self.jobs.job(job).is_some_and(|job| job.client == client)
+    }
+
+    /// The priority of the last unfinished input, if the task is the first user of each of them and they all stand in
+    /// earlier submissions.
+    fn chained_priority(&self, spec: &TaskSpec, own: Priority) -> Option<Priority> {
+        if !self.rules.orders_for_memory || spec.inputs.is_empty() {
+            return None;
+        }
+        let job = self.jobs.job(spec.task.job)?;
+        let mut last = None;
+        for input in spec.inputs.iter().filter_map(|input| job.get(*input)).filter(|it| it.state.is_pending()) {
+            if input.dependents_live > 0 || input.priority.submission == own.submission {
+                return None;
+            }
+            last = last.max(Some(Priority { user: own.user, ..input.priority }));
+        }
+        last
     }
 
     fn holders_for(&self, client: ClientId, task: TaskId) -> Option<(TaskId, Vec<WorkerId>, u64)> {

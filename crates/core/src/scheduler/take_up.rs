@@ -63,6 +63,7 @@ impl Scheduler {
             self.board.on_release(client, TaskId::new(job_id, index));
         }
         self.drop_orphans_of(job_id, effects);
+        self.require_values_anew(job_id, effects);
     }
 
     /// Takes up tasks that the ledger keeps. If this binary lacks a task's function, the task is kept as long as its
@@ -326,9 +327,9 @@ impl Board {
     pub(super) fn take_up_running(&mut self, task: TaskId, slot: PoolSlot, attempt: Attempt, is_suspended: bool) {
         let Some(record) = self.jobs.get_mut(task) else { return };
         record.attempt = attempt;
-        let expected_us = if is_suspended { 0 } else { self.kinds.expected_us(record.kind) };
+        let expected_us = if is_suspended { 0 } else { self.kinds.expected_us(record.kind, self.rules) };
         if let Some((class, worker)) = self.classes.get(record.class).zip(self.pool.get_mut(slot)) {
-            worker.take_resources(&class.requirements.resources);
+            worker.take_resources(&class.requirements);
         }
         let phase = if is_suspended { ProcessingPhase::Suspended } else { ProcessingPhase::Begun };
         let position = self.pool.begin(slot, task, expected_us, phase, self.now);

@@ -39,7 +39,8 @@ impl Scheduler {
                 self.end_moves(task, effects);
                 self.copies.forget(task);
             }
-            Some(StateData::Released | StateData::Waiting { .. } | StateData::Erred { .. }) | None => {}
+            Some(StateData::Released | StateData::Waiting { .. } | StateData::AtClient | StateData::Erred { .. })
+            | None => {}
         }
     }
 
@@ -121,7 +122,7 @@ impl Scheduler {
                 continue;
             }
             if !record.is_computable() {
-                self.fail(task, Arc::new(self.board.data_lost(task)), effects);
+                self.require_value(task, effects);
                 continue;
             }
             let inputs = record.inputs.clone();
@@ -290,7 +291,7 @@ impl Board {
         if let Some(class) = self.classes.get(class)
             && let Some(worker) = self.pool.get_mut(worker)
         {
-            worker.give_resources_back(&class.requirements.resources);
+            worker.give_resources_back(&class.requirements);
         }
     }
 

@@ -32,8 +32,13 @@ impl Scheduler {
         for client in self.clients.keys() {
             effects.tell_client(*client, ToClient::Worker { worker, info: info.clone() });
         }
+        let open_classes = self.board.classes.count_open_to(self.board.pool.len());
         let slot = self.board.pool.insert(worker, info.clone(), self.board.now);
         self.board.classes.add_worker(slot, &info);
+        if self.board.classes.count_open_to(self.board.pool.len()) < open_classes {
+            // This worker lacks a capability that tasks in the shared queues may need.
+            self.board.drain_shared_queues();
+        }
         self.copies.look_at_starved();
         self.board.due.with_room.push(slot);
         let jobs = &self.board.jobs;
@@ -153,7 +158,7 @@ impl Scheduler {
         }
         let Some(record) = self.board.jobs.get(task) else { return };
         if matches!(record.state, StateData::Processing { phase: ProcessingPhase::Suspended, .. }) {
-            let expected_us = self.board.kinds.expected_us(record.kind);
+            let expected_us = self.board.expected_us(record.kind);
             self.board.change_phase(task, ProcessingPhase::Begun, expected_us);
         }
     }
@@ -242,14 +247,23 @@ impl Scheduler {
         }
         self.board.take_back(task, effects);
         let Some(record) = self.board.jobs.get_mut(task) else { return };
-        if record.retries_left > 0 {
-            record.retries_left -= 1;
+        let is_lost = self.board.rules.survives_processes && failure.cause.is_process_ended();
+        record.workers_lost = record.workers_lost.saturating_add(is_lost.into());
+        let is_excused = is_lost && u32::from(record.workers_lost) <= self.allowed_failures;
+        if is_excused || record.retries_left > 0 {
+            record.retries_left -= u16::from(!is_excused);
             self.stream.record((task, attempt), slot, 0, 0, TaskOutcome::Retried, &self.board);
             return;
         }
         let kind = record.kind;
         // The worker knows the cause of the failure, and the scheduler knows the task and its node.
         failure.task = task;
+        if let FailureCause::Raised { message, .. } = &mut failure.cause
+            && is_lost
+            && record.workers_lost > 1
+        {
+            *message = format!("in the last of {} tries, {message}", record.workers_lost);
+        }
         failure.cause = failure.cause.shortened();
         if failure.name.is_empty() || is_label(kind) {
             failure.name = self.board.kinds.name(kind);
@@ -346,6 +360,17 @@ impl Board {
         let queued = worker.queue.drain(|task| is_queued(jobs, QueuedAt::Worker(slot), task));
         self.pool.queue_changed(slot);
         for task in queued {
+            self.make_ready(task);
+        }
+    }
+
+    /// Places the roots and the tasks in the queues of all workers anew.
+    fn drain_shared_queues(&mut self) {
+        for slot in self.pool.iter().map(|(slot, _)| slot).collect::<Vec<_>>() {
+            self.drain_queue_of(slot);
+        }
+        let jobs = &self.jobs;
+        for task in self.roots.drain(|task| is_queued(jobs, QueuedAt::Roots, task)) {
             self.make_ready(task);
         }
     }

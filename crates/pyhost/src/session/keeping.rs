@@ -9,7 +9,8 @@ use starling_runtime::task::ClientError;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use super::{Output, OutputState, Session, lock};
+use super::{Output, OutputState, Session};
+use crate::lock;
 use crate::value::PyValue;
 
 /// A report whose tasks are being recorded.
@@ -31,15 +32,24 @@ impl Session {
         if count == numbers.len() {
             for (number, future) in numbers.into_iter().zip(futures) {
                 // The client may fetch the output as soon as it has heard of its end.
-                self.keep(number, Output { state: OutputState::Submitted(future.clone()), watch: None });
+                self.keep(number, Output::of(OutputState::Submitted(future.clone())));
                 self.watch_again(number, future);
             }
         }
         Ok(count.into())
     }
 
+    /// Has the cluster keep these outputs. The client keeps the values that they come from.
+    pub(super) async fn publish(&self, name: String, numbers: &[u64]) -> Result<Value, String> {
+        let (futures, lineage) = self.inputs(numbers).map_err(|failure| failure.text)?;
+        self.cluster().publish(name.clone(), &futures).await.map_err(|error| error.to_string())?;
+        lock(&self.published).insert(name, lineage);
+        Ok(Value::Null)
+    }
+
     /// Withdraws a data set. The answer is nothing if there is none of this name.
     pub(super) async fn unpublish(&self, name: String) -> Result<Value, ClientError> {
+        lock(&self.published).remove(&name);
         match self.cluster().unpublish(name).await {
             Err(ClientError::NoSuchDataSet(_)) => Ok(Value::Null),
             withdrawn => withdrawn.map(|()| true.into()),

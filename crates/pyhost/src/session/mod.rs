@@ -1,42 +1,56 @@
 //! The cluster's side of a Python client: the user's program, or the tasks of a slot.
 //!
 //! One thread hands over the client's frames in their order ([`Session::handle`]), and never waits for the cluster. Work
-//! that takes time runs on the async runtime, and one more thread writes the replies. A scattered value may be an input
-//! before it is with the workers: then the call is submitted a little later, and is on its way itself until then.
+//! that takes time runs on the async runtime, and one more thread writes the replies.
 
 mod keeping;
+mod lineage;
 mod options;
+mod order;
 mod query;
 mod questions;
 mod replies;
+mod scattering;
 mod shared;
+mod suspension;
+mod workers;
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
 use serde_json::json;
 use starling_client::Cluster;
 use starling_client::coordination::LockGuard;
 use starling_core::fixed::FixedMap;
+use starling_core::spec::Requirements;
 use starling_runtime::task::Future;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 
 use self::keeping::Report;
+use self::lineage::{Budget, Lineage};
 use self::options::{Options, Request};
 use self::replies::{Ends, Failure, REPLIES_MAX, Reply, write_replies};
+pub(crate) use self::suspension::watch_for_suspensions;
 use crate::error::HostError;
 use crate::frame::{Frame, Kind, SILENT, numbers};
+use crate::interpreter::{requirements_of, version_in};
 use crate::slot::Outlet;
-use crate::task;
 use crate::value::PyValue;
+use crate::{lock, task};
 
 /// A client's tasks, by the numbers that it gave them.
 pub(crate) struct Session {
     cluster: Mutex<Cluster>,
+    whereabouts: Whereabouts,
+    /// What all tasks of the client require: its version of Python.
+    requirements: OnceLock<Arc<Requirements>>,
+    budget: Arc<Budget>,
+    /// The lineages of the data sets that the client has published, by their names.
+    published: Mutex<HashMap<String, Option<Arc<Lineage>>>>,
     runtime: Handle,
     replies: mpsc::Sender<Reply>,
     ends: Arc<Ends>,
@@ -49,52 +63,39 @@ pub(crate) struct Session {
     questions: Mutex<HashMap<u64, oneshot::Sender<()>>>,
 }
 
+/// The place of a client, which decides what protects its scattered values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Whereabouts {
+    /// In a process of its own.
+    Apart,
+    /// In the process of all workers, which it cannot lose.
+    WithWorkers,
+    /// In a task, whose worker has no memory to spare.
+    Task,
+}
+
 /// An output that the client needs.
 struct Output {
     state: OutputState,
-    /// The wait for an end that [`Ends`] does not hear of, or the query.
+    lineage: Option<Arc<Lineage>>,
+    /// The wait for an end that [`Ends`] does not hear of, or the work on an answer.
     watch: Option<AbortHandle>,
 }
 
 enum OutputState {
     Submitted(Future<PyValue>),
-    /// A value that is on its way to workers, or a call with such an input.
-    Coming(Coming),
-    /// The rows of a query, which go to the client and nowhere else.
-    Query,
+    /// A value that goes to the client and nowhere else, such as the rows of a query.
+    Answer,
     /// A call or value that the cluster did not take.
     Refused(Failure),
 }
 
-/// An output of the cluster, or the reason why there is none.
-type Found = Result<Future<PyValue>, Failure>;
-/// Has an output once the cluster does.
-type Coming = watch::Receiver<Option<Found>>;
+/// The futures that a request names, and their lineage.
+type Inputs = (Vec<Future<PyValue>>, Option<Arc<Lineage>>);
 
-/// An output that a request names.
-enum Sought {
-    Found(Found),
-    Coming(Coming),
-}
-
-impl Sought {
-    /// The output if it is not on its way.
-    fn at_once(&self) -> Option<Found> {
-        match self {
-            Sought::Found(found) => Some(found.clone()),
-            Sought::Coming(_) => None,
-        }
-    }
-
-    /// Waits for the output.
-    async fn found(self) -> Found {
-        match self {
-            Sought::Found(found) => found,
-            Sought::Coming(mut coming) => {
-                let found = coming.wait_for(Option::is_some).await.ok().and_then(|found| found.clone());
-                found.unwrap_or_else(|| Err(Failure::other("the cluster is shutting down".to_owned())))
-            }
-        }
+impl Output {
+    fn of(state: OutputState) -> Output {
+        Output { state, lineage: None, watch: None }
     }
 }
 
@@ -106,13 +107,14 @@ impl Drop for Output {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Session {
     /// A session whose replies go to `outlet`.
-    pub(crate) fn new(cluster: Cluster, outlet: Outlet, runtime: Handle) -> io::Result<Arc<Session>> {
+    pub(crate) fn new(
+        cluster: Cluster,
+        outlet: Outlet,
+        runtime: Handle,
+        whereabouts: Whereabouts,
+    ) -> io::Result<Arc<Session>> {
         let (replies, written) = mpsc::channel(REPLIES_MAX);
         let ends = Arc::new(Ends::new(&replies));
         let heard = Arc::clone(&ends);
@@ -120,6 +122,10 @@ impl Session {
         std::thread::Builder::new().name("python-replies".to_owned()).spawn(write)?;
         Ok(Arc::new(Session {
             cluster: Mutex::new(cluster),
+            whereabouts,
+            requirements: OnceLock::new(),
+            budget: whereabouts.budget(),
+            published: Mutex::default(),
             runtime,
             replies,
             ends,
@@ -140,6 +146,11 @@ impl Session {
         *lock(&self.cluster) = cluster;
     }
 
+    /// Lets only workers with this version of Python run the client's tasks.
+    pub(crate) fn use_python(&self, version: &str) {
+        self.requirements.get_or_init(|| requirements_of(version));
+    }
+
     fn cluster(&self) -> Cluster {
         lock(&self.cluster).clone()
     }
@@ -151,7 +162,7 @@ impl Session {
     pub(crate) fn handle(self: &Arc<Session>, frame: Frame) -> Result<(), HostError> {
         let number = frame.number;
         match frame.kind {
-            Kind::Hello => {}
+            Kind::Hello => version_in(&frame.body)?.iter().for_each(|version| self.use_python(version)),
             Kind::Submit => self.submit(frame)?,
             Kind::SubmitAll => self.submit_all(frame)?,
             Kind::Scatter => self.scatter(frame)?,
@@ -164,7 +175,9 @@ impl Session {
                 }
             }
             Kind::Ask => self.ask(number, frame.body),
-            Kind::Query => self.query(number, frame.body),
+            Kind::Query => self.answer_with(number, query::rows(self.cluster(), frame.body)),
+            Kind::RunOn => self.run_on(frame)?,
+            Kind::Order => self.order(frame)?,
             kind => return Err(HostError::Protocol(format!("a message {kind:?} from a client"))),
         }
         Ok(())
@@ -192,34 +205,26 @@ impl Session {
         inputs: &[u64],
         is_silent: bool,
     ) {
-        let inputs: Vec<Sought> = inputs.iter().map(|&input| self.seek(input)).collect();
-        let cluster = self.cluster();
-        let call_with = move |inputs: Vec<Future<PyValue>>| {
-            options.map(|options| {
-                let call = task::call(value, inputs, options.part());
-                options.apply(call)
-            })
+        let (options, (inputs, lineage)) = match options.and_then(|options| Ok((options, self.inputs(inputs)?))) {
+            Ok(request) => request,
+            Err(failure) => return self.refuse(number, failure),
         };
-        let Some(at_once) = inputs.iter().map(Sought::at_once).collect::<Option<Vec<Found>>>() else {
-            let coming = self.find(async move {
-                let mut found = Vec::with_capacity(inputs.len());
-                for input in inputs {
-                    found.push(input.found().await?);
-                }
-                Ok(cluster.submit(call_with(found)?))
-            });
-            let watch = self.watch(number, Sought::Coming(coming.clone()), is_silent);
-            return self.keep(number, Output { state: OutputState::Coming(coming), watch: Some(watch) });
+        let mut call = task::call(value, inputs, options.part());
+        if let Some(requirements) = self.requirements.get() {
+            call = call.requiring(Arc::clone(requirements));
+        }
+        let (call, cluster) = (options.apply(call), self.cluster());
+        let future = match is_silent {
+            true => cluster.submit(call),
+            false => cluster.submit_heard(call, Arc::<Ends>::clone(&self.ends), number),
         };
-        let state = match at_once.into_iter().collect::<Result<Vec<_>, Failure>>().and_then(call_with) {
-            Ok(call) if is_silent => OutputState::Submitted(cluster.submit(call)),
-            Ok(call) => OutputState::Submitted(cluster.submit_heard(call, Arc::<Ends>::clone(&self.ends), number)),
-            Err(failure) => {
-                self.reply(Reply::Failed { number, failure: failure.clone() });
-                OutputState::Refused(failure)
-            }
-        };
-        self.keep(number, Output { state, watch: None });
+        self.keep(number, Output { state: OutputState::Submitted(future), lineage, watch: None });
+    }
+
+    /// Tells the client that the cluster does not take its call or value.
+    fn refuse(&self, number: u64, failure: Failure) {
+        self.reply(Reply::Failed { number, failure: failure.clone() });
+        self.keep(number, Output::of(OutputState::Refused(failure)));
     }
 
     /// Releases the output of the frame's number, and those of the numbers in its body.
@@ -233,132 +238,65 @@ impl Session {
         Ok(())
     }
 
-    fn scatter(&self, frame: Frame) -> Result<(), HostError> {
-        let number = frame.number;
-        let Request { options, value, .. } = Request::read(frame.body, frame.descriptor)?;
-        let (cluster, replies) = (self.cluster(), self.replies.clone());
-        let (has_backup, options) = match options {
-            Ok(options) => (options.backup, options.for_scatter()),
-            Err(failure) => {
-                self.reply(Reply::Failed { number, failure: failure.clone() });
-                self.keep(number, Output { state: OutputState::Refused(failure), watch: None });
-                return Ok(());
-            }
-        };
-        let coming = self.find(async move {
-            // Without workers a value waits, as a task does.
-            let scattering = async {
-                cluster.wait_for_workers(1).await?;
-                cluster.scatter_with(value, options).await
-            };
-            let scattered = scattering.await.map_err(|error| Failure::from(&error));
-            if has_backup && let Ok(future) = scattered.clone() {
-                // If this fails, the value has one copy.
-                tokio::spawn(async move { cluster.replicate(&[future], 2).await });
-            }
-            let reply = match &scattered {
-                Ok(_) => Reply::Ended { number },
-                Err(failure) => Reply::Failed { number, failure: failure.clone() },
-            };
-            let _ = replies.send(reply).await;
-            scattered
-        });
-        self.keep(number, Output { state: OutputState::Coming(coming), watch: None });
-        Ok(())
-    }
-
     fn keep(&self, number: u64, output: Output) {
         let before = lock(&self.outputs).insert(number, output);
         drop(before);
     }
 
-    /// The output with this number.
-    fn seek(&self, number: u64) -> Sought {
-        let none = |reason: String| Sought::Found(Err(Failure::other(reason)));
-        match lock(&self.outputs).get(&number).map(|output| &output.state) {
-            None => none(format!("there is no task {number}, or it was released")),
-            Some(OutputState::Submitted(future)) => Sought::Found(Ok(future.clone())),
-            Some(OutputState::Coming(coming)) => {
-                let found = coming.borrow().clone();
-                found.map_or_else(|| Sought::Coming(coming.clone()), Sought::Found)
+    /// The outputs with these numbers.
+    fn inputs(&self, numbers: &[u64]) -> Result<Inputs, Failure> {
+        let (mut futures, mut lineages) = (Vec::with_capacity(numbers.len()), Vec::new());
+        for number in numbers {
+            let outputs = lock(&self.outputs);
+            let output = outputs.get(number);
+            match output.map(|output| &output.state) {
+                None => return Err(Failure::other(format!("there is no task {number}, or it was released"))),
+                Some(OutputState::Submitted(future)) => futures.push(future.clone()),
+                Some(OutputState::Answer) => return Err(Failure::other(format!("{number} is an answer and no task"))),
+                Some(OutputState::Refused(failure)) => return Err(failure.clone()),
             }
-            Some(OutputState::Query) => none(format!("{number} is a query and no task")),
-            Some(OutputState::Refused(failure)) => Sought::Found(Err(failure.clone())),
+            lineages.extend(output.and_then(|output| output.lineage.clone()));
         }
+        Ok((futures, Lineage::of_inputs(lineages)))
     }
 
-    /// The future with this number, once the cluster has it. Waits for that, so only for threads that may block.
-    fn future(&self, number: u64) -> Found {
-        self.runtime.block_on(self.seek(number).found())
+    fn future(&self, number: u64) -> Result<Future<PyValue>, Failure> {
+        self.inputs(&[number]).map(|(mut futures, _)| futures.swap_remove(0))
     }
 
-    /// Finds an output on the runtime. It is given up if the client has released it by then and no call needs it.
-    fn find(&self, finding: impl std::future::Future<Output = Found> + Send + 'static) -> Coming {
-        let (sender, coming) = watch::channel(None);
-        self.runtime.spawn(async move {
-            // An error means that nobody needs the output.
-            let _ = sender.send(Some(finding.await));
-        });
-        coming
-    }
-
-    /// As [`watch`](Session::watch), for an output that is kept already.
+    /// Tells the client when the task of a kept output has ended, with its output if that is small.
     fn watch_again(&self, number: u64, future: Future<PyValue>) {
-        let watch = self.watch(number, Sought::Found(Ok(future)), false);
-        if let Some(output) = lock(&self.outputs).get_mut(&number) {
-            output.watch = Some(watch);
-        }
-    }
-
-    /// Tells the client when the task has ended, with its output if that is small. The task may not be submitted yet. If
-    /// `is_silent`, the client hears only if the cluster does not take the task.
-    fn watch(&self, number: u64, sought: Sought, is_silent: bool) -> AbortHandle {
         let replies = self.replies.clone();
-        let watching = async move {
-            let reply = match sought.found().await {
-                Err(failure) => Reply::Failed { number, failure },
-                Ok(_) if is_silent => return,
-                Ok(future) => match future.wait().await {
-                    Err(error) => Reply::Failed { number, failure: (&error).into() },
-                    Ok(()) => match future.at_hand() {
-                        Some(value) => Reply::Value { number, value },
-                        None => Reply::Ended { number },
-                    },
-                },
+        let watching = self.runtime.spawn(async move {
+            let reply = match future.wait().await.map(|()| future.at_hand()) {
+                Err(error) => Reply::Failed { number, failure: (&error).into() },
+                Ok(Some(value)) => Reply::Value { number, value },
+                Ok(None) => Reply::Ended { number },
             };
             let _ = replies.send(reply).await;
-        };
-        self.runtime.spawn(watching).abort_handle()
+        });
+        if let Some(output) = lock(&self.outputs).get_mut(&number) {
+            output.watch = Some(watching.abort_handle());
+        }
     }
 
     fn fetch(&self, number: u64) {
-        let (sought, replies) = (self.seek(number), self.replies.clone());
+        let (future, replies) = (self.future(number), self.replies.clone());
         self.runtime.spawn(async move {
-            let fetched = match sought.found().await {
-                Ok(future) => future.shared().await.map_err(|error| Failure::from(&error)),
-                Err(failure) => Err(failure),
-            };
-            let reply = match fetched {
-                Ok(value) => Reply::Value { number, value },
-                Err(failure) => Reply::Failed { number, failure },
-            };
-            let _ = replies.send(reply).await;
+            let fetched = async { future?.shared().await.map_err(|error| Failure::from(&error)) };
+            let _ = replies.send(Reply::of(number, fetched.await)).await;
         });
     }
 
-    /// Cancels a task, or a call that is on its way.
     fn cancel(&self, number: u64) {
-        match self.seek(number) {
-            Sought::Found(Ok(future)) => future.cancel(),
-            Sought::Found(Err(_)) => {}
-            coming @ Sought::Coming(_) => {
-                self.runtime.spawn(async move {
-                    if let Ok(future) = coming.found().await {
-                        future.cancel();
-                    }
-                });
-            }
-        }
+        self.future(number).iter().for_each(Future::cancel);
+    }
+
+    fn order(&self, frame: Frame) -> Result<(), HostError> {
+        let graph = PyValue::read(frame.body, frame.descriptor)?;
+        let ordering = self.runtime.spawn_blocking(move || order::order_of(&graph));
+        self.answer_with(frame.number, async { ordering.await.map_err(|error| Failure::other(error.to_string()))? });
+        Ok(())
     }
 
     /// Answers a question. The answer is empty if the client withdraws the question first.
@@ -377,18 +315,18 @@ impl Session {
         });
     }
 
-    /// Answers a query. It ends when the client releases its number.
-    fn query(&self, number: u64, query: Bytes) {
-        let (cluster, replies) = (self.cluster(), self.replies.clone());
+    /// Answers a request by a value. The work on it ends when the client releases its number.
+    fn answer_with(
+        &self,
+        number: u64,
+        answering: impl std::future::Future<Output = Result<PyValue, Failure>> + Send + 'static,
+    ) {
+        let replies = self.replies.clone();
         let running = self.runtime.spawn(async move {
-            let reply = match query::rows(cluster, query).await {
-                Ok(rows) => Reply::Value { number, value: Arc::new(rows) },
-                Err(failure) => Reply::Failed { number, failure },
-            };
             // The client may have gone meanwhile.
-            let _ = replies.send(reply).await;
+            let _ = replies.send(Reply::of(number, answering.await.map(Arc::new))).await;
         });
-        self.keep(number, Output { state: OutputState::Query, watch: Some(running.abort_handle()) });
+        self.keep(number, Output { state: OutputState::Answer, lineage: None, watch: Some(running.abort_handle()) });
     }
 
     fn reply(&self, reply: Reply) {
@@ -402,8 +340,6 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use std::os::unix::net::UnixStream;
-    use std::sync::mpsc::sync_channel;
-    use std::time::Duration;
 
     use super::*;
     use crate::socket::{FrameReader, FrameWriter, Received};
@@ -412,27 +348,7 @@ mod tests {
     fn session(cluster: &Cluster) -> (Arc<Session>, UnixStream) {
         let (own, its) = UnixStream::pair().unwrap();
         let outlet = Arc::new(Mutex::new(FrameWriter::new(own)));
-        (Session::new(cluster.clone(), outlet, Handle::current()).unwrap(), its)
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn no_request_waits_for_a_value_that_is_on_its_way() {
-        let cluster = Cluster::local(1).await.unwrap();
-        let (session, _its) = session(&cluster);
-        let never = session.find(std::future::pending());
-        session.keep(1, Output { state: OutputState::Coming(never), watch: None });
-        // A call without options, whose only input is that value.
-        let mut body = [0_u32.to_le_bytes(), 1_u32.to_le_bytes()].concat();
-        body.extend(1_u64.to_le_bytes());
-        PyValue::default().write(&mut body).unwrap();
-        let (done, is_done) = sync_channel(1);
-        std::thread::spawn(move || {
-            let frame = Frame { kind: Kind::Submit, flags: 0, number: 2, body: body.into(), descriptor: None };
-            done.send(session.handle(frame).is_ok())
-        });
-        let handled = is_done.recv_timeout(Duration::from_secs(20));
-        cluster.shutdown().await;
-        assert_eq!(handled, Ok(true));
+        (Session::new(cluster.clone(), outlet, Handle::current(), Whereabouts::Apart).unwrap(), its)
     }
 
     #[tokio::test(flavor = "multi_thread")]

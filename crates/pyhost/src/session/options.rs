@@ -15,7 +15,7 @@ use crate::frame::{numbers, take, take_u32};
 use crate::task::TakenPart;
 use crate::value::PyValue;
 
-/// A `Submit`, `SubmitAll` or `Scatter`.
+/// A `Submit`, `SubmitAll`, `Scatter` or `RunOn`.
 pub(super) struct Request {
     pub(super) options: Result<Options, Failure>,
     /// The numbers of the tasks whose outputs are inputs.
@@ -44,7 +44,7 @@ impl Request {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Options {
-    workers: Vec<String>,
+    pub(super) workers: Vec<String>,
     allow_other_workers: bool,
     resources: BTreeMap<String, f64>,
     retries: u16,
@@ -53,8 +53,12 @@ pub(super) struct Options {
     /// The name of the function, or the beginning that a key shares with others.
     label: String,
     broadcast: bool,
-    /// True if a scattered value gets a second copy, for which nobody waits.
-    pub(super) backup: bool,
+    /// True if a scattered value has to outlast the client and all workers.
+    pub(super) durable: bool,
+    /// True if all processes of the worker run this call, and not only one.
+    pub(super) sets_up: bool,
+    /// The id of a lasting set-up call.
+    pub(super) lasting: Option<String>,
     /// The part of some inputs that the task takes, the number of parts that they have, and the number of these inputs,
     /// which are the first ones.
     part: Option<(u32, u32, usize)>,
@@ -89,9 +93,19 @@ impl Options {
         if self.allow_other_workers { call.allow_other_workers() } else { call }
     }
 
-    pub(super) fn for_scatter(self) -> ScatterOptions {
-        let options = ScatterOptions::new().workers(self.workers);
+    pub(super) fn for_scatter(&self) -> ScatterOptions {
+        let options = ScatterOptions::new().workers(&self.workers);
         if self.broadcast { options.broadcast() } else { options }
+    }
+
+    /// True if all workers copy a scattered value from the one that gets it.
+    pub(super) fn copies_to_all(&self) -> bool {
+        self.broadcast && self.workers.is_empty()
+    }
+
+    /// True if the program has not said which workers have a scattered value.
+    pub(super) fn may_be_copied(&self) -> bool {
+        !self.broadcast && self.workers.is_empty()
     }
 }
 

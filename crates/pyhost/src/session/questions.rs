@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use starling_core::fixed::FixedMap;
 use starling_core::spec::Amount;
 use starling_core::wire::WorkerInfo;
 use starling_runtime::task::Future;
 
-use super::replies::Failure;
+use super::Session;
 use super::shared::SharedRequest;
-use super::{Session, lock};
+use crate::interpreter::{python_of, version_of};
+use crate::lock;
 use crate::value::PyValue;
 
 /// A question. Python's `client.py` asks them. With `leases`, `Acquire` takes one of so many leases of a semaphore, and not
@@ -62,16 +64,16 @@ impl Session {
                 Ok(Value::Null)
             }
             Question::WhoHas { tasks } => {
-                let futures = Arc::clone(&self).futures(tasks.clone()).await?;
+                let futures = self.futures(&tasks)?;
                 let holders = cluster.who_has(&futures).await.map_err(text)?;
+                let numbers: FixedMap<_, u64> = futures.iter().map(Future::task).zip(tasks).collect();
                 let held = holders.iter().filter_map(|(task, nodes, _)| {
-                    let at = futures.iter().position(|future| future.task() == *task)?;
-                    Some(json!([tasks.get(at)?, nodes.iter().map(|node| node.hex()).collect::<Vec<_>>()]))
+                    Some(json!([numbers.get(task)?, nodes.iter().map(|node| node.hex()).collect::<Vec<_>>()]))
                 });
                 Ok(held.collect())
             }
             Question::Retry { tasks } => {
-                let futures = Arc::clone(&self).futures(tasks.clone()).await?;
+                let futures = self.futures(&tasks)?;
                 for future in &futures {
                     // The client knows of its own cancellation before the cluster confirms it.
                     let _ = future.wait().await;
@@ -82,23 +84,17 @@ impl Session {
                 }
                 Ok(Value::Null)
             }
-            Question::Restart => {
-                cluster.restart().await.map_err(text)?;
-                Ok(Value::Null)
-            }
+            Question::Restart => Ok(self.restart().await?.into()),
             Question::RetireWorkers { workers } => {
                 cluster.retire_workers(workers).await.map_err(text)?;
                 Ok(Value::Null)
             }
             Question::Replicate { tasks, copies } => {
-                let futures = self.futures(tasks).await?;
+                let futures = self.futures(&tasks)?;
                 Ok(cluster.replicate(&futures, copies.unwrap_or(u32::MAX)).await.map_err(text)?.into())
             }
             Question::Rebalance => Ok(cluster.rebalance().await.map_err(text)?.into()),
-            Question::Publish { name, tasks } => {
-                let futures = self.futures(tasks).await?;
-                Ok(cluster.publish(name, &futures).await.map_err(text)?.into())
-            }
+            Question::Publish { name, tasks } => self.publish(name, &tasks).await,
             Question::DataSet { name, tasks } => self.data_set(name, tasks).await.map_err(text),
             Question::DataSets => Ok(cluster.data_sets().await.map_err(text)?.into()),
             Question::Unpublish { name } => self.unpublish(name).await.map_err(text),
@@ -132,18 +128,15 @@ impl Session {
         }
     }
 
-    /// The futures with these numbers. Looks for them on a thread that may wait for scattered values.
-    async fn futures(self: Arc<Session>, numbers: Vec<u64>) -> Result<Vec<Future<PyValue>>, String> {
-        let looking = tokio::task::spawn_blocking(move || {
-            numbers.into_iter().map(|number| self.future(number)).collect::<Result<Vec<_>, Failure>>()
-        });
-        looking.await.map_err(|error| error.to_string())?.map_err(|failure| failure.text)
+    fn futures(&self, numbers: &[u64]) -> Result<Vec<Future<PyValue>>, String> {
+        self.inputs(numbers).map(|(futures, _)| futures).map_err(|failure| failure.text)
     }
 }
 
 fn described(worker: &WorkerInfo) -> Value {
+    let given = worker.resources.iter().filter(|resource| version_of(*resource).is_none());
     let resources: serde_json::Map<String, Value> =
-        worker.resources.iter().map(|(name, Amount(amount))| (name.clone(), json!(*amount as f64 / 1000.0))).collect();
+        given.map(|(name, Amount(amount))| (name.clone(), json!(*amount as f64 / 1000.0))).collect();
     json!({
         "address": worker.node.hex(),
         "name": worker.name,
@@ -151,6 +144,7 @@ fn described(worker: &WorkerInfo) -> Value {
         "nthreads": worker.nthreads,
         "memory_limit": worker.memory_limit,
         "resources": resources,
+        "python": python_of(&worker.resources),
     })
 }
 

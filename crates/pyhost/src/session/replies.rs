@@ -5,13 +5,15 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use starling_client::{EndListener, TaskEnd};
 use starling_core::failure::FailureCause;
+use starling_core::ids::TaskId;
 use starling_runtime::task::ClientError;
 use starling_runtime::value::Buffer;
 use tokio::sync::mpsc;
 
-use super::lock;
+use super::suspension::last_suspension;
 use crate::error::reason;
 use crate::frame::Kind;
+use crate::lock;
 use crate::slot::Outlet;
 use crate::socket::FrameWriter;
 use crate::value::{PyValue, TOGETHER_MAX, write_pieces};
@@ -42,6 +44,16 @@ pub(super) enum Reply {
     Ends,
 }
 
+impl Reply {
+    /// The answer to a request for a value.
+    pub(super) fn of(number: u64, value: Result<Arc<PyValue>, Failure>) -> Reply {
+        match value {
+            Ok(value) => Reply::Value { number, value },
+            Err(failure) => Reply::Failed { number, failure },
+        }
+    }
+}
+
 /// The reason why there is no output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Failure {
@@ -56,26 +68,45 @@ impl Failure {
     pub(super) fn other(text: String) -> Failure {
         Failure { reason: reason::OTHER, text, pickled: Bytes::new() }
     }
+
+    pub(super) fn worker_lost(text: String) -> Failure {
+        Failure { reason: reason::WORKERS_LOST, ..Failure::other(text) }
+    }
+
+    /// The failure of a task. `text` describes it, for the causes that have no text of their own.
+    pub(super) fn of_cause(cause: &FailureCause, text: String) -> Failure {
+        let reason = match cause {
+            _ if cause.is_process_ended() => reason::PROCESS_ENDED,
+            FailureCause::Raised { message, data } => {
+                let (&reason, pickled) = data.split_first().unwrap_or((&reason::RAISED, &[]));
+                return Failure { reason, text: message.clone(), pickled: data.slice_ref(pickled) };
+            }
+            FailureCause::Cancelled => reason::CANCELLED,
+            FailureCause::TimedOut { .. } => reason::TIMED_OUT,
+            FailureCause::WorkersLost { .. } => reason::WORKERS_LOST,
+            FailureCause::DataLost { input } => return Failure::worker_lost(why_lost(*input, text)),
+            _ => reason::OTHER,
+        };
+        Failure { reason, ..Failure::other(text) }
+    }
+}
+
+/// The text for a scattered value that is lost. `text` blames its workers.
+fn why_lost(input: TaskId, text: String) -> String {
+    let cause = last_suspension().map_or(text, |length| {
+        format!("this program was suspended for {} s, so the cluster has dropped its value {input}", length.as_secs())
+    });
+    format!("{cause}, and no client has a copy: scatter or compute it again")
 }
 
 impl From<&ClientError> for Failure {
     fn from(error: &ClientError) -> Failure {
         let text = error.to_string();
-        let reason = match error {
-            ClientError::SchedulerLost(_) => reason::CLUSTER_LOST,
-            ClientError::Failed(failure) => match &failure.cause {
-                FailureCause::Raised { message, data } => {
-                    let (&reason, pickled) = data.split_first().unwrap_or((&reason::RAISED, &[]));
-                    return Failure { reason, text: message.clone(), pickled: data.slice_ref(pickled) };
-                }
-                FailureCause::Cancelled => reason::CANCELLED,
-                FailureCause::TimedOut { .. } => reason::TIMED_OUT,
-                FailureCause::WorkersLost { .. } | FailureCause::DataLost { .. } => reason::WORKERS_LOST,
-                _ => reason::OTHER,
-            },
-            _ => reason::OTHER,
-        };
-        Failure { reason, text, pickled: Bytes::new() }
+        match error {
+            ClientError::SchedulerLost(_) => Failure { reason: reason::CLUSTER_LOST, ..Failure::other(text) },
+            ClientError::Failed(failure) => Failure::of_cause(&failure.cause, text),
+            _ => Failure::other(text),
+        }
     }
 }
 
@@ -169,7 +200,7 @@ fn write_reply(writer: &mut FrameWriter, reply: Reply) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use starling_core::failure::TaskFailure;
-    use starling_core::ids::{JobId, TaskId};
+    use starling_core::ids::JobId;
 
     use super::*;
 

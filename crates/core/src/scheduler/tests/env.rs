@@ -191,6 +191,12 @@ impl Env {
         self.worker(worker, FromWorker::Failed { task, attempt, failure: failure(index) });
     }
 
+    /// Reports that the process of a task has ended under it.
+    pub(super) fn end_process(&mut self, worker: u32, index: u32, attempt: u32) {
+        let failure = TaskFailure { cause: FailureCause::process_ended("it was killed".into()), ..failure(index) };
+        self.worker(worker, FromWorker::Failed { task: task(index), attempt: Attempt(attempt), failure });
+    }
+
     pub(super) fn missing(&mut self, worker: u32, index: u32, attempt: u32, missing: &[(u32, &[u32])]) {
         let missing = missing
             .iter()

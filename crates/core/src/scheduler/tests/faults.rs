@@ -290,3 +290,25 @@ fn a_long_chain_of_lost_outputs_is_computed_again_without_a_deep_stack() {
     assert_eq!(env.scheduler.counts().get(TaskState::Waiting), u64::from(last));
     assert_eq!(env.state(0), TaskState::NoWorker);
 }
+
+#[test]
+fn a_task_whose_process_has_ended_runs_again_as_after_a_lost_worker() {
+    let mut env = Env::new(&[1]);
+    env.quietly(|env| env.submit(vec![spec(0, &[])]));
+    for attempt in 1..=ALLOWED_FAILURES {
+        env.end_process(1, 0, attempt);
+        env.expect(&[&format!("w1 < compute 0#{}", attempt + 1)]);
+    }
+    env.end_process(1, 0, ALLOWED_FAILURES + 1);
+    let text = "task work (0.0) on node 010101010101 was given up: in the last of 3 tries, it was killed";
+    env.expect(&[&format!("c0 < failed 0: {text}")]);
+}
+
+#[test]
+fn an_ended_process_fails_its_task_in_a_record_of_protocol_7() {
+    let mut env = Env::new(&[1]);
+    env.event(crate::scheduler::Event::OfProtocol(7));
+    env.submit(vec![spec(0, &[])]);
+    env.end_process(1, 0, 1);
+    assert_eq!(env.state(0), TaskState::Erred);
+}

@@ -40,8 +40,12 @@ fn from_worker() -> impl Strategy<Value = FromWorker> {
         4 => (any_task(), any_attempt(), any::<u64>(), any::<u64>()).prop_map(|(task, attempt, nbytes, run_us)| {
             FromWorker::Finished { task, attempt, nbytes, run_us, inline: None }
         }),
-        1 => (any_task(), any_attempt()).prop_map(|(task, attempt)| {
-            FromWorker::Failed { task, attempt, failure: failure(0) }
+        1 => (any_task(), any_attempt(), any::<bool>()).prop_map(|(task, attempt, has_ended)| {
+            let mut failure = failure(0);
+            if has_ended {
+                failure.cause = crate::failure::FailureCause::process_ended(String::new());
+            }
+            FromWorker::Failed { task, attempt, failure }
         }),
         2 => (any_task(), any_attempt(), missing).prop_map(|(task, attempt, missing)| {
             let missing = missing.into_iter().map(|(task, holders)| (task, holders.into())).collect();
@@ -174,7 +178,7 @@ fn from_client() -> impl Strategy<Value = FromClient> {
                 .collect();
             FromClient::Submit { job, token: 0, kinds: vec![], tasks }
         }),
-        1 => (job, values).prop_map(|(job, values)| FromClient::Scattered { job, values }),
+        3 => (job, values).prop_map(|(job, values)| FromClient::Scattered { job, values }),
         1 => vec(any_task(), 0..3).prop_map(|tasks| FromClient::Release { tasks }),
         1 => vec(any_task(), 0..3).prop_map(|tasks| FromClient::WhoHas { token: 0, tasks }),
         1 => (any_task(), vec(any_worker(), 0..3)).prop_map(|(task, holders)| FromClient::Unreachable { task, holders }),
@@ -213,8 +217,8 @@ fn requirements() -> impl Strategy<Value = Option<Arc<Requirements>>> {
 fn event() -> impl Strategy<Value = Event> {
     let client = prop_oneof![9 => Just(ClientId(0)), 1 => any::<u32>().prop_map(ClientId)];
     prop_oneof![
-        1 => (any_worker(), any::<u32>(), 0..3u64).prop_map(|(worker, nthreads, gpus)| {
-            let resources = [("gpu".to_owned(), Amount::whole(gpus))].into();
+        1 => (any_worker(), any::<u32>(), 0..4u64).prop_map(|(worker, nthreads, gpus)| {
+            let resources = gpus.checked_sub(1).map(|gpus| ("gpu".to_owned(), Amount::whole(gpus))).into_iter().collect();
             let name = format!("worker {}", worker.0);
             Event::WorkerJoined { worker, info: WorkerInfo { name, nthreads, resources, ..WorkerInfo::default() } }
         }),

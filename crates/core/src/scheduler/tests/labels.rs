@@ -123,7 +123,22 @@ fn a_task_is_expected_to_take_as_long_as_others_of_its_label() {
     env.finish_with(1, 2, 1, 10, 3_000);
     env.finish_with(1, 3, 1, 10, 900_000);
     let kinds = &env.scheduler.board.kinds;
-    assert_eq!(kinds.expected_us(kinds.find(label("load").kind()).unwrap()), 3_000);
+    assert_eq!(env.scheduler.board.expected_us(kinds.find(label("load").kind()).unwrap()), 3_000);
+}
+
+#[test]
+fn a_new_label_is_not_taken_for_as_short_as_others_of_its_function() {
+    let sent_at_once = |protocol| {
+        let mut env = Env::new(&[1]);
+        env.event(Event::OfProtocol(protocol));
+        introduce(&mut env, 0, &["tiny", "load"]);
+        env.submit(vec![labelled(0, &[], "tiny")]);
+        env.finish_with(1, 0, 1, 10, 10);
+        env.take();
+        env.submit((1..=50).map(|index| labelled(index, &[], "load")).collect());
+        env.take_to_workers().len()
+    };
+    assert_eq!([8, 7].map(sent_at_once), [2, 50]);
 }
 
 #[test]

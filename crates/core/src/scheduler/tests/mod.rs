@@ -3,6 +3,7 @@
 mod admitting;
 mod ahead;
 mod asking;
+mod capabilities;
 mod copies;
 mod env;
 mod faults;
@@ -20,6 +21,7 @@ mod records;
 mod recovering;
 mod reports;
 mod requirements;
+mod resending;
 mod resuming;
 mod retrying;
 mod scenarios;

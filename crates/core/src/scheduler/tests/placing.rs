@@ -120,12 +120,13 @@ fn a_worker_that_runs_dry_takes_from_the_longest_queue() {
     env.expect(&["w2 < compute 7#1 (0@1)", "c0 < finished 2: 10 bytes at 2"]);
 }
 
-/// The task that a worker gets when task 1 has ended. Tasks 1 to `count` take one value, and the next takes task 1.
+/// The task that a worker gets when task 1 has ended. Tasks 1 to `count` take one value. The last task takes task 1,
+/// and is not its first user, which would take its place in the order.
 fn next_after_the_first_of(mut env: Env, count: u32, nbytes: u64) -> String {
     env.quietly(|env| {
         env.scatter(0, nbytes, &[1]);
         env.submit((1..=count).map(|index| spec(index, &[0])).collect());
-        env.submit(vec![spec(count + 1, &[1])]);
+        env.submit(vec![spec(count + 1, &[1, count]), spec(count + 2, &[1])]);
     });
     env.finish(1, 1, 1);
     env.take().swap_remove(0)
@@ -137,7 +138,7 @@ fn one_worker() -> Env {
 
 #[test]
 fn begun_work_goes_before_tasks_that_take_only_a_common_input() {
-    assert_eq!(next_after_the_first_of(one_worker(), 20, 1_000), "w1 < compute 21#1 (1@1)");
+    assert_eq!(next_after_the_first_of(one_worker(), 20, 1_000), "w1 < compute 22#1 (1@1)");
 }
 
 #[test]
@@ -191,4 +192,22 @@ fn placing_takes_no_longer_with_a_thousand_workers() {
     let lines = env.take();
     assert_eq!(lines.len(), 2_001);
     assert!(env.scheduler.workers().iter().all(|view| view.processing == 2));
+}
+
+#[test]
+fn a_chain_that_is_submitted_level_by_level_goes_before_the_next_root() {
+    let mut env = Env::new(&[1]);
+    env.submit((0..4).map(|index| spec(index, &[])).collect());
+    env.submit((0..4).map(|index| spec(4 + index, &[index])).collect());
+    env.finish(1, 0, 1);
+    let mut sent: Vec<_> = env
+        .take_to_workers()
+        .into_iter()
+        .filter_map(|message| match message {
+            crate::wire::ToWorker::Compute(assignment) => Some((assignment.priority, assignment.task.index)),
+            _ => None,
+        })
+        .collect();
+    sent.sort_unstable();
+    assert_eq!(sent.into_iter().map(|(_, index)| index).collect::<Vec<_>>(), [0, 4, 1]);
 }

@@ -1,0 +1,46 @@
+//! Carries requests from Python clients to the hosts of Python on workers. They need neither the scheduler nor a slot.
+
+use std::sync::Weak;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use starling_core::ids::NodeId;
+use starling_link::question::{receive_long, send_long};
+use starling_link::{Hello, encode_one};
+use starling_runtime::mesh::{Link, Mesh, MeshError};
+
+use crate::node_client::{CurrentNode, NodeClient};
+
+/// Answers a request for the Python processes of a node. Only `starling-pyhost` understands both.
+#[derive(Debug)]
+pub struct PythonAnswerer(pub fn(CurrentNode, Bytes) -> BoxFuture<'static, Bytes>);
+
+inventory::collect!(PythonAnswerer);
+
+impl PythonAnswerer {
+    /// Answers the request on this link. Without a host of Python in the program, the link is closed.
+    pub async fn serve(mut link: Link, node: &Weak<NodeClient>) {
+        let Some(request) = receive_long(&mut link.rx).await else { return };
+        let answerer = inventory::iter::<PythonAnswerer>.into_iter().next();
+        let Some((PythonAnswerer(answer), node)) = answerer.zip(node.upgrade()) else { return };
+        let answer = answer(CurrentNode(node), request).await;
+        // An error means that the peer has gone.
+        if send_long(&link.tx, answer).await.is_ok() {
+            link.tx.closed().await;
+        }
+    }
+
+    /// Sends a request to a node, and waits for the answer as long as the link is open. `None` if the link is closed
+    /// first: then the request may have been carried out.
+    ///
+    /// # Errors
+    /// The node cannot be reached. Then it has not got the request.
+    pub async fn ask(mesh: &Mesh, node: NodeId, request: Bytes) -> Result<Option<Bytes>, MeshError> {
+        let hello = encode_one(&Hello::Python).map_err(|error| MeshError::Protocol { node, why: error.to_string() })?;
+        let mut link = mesh.open_link(node, hello).await?;
+        Ok(match send_long(&link.tx, request).await {
+            Ok(()) => receive_long(&mut link.rx).await,
+            Err(_) => None,
+        })
+    }
+}

@@ -1,0 +1,94 @@
+//! Scattered values that no worker has, and that their clients send again.
+//!
+//! Such a value is pending like a task, and its client takes the place of a worker. The tasks that need it wait. They
+//! fail if the client answers that it does not have the value, or leaves.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::ids::{Attempt, ClientId, JobId, TaskId, WorkerId};
+use crate::wire::ToClient;
+
+use super::pool::NBYTES_MAX;
+use super::record::{KIND_SCATTERED, StateData};
+use super::{Effects, Scheduler};
+
+/// The clients that send values again, and the values to ask them for.
+#[derive(Debug, Default)]
+pub(super) struct Resending {
+    pub(super) clients: BTreeSet<ClientId>,
+    /// The values that were found missing in this event. Some of them may not be needed at its end.
+    due: Vec<TaskId>,
+}
+
+impl Scheduler {
+    /// The client of a job, if it sends values again.
+    fn resender_of(&self, job: JobId) -> Option<ClientId> {
+        let client = self.recovery.client_of(job).or_else(|| self.board.jobs.job(job).map(|job| job.client));
+        client.filter(|client| self.resending.clients.contains(client))
+    }
+
+    /// Has a needed output that cannot be computed sent again, or fails it.
+    pub(super) fn require_value(&mut self, task: TaskId, effects: &mut Effects) {
+        let is_scattered = self.board.jobs.get(task).is_some_and(|record| record.kind == KIND_SCATTERED);
+        if is_scattered && self.resender_of(task.job).is_some() {
+            self.board.jobs.set_state(task, StateData::AtClient);
+            self.resending.due.push(task);
+        } else {
+            self.fail(task, Arc::new(self.board.data_lost(task)), effects);
+        }
+    }
+
+    /// Decides anew on the missing values of a job whose client has come or gone.
+    pub(super) fn require_values_anew(&mut self, job: JobId, effects: &mut Effects) {
+        let records = self.board.jobs.job(job).into_iter().flat_map(|job| job.iter());
+        let missing = records.filter(|(_, record)| matches!(record.state, StateData::AtClient));
+        for index in missing.map(|(index, _)| index).collect::<Vec<u32>>() {
+            self.require_value(TaskId::new(job, index), effects);
+        }
+    }
+
+    /// Asks for the values that are still missing.
+    pub(super) fn ask_for_values(&mut self, effects: &mut Effects) {
+        let mut due = std::mem::take(&mut self.resending.due);
+        due.sort_unstable();
+        due.dedup();
+        for task in due.into_iter().filter(|task| self.is_at_client(*task)) {
+            if let Some(client) = self.resender_of(task.job) {
+                effects.tell_client(client, ToClient::Recomputing { task });
+            }
+            self.kept_outputs.tell_watchers(task, &ToClient::Recomputing { task }, effects);
+        }
+    }
+
+    fn is_at_client(&self, task: TaskId) -> bool {
+        self.board.jobs.get(task).is_some_and(|record| matches!(record.state, StateData::AtClient))
+    }
+
+    /// True if these values have been scattered before, so that they answer [`Scheduler::ask_for_values`].
+    pub(super) fn are_resent(&self, client: ClientId, job: JobId, values: &[(u32, u64, Vec<WorkerId>)]) -> bool {
+        let next_index = self.board.jobs.job(job).filter(|job| job.client == client).map_or(0, |job| job.next_index);
+        self.resending.clients.contains(&client) && values.iter().all(|(index, ..)| *index < next_index)
+    }
+
+    /// Records values that were sent again.
+    pub(super) fn on_resent(&mut self, job: JobId, values: Vec<(u32, u64, Vec<WorkerId>)>, effects: &mut Effects) {
+        for (index, nbytes, workers) in values {
+            let task = TaskId::new(job, index);
+            if self.board.jobs.get(task).is_some_and(|record| record.kind != KIND_SCATTERED) {
+                continue;
+            }
+            for worker in &workers {
+                if let Some(slot) = self.board.pool.slot(*worker) {
+                    self.on_held(slot, task, Attempt(0), nbytes.min(NBYTES_MAX), effects);
+                }
+            }
+            match self.is_at_client(task) {
+                true if workers.is_empty() => self.fail(task, Arc::new(self.board.data_lost(task)), effects),
+                // These workers are gone by now.
+                true => self.resending.due.push(task),
+                false => {}
+            }
+        }
+    }
+}

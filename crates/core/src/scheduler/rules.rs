@@ -1,0 +1,33 @@
+//! The rules that depend on the protocol. A record is replayed by the rules under which it was written.
+
+use crate::wire::PROTOCOL_VERSION;
+
+/// The rules of one protocol.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rules {
+    /// True if a task with only common inputs is a root.
+    pub(super) has_common_inputs: bool,
+    /// True if submissions are ordered for shared outputs too, and chains across submissions are followed.
+    pub(super) orders_for_memory: bool,
+    /// True if a label that has not run yet counts as unknown, and not as an average task of its function.
+    pub(super) distrusts_new_labels: bool,
+    /// True if a task whose process has ended runs again.
+    pub(super) survives_processes: bool,
+}
+
+impl Rules {
+    pub(super) fn of_protocol(version: u32) -> Rules {
+        Rules {
+            has_common_inputs: version >= 7,
+            orders_for_memory: version >= 8,
+            distrusts_new_labels: version >= 8,
+            survives_processes: version >= 8,
+        }
+    }
+}
+
+impl Default for Rules {
+    fn default() -> Rules {
+        Rules::of_protocol(PROTOCOL_VERSION)
+    }
+}

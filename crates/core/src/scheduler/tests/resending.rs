@@ -1,0 +1,95 @@
+//! Tests of scattered values that their client sends again.
+
+use super::env::{Env, spec};
+use crate::ids::{ClientId, JobId, Term};
+use crate::ledger::Entry;
+use crate::scheduler::{Event, TaskState};
+use crate::wire::{FromClient, KeptName};
+
+fn offer_to_resend(env: &mut Env, client: u32) {
+    env.client(client, FromClient::Scattered { job: JobId(0), values: vec![] });
+}
+
+/// Task 1 runs on worker 1, which alone has its input, the scattered value 0.
+fn begun() -> Env {
+    let mut env = Env::new(&[1, 1]);
+    env.quietly(|env| {
+        offer_to_resend(env, 0);
+        env.scatter(0, 50, &[1]);
+        env.submit(vec![spec(1, &[0])]);
+    });
+    env
+}
+
+#[test]
+fn a_task_waits_until_its_lost_value_is_sent_again() {
+    let mut env = begun();
+    env.lose(1);
+    env.expect(&["w2 < gone 1", "c0 < gone 1", "c0 < recomputing 0"]);
+    env.scatter(0, 50, &[2]);
+    env.expect(&["w2 < compute 1#2 (0@2)", "c0 < finished 0: 50 bytes at 2"]);
+}
+
+#[test]
+fn a_released_value_is_asked_for_when_its_user_has_to_run_again() {
+    let mut env = begun();
+    env.quietly(|env| {
+        env.release(&[0]);
+        env.finish(1, 1, 1);
+    });
+    env.lose(1);
+    env.expect(&["w2 < gone 1", "c0 < gone 1", "c0 < recomputing 1", "c0 < recomputing 0"]);
+}
+
+#[test]
+fn a_value_that_the_client_does_not_have_fails_its_users() {
+    let mut env = begun();
+    env.lose(1);
+    env.scatter(0, 0, &[]);
+    assert_eq!((env.state(0), env.state(1)), (TaskState::Erred, TaskState::Erred));
+}
+
+#[test]
+fn a_value_that_was_sent_to_a_lost_worker_is_asked_for_again() {
+    let mut env = begun();
+    env.quietly(|env| env.lose(1));
+    env.scatter(0, 50, &[1]);
+    env.expect(&["c0 < recomputing 0"]);
+}
+
+#[test]
+fn a_value_that_comes_too_late_is_freed() {
+    let mut env = begun();
+    env.quietly(|env| {
+        env.lose(1);
+        env.release(&[0, 1]);
+    });
+    env.scatter(0, 50, &[2]);
+    env.expect(&["w2 < free 0"]);
+}
+
+#[test]
+fn a_data_set_of_client_data_gets_two_copies_and_does_not_wait_for_a_client_that_has_left() {
+    let mut env = begun();
+    let name = KeptName::DataSet("a".to_owned());
+    env.client(0, FromClient::Keep { token: 5, name, job: JobId(0), wanted: vec![1] });
+    let logged = env.take_to_log();
+    assert!(matches!(&logged[..], [Entry::Keep(kept)] if kept.tasks[0].options.replicas == 2), "{logged:?}");
+    env.lose(1);
+    assert_eq!(env.state(1), TaskState::Waiting);
+    env.event(Event::ClientLost { client: ClientId(0) });
+    assert_eq!(env.state(1), TaskState::Erred);
+}
+
+#[test]
+fn the_next_scheduler_asks_only_for_the_missing_values_that_are_needed() {
+    let mut env = Env::recovering(Term(1), |_| {});
+    env.join(1, 1);
+    env.inventory(1, &[(2, 1, 10)], &[]);
+    env.resume(1);
+    offer_to_resend(&mut env, 1);
+    env.restore_piece(1, vec![spec(2, &[0]), spec(3, &[1])], &[(0, 50), (1, 50)], &[], Some(4));
+    env.quietly(|env| env.client(1, FromClient::Release { tasks: [0, 1].map(super::env::task).into() }));
+    env.event(Event::Recovered);
+    env.expect(&["c1 < finished 2: 10 bytes at 1", "c1 < recomputing 1"]);
+}

@@ -1,0 +1,148 @@
+//! The Python interpreter of a node: its version, and the command and environment of its processes.
+
+use std::io::Read;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use starling_core::spec::{Amount, Requirements, Resources};
+
+use crate::error::HostError;
+use crate::frame::PROTOCOL;
+
+/// The longest time that an interpreter takes to start.
+pub(crate) const START_MAX: Duration = Duration::from_secs(120);
+
+/// The beginning of the capability of a worker that runs Python. The major and the minor version follow.
+const CAPABILITY: &str = "python";
+
+/// The program of a process. Unlike `python -m`, it puts the working directory behind the standard library, so that a
+/// `random.py` there does not end the process. A local cluster names the folders of its own packages instead.
+const PROGRAM: &str = "import os,sys;p=sys.path;p[:]=filter(None,p);\
+    i=next((i for i,d in enumerate(p) if d.endswith('-packages')),len(p));\
+    p[i:i]=os.environ.pop('STARLING_PACKAGES','').split('\\n');\
+    import starling.worker;starling.worker.main()";
+
+/// Dask's defaults for tasks. Sets are iterated in the same order in all processes, and since each core has a process,
+/// libraries need no threads.
+const ENVIRONMENT: [(&str, &str); 4] =
+    [("PYTHONHASHSEED", "6640"), ("OMP_NUM_THREADS", "1"), ("MKL_NUM_THREADS", "1"), ("OPENBLAS_NUM_THREADS", "1")];
+
+/// An interpreter that has the package `starling`.
+#[derive(Clone, Debug)]
+pub struct Interpreter {
+    pub(crate) path: PathBuf,
+    /// Its version, such as `3.11.7`.
+    pub(crate) version: String,
+}
+
+/// The interpreter beside this program, if a wheel has installed both.
+pub fn beside_program() -> Option<PathBuf> {
+    let program = std::env::current_exe().ok()?;
+    let python = program.with_file_name("python3");
+    (program.file_stem()? == "starling" && python.exists()).then_some(python)
+}
+
+impl Interpreter {
+    /// An interpreter of which the version is known, such as `3.11.7`.
+    pub fn of_version(path: PathBuf, version: String) -> Interpreter {
+        Interpreter { path, version }
+    }
+
+    /// Starts the interpreter once, and asks the package for the versions.
+    ///
+    /// # Errors
+    /// The interpreter cannot run tasks of this node.
+    pub fn probe(path: PathBuf) -> Result<Interpreter, HostError> {
+        let interpreter = Interpreter { path, version: String::new() };
+        let mut command = interpreter.command();
+        let started = command.arg("--describe").stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
+        let mut child = started.map_err(|source| HostError::Start { python: interpreter.path.clone(), source })?;
+        let (mut output, (sender, said)) = (child.stdout.take(), mpsc::sync_channel(1));
+        std::thread::Builder::new().name("python-probe".to_owned()).spawn(move || {
+            let mut text = String::new();
+            // What cannot be read is no description.
+            let _ = output.as_mut().map(|output| output.read_to_string(&mut text));
+            sender.send(text)
+        })?;
+        let text = said.recv_timeout(START_MAX).inspect_err(|_| drop(child.kill())).unwrap_or_default();
+        let status = child.wait()?;
+        // The hooks of an environment may print lines of their own.
+        let described = text.lines().rev().find_map(|line| version_in(line.as_bytes()).transpose());
+        let version = described.ok_or_else(|| HostError::NotReady { python: interpreter.path.clone(), status })??;
+        Ok(Interpreter { version, ..interpreter })
+    }
+
+    /// Adds this interpreter to the resources of a worker, so that the worker gets the tasks of its version.
+    pub fn add_to(&self, resources: &mut Resources) {
+        resources.insert(capability_of(&self.version), Amount(0));
+    }
+
+    /// The command of a process, without its arguments.
+    pub(crate) fn command(&self) -> Command {
+        let mut command = Command::new(&self.path);
+        command.args(["-u", "-c", PROGRAM]);
+        command.envs(ENVIRONMENT.into_iter().filter(|(name, _)| std::env::var_os(name).is_none_or(|it| it.is_empty())));
+        command
+    }
+}
+
+/// The version of Python in the greeting of a process. `None` if this is no greeting.
+///
+/// # Errors
+/// The process speaks another protocol.
+pub(crate) fn version_in(greeting: &[u8]) -> Result<Option<String>, HostError> {
+    let told: serde_json::Value = serde_json::from_slice(greeting).unwrap_or_default();
+    match (&told["protocol"], told["python"].as_str()) {
+        (_, None) => Ok(None),
+        (protocol, Some(version)) if protocol == PROTOCOL => Ok(Some(version.to_owned())),
+        (protocol, _) => Err(HostError::Protocol(format!(
+            "version {protocol} of the protocol, and this node speaks {PROTOCOL}: install the same release for both"
+        ))),
+    }
+}
+
+fn capability_of(version: &str) -> String {
+    format!("{CAPABILITY}{}", version.split('.').take(2).collect::<Vec<_>>().join("."))
+}
+
+/// The requirements of the tasks of a client with this version of Python. Pickles of code fit only their minor version.
+pub(crate) fn requirements_of(version: &str) -> Arc<Requirements> {
+    Arc::new(Requirements { resources: [(capability_of(version), Amount(0))].into(), ..Requirements::default() })
+}
+
+/// The version of Python, such as `3.11`, if this resource of a worker is that capability.
+pub(crate) fn version_of<'a>((name, amount): (&'a String, &Amount)) -> Option<&'a str> {
+    name.strip_prefix(CAPABILITY).filter(|version| amount.0 == 0 && version.starts_with(|c: char| c.is_ascii_digit()))
+}
+
+/// The version of Python that a worker with these resources runs, such as `3.11`.
+pub fn python_of(resources: &Resources) -> Option<&str> {
+    resources.iter().find_map(version_of)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_worker_has_what_clients_of_its_minor_version_require() {
+        let mut resources = Resources::from([("python_licence".to_owned(), Amount(0))]);
+        Interpreter::of_version("python3".into(), "3.11.7".to_owned()).add_to(&mut resources);
+        let fits = |version| requirements_of(version).resources.keys().all(|name| resources.contains_key(name));
+        assert_eq!((python_of(&resources), ["3.11.2", "3.1.17"].map(fits)), (Some("3.11"), [true, false]));
+    }
+
+    #[test]
+    fn a_program_that_is_no_python_is_refused() {
+        assert!(matches!(Interpreter::probe("true".into()), Err(HostError::NotReady { .. })));
+        assert!(matches!(Interpreter::probe("/nowhere/python".into()), Err(HostError::Start { .. })));
+    }
+
+    #[test]
+    fn a_package_of_another_release_is_named() {
+        let error = version_in(br#"{"protocol": 3, "python": "3.11.7"}"#).unwrap_err();
+        assert!(error.to_string().contains("install the same release"), "{error}");
+    }
+}

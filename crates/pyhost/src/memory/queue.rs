@@ -1,0 +1,96 @@
+//! Tasks that wait until the memory has room for their process, in the order in which they came.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
+
+use starling_runtime::executor::is_cancelled;
+
+use super::{STARTED_BELOW_PERCENT, WorkerMemory};
+use crate::error::HostError;
+use crate::lock;
+use crate::process::Process;
+
+/// The longest time between two looks at the memory.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+#[derive(Default)]
+pub(super) struct RoomQueue {
+    tickets: Mutex<VecDeque<u64>>,
+    next_ticket: AtomicU64,
+    /// True if there are tickets.
+    is_used: AtomicBool,
+    changed: Condvar,
+}
+
+/// A place in the queue, which is given up when this is dropped.
+struct Ticket<'a>(&'a RoomQueue, u64);
+
+impl RoomQueue {
+    fn join(&self) -> Ticket<'_> {
+        let mut tickets = lock(&self.tickets);
+        let number = self.next_ticket.fetch_add(1, Ordering::Relaxed);
+        tickets.push_back(number);
+        self.is_used.store(true, Ordering::Relaxed);
+        Ticket(self, number)
+    }
+}
+
+impl Drop for Ticket<'_> {
+    fn drop(&mut self) {
+        let mut tickets = lock(&self.0.tickets);
+        tickets.retain(|number| *number != self.1);
+        self.0.is_used.store(!tickets.is_empty(), Ordering::Relaxed);
+        self.0.changed.notify_all();
+    }
+}
+
+impl WorkerMemory {
+    /// True if tasks wait for room. Others then have to wait behind them.
+    pub(crate) fn has_queue(&self) -> bool {
+        self.queue.is_used.load(Ordering::Relaxed)
+    }
+
+    /// Lets the first task in the queue look again, because a process is free.
+    pub(crate) fn wake_queue(&self) {
+        if self.has_queue() {
+            self.queue.changed.notify_all();
+        }
+    }
+
+    /// The size that a new process is expected to reach.
+    pub(crate) fn usual_bytes(&self) -> u64 {
+        self.usual_bytes.load(Ordering::Relaxed)
+    }
+
+    /// True if a process of this size has room beside these, or if waiting for them would not help.
+    pub(crate) fn has_room(&self, processes: &[Arc<Process>], nbytes: u64) -> bool {
+        let size = |process: &Arc<Process>| {
+            let memory = &process.memory;
+            memory.nbytes.load(Ordering::Relaxed).max(memory.expected_bytes.load(Ordering::Relaxed))
+        };
+        let is_busy =
+            |process: &Arc<Process>| process.is_running() || process.memory.expected_bytes.load(Ordering::Relaxed) > 0;
+        let taken: u64 = processes.iter().map(size).sum();
+        taken + nbytes <= self.part_of_limit(STARTED_BELOW_PERCENT) || !processes.iter().any(is_busy)
+    }
+
+    /// Calls `take` in this task's turn, until it gives something.
+    pub(crate) fn in_turn<T>(&self, mut take: impl FnMut() -> Option<T>) -> Result<T, HostError> {
+        let Ticket(queue, number) = &self.queue.join();
+        loop {
+            let is_first = lock(&queue.tickets).front() == Some(number);
+            if let Some(taken) = is_first.then(&mut take).flatten() {
+                return Ok(taken);
+            }
+            if is_cancelled() {
+                return Err(HostError::Cancelled);
+            }
+            let tickets = lock(&queue.tickets);
+            if is_first || tickets.front() != Some(number) {
+                drop(queue.changed.wait_timeout(tickets, LOOK_EVERY).unwrap_or_else(PoisonError::into_inner));
+            }
+        }
+    }
+}

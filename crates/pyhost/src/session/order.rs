@@ -1,0 +1,48 @@
+//! Orders a client's graph before it is submitted.
+
+use starling_core::order::low_memory;
+
+use super::replies::Failure;
+use crate::value::PyValue;
+
+/// The tasks of a graph in the order in which they should be submitted, or nothing if they have it already. The graph
+/// has two pieces: for each task the end of its inputs in the second piece, and the inputs. All numbers have 4 bytes.
+pub(super) fn order_of(graph: &PyValue) -> Result<PyValue, Failure> {
+    let wrong = || Failure::other("a graph to order is damaged".to_owned());
+    let [ends, inputs] = graph.pieces() else { return Err(wrong()) };
+    let numbers = |bytes: &[u8]| bytes.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect::<Vec<u32>>();
+    let (ends, inputs) = (numbers(ends), numbers(inputs));
+    let starts = std::iter::once(&0).chain(&ends);
+    let lists = starts.zip(&ends).map(|(start, end)| inputs.get(*start as usize..*end as usize));
+    let lists: Vec<&[u32]> = lists.collect::<Option<_>>().ok_or_else(wrong)?;
+    let places = low_memory(0, lists.len(), |at| lists[at]).unwrap_or_default();
+    let mut order = vec![[0; 4]; places.len()];
+    (0_u32..).zip(places).for_each(|(task, place)| order[place as usize] = task.to_le_bytes());
+    Ok(PyValue::of(order.concat().into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_runtime::value::Buffer;
+
+    use super::*;
+    use crate::value::write_pieces;
+
+    fn ordered(ends: &[u32], inputs: &[u32]) -> Result<Vec<u8>, Failure> {
+        let piece = |numbers: &[u32]| Buffer(numbers.iter().flat_map(|it| it.to_le_bytes()).collect());
+        let mut body = Vec::new();
+        write_pieces(&[piece(ends), piece(inputs)], &mut body);
+        let order = order_of(&PyValue::read(body.into(), None).unwrap())?;
+        Ok(order.pieces()[0].iter().step_by(4).copied().collect())
+    }
+
+    #[test]
+    fn each_task_follows_its_input() {
+        assert_eq!(ordered(&[0, 0, 0, 1, 2, 3], &[0, 1, 2]), Ok(vec![0, 3, 1, 4, 2, 5]));
+    }
+
+    #[test]
+    fn inputs_beyond_their_list_are_refused() {
+        assert!(ordered(&[0, 2], &[0]).is_err());
+    }
+}

@@ -1,0 +1,43 @@
+//! Notices that this program was suspended, as by the lid of a laptop. The cluster then takes it for lost.
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant, SystemTime};
+
+use crate::lock;
+
+/// The time between two looks at the clock.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The shortest gap that counts. The cluster drops a job after 15 s of silence.
+const GAP_MIN: Duration = Duration::from_secs(10);
+/// The time for which a suspension is the likely cause of a loss.
+const BLAMED_FOR: Duration = Duration::from_secs(600);
+
+static CLOCK: Mutex<Clock> = Mutex::new(Clock { looked_at: None, suspension: None });
+
+struct Clock {
+    /// The last look; `None` if nobody watches.
+    looked_at: Option<SystemTime>,
+    /// The end and the length of the last gap between two looks.
+    suspension: Option<(Instant, Duration)>,
+}
+
+/// Looks at the clock for ever.
+pub(crate) async fn watch_for_suspensions() {
+    lock(&CLOCK).looked_at = Some(SystemTime::now());
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        last_suspension();
+    }
+}
+
+/// The length of a recent suspension.
+pub(super) fn last_suspension() -> Option<Duration> {
+    let Clock { looked_at, suspension } = &mut *lock(&CLOCK);
+    // The monotonic clock stands still while the machine sleeps.
+    let now = SystemTime::now();
+    let gap = now.duration_since(std::mem::replace(looked_at.as_mut()?, now)).unwrap_or_default();
+    if gap >= GAP_MIN {
+        *suspension = Some((Instant::now(), gap));
+    }
+    suspension.filter(|(end, _)| end.elapsed() < BLAMED_FOR).map(|(_, length)| length)
+}

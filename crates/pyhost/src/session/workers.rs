@@ -1,0 +1,107 @@
+//! A client's [requests](crate::requests) for the Python processes of workers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_client::{Cluster, PythonAnswerer};
+use starling_core::ids::NodeId;
+use starling_runtime::task::Future;
+
+use super::Session;
+use super::options::{self, Options};
+use super::replies::Failure;
+use crate::error::HostError;
+use crate::frame::Frame;
+use crate::interpreter::python_of;
+use crate::requests::{Answer, Request};
+use crate::setup::{BYTES_MAX, CALLS_MAX, SetUpCall};
+use crate::value::PyValue;
+
+/// The pause before a worker that could not be reached is tried again.
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+
+impl Session {
+    /// Runs a call on the worker that its options name. Without one, it stores a lasting call for later workers.
+    pub(super) fn run_on(&self, frame: Frame) -> Result<(), HostError> {
+        let options::Request { options, inputs, value } = options::Request::read(frame.body, frame.descriptor)?;
+        let (cluster, inputs) = (self.cluster(), self.inputs(&inputs));
+        self.answer_with(frame.number, async move { run_on(&cluster, options?, value, inputs?.0).await });
+        Ok(())
+    }
+
+    /// Drops the client's tasks, and has all workers replace their processes.
+    pub(super) async fn restart(&self) -> Result<(), String> {
+        let cluster = self.cluster();
+        cluster.restart().await.map_err(|error| error.to_string())?;
+        let workers = cluster.settled_workers().await.map_err(|error| error.to_string())?;
+        let with_python = workers.iter().filter(|worker| python_of(&worker.resources).is_some());
+        let restart = async |node| {
+            // A worker that is lost takes its processes with it.
+            while matches!(ask(&cluster, node, &Request::Restart).await, Ok(None)) {
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+        };
+        futures::future::join_all(with_python.map(|worker| restart(worker.node))).await;
+        Ok(())
+    }
+}
+
+async fn run_on(
+    cluster: &Cluster,
+    options: Options,
+    call: PyValue,
+    futures: Vec<Future<PyValue>>,
+) -> Result<PyValue, Failure> {
+    let mut inputs = Vec::with_capacity(futures.len());
+    for future in futures {
+        inputs.push(Arc::unwrap_or_clone(future.shared().await.map_err(|error| Failure::from(&error))?));
+    }
+    let call = SetUpCall { call, inputs, lasting: options.lasting.clone() };
+    let Some(address) = options.workers.first() else {
+        let stored = call.store(cluster).await;
+        stored
+            .map_err(|error| Failure::other(format!("the call cannot be kept for workers that join later: {error}")))?;
+        return Ok(PyValue::default());
+    };
+    let workers = cluster.settled_workers().await.map_err(|error| Failure::from(&error))?;
+    let worker = workers.iter().find(|worker| worker.node.hex() == *address).ok_or_else(|| has_left(address))?;
+    match ask(cluster, worker.node, &Request::Run { call, sets_up: options.sets_up }).await? {
+        Some(Answer::Returned { value, is_dropped }) => {
+            if is_dropped {
+                tracing::warn!(
+                    "a call of client.run has reached only one process of {}, which keeps at most {CALLS_MAX} different \
+                     ones with {} MiB: client.restart() makes room",
+                    worker.name,
+                    BYTES_MAX >> 20
+                );
+            }
+            Ok(value)
+        }
+        Some(Answer::Failed(cause)) => Err(Failure::of_cause(&cause, format!("the call on {} {cause}", worker.name))),
+        Some(Answer::Done) => Ok(PyValue::default()),
+        None => Err(has_left(&worker.name)),
+    }
+}
+
+/// Asks a worker, as soon as it can be reached. `None` if the link broke after the request was sent.
+///
+/// # Errors
+/// The worker is no longer in the cluster.
+async fn ask(cluster: &Cluster, node: NodeId, request: &Request) -> Result<Option<Answer>, Failure> {
+    let unreadable = |error: postcard::Error| Failure::other(format!("a request for a worker is damaged: {error}"));
+    let request = bytes::Bytes::from(postcard::to_stdvec(request).map_err(unreadable)?);
+    loop {
+        if let Ok(answer) = PythonAnswerer::ask(cluster.mesh(), node, request.clone()).await {
+            return answer.map(|answer| postcard::from_bytes(&answer).map_err(unreadable)).transpose();
+        }
+        tokio::time::sleep(RETRY_AFTER).await;
+        let workers = cluster.settled_workers().await.map_err(|error| Failure::from(&error))?;
+        if workers.iter().all(|worker| worker.node != node) {
+            return Err(has_left(&node.hex()));
+        }
+    }
+}
+
+fn has_left(worker: &str) -> Failure {
+    Failure::worker_lost(format!("the worker {worker} has left: scheduler_info() lists those that are there"))
+}

@@ -1,0 +1,77 @@
+"""Calls that run on each worker, beside its tasks. A worker's other processes repeat them before their next task."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import uuid
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from starling import errors
+from starling._client import versions
+from starling._client.session import Failure, Session, Task
+from starling._protocol import call_format
+from starling._protocol.call_format import PickledCall
+from starling.future import call_when_done
+
+
+def pickle_call(function: Callable[..., Any], args: Any, kwargs: Any) -> PickledCall:
+    """A call that gets the worker if the function has the parameter `dask_worker`."""
+    from starling.client import _with_worker
+
+    if inspect.isfunction(function) and "dask_worker" in inspect.signature(function).parameters:
+        function = functools.partial(_with_worker, function)
+    return call_format.pickle_call(call_format.pickle_function(function), args, kwargs)
+
+
+def start(session: Session, call: PickledCall, workers: Iterable[str] | None, **options: Any) -> dict[str, Task]:
+    """Starts a call on these workers, each given by its name, its host or the beginning of its address, or on all that
+    can run it. Returns the tasks by these names, or by the addresses."""
+    present = session.ask("workers")
+    able = [worker["address"] for worker in present if versions.runs_here(worker)]
+    tasks: dict[str, Task] = {}
+    for name in able if workers is None else [workers] if isinstance(workers, str) else workers:
+        named = [it for it in present if it["address"].startswith(name) or name in (it["name"], it["host"])]
+        if address := next((it["address"] for it in named if versions.runs_here(it)), None):
+            tasks[name] = session.run_on("run", call, {"workers": [address], **options})
+        elif named:
+            tasks[name] = session.failed("run", Failure(errors.OTHER, versions.other_python(named[0])))
+        else:
+            text = f"there is no worker {name!r}, or it has left: scheduler_info() lists them"
+            tasks[name] = session.failed("run", Failure(errors.WORKERS_LOST, text))
+    return tasks
+
+
+def results(session: Session, tasks: dict[str, Task], on_error: str = "raise") -> dict[str, Any]:
+    """Waits for the tasks of :func:`start`. A worker that has a lasting call already gives `None`."""
+    # An error here must not withdraw the call from the other workers.
+    keep(tasks)
+    found: dict[str, Any] = {}
+    for name, task in tasks.items():
+        task.wait()
+        if task.failure is None:
+            fetch = task.fetch()
+            found[name] = fetch.load(session) if fetch.pieces(session) else None
+        elif on_error == "raise":
+            raise task.failure.exception()
+        elif on_error == "return":
+            found[name] = task.failure.exception()
+    return found
+
+
+def keep(tasks: dict[str, Task]) -> None:
+    """Lets the tasks of :func:`start` run to their ends."""
+    for task in tasks.values():
+        call_when_done(task, lambda: None)
+
+
+def set_up_for_good(session: Session, call: PickledCall) -> dict[str, Any]:
+    """Runs a call on all workers, and has the cluster keep it for later ones. Returns the results."""
+    options = {"sets_up": True, "lasting": uuid.uuid4().hex}
+    # It is kept only if it works.
+    first = results(session, start(session, call, None, **options))
+    results(session, {"": session.run_on("run", call, options)})
+    # A worker that has joined meanwhile may have read the list too early.
+    results(session, start(session, call, None, **options), "ignore")
+    return first

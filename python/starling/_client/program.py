@@ -1,0 +1,87 @@
+"""What the tasks of a local cluster take over from the program: `sys.path`, `sys.argv`, and its script.
+
+`_worker/environment.py` is the other side. Programs that a task starts get none of it.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import threading
+from typing import Final, NamedTuple
+
+import cloudpickle
+
+_PACKAGES: Final = "STARLING_PACKAGES"
+"""The variable with the folders from which a process imports this package. The node's command reads it."""
+_DESCRIPTION: Final = "STARLING_PROGRAM_PART_"
+"""The beginning of the numbered variables with a :class:`Program`. Linux limits the length of each."""
+_PART_BYTES: Final = 100_000
+MAIN_IN_TASKS: Final = "__mp_main__"
+"""The name under which processes import the script, as with `multiprocessing`."""
+
+
+class Program(NamedTuple):
+    """The program that has started a local cluster."""
+
+    path: list[str]
+    argv: list[str]
+    script: str | None
+    """The file of `__main__`, if importing it does not start the cluster again."""
+    module: str | None
+    """The name of that file, if it was run by `python -m`."""
+
+    @classmethod
+    def of_this_process(cls, python_path: str = "") -> Program:
+        """This program, with the folders of a `PYTHONPATH` before its own."""
+        own = [entry for entry in sys.path if isinstance(entry, (str, os.PathLike))]
+        path = [os.path.abspath(entry) for entry in (*filter(None, python_path.split(os.pathsep)), *own)]
+        main = sys.modules.get("__main__")
+        script, module = getattr(main, "__file__", None), getattr(getattr(main, "__spec__", None), "name", None)
+        # The `__main__.py` of a package is a command, and not a library for tasks.
+        if not script or os.path.basename(script) == "__main__.py" or not _is_below_guard(script):
+            script = module = None
+        elif main is not None:
+            # Tasks may return objects of the script's classes.
+            sys.modules.setdefault(MAIN_IN_TASKS, main)
+        return cls(path, list(map(str, sys.argv)), script and os.path.abspath(script), module)
+
+    def environment(self) -> dict[str, str]:
+        """The variables that describe it to the processes of tasks."""
+        text = json.dumps(self)
+        parts = enumerate(text[at : at + _PART_BYTES] for at in range(0, len(text), _PART_BYTES))
+        packages = [_above(os.path.dirname(__file__)), _above(cloudpickle.__file__)]
+        return {_PACKAGES: "\n".join(packages), **{f"{_DESCRIPTION}{number}": part for number, part in parts}}
+
+    @classmethod
+    def take_from_environment(cls) -> Program | None:
+        """Undoes :meth:`environment`, and removes the variables. `None` on a node."""
+        parts: list[str] = []
+        while part := os.environ.pop(f"{_DESCRIPTION}{len(parts)}", ""):
+            parts.append(part)
+        return cls(*json.loads("".join(parts))) if parts else None
+
+
+def _above(member: str) -> str:
+    """The folder that contains the package of this file or subpackage."""
+    return os.path.dirname(os.path.dirname(os.path.abspath(member)))
+
+
+def _is_below_guard(script: str) -> bool:
+    """True if the script's top level is in the body of `if __name__ == "__main__":` now."""
+    import ast
+
+    frame, line = sys._current_frames().get(threading.main_thread().ident or 0), None
+    while frame is not None:
+        if frame.f_code.co_name == "<module>" and frame.f_globals.get("__name__") == "__main__":
+            line = frame.f_lineno if frame.f_globals.get("__file__") == script else line
+        frame = frame.f_back
+    try:
+        with open(script, "rb") as file:
+            statements = ast.parse(file.read()).body
+    except (OSError, SyntaxError, ValueError):
+        return False
+    guards = ("__name__ == '__main__'", "'__main__' == __name__")
+    bodies = [it.body for it in statements if isinstance(it, ast.If) and ast.unparse(it.test) in guards]
+    return line is not None and any(body[0].lineno <= line <= (body[-1].end_lineno or 0) for body in bodies)

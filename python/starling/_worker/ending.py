@@ -1,0 +1,55 @@
+"""The orderly end of a slot: `atexit` handlers of tasks run, and their files are flushed."""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import gc
+import io
+import os
+import select
+import threading
+import time
+from collections.abc import Callable
+from typing import Final
+
+_FINALIZE_SECONDS: Final = 1.0
+"""The time for which the interpreter may wait for threads that tasks have left behind."""
+_BUFFERED: Final = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
+
+_cleaning = threading.Lock()
+
+
+def watch(descriptor: int, is_waiting_for_tasks: Callable[[], bool]) -> None:
+    """Ends this process when the node has closed the connection, unless the main thread can do so itself. That may be
+    before the process's lifeline has come."""
+
+    def end_with_node() -> None:
+        closed = select.poll()
+        closed.register(descriptor, select.POLLRDHUP)
+        closed.poll()
+        while is_waiting_for_tasks():
+            time.sleep(0.01)
+        if _cleaning.acquire(blocking=False):
+            _clean_up()
+            os._exit(0)
+
+    threading.Thread(target=end_with_node, name="starling-ending", daemon=True).start()
+
+
+def finish() -> None:
+    """On the main thread, after the last task. The interpreter is finalized afterwards, and so closes what is open."""
+    _cleaning.acquire()
+    _clean_up()
+    last = threading.Timer(_FINALIZE_SECONDS, os._exit, (0,))
+    last.daemon = True
+    last.start()
+
+
+def _clean_up() -> None:
+    # The interpreter would run them only after the end of all threads.
+    atexit._run_exitfuncs()
+    # It may close a file in a cycle before the buffer in front of it.
+    for file in (each for each in gc.get_objects() if issubclass(type(each), _BUFFERED)):
+        with contextlib.suppress(Exception):
+            file.flush()

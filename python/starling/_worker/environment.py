@@ -1,0 +1,64 @@
+"""What a task finds in its process: `sys.path`, `sys.argv`, the program's script, and `distributed`."""
+
+from __future__ import annotations
+
+import importlib.util
+import sys
+import traceback
+import types
+from typing import Any
+
+import cloudpickle
+
+from starling import _distributed, local_cluster
+from starling._client import dask_config, import_hooks
+from starling._client.program import MAIN_IN_TASKS, Program
+from starling._protocol.call_format import StandIn
+
+
+def prepare() -> None:
+    """Prepares this process for its first task."""
+    program = Program.take_from_environment()
+    # Modules may parse the arguments when they are imported.
+    sys.argv[:] = ["starling"] if program is None else program.argv
+    if program is not None:
+        sys.path[:] = program.path
+    import_hooks.after_import("multiprocessing.reduction", _send_by_value)
+    has_real = "distributed" in sys.modules or importlib.util.find_spec("distributed") is not None
+    if has_real:
+        StandIn.switch = _distributed.switch
+    else:
+        # Tasks may come from libraries that look for their client there.
+        _distributed.as_distributed()
+    if program is not None and program.script is not None:
+        _import_script(program.script, program.module)
+    dask_config.want(dask_config.TASKS_SCHEDULER if has_real else None, has_clients=True)
+
+
+def _import_script(script: str, name: str | None) -> None:
+    """Runs the top level of the program's script, and makes it `__main__`. Tasks run even if this fails."""
+    main = types.ModuleType(MAIN_IN_TASKS)
+    main.__dict__.update(__file__=script, __package__=(name or "").rpartition(".")[0])
+    sys.modules["__main__"] = sys.modules[MAIN_IN_TASKS] = main
+    local_cluster._is_importing_script = True
+    try:
+        main.__spec__ = importlib.util.find_spec(name) if name else None
+        with open(script, "rb") as file:
+            code = compile(file.read(), script, "exec", dont_inherit=True)
+        exec(code, main.__dict__)
+    except BaseException:
+        print(f"starling: a process for tasks cannot import {script}:", traceback.format_exc(), file=sys.stderr)
+    finally:
+        local_cluster._is_importing_script = False
+
+
+def _send_by_value(reduction: types.ModuleType) -> None:
+    """Lets a task give functions of the program to a `multiprocessing.Pool`. They have come with their code, so their
+    names lead to nothing, or to other objects."""
+
+    def reducer_override(_: object, value: object) -> Any:
+        if isinstance(value, (types.FunctionType, type)) and value.__module__ == "__main__":
+            return cloudpickle.loads, (cloudpickle.dumps(value),)
+        return NotImplemented
+
+    reduction.ForkingPickler.reducer_override = reducer_override

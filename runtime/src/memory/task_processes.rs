@@ -1,0 +1,83 @@
+//! Counts the processes that run a worker's tasks toward its memory limit.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+
+use super::{excess, resident_bytes};
+use crate::store::{MemoryConfig, Store, Thresholds};
+
+/// The worker's memory, for whoever measures the processes that run its tasks. It does not keep the store.
+#[derive(Debug)]
+pub struct TaskProcessMemory {
+    store: Weak<Store>,
+    counts_process: bool,
+    thresholds: Thresholds,
+}
+
+/// The memory that a worker uses, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WorkerUse {
+    /// All of it, with the processes of tasks.
+    pub total: u64,
+    /// The outputs in memory.
+    pub outputs: u64,
+    /// What spilling has freed since the start.
+    pub spilled: u64,
+}
+
+impl TaskProcessMemory {
+    /// `None` if the worker has no limit.
+    pub fn of(store: &Arc<Store>, config: &MemoryConfig) -> Option<TaskProcessMemory> {
+        let thresholds = store.thresholds()?;
+        Some(TaskProcessMemory { store: Arc::downgrade(store), counts_process: config.counts_process, thresholds })
+    }
+
+    /// The worker's limit in bytes.
+    pub fn limit(&self) -> u64 {
+        self.thresholds.limit
+    }
+
+    /// The bytes above which the worker must not grow.
+    pub fn bytes_max(&self) -> u64 {
+        self.thresholds.refuse
+    }
+
+    /// Counts this many bytes for the processes from now on, and has outputs spilled at once to make room for them.
+    pub fn report(&self, nbytes: u64) -> WorkerUse {
+        let Some(store) = self.store.upgrade() else { return WorkerUse::default() };
+        store.task_process_bytes.store(nbytes, Ordering::Relaxed);
+        let outputs = store.nbytes();
+        let total = nbytes + self.counts_process.then(resident_bytes).flatten().unwrap_or(outputs);
+        store.set_other_bytes(total.saturating_sub(outputs));
+        // The worker's own look comes too late for a task that allocates fast.
+        let thresholds = Thresholds { spill: self.thresholds.spill.min(self.thresholds.refuse), ..self.thresholds };
+        store.relieve(excess(thresholds, total, outputs), total > thresholds.refuse);
+        WorkerUse { total, outputs, spilled: store.spilled_bytes_total() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_core::ids::{JobId, TaskId};
+
+    use super::*;
+    use crate::value::Value;
+
+    #[tokio::test]
+    async fn the_processes_of_tasks_pause_the_worker_and_have_its_outputs_spilled() {
+        let config = MemoryConfig::limited(10_000);
+        let store = Store::start(&config).unwrap();
+        store.insert(TaskId::new(JobId(0), 0), Value::live("x".repeat(998))).unwrap();
+        let memory = TaskProcessMemory::of(&store, &config).unwrap();
+        assert_eq!(memory.report(8_500).total, 9_500);
+        let (reported, mut statuses) = tokio::sync::mpsc::channel(8);
+        let report = move |status| reported.try_send(status).unwrap();
+        let watching = tokio::spawn(super::super::watch(store.clone(), false, report));
+        let mut status = statuses.recv().await.unwrap();
+        assert!(status.paused);
+        while status.spilled_bytes == 0 {
+            status = statuses.recv().await.unwrap();
+        }
+        watching.abort();
+    }
+}
