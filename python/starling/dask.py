@@ -30,6 +30,7 @@ from dask._task_spec import Task as DaskTask
 from dask.base import collections_to_expr, is_dask_collection
 from dask.core import flatten
 from dask.delayed import delayed
+from dask.highlevelgraph import HighLevelGraph
 from dask.utils import key_split
 
 _SMALL_MAX: Final = 16 * 1024
@@ -51,8 +52,9 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
 
     `optimize_graph` is accepted for Dask's sake, and has no effect.
     """
+    is_named = _has_named_layer(dsk)
     graph, keys, annotations = _lower(dsk, keys)
-    futures = _map(keys, _submit(client, graph, flatten([keys]), annotations, options, are_kept=not sync).__getitem__)
+    futures = _map(keys, _submit(client, graph, flatten([keys]), annotations, options, not sync, is_named).__getitem__)
     return Client.gather(client, futures) if sync else futures
 
 
@@ -120,7 +122,9 @@ def _submit_together(
         keys.update({at: list(flatten([each])) for at, each in zip(expressions, own_keys, strict=True)})
         for name, by_key in own_annotations.items():
             annotations.setdefault(name, {}).update(by_key)
-    futures = _submit(client, graph, (key for own in keys.values() for key in own), annotations, options, are_kept=True)
+    is_named = any(_has_named_layer(it) for expressions in kinds.values() for it in expressions.values())
+    wanted = (key for own in keys.values() for key in own)
+    futures = _submit(client, graph, wanted, annotations, options, are_kept=True, is_named=is_named)
     return {at: {key: Future(futures[key]._task, client, futures[key].key) for key in own} for at, own in keys.items()}
 
 
@@ -167,13 +171,15 @@ def _submit(
     keys: Iterable[Any],
     annotations: Mapping[str, Any],
     options: Mapping[str, Any],
-    are_kept: bool = False,
+    are_kept: bool,
+    is_named: bool,
 ) -> dict[Any, Future]:
-    """Submits what these keys need. Returns their futures. If they `are_kept`, later graphs may have them."""
+    """Submits what these keys need. Returns their futures. If they `are_kept`, later graphs may have them. If the graph
+    `is_named`, any of its keys may stand for other work at other times."""
     session, wanted = client._session, dict.fromkeys(keys).keys()
     # What the program has a future of is not computed again.
     found = session.find_all(graph)
-    named = _named_by_hand(graph) if found or are_kept else set()
+    named = (set(graph) if is_named else _named_by_hand(graph)) if found or are_kept else set()
     done = session.usable({key: task for key, task in found.items() if key not in named})
     culled = cull({key: node for key, node in graph.items() if key not in done}, wanted - done.keys())
     options_of = _options_of(annotations, options)
@@ -238,6 +244,14 @@ def _submit(
 
 def _inputs_of(graph: Graph, key: Any) -> Collection[Any]:
     return () if (node := graph.get(key)) is None else node.dependencies
+
+
+def _has_named_layer(expression: Any) -> bool:
+    """True if the program has named a step of a collection. Once steps are fused, their keys no longer show that."""
+    if isinstance(expression, HighLevelGraph):
+        return not all(map(has_token, expression.layers))
+    parts = expression.operands if isinstance(expression, (_ExprSequence, FinalizeCompute, HLGExpr)) else ()
+    return any(map(_has_named_layer, parts))
 
 
 def _named_by_hand(graph: Graph) -> set[Any]:

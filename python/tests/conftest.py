@@ -1,12 +1,14 @@
-"""The program that `STARLING_PROGRAM` names, and a client of a cluster of it."""
+"""The program that `STARLING_PROGRAM` names, and clusters of it."""
 
 from __future__ import annotations
 
 import os
 import shutil
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
+from nodes import Nodes
 
 from starling import Client
 
@@ -27,3 +29,15 @@ def client() -> Iterator[Client]:
     """A client of a cluster with two slots."""
     with Client(n_workers=2, threads_per_worker=1, set_as_default=False) as client:
         yield client
+
+
+@pytest.fixture
+def nodes(program: str, tmp_path: Path) -> Iterator[Nodes]:
+    """A scheduler without workers."""
+    nodes = Nodes(program, tmp_path)
+    try:
+        nodes.start_scheduler()
+        yield nodes
+    finally:
+        for name in list(nodes.processes):
+            nodes.kill(name)

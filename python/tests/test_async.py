@@ -127,3 +127,13 @@ def test_another_thread_waits_for_a_lock_by_itself() -> None:
         return [await asyncio.to_thread(Lock("threads").acquire, timeout=limit) for limit in (PATIENCE, 0.01)]
 
     assert answer_of(ask) == [True, False]
+
+
+def test_gather_reports_a_failure_while_other_tasks_run() -> None:
+    async def ask(client: Any) -> Any:
+        never = client.submit(abs, 1, resources={"missing": 1})
+        with pytest.raises(ZeroDivisionError):
+            await asyncio.wait_for(client.gather([never, client.submit(divmod, 1, 0)]), PATIENCE)
+        return never.status
+
+    assert answer_of(ask) == "pending"

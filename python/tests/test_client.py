@@ -363,7 +363,7 @@ def test_a_method_that_is_not_there_names_another(client: Client, name: str, adv
 
 
 def test_a_class_that_is_not_there_names_a_method() -> None:
-    with pytest.raises(ImportError, match=r"no WorkerPlugin.*client\.run"):
+    with pytest.raises(ImportError, match=r"no WorkerPlugin.*client\.register_worker_callbacks"):
         from starling import WorkerPlugin  # noqa: F401
 
 

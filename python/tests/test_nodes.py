@@ -4,77 +4,18 @@ from __future__ import annotations
 
 import os
 import re
-import secrets
-import subprocess
-import sys
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
+from nodes import Nodes
 from waiting import PATIENCE, until
 
 import starling
 from starling import Client, Future, get_worker
 
 da = pytest.importorskip("dask.array")
-
-TESTS = Path(__file__).parent
-
-
-class Nodes:
-    """A scheduler, and the workers that a test adds."""
-
-    def __init__(self, program: str, folder: Path) -> None:
-        self.program, self.folder = program, folder
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        self.secret = folder / "secret"
-        self.secret.touch(0o600)
-        self.secret.write_text(secrets.token_hex(32))
-        self.address = "/ip4/127.0.0.1/tcp/0"
-
-    def start_scheduler(self) -> None:
-        """Starts the scheduler, or starts it again with its data and address."""
-        files = ["--data-dir", str(self.folder / "data"), "--scheduler-file", str(self.folder / "scheduler.json")]
-        log = self.start("scheduler", ["--role", "scheduler", "--listen", self.address, *files])
-        listening = re.compile(r"listening on (/ip4/127\.0\.0\.1/tcp/\d+)\D")
-        until(lambda: listening.search(log.read_text()))
-        self.address = listening.findall(log.read_text())[0]
-
-    def start_worker(self, name: str, *before: Path) -> None:
-        """Starts a worker, whose Python looks into these folders first."""
-        options = ["--role", "worker", "--join", self.address, "--listen", "/ip4/127.0.0.1/tcp/0", "--threads", "1"]
-        self.start(name, [*options, "--python", sys.executable], *before)
-
-    def start(self, name: str, options: list[str], *before: Path) -> Path:
-        """Returns the node's log."""
-        command = [self.program, "--name", name, "--secret-file", str(self.secret), *options]
-        paths = os.pathsep.join(map(str, [*before, TESTS, TESTS.parent]))
-        environment = {**os.environ, "PYTHONPATH": paths, "HOME": str(self.folder), "TMPDIR": str(self.folder)}
-        log = self.folder / f"{name}.log"
-        with log.open("wb") as file:
-            self.processes[name] = subprocess.Popen(command, stdout=file, stderr=file, env=environment)
-        return log
-
-    def kill(self, name: str) -> None:
-        process = self.processes.pop(name)
-        process.kill()
-        process.wait()
-
-    def client(self) -> Client:
-        return Client(self.address, secret_file=str(self.secret), timeout=PATIENCE)
-
-
-@pytest.fixture
-def nodes(program: str, tmp_path: Path) -> Iterator[Nodes]:
-    nodes = Nodes(program, tmp_path)
-    try:
-        nodes.start_scheduler()
-        yield nodes
-    finally:
-        for name in list(nodes.processes):
-            nodes.kill(name)
 
 
 def hold(block: Any, folder: Path) -> Any:
@@ -165,25 +106,28 @@ def test_a_worker_with_other_packages_is_named(nodes: Nodes, tmp_path: Path, rec
             client.get_versions(check=True)
 
 
-def test_a_worker_with_another_python_refuses_tasks(
-    nodes: Nodes, recwarn: pytest.WarningsRecorder, monkeypatch: pytest.MonkeyPatch
+def test_a_worker_with_another_python_gets_no_tasks(
+    nodes: Nodes, tmp_path: Path, recwarn: pytest.WarningsRecorder
 ) -> None:
-    monkeypatch.setattr("starling._protocol.call_format._PYTHON", (3, 9))
-    nodes.start_worker("new")
-    refusal = rf"the client runs Python 3\.9 and the worker 3\.{sys.version_info.minor}"
+    (tmp_path / "sitecustomize.py").write_text("import platform; platform.python_version = lambda: '3.9.0'")
+    nodes.start_worker("old", tmp_path)
     with nodes.client() as client:
-        assert re.search(f"the worker new refuses tasks: {refusal}", warning(recwarn))
-        with pytest.raises(starling.VersionMismatch, match=refusal):
-            client.submit(abs, 1).result(PATIENCE)
+        assert "the worker old runs Python 3.9 and this client" in warning(recwarn)
+        futures = client.map(lambda _: get_worker().name, range(20))
+        nodes.start_worker("same")
+        assert set(client.gather(futures)) == {"same"}
 
 
+@pytest.mark.parametrize("is_kept", [False, True])
 @pytest.mark.parametrize("is_graph", [False, True])
 def test_the_data_of_a_call_or_graph_outlasts_a_worker(
-    nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_graph: bool
+    nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_graph: bool, is_kept: bool
 ) -> None:
     nodes.start_worker("first")
     nodes.start_worker("second")
     ones = np.ones(500_000)
+    if not is_kept:
+        monkeypatch.setenv("STARLING_CLIENT_KEEPS_BYTES", "0")
     with nodes.client() as client:
         client.wait_for_workers(2)
         sent, send = [], client._session.send_ahead
@@ -193,9 +137,9 @@ def test_the_data_of_a_call_or_graph_outlasts_a_worker(
             future = client.compute(blocks.map_blocks(hold, tmp_path, meta=ones[:0]), optimize_graph=False)
         else:
             future = client.submit(hold, ones, tmp_path)
-        until(
-            lambda: sent and all(len(its) == 2 for its in client.who_has([Future(it, client) for it in sent]).values())
-        )
+        assert sent
+        if not is_kept:
+            until(lambda: all(len(its) == 2 for its in client.who_has([Future(it, client) for it in sent]).values()))
         sent.clear()
         until(lambda: list(tmp_path.glob("runs-on-*")))
         nodes.kill(next(tmp_path.glob("runs-on-*")).name.removeprefix("runs-on-"))
@@ -203,7 +147,10 @@ def test_the_data_of_a_call_or_graph_outlasts_a_worker(
         assert future.result(PATIENCE).sum() == 500_000
 
 
-def test_a_value_waits_for_a_worker_and_can_be_scattered_again_once_it_is_lost(nodes: Nodes) -> None:
+def test_a_value_waits_for_a_worker_and_can_be_scattered_again_once_it_is_lost(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("STARLING_CLIENT_KEEPS_BYTES", "0")
     with nodes.client() as client:
         nodes.start_worker("first")
         lost = client.scatter(-7)

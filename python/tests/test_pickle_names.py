@@ -88,3 +88,8 @@ def test_what_is_sent_has_the_names_that_the_first_release_can_load() -> None:
 def test_functions_are_compressed_with_the_dictionary_of_the_first_release() -> None:
     # The stream names its dictionary by this checksum.
     assert zlib.adler32(function_pickles._USUAL) == 0x57088A9A
+
+
+def test_the_names_in_pickles_of_open_files_and_their_locks_stay() -> None:
+    names = {"_protocol.open_files": ("_open_hdf5", "_open_netcdf"), "lock": ("_FileLock",)}
+    assert all(pickle.loads(pickled).__name__ == name for pickled, name in pickles_of(names).items())

@@ -71,7 +71,7 @@ fn vitals_metrics(overview: &Overview, out: &mut Metrics) {
         (
             "starling_worker_spill_threshold_bytes",
             "gauge",
-            "The memory of the process above which outputs go to disk; 0 for none",
+            "The memory of the worker's processes above which outputs go to disk; 0 for none",
             |own| Some(own.spill_at as f64),
         ),
         (

@@ -190,7 +190,7 @@ pub struct VitalsView {
     pub process: u64,
     /// The processor time of these processes, in percent of one core.
     pub cpu_percent: u32,
-    /// The memory of the process above which outputs go to disk; 0 for none.
+    /// The memory of these processes above which outputs go to disk; 0 for none.
     pub spill_at: u64,
     /// The memory above which the worker begins no task; 0 for none.
     pub pause_at: u64,

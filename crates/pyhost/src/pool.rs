@@ -149,6 +149,9 @@ impl PythonHost {
                     take_idle().map(Ok).or_else(|| has_room().then(|| self.spawn(&worker, nbytes)))
                 })??,
             };
+            if let Need::Room(_) = need {
+                slot.process().memory.protect();
+            }
             slot.greet(&self.interpreter, node)?;
             Ok(slot)
         })
@@ -252,11 +255,17 @@ impl PythonHost {
         drop(retired);
     }
 
-    /// Gives all later tasks of this worker new processes, without the set-up calls of `client.run`. Waits until the
-    /// idle ones have ended.
+    /// Gives all later tasks of this worker new processes, without the set-up calls of `client.run`. Ends those calls
+    /// that still run, and waits until the idle processes have ended.
     pub(crate) fn restart(&self, worker: &PythonWorker) {
         worker.setup.restart();
-        self.of_node(worker.node).iter().for_each(|process| process.retire());
+        for process in self.of_node(worker.node) {
+            process.retire();
+            if process.is_called() {
+                // If this fails, the process has ended.
+                let _ = process.end();
+            }
+        }
         self.drop_retired();
         ending::wait_for_all();
     }

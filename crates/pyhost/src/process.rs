@@ -35,6 +35,8 @@ pub(crate) struct Process {
     is_left: AtomicBool,
     /// True if it runs only the tasks that it has already.
     is_retired: AtomicBool,
+    /// True while it runs a call of `client.run`, which may never end.
+    is_called: AtomicBool,
     pub(crate) setup: SetUpProgress,
     pub(crate) memory: ProcessMemory,
     profiles: Option<Mutex<ProfileSocket>>,
@@ -82,6 +84,7 @@ impl Process {
             alone: AtomicUsize::new(0),
             is_left: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
+            is_called: AtomicBool::new(false),
             setup: SetUpProgress::default(),
             memory: ProcessMemory::default(),
             profiles: None,
@@ -163,6 +166,14 @@ impl Process {
 
     pub(crate) fn is_retired(&self) -> bool {
         self.is_retired.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_called(&self, is_called: bool) {
+        self.is_called.store(is_called, Ordering::Release);
+    }
+
+    pub(crate) fn is_called(&self) -> bool {
+        self.is_called.load(Ordering::Acquire)
     }
 
     /// True if the process may get tasks before their turn. Otherwise the pool has to see it between two tasks.

@@ -63,6 +63,7 @@ fn carry_out(node: &CurrentNode, request: Request) -> Result<Answer, HostError> 
         host.restart(&worker);
         return Ok(Answer::Done);
     };
+    let restarts = worker.setup.restarts();
     let mut slot = host.take(node, Need::AtOnce)?;
     if call.lasting.as_ref().is_some_and(|id| worker.setup.has(id)) {
         host.put_back(slot);
@@ -70,7 +71,8 @@ fn carry_out(node: &CurrentNode, request: Request) -> Result<Answer, HostError> 
     }
     let answer = match slot.run_outside(node, &call)? {
         Outcome::Returned(value) => {
-            Answer::Returned { value, is_dropped: sets_up && !worker.setup.push(call, &slot.process().setup) }
+            let is_dropped = sets_up && !worker.setup.push(call, &slot.process().setup, restarts);
+            Answer::Returned { value, is_dropped }
         }
         Outcome::Raised { message, data } => Answer::Failed(FailureCause::Raised { message, data }),
         Outcome::Split(_) => return Err(HostError::Protocol("parts of a result that has no users".to_owned())),

@@ -22,6 +22,8 @@ use crate::value::PyValue;
 pub(crate) const CALLS_MAX: usize = 1_000;
 /// The largest size of these calls together, in bytes.
 pub(crate) const BYTES_MAX: usize = 256 * 1024 * 1024;
+/// The largest number of equal calls in the list. A program that makes more is watching or tidying its workers.
+const EQUAL_MAX: usize = 16;
 /// The name of the variable with the lasting calls, and of the lock under which it is changed.
 const LASTING: &str = "starling.python.setup";
 /// The longest time for one try to read that variable, and the pause after one that has failed.
@@ -63,6 +65,8 @@ pub(crate) struct SetUpList {
     calls: Mutex<Vec<(u64, Arc<SetUpCall>)>>,
     /// The number of the last call that was added.
     last: AtomicU64,
+    /// The number of restarts, which changes under the lock of the calls.
+    restarts: AtomicU64,
     /// True once the list has the lasting calls of the ledger.
     has_lasting: AtomicBool,
 }
@@ -99,10 +103,21 @@ impl SetUpList {
         lock(&self.calls).iter().any(|(_, call)| call.lasting.as_deref() == Some(id))
     }
 
-    /// Adds a call that this process has run. In a full list, calls that are repeated later make room. Returns false if
-    /// there is none.
-    pub(crate) fn push(&self, call: SetUpCall, progress: &SetUpProgress) -> bool {
+    pub(crate) fn restarts(&self) -> u64 {
+        self.restarts.load(Ordering::Acquire)
+    }
+
+    /// Adds a call that this process has begun after so many `restarts`. In a full list, calls that are repeated later
+    /// make room. Returns false if there is none.
+    pub(crate) fn push(&self, call: SetUpCall, progress: &SetUpProgress, restarts: u64) -> bool {
         let mut calls = lock(&self.calls);
+        if call.lasting.is_none() && restarts != self.restarts() {
+            return true;
+        }
+        let equal: Vec<usize> = (0..calls.len()).filter(|at| *calls[*at].1 == call).collect();
+        if equal.len() >= EQUAL_MAX {
+            calls.remove(equal[0]);
+        }
         let is_full = |calls: &[(u64, Arc<SetUpCall>)]| {
             calls.len() >= CALLS_MAX || calls.iter().map(|it| it.1.nbytes()).sum::<usize>() + call.nbytes() > BYTES_MAX
         };
@@ -120,7 +135,9 @@ impl SetUpList {
 
     /// Removes all calls but the lasting ones.
     pub(crate) fn restart(&self) {
-        lock(&self.calls).retain(|(_, call)| call.lasting.is_some());
+        let mut calls = lock(&self.calls);
+        calls.retain(|(_, call)| call.lasting.is_some());
+        self.restarts.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Adds the lasting calls of the ledger, the first time that this is called. Waits for a leader.
@@ -173,8 +190,8 @@ mod tests {
     #[test]
     fn each_process_runs_each_call_once_and_in_order() {
         let (list, [one, other, new]) = (SetUpList::default(), [(); 3].map(|()| SetUpProgress::default()));
-        list.push(call("a"), &one);
-        list.push(call("b"), &other);
+        list.push(call("a"), &one, 0);
+        list.push(call("b"), &other, 0);
         let expected = [vec![call("b")], vec![call("a")], vec![call("a"), call("b")]];
         assert_eq!([&one, &other, &new].map(|progress| unseen(&list, progress)), expected);
         assert!([one, other, new].iter().all(|progress| list.is_seen(progress)));
@@ -184,18 +201,26 @@ mod tests {
     fn only_lasting_calls_outlive_a_restart() {
         let list = SetUpList::default();
         for text in ["a", "lasting", "b"] {
-            list.push(call(text), &SetUpProgress::default());
+            list.push(call(text), &SetUpProgress::default(), 0);
         }
         list.add_lasting(vec![call("lasting")]);
         list.restart();
+        list.push(call("begun before"), &SetUpProgress::default(), 0);
         assert_eq!(unseen(&list, &SetUpProgress::default()), [call("lasting")]);
+    }
+
+    #[test]
+    fn a_call_that_is_made_all_the_time_is_repeated_only_some_times() {
+        let (list, first) = (SetUpList::default(), SetUpProgress::default());
+        assert!((0..100).all(|_| list.push(call("collect"), &first, 0)));
+        assert_eq!(unseen(&list, &SetUpProgress::default()).len(), EQUAL_MAX);
     }
 
     #[test]
     fn a_full_list_drops_only_calls_that_are_repeated() {
         let (list, first) = (SetUpList::default(), SetUpProgress::default());
-        assert!((0..CALLS_MAX).all(|number| list.push(call(&number.to_string()), &first)));
-        assert_eq!([call("new"), call("7")].map(|call| list.push(call, &first)), [false, true]);
+        assert!((0..CALLS_MAX).all(|number| list.push(call(&number.to_string()), &first, 0)));
+        assert_eq!([call("new"), call("7")].map(|call| list.push(call, &first, 0)), [false, true]);
         let calls = unseen(&list, &SetUpProgress::default());
         assert_eq!((calls.len(), &calls[7], calls.last()), (CALLS_MAX, &call("8"), Some(&call("7"))));
     }

@@ -203,7 +203,9 @@ impl Slot {
     /// Sets the process up and runs a call, on a thread that is not one of the executor's.
     pub(crate) fn run_outside(&mut self, node: &CurrentNode, call: &SetUpCall) -> Result<Outcome, HostError> {
         self.outside = Some(node.clone());
+        self.process.set_called(true);
         let outcome = self.set_up().and_then(|()| self.run_call(call));
+        self.process.set_called(false);
         self.outside = None;
         outcome
     }

@@ -94,7 +94,7 @@ function MemoryLegend() {
         <i class="disk" /> outputs on disk
       </span>
       <span>
-        <i class="mark" /> the marks, for the node without Python: outputs go to disk, no task begins, the limit
+        <i class="mark" /> the marks: outputs go to disk, no task begins, the limit
       </span>
     </p>
   );
@@ -111,8 +111,8 @@ function MemoryRow({ worker, scale }: { worker: Worker; scale: { memory: number;
   ];
   const share = (nbytes: number) => `${(100 * nbytes) / (scale.memory + scale.disk)}%`;
   const marks = [
-    { at: own?.spill_at ?? 0, text: "if the node itself has more, outputs go to disk" },
-    { at: own?.pause_at ?? 0, text: "if the node itself has more, it begins no task" },
+    { at: own?.spill_at ?? 0, text: "above this, outputs go to disk" },
+    { at: own?.pause_at ?? 0, text: "above this, no task begins" },
     { at: worker.memory_limit, text: "the memory limit" },
   ].filter(({ at }) => at > 0 && at <= scale.memory);
   const text = `${bytes(process)} ${worker.memory_limit ? `of ${bytes(worker.memory_limit)}` : "without a limit"}`;

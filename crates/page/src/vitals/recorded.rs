@@ -232,7 +232,7 @@ fn fullness(worker: &WorkerVitals) -> u64 {
     worker.process_bytes.max(worker.memory_outputs) + worker.disk_outputs
 }
 
-/// True if outputs make the worker pause. The memory of its processes tells nothing, since that of Python does not count.
+/// True if outputs alone make the worker pause.
 fn is_short(worker: &WorkerVitals) -> bool {
     worker.pause_at.is_some_and(|pause_at| worker.memory_outputs > pause_at)
 }

@@ -128,9 +128,13 @@ fn replace_grown(memory: &WorkerMemory, processes: &[Arc<Process>], host: &Pytho
     }
 }
 
-/// Kills the largest idle process, which loses no work, or else the largest of all.
+/// Kills the largest idle process, which loses no work, or else the largest of all. One whose task was crowded out
+/// before comes last, or that task might never end.
 fn kill_one(memory: &WorkerMemory, processes: &[Arc<Process>], used: WorkerUse, host: &PythonHost) {
-    let Some(victim) = processes.iter().max_by_key(|process| (host.is_idle(process), size(process))) else { return };
+    let rank = |process: &&Arc<Process>| {
+        (host.is_idle(process), !process.memory.is_protected.load(Ordering::Relaxed), size(process))
+    };
+    let Some(victim) = processes.iter().max_by_key(rank) else { return };
     let (nbytes, limit) = (size(victim), memory.worker.limit());
     let others = processes.iter().map(|process| size(process)).sum::<u64>() - nbytes;
     let is_crowded_out = others > 0 && used.total.saturating_sub(others) <= memory.worker.bytes_max();

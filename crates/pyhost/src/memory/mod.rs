@@ -52,6 +52,8 @@ pub(crate) struct ProcessMemory {
     expected_bytes: AtomicU64,
     /// True if it is to be measured after its present task.
     is_suspect: AtomicBool,
+    /// True if its present task was crowded out before. Other processes are killed first.
+    is_protected: AtomicBool,
     /// Set before the process is killed for its memory.
     pub(crate) over_limit: OnceLock<OverLimit>,
 }
@@ -103,6 +105,7 @@ impl WorkerMemory {
     pub(crate) fn after_task(&self, process: &Process) {
         let memory = &process.memory;
         memory.expected_bytes.store(0, Ordering::Relaxed);
+        memory.is_protected.store(false, Ordering::Relaxed);
         if memory.first_bytes.load(Ordering::Relaxed) == 0 {
             let nbytes = tree_bytes(process.id).max(1);
             memory.first_bytes.store(nbytes, Ordering::Relaxed);
@@ -118,5 +121,10 @@ impl ProcessMemory {
     /// Counts the process with at least this size until its next task has ended.
     pub(crate) fn expect(&self, nbytes: u64) {
         self.expected_bytes.store(nbytes, Ordering::Relaxed);
+    }
+
+    /// Has other processes killed first, until its next task has ended.
+    pub(crate) fn protect(&self) {
+        self.is_protected.store(true, Ordering::Relaxed);
     }
 }

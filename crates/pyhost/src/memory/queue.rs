@@ -70,8 +70,10 @@ impl WorkerMemory {
             let memory = &process.memory;
             memory.nbytes.load(Ordering::Relaxed).max(memory.expected_bytes.load(Ordering::Relaxed))
         };
-        let is_busy =
-            |process: &Arc<Process>| process.is_running() || process.memory.expected_bytes.load(Ordering::Relaxed) > 0;
+        let is_busy = |process: &Arc<Process>| {
+            let has_task = process.is_running() || process.memory.expected_bytes.load(Ordering::Relaxed) > 0;
+            has_task && !process.is_called()
+        };
         let taken: u64 = processes.iter().map(size).sum();
         taken + nbytes <= self.part_of_limit(STARTED_BELOW_PERCENT) || !processes.iter().any(is_busy)
     }

@@ -1,0 +1,67 @@
+"""Nodes that run in processes of their own."""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from waiting import PATIENCE, until
+
+from starling import Client
+
+TESTS = Path(__file__).parent
+
+
+class Nodes:
+    """A scheduler, and the workers that a test adds."""
+
+    def __init__(self, program: str, folder: Path) -> None:
+        self.program, self.folder = program, folder
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.secret = folder / "secret"
+        self.secret.touch(0o600)
+        self.secret.write_text(secrets.token_hex(32))
+        self.address = "/ip4/127.0.0.1/tcp/0"
+
+    def start_scheduler(self, *options: str) -> None:
+        """Starts the scheduler, or starts it again with its data and address."""
+        files = ["--data-dir", str(self.folder / "data"), "--scheduler-file", str(self.folder / "scheduler.json")]
+        log = self.start("scheduler", ["--role", "scheduler", "--listen", self.address, *files, *options])
+        listening = re.compile(r"listening on (/ip4/127\.0\.0\.1/tcp/\d+)\D")
+        until(lambda: listening.search(log.read_text()))
+        self.address = listening.findall(log.read_text())[0]
+
+    def start_worker(self, name: str, *before: Path, options: Sequence[str] = ("--python", sys.executable)) -> None:
+        """Starts a worker, whose Python looks into these folders first."""
+        role = ["--role", "worker", "--join", self.address, "--listen", "/ip4/127.0.0.1/tcp/0", "--threads", "1"]
+        self.start(name, [*role, *options], *before)
+
+    def start(self, name: str, options: list[str], *before: Path) -> Path:
+        """Returns the node's log."""
+        command = [self.program, "--name", name, "--secret-file", str(self.secret), *options]
+        paths = os.pathsep.join(map(str, [*before, TESTS, TESTS.parent]))
+        environment = {**os.environ, "PYTHONPATH": paths, "HOME": str(self.folder), "TMPDIR": str(self.folder)}
+        log = self.folder / f"{name}.log"
+        with log.open("wb") as file:
+            self.processes[name] = subprocess.Popen(command, stdout=file, stderr=file, env=environment)
+        return log
+
+    def kill(self, name: str) -> None:
+        process = self.processes.pop(name)
+        process.kill()
+        process.wait()
+
+    def run(self, *command: str) -> str:
+        """What a command of the program prints about this cluster."""
+        joined = [self.program, *command, "--join", self.address, "--secret-file", str(self.secret)]
+        environment = {**os.environ, "HOME": str(self.folder)}
+        ended = subprocess.run(joined, env=environment, capture_output=True, text=True, timeout=PATIENCE)
+        return ended.stdout + ended.stderr
+
+    def client(self) -> Client:
+        return Client(self.address, secret_file=str(self.secret), timeout=PATIENCE)

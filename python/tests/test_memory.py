@@ -1,0 +1,87 @@
+"""The memory limit of a worker with its processes, and the order that keeps few results alive."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import dask
+import pytest
+from waiting import PATIENCE, until
+
+import starling
+from starling import Client
+
+MIB = 1 << 20
+
+
+@pytest.fixture
+def limited() -> Iterator[Client]:
+    with Client(n_workers=1, threads_per_worker=2, memory_limit="400MiB", set_as_default=False) as client:
+        yield client
+
+
+def leak(_: int, mebibytes: int = 20) -> int:
+    """Returns the MiB that this process has kept."""
+    kept = sys.__dict__.setdefault("leaked", [])
+    kept.append(b"x" * (mebibytes * MIB))
+    time.sleep(0.02)
+    return sum(map(len, kept)) // MIB
+
+
+def fill(nbytes: int, seconds: float) -> int:
+    held = b"x" * nbytes
+    time.sleep(seconds)
+    return len(held)
+
+
+def test_a_process_that_leaks_is_replaced(limited: Client) -> None:
+    assert max(limited.gather(limited.map(leak, range(50)))) < 400
+
+
+def test_a_task_above_the_limit_fails_with_its_size_and_the_worker_goes_on(limited: Client) -> None:
+    with pytest.raises(starling.KilledWorker, match=r"fill.*killed at \d+ MiB.*limit of 400 MiB"):
+        limited.submit(fill, 600 * MIB, PATIENCE).result()
+    assert limited.submit(abs, -1).result() == 1
+
+
+def test_tasks_that_fit_only_one_by_one_all_end(limited: Client) -> None:
+    assert limited.gather(limited.map(fill, [220 * MIB] * 4, [0.3] * 4, pure=False)) == [220 * MIB] * 4
+
+
+def test_a_large_task_ends_beside_a_stream_of_smaller_ones(limited: Client) -> None:
+    large = limited.submit(fill, 260 * MIB, 1.0)
+    smaller = limited.map(fill, [130 * MIB] * 200, [0.2] * 200, pure=False)
+    assert large.result() == 260 * MIB
+    assert not all(future.done() for future in smaller)
+
+
+def test_a_call_that_does_not_end_holds_up_no_task(limited: Client, tmp_path: Path) -> None:
+    limited.submit(leak, 0, 150).result()
+    limited.run(lambda: ((tmp_path / "begun").touch(), time.sleep(10 * PATIENCE)), wait=False)
+    until((tmp_path / "begun").exists)
+    assert limited.submit(abs, -1).result(PATIENCE) == 1
+
+
+def load(number: int, log: Path) -> int:
+    with log.open("a") as file:
+        file.write("+")
+    return number
+
+
+def use(block: int, log: Path) -> int:
+    with log.open("a") as file:
+        file.write("-")
+    return block
+
+
+def test_results_that_share_their_inputs_keep_few_of_them(tmp_path: Path) -> None:
+    log = tmp_path / "log"
+    blocks = [dask.delayed(load)(number, log) for number in range(100)]
+    totals = [dask.delayed(sum)([dask.delayed(use)(block, log) for block in blocks]) for _ in range(2)]
+    with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
+        assert dask.compute(*totals, scheduler=client) == (4950, 4950)
+    events = log.read_text()
+    assert max(events[:at].count("+") - events[:at].count("-") // 2 for at in range(len(events))) <= 20
