@@ -27,6 +27,7 @@ _AWAITED: Final = (
     "retire_workers",
     "retry",
     "run",
+    "run_once",
     "scatter",
     "shutdown",
     "unpublish_dataset",

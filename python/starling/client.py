@@ -479,9 +479,10 @@ class Client:
     ) -> Any:
         """Runs `function(*args, **kwargs)` on each worker, at once, even if all its slots are busy.
 
-        A worker has several processes. One of them gives the result. If the call returns there, each other process
-        repeats it before its next task, and so does each new one, until :meth:`restart`. So tasks see what it has set
-        up. Workers that join later do not: see :meth:`register_worker_callbacks`.
+        A worker has several processes. One of them gives the result. If the call returns there, the idle processes
+        repeat it at once, and busy and new ones before their next task, until :meth:`restart`. So tasks see what it has
+        set up. For workers that join later, see :meth:`register_worker_callbacks`. For a call that must not be
+        repeated, see :meth:`run_once`.
 
         Parameters
         ----------
@@ -505,6 +506,13 @@ class Client:
         tasks = everywhere.start(self._session, everywhere.pickle_call(function, args, kwargs), workers, sets_up=True)
         return everywhere.results(self._session, tasks, on_error) if wait else everywhere.keep(tasks)
 
+    def run_once(
+        self, function: Callable[..., Any], *args: Any, workers: Iterable[str] | None = None, **kwargs: Any
+    ) -> dict[str, Any]:
+        """As :meth:`run`, in one process of each worker and no other: for a call that deletes files, say."""
+        call = everywhere.pickle_call(function, args, kwargs)
+        return everywhere.results(self._session, everywhere.start(self._session, call, workers))
+
     def register_worker_callbacks(self, setup: Callable[..., Any]) -> dict[str, Any]:
         """As :meth:`run` for `setup()`, which also holds after a restart, and on workers that join later.
 
@@ -521,6 +529,8 @@ class Client:
         `wait_for_workers` is accepted for Dask's sake, and has no effect.
         """
         self._session.restart(seconds(timeout))
+        if self.cluster is not None:
+            self.cluster._import_script()
         return self
 
     def get_versions(self, check: bool = False, packages: Iterable[str] = ()) -> dict[str, Any]:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from starling._client import dask_config, graph_order
-from starling._client.session import Session, Task, has_token
+from starling._client.session import Session, Task, has_token, with_suffix
 from starling._protocol import call_format, serialization
 from starling.client import Client, _options, _timeout_ms
 from starling.errors import VersionMismatch
@@ -101,6 +101,14 @@ def _rebuild(collection: Any, futures: dict[Any, Future]) -> Any:
     return rebuild(futures, *state)
 
 
+def follow_futures(collection: Any) -> Any:
+    """A persisted collection under the names that its futures have now. Other values stay."""
+    graph = collection.__dask_graph__() if is_dask_collection(collection) else {}
+    if graph and all(isinstance(future, Future) for future in graph.values()):
+        return _rebuild(collection, dict(graph))
+    return collection
+
+
 def _submit_together(
     client: Client, given: list[Any], optimize_graph: bool, lower: Callable[[Any], _Lowered], options: Mapping[str, Any]
 ) -> dict[int, dict[Any, Future]]:
@@ -179,7 +187,7 @@ def _submit(
     session, wanted = client._session, dict.fromkeys(keys).keys()
     # What the program has a future of is not computed again.
     found = session.find_all(graph)
-    named = (set(graph) if is_named else _named_by_hand(graph)) if found or are_kept else set()
+    named = (set(graph) if is_named else _named_by_hand(session, graph)) if found or are_kept else set()
     done = session.usable({key: task for key, task in found.items() if key not in named})
     culled = cull({key: node for key, node in graph.items() if key not in done}, wanted - done.keys())
     options_of = _options_of(annotations, options)
@@ -254,13 +262,14 @@ def _has_named_layer(expression: Any) -> bool:
     return any(map(_has_named_layer, parts))
 
 
-def _named_by_hand(graph: Graph) -> set[Any]:
+def _named_by_hand(session: Session, graph: Graph) -> set[Any]:
     """The keys that may stand for other work at other times: those without a token, and those whose token Dask has
     made from such a key."""
     inputs = {name for node in graph.values() for name in node.dependencies}
     keys = graph.keys() | inputs
     plain = {name for name in set(map(_name_of, keys)) if not has_token(name)}
     named = {key for key in keys if _name_of(key) in plain and not has_token(key)} if plain else set()
+    named.update(key for key, task in session.find_all(keys).items() if task.is_named)
     users: dict[Any, list[Any]] = {}
     for key, node in graph.items() if named else ():
         for name in node.dependencies:
@@ -282,11 +291,7 @@ def _list(session: Session, tasks: Mapping[Any, Task], named: set[Any]) -> dict[
     """Lets later graphs find the tasks. Returns new keys for those whose names belong to earlier futures."""
     taken = {_name_of(key) for key, task in tasks.items() if key in named and session.is_taken(key, task)}
     suffix = uuid.uuid4().hex if taken else ""
-
-    def renamed(key: Any) -> Any:
-        return (renamed(key[0]), *key[1:]) if type(key) is tuple and key else f"{key}-{suffix}"
-
-    listed = {key: renamed(key) for key in tasks if _name_of(key) in taken}
+    listed = {key: with_suffix(key, suffix) for key in tasks if _name_of(key) in taken}
     for key, task in tasks.items():
         task.is_named |= key in named
         session.name(listed.get(key, key), task)

@@ -6,12 +6,13 @@ returns that pickle, so that the ledger has it with the tasks that compute the o
 
 from __future__ import annotations
 
+import sys
 import threading
 import uuid
 from collections.abc import Iterator, MutableMapping
 from typing import TYPE_CHECKING, Any, Final
 
-from starling._client.session import Task, has_token
+from starling._client.session import Task, has_token, with_suffix
 from starling._protocol import serialization
 from starling.future import Future
 
@@ -39,7 +40,7 @@ class Datasets(MutableMapping[str, Any]):
         def reduce_future(future: Future) -> tuple[Any, ...]:
             if future._task._session is not self._session:
                 raise ValueError(f"{future.key} is a future of another client: publish it by that one")
-            return _future, (numbers.setdefault(future._task, len(numbers) + 1), future.key)
+            return _future, (numbers.setdefault(future._task, len(numbers) + 1), future.key, future._task.is_named)
 
         pieces = serialization.dumps_with_futures(value, reduce_future)
         if name in self:
@@ -56,11 +57,16 @@ class Datasets(MutableMapping[str, Any]):
             tasks = [self._session.new_task(f"dataset-{name}") for _ in range(count)]
         tasks[0].wait()
         pieces = tasks[0].fetch().pieces(self._session)
-        _loading.client, _loading.tasks = self._client, tasks
+        _loading.client, _loading.tasks, _loading.suffix = self._client, tasks, None
         try:
-            return serialization.loads(pieces)
+            value = serialization.loads(pieces)
         finally:
             del _loading.client, _loading.tasks
+        if _loading.suffix is None or "dask" not in sys.modules:
+            return value
+        from starling.dask import follow_futures
+
+        return follow_futures(value)
 
     def __delitem__(self, name: str) -> None:
         self._ask("unpublish", name)
@@ -89,19 +95,22 @@ class _Loading(threading.local):
 
     client: Client
     tasks: list[Task]
+    suffix: str | None
+    """What was added to the keys that other futures have, if there was one."""
 
 
 _loading = _Loading()
 
 
-def _future(number: int, key: Any) -> Future:
+def _future(number: int, key: Any, is_named: bool = False) -> Future:
     """Called by pickles: the future of the output with this number."""
     session = _loading.client._session
     task = _loading.tasks[number]
     # Dask's graphs name a future by its key. A second task of this key would hide the first.
-    task.is_named = not has_token(key)
+    task.is_named = is_named or not has_token(key)
     if task.is_named and session.is_taken(key, task):
-        key = f"{key}-{uuid.uuid4()}"
+        _loading.suffix = _loading.suffix or uuid.uuid4().hex
+        key = with_suffix(key, _loading.suffix)
     task.key = key
     task = session.find(key) or task
     session.name(key, task)

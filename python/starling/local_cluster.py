@@ -90,8 +90,8 @@ class LocalCluster:
         if resources:
             arguments += ["--resources", ",".join(f"{name}={amount}" for name, amount in resources.items())]
         env = {name: str(value) for name, value in (env or {}).items()}
-        environment = Program.of_this_process(env.get("PYTHONPATH", "")).environment()
-        environment |= dask_config.for_tasks()
+        self._program = Program.of_this_process(env.get("PYTHONPATH", ""))
+        environment = self._program.environment() | dask_config.for_tasks()
         if local_directory is not None:
             os.makedirs(local_directory, exist_ok=True)
             environment["TMPDIR"] = os.path.abspath(local_directory)
@@ -99,6 +99,12 @@ class LocalCluster:
         self._folder = os.path.join(environment.get("TMPDIR") or tempfile.gettempdir(), f"starling-{uuid.uuid4().hex}")
         environment |= {**env, LOCAL_DIRECTORY: self._folder}
         self._companion = Companion(arguments, seconds(timeout), environment)
+        self._import_script()
+
+    def _import_script(self) -> None:
+        """Has the processes run the script's top level now. It may clear a folder that tasks are about to fill."""
+        if self._program.script is not None:
+            self._companion.session.ask("start_processes")
 
     def close(self, timeout: float | None = None) -> None:
         """Ends the cluster.

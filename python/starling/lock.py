@@ -18,9 +18,9 @@ from starling.future import seconds
 
 _Self = TypeVar("_Self", bound="_Leased")
 
-_SLOT_SECONDS: Final = 1.0
+_SLOT_SECONDS: Final = 0.25
 """The time for which a task that waits for a lock keeps its slot."""
-_PROCESS_SECONDS: Final = 10.0
+_PROCESS_SECONDS: Final = 5.0
 """The further time for which it keeps its process. It may hold a lock of that process, which the next task would take
 after ours. Only a holder that waits for queued tasks needs the room."""
 

@@ -90,7 +90,9 @@ def test_a_worker_without_python_gets_no_tasks_and_is_named(nodes: Nodes) -> Non
     with nodes.client() as client:
         until(lambda: client.scheduler_info()["workers"])
         futures = client.map(lambda _: get_worker().name, range(50))
-        until(lambda: any("plain" in nodes.run("explain", f"{job}.9") for job in re.findall(r"\d{5,}", nodes.run("jobs"))))
+        until(
+            lambda: any("plain" in nodes.run("explain", f"{job}.9") for job in re.findall(r"\d{5,}", nodes.run("jobs")))
+        )
         nodes.start_worker("able")
         assert set(client.gather(futures)) == {"able"}
         assert any("plain" in line and "Python" in line for line in nodes.run("doctor").splitlines())

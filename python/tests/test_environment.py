@@ -134,6 +134,19 @@ def test_the_top_level_of_a_script_works_in_tasks(tmp_path: Path) -> None:
     assert printed_by(script, tmp_path) == "(9, [-1], 10)"
 
 
+def test_the_top_level_of_a_script_has_run_before_the_first_task_and_leaves_no_handlers(tmp_path: Path) -> None:
+    script = """
+        import atexit, os, pathlib, starling
+        pathlib.Path(f"began-{os.getpid()}").touch()
+        atexit.register(print, "ends")
+
+        if __name__ == "__main__":
+            with starling.Client(n_workers=1, threads_per_worker=3):
+                print(len(list(pathlib.Path().glob("began-*"))))
+    """
+    assert printed_by(script, tmp_path).split() == ["4", "ends"]
+
+
 def test_a_script_without_a_guard_runs_once(tmp_path: Path) -> None:
     script = """
         import starling

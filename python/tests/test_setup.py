@@ -103,3 +103,13 @@ def test_a_restart_ends_calls_that_still_run(client: Client, tmp_path: Path) -> 
     until(lambda: os.listdir(tmp_path))
     client.restart()
     assert not is_running(int(os.listdir(tmp_path)[0]))
+
+
+def test_the_repetitions_of_a_call_are_over_when_it_returns(client: Client, tmp_path: Path) -> None:
+    client.run(lambda: (tmp_path / str(os.getpid())).touch())
+    assert len(os.listdir(tmp_path)) == 2
+
+
+def test_run_once_reaches_one_process(client: Client, tmp_path: Path) -> None:
+    client.run_once(note, "a")
+    assert set(client.gather(client.map(meet, [tmp_path] * 2, pure=False))) == {"a", None}

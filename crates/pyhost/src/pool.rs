@@ -157,6 +157,27 @@ impl PythonHost {
         })
     }
 
+    /// The idle processes that have set-up calls to run, and as many new ones as the worker's `slots` lack and its
+    /// memory allows. The new ones have to be greeted.
+    pub(crate) fn take_unprepared(&self, node: &CurrentNode, slots: usize) -> Result<Vec<Slot>, HostError> {
+        let worker = PythonWorker::of(node);
+        if self.workers == Workers::Joining {
+            worker.setup.read_lasting(node)?;
+        }
+        let mut present = self.of_node(worker.node);
+        present.retain(|process| !process.is_retired());
+        let room = worker.memory.as_ref().map_or(usize::MAX, |memory| memory.room_for_processes(&present));
+        let new = (present.len()..slots).take(room).map(|_| self.spawn(&worker, 0));
+        let mut taken = new.collect::<Result<Vec<Slot>, HostError>>()?;
+        let is_behind = |slot: &mut Slot| {
+            let process = slot.process();
+            let is_fit = process.worker.node == worker.node && !slot.has_tasks_ahead() && slot.is_free();
+            is_fit && !worker.setup.is_seen(&process.setup)
+        };
+        taken.extend(self.processes().idle.extract_if(.., is_behind));
+        Ok(taken)
+    }
+
     /// Starts a process that is expected to reach this size.
     fn spawn(&self, worker: &Arc<PythonWorker>, nbytes: u64) -> Result<Slot, HostError> {
         // Under this lock, a restart either retires the process or comes before its start.

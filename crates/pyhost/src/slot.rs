@@ -200,17 +200,17 @@ impl Slot {
         Ok(())
     }
 
-    /// Sets the process up and runs a call, on a thread that is not one of the executor's.
-    pub(crate) fn run_outside(&mut self, node: &CurrentNode, call: &SetUpCall) -> Result<Outcome, HostError> {
+    /// Has `work` run calls in the process, on a thread that is not one of the executor's.
+    pub(crate) fn outside<T>(&mut self, node: &CurrentNode, work: impl FnOnce(&mut Slot) -> T) -> T {
         self.outside = Some(node.clone());
         self.process.set_called(true);
-        let outcome = self.set_up().and_then(|()| self.run_call(call));
+        let done = work(self);
         self.process.set_called(false);
         self.outside = None;
-        outcome
+        done
     }
 
-    fn run_call(&mut self, call: &SetUpCall) -> Result<Outcome, HostError> {
+    pub(crate) fn run_call(&mut self, call: &SetUpCall) -> Result<Outcome, HostError> {
         let inputs: Vec<Arc<PyValue>> = call.inputs.iter().cloned().map(Arc::new).collect();
         self.run(&call.call, &inputs, None)
     }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import inspect
 import uuid
@@ -20,8 +21,10 @@ def pickle_call(function: Callable[..., Any], args: Any, kwargs: Any) -> Pickled
     """A call that gets the worker if the function has the parameter `dask_worker`."""
     from starling.client import _with_worker
 
-    if inspect.isfunction(function) and "dask_worker" in inspect.signature(function).parameters:
-        function = functools.partial(_with_worker, function)
+    # Not everything that can be called has a signature.
+    with contextlib.suppress(TypeError, ValueError):
+        if "dask_worker" in inspect.signature(function).parameters:
+            function = functools.partial(_with_worker, function)
     return call_format.pickle_call(call_format.pickle_function(function), args, kwargs)
 
 

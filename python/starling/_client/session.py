@@ -31,7 +31,8 @@ LOST: Final = "lost"
 _SUBMIT: Final = struct.Struct("<II")
 _FAILED: Final = struct.Struct("<BI")
 _ENDS: Final = (wire.VALUE, wire.ENDED, wire.FAILED)
-_TOKEN: Final = re.compile("[0-9a-f]{12}")
+_TOKEN: Final = re.compile("(?![0-9]{12})[0-9a-f]{12}|[0-9]{15}")
+"""A piece of a hash, of a UUID or of an object's id, and not a date with its time."""
 _SCATTERED_MIN: Final = 1024 * 1024
 """From this size on, a call's arguments go to a worker by themselves, and not through the scheduler."""
 
@@ -42,6 +43,11 @@ _sessions: weakref.WeakSet[Session] = weakref.WeakSet()
 def has_token(key: Any) -> bool:
     """True if the key has a hash or UUID, so that all tasks of this key do the same."""
     return _TOKEN.search(str(key)) is not None
+
+
+def with_suffix(key: Any, suffix: str) -> Any:
+    """The key with a longer name. The keys of one collection keep a common one."""
+    return (with_suffix(key[0], suffix), *key[1:]) if type(key) is tuple and key else f"{key}-{suffix}"
 
 
 class Failure:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import atexit
+import contextlib
 import importlib.util
 import sys
 import traceback
 import types
-from typing import Any
+from collections.abc import Callable, Iterator
+from typing import Any, cast
 
 import cloudpickle
 
@@ -45,11 +48,31 @@ def _import_script(script: str, name: str | None) -> None:
         main.__spec__ = importlib.util.find_spec(name) if name else None
         with open(script, "rb") as file:
             code = compile(file.read(), script, "exec", dont_inherit=True)
-        exec(code, main.__dict__)
+        with _without_exit_handlers(main):
+            exec(code, main.__dict__)
     except BaseException:
         print(f"starling: a process for tasks cannot import {script}:", traceback.format_exc(), file=sys.stderr)
     finally:
         local_cluster._is_importing_script = False
+
+
+@contextlib.contextmanager
+def _without_exit_handlers(main: types.ModuleType) -> Iterator[None]:
+    """Leaves the script's own `atexit` handlers to the program. This process may end in the middle of a job."""
+    register, its = atexit.register, list[Callable[..., Any]]()
+
+    def note(handler: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        if sys._getframe(1).f_globals is main.__dict__:
+            its.append(handler)
+        return register(handler, *args, **kwargs)
+
+    atexit.register = cast(Any, note)
+    try:
+        yield
+    finally:
+        atexit.register = register
+        for handler in its:
+            atexit.unregister(handler)
 
 
 def _send_by_value(reduction: types.ModuleType) -> None:

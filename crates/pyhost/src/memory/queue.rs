@@ -6,6 +6,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use starling_runtime::executor::is_cancelled;
+use starling_runtime::processes::tree_bytes;
 
 use super::{STARTED_BELOW_PERCENT, WorkerMemory};
 use crate::error::HostError;
@@ -14,6 +15,8 @@ use crate::process::Process;
 
 /// The longest time between two looks at the memory.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// The least size that a process is expected to reach, with the imports of a script.
+const PROCESS_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
 #[derive(Default)]
 pub(super) struct RoomQueue {
@@ -76,6 +79,14 @@ impl WorkerMemory {
         };
         let taken: u64 = processes.iter().map(size).sum();
         taken + nbytes <= self.part_of_limit(STARTED_BELOW_PERCENT) || !processes.iter().any(is_busy)
+    }
+
+    /// The number of further processes, each as large as the largest of these, that have room beside them.
+    pub(crate) fn room_for_processes(&self, processes: &[Arc<Process>]) -> usize {
+        let sizes: Vec<u64> = processes.iter().map(|process| tree_bytes(process.id)).collect();
+        let each = sizes.iter().copied().fold(PROCESS_BYTES_MIN, u64::max);
+        let room = self.part_of_limit(STARTED_BELOW_PERCENT).saturating_sub(sizes.iter().sum());
+        usize::try_from(room / each).unwrap_or(usize::MAX)
     }
 
     /// Calls `take` in this task's turn, until it gives something.

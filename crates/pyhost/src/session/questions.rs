@@ -27,6 +27,7 @@ enum Question {
     WhoHas { tasks: Vec<u64> },
     Retry { tasks: Vec<u64> },
     Restart,
+    StartProcesses,
     RetireWorkers { workers: Vec<String> },
     Replicate { tasks: Vec<u64>, copies: Option<u32> },
     Rebalance,
@@ -84,6 +85,7 @@ impl Session {
                 }
                 Ok(Value::Null)
             }
+            Question::StartProcesses => Ok(self.start_processes().await?.into()),
             Question::Restart => Ok(self.restart().await?.into()),
             Question::RetireWorkers { workers } => {
                 cluster.retire_workers(workers).await.map_err(text)?;

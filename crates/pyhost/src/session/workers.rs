@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use starling_client::{Cluster, PythonAnswerer};
 use starling_core::ids::NodeId;
+use starling_core::wire::WorkerInfo;
 use starling_runtime::task::Future;
 
 use super::Session;
@@ -26,6 +27,14 @@ impl Session {
         let options::Request { options, inputs, value } = options::Request::read(frame.body, frame.descriptor)?;
         let (cluster, inputs) = (self.cluster(), self.inputs(&inputs));
         self.answer_with(frame.number, async move { run_on(&cluster, options?, value, inputs?.0).await });
+        Ok(())
+    }
+
+    /// Has all workers start the processes of their slots.
+    pub(super) async fn start_processes(&self) -> Result<(), String> {
+        let cluster = self.cluster();
+        let workers = cluster.settled_workers().await.map_err(|error| error.to_string())?;
+        futures::future::join_all(workers.iter().map(|worker| prepare(&cluster, worker))).await;
         Ok(())
     }
 
@@ -75,12 +84,20 @@ async fn run_on(
                     BYTES_MAX >> 20
                 );
             }
+            if options.sets_up {
+                prepare(cluster, worker).await;
+            }
             Ok(value)
         }
         Some(Answer::Failed(cause)) => Err(Failure::of_cause(&cause, format!("the call on {} {cause}", worker.name))),
         Some(Answer::Done) => Ok(PyValue::default()),
         None => Err(has_left(&worker.name)),
     }
+}
+
+/// Has a worker prepare its processes now. If that fails, each is prepared before its first task.
+async fn prepare(cluster: &Cluster, worker: &WorkerInfo) {
+    let _ = ask(cluster, worker.node, &Request::Prepare { slots: worker.nthreads as usize }).await;
 }
 
 /// Asks a worker, as soon as it can be reached. `None` if the link broke after the request was sent.
