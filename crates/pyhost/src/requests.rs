@@ -79,7 +79,7 @@ fn carry_out(node: &CurrentNode, request: Request) -> Result<Answer, HostError> 
 
 /// Prepares these processes side by side.
 fn prepare(slots: Vec<Slot>, host: &'static PythonHost, node: &CurrentNode) {
-    let (at_work, all_done) = mpsc::channel::<()>();
+    let (at_work, all_done) = mpsc::sync_channel::<()>(0);
     for mut slot in slots {
         let (node, at_work) = (node.clone(), at_work.clone());
         tokio::task::spawn_blocking(move || {
