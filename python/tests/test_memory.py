@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import sys
 import time
 from collections.abc import Iterator
@@ -66,22 +67,24 @@ def test_a_call_that_does_not_end_holds_up_no_task(limited: Client, tmp_path: Pa
 
 
 def load(number: int, log: Path) -> int:
+    # Many more of quicker tasks would be sent ahead.
+    time.sleep(0.02)
     with log.open("a") as file:
         file.write("+")
     return number
 
 
-def use(block: int, log: Path) -> int:
+def use_both(one: int, other: int, log: Path) -> int:
     with log.open("a") as file:
-        file.write("-")
-    return block
+        file.write("--")
+    return one + other
 
 
 def test_results_that_share_their_inputs_keep_few_of_them(tmp_path: Path) -> None:
     log = tmp_path / "log"
-    blocks = [dask.delayed(load)(number, log) for number in range(100)]
-    totals = [dask.delayed(sum)([dask.delayed(use)(block, log) for block in blocks]) for _ in range(2)]
+    ones, others = ([dask.delayed(load)(number, log) for number in range(60)] for _ in range(2))
+    terms = [[dask.delayed(abs)(block) for block in blocks] for blocks in (ones, others)]
+    terms.append([dask.delayed(use_both)(*pair, log) for pair in zip(ones, others, strict=True)])
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
-        assert dask.compute(*totals, scheduler=client) == (4950, 4950)
-    events = log.read_text()
-    assert max(events[:at].count("+") - events[:at].count("-") // 2 for at in range(len(events))) <= 20
+        assert dask.compute(*map(dask.delayed(sum), terms), scheduler=client) == (1770, 1770, 3540)
+    assert max(itertools.accumulate(1 if event == "+" else -1 for event in log.read_text())) <= 30

@@ -69,7 +69,8 @@ mod tests {
         let store = Store::start(&config).unwrap();
         store.insert(TaskId::new(JobId(0), 0), Value::live("x".repeat(998))).unwrap();
         let memory = TaskProcessMemory::of(&store, &config).unwrap();
-        assert_eq!(memory.report(8_500).total, 9_500);
+        let outputs = store.nbytes();
+        assert_eq!(memory.report(8_500).total, 8_500 + outputs);
         let (reported, mut statuses) = tokio::sync::mpsc::channel(8);
         let report = move |status| reported.try_send(status).unwrap();
         let watching = tokio::spawn(super::super::watch(store.clone(), false, report));

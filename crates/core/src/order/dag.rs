@@ -1,5 +1,8 @@
 //! A graph with its edges in both directions. Tasks are numbered from 0, each behind its inputs.
 
+/// The number of inputs above which a task's inputs are taken to be small, since they all fit into one task.
+const INPUTS_FEW: usize = 32;
+
 /// The inputs and the users of each task. An input that a task names twice counts once.
 pub(super) struct Dag {
     inputs: Lists,
@@ -67,9 +70,10 @@ impl Dag {
         self.tasks().any(|task| self.users(task).len() > 1)
     }
 
-    /// The sum over all outputs of the number of tasks that run until their last use.
+    /// The sum over all outputs, but for small ones, of the number of tasks that run until their last use.
     pub(super) fn waiting_time(&self, place_of: impl Fn(u32) -> u32) -> u64 {
         let waits = |task| Some(self.users(task).iter().map(|user| place_of(*user)).max()? - place_of(task));
-        self.tasks().filter_map(waits).map(u64::from).sum()
+        let is_small = |task| matches!(self.users(task), [only] if self.inputs(*only).len() > INPUTS_FEW);
+        self.tasks().filter(|task| !is_small(*task)).filter_map(waits).map(u64::from).sum()
     }
 }

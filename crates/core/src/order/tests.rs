@@ -75,6 +75,17 @@ fn reductions_over_shared_blocks_advance_together() {
 }
 
 #[test]
+fn sums_that_take_all_their_terms_at_once_advance_together() {
+    let mut graph = Levels::default();
+    let [u, v] = [(); 2].map(|()| graph.level(60, |_| vec![]));
+    for (left, right) in [(&u, &u), (&v, &v), (&u, &v)] {
+        let products = graph.level(60, |at| vec![left[at], right[at]]);
+        graph.add(&products);
+    }
+    assert_eq!(graph.alive_max_of(&[u, v].concat()), 2);
+}
+
+#[test]
 fn a_stencil_is_swept_whatever_the_order_of_its_results() {
     let mut graph = Levels::default();
     let blocks = graph.level(211, |_| vec![]);
