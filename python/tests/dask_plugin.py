@@ -31,6 +31,7 @@ KNOWN = {
         "test_store_delayed_target",
         "test_store_regions",
     ),
+    "sends a file that is open for writing, which Dask's cluster refuses too": ("test_h5py_newaxis", "test_to_hdf5"),
     "sends a lock of threads": (
         "test_normalize_token_with_backend",
         "test_shared_tasks",
