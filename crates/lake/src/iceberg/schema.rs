@@ -1,0 +1,97 @@
+//! Converts Iceberg's types and values to Arrow's. The library's own conversion is for another version of Arrow.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::array::{
+    ArrayRef, BinaryArray, BooleanArray, Decimal128Array, Float32Array, Float64Array, Int32Array, Int64Array,
+    StringArray, new_null_array,
+};
+use arrow::datatypes::{DataType, Field, TimeUnit};
+use iceberg::spec::{Literal, PrimitiveLiteral, PrimitiveType, StructType, TableMetadata, Type};
+
+use crate::types::{MappedFields, MappedType, list_of, map_of, struct_of, utc_timestamp};
+use crate::{ColumnMapping, LakeError, Nesting};
+
+/// For each field id its names in files without ids.
+type StoredNames = HashMap<i32, Vec<String>>;
+
+/// The table's name mapping, if it has one.
+pub(super) fn stored_names(metadata: &TableMetadata) -> Result<Option<StoredNames>, LakeError> {
+    let Some(mapping) = metadata.table_properties().default_name_mapping()? else { return Ok(None) };
+    let (mut names, mut fields) = (StoredNames::new(), Vec::from_iter(mapping.fields()));
+    while let Some(field) = fields.pop() {
+        names.extend(field.field_id().map(|id| (id, field.names().to_vec())));
+        fields.extend(field.fields().iter().map(|inner| &**inner));
+    }
+    Ok(Some(names))
+}
+
+pub(super) fn convert_fields(fields: &StructType, names: Option<&StoredNames>) -> Result<MappedFields, LakeError> {
+    let converted = fields.fields().iter().map(|field| {
+        let (data_type, nesting) = convert_type(&field.field_type, &field.name, names)?;
+        let stored_names = match names {
+            Some(names) => names.get(&field.id).cloned().unwrap_or_default(),
+            None => vec![field.name.clone()],
+        };
+        let (name, has_default) = (field.name.clone(), field.initial_default.is_some());
+        let mapping = ColumnMapping { name, id: Some(field.id), stored_names, has_default, nesting };
+        Ok((Field::new(&field.name, data_type, true), mapping))
+    });
+    converted.collect()
+}
+
+fn convert_type(data_type: &Type, column: &str, names: Option<&StoredNames>) -> Result<MappedType, LakeError> {
+    let inner = |data_type| convert_type(data_type, column, names);
+    let unsupported = || LakeError::Unsupported(format!("the type {data_type} of the column {column}"));
+    Ok(match data_type {
+        Type::Primitive(primitive) => (convert_primitive(primitive).ok_or_else(unsupported)?, Nesting::Primitive),
+        Type::Struct(fields) => struct_of(convert_fields(fields, names)?),
+        Type::List(list) => list_of(inner(&list.element_field.field_type)?),
+        Type::Map(map) => map_of(inner(&map.key_field.field_type)?, inner(&map.value_field.field_type)?),
+        Type::Variant(_) => return Err(unsupported()),
+    })
+}
+
+fn convert_primitive(primitive: &PrimitiveType) -> Option<DataType> {
+    Some(match *primitive {
+        PrimitiveType::Boolean => DataType::Boolean,
+        PrimitiveType::Int => DataType::Int32,
+        PrimitiveType::Long => DataType::Int64,
+        PrimitiveType::Float => DataType::Float32,
+        PrimitiveType::Double => DataType::Float64,
+        PrimitiveType::Decimal { precision, scale } => {
+            DataType::Decimal128(precision.try_into().ok()?, scale.try_into().ok()?)
+        }
+        PrimitiveType::Date => DataType::Date32,
+        PrimitiveType::Time => DataType::Time64(TimeUnit::Microsecond),
+        PrimitiveType::Timestamp => DataType::Timestamp(TimeUnit::Microsecond, None),
+        PrimitiveType::Timestamptz => utc_timestamp(TimeUnit::Microsecond),
+        PrimitiveType::TimestampNs => DataType::Timestamp(TimeUnit::Nanosecond, None),
+        PrimitiveType::TimestamptzNs => utc_timestamp(TimeUnit::Nanosecond),
+        PrimitiveType::String => DataType::Utf8,
+        PrimitiveType::Uuid => DataType::FixedSizeBinary(16),
+        PrimitiveType::Fixed(length) => DataType::FixedSizeBinary(length.try_into().ok()?),
+        PrimitiveType::Binary => DataType::Binary,
+    })
+}
+
+/// A partition value as an array of one element. It may have been written before the column's type was promoted.
+pub(super) fn convert_literal(value: Option<&Literal>, column: &Field) -> Result<ArrayRef, LakeError> {
+    let Some(value) = value else { return Ok(new_null_array(column.data_type(), 1)) };
+    let array: ArrayRef = match value.as_primitive_literal() {
+        Some(PrimitiveLiteral::Boolean(value)) => Arc::new(BooleanArray::from(vec![value])),
+        Some(PrimitiveLiteral::Int(value)) => Arc::new(Int32Array::from(vec![value])),
+        Some(PrimitiveLiteral::Long(value)) => Arc::new(Int64Array::from(vec![value])),
+        Some(PrimitiveLiteral::Float(value)) => Arc::new(Float32Array::from(vec![value.0])),
+        Some(PrimitiveLiteral::Double(value)) => Arc::new(Float64Array::from(vec![value.0])),
+        Some(PrimitiveLiteral::String(value)) => Arc::new(StringArray::from(vec![value])),
+        Some(PrimitiveLiteral::Binary(value)) => Arc::new(BinaryArray::from_iter_values([value])),
+        Some(PrimitiveLiteral::UInt128(value)) => Arc::new(BinaryArray::from_iter_values([value.to_be_bytes()])),
+        Some(PrimitiveLiteral::Int128(value)) if matches!(column.data_type(), DataType::Decimal128(..)) => {
+            Arc::new(Decimal128Array::from(vec![value]).with_data_type(column.data_type().clone()))
+        }
+        _ => return Err(LakeError::Damaged(format!("a partition value does not have the type of {}", column.name()))),
+    };
+    arrow::compute::cast(&array, column.data_type()).map_err(LakeError::read)
+}

@@ -1,0 +1,168 @@
+//! Lets the library read through the table's store, and finds the files that metadata names by absolute URIs.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use iceberg::io::{
+    FileIO, FileIOBuilder, FileMetadata, FileRead, FileWrite, InputFile, OutputFile, Storage, StorageConfig,
+    StorageFactory,
+};
+use iceberg::{Error, ErrorKind, Result};
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt};
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::{LakeError, TableFolder};
+
+/// The files of one table. The library's traits ask for serde, but no value is ever sent.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct TableStorage {
+    #[serde(skip)]
+    folder: TableFolder,
+    #[serde(skip)]
+    root: Path,
+    /// The location in the metadata, once that is read. It is not the folder's if the table was copied or moved.
+    written_at: Option<String>,
+}
+
+impl TableStorage {
+    pub(super) fn new(folder: TableFolder) -> std::result::Result<TableStorage, LakeError> {
+        let root = Path::from_url_path(folder.url.path()).map_err(LakeError::read)?;
+        Ok(TableStorage { folder, root, written_at: None })
+    }
+
+    pub(super) fn written_at(self, location: &str) -> TableStorage {
+        TableStorage { written_at: Some(location.to_owned()), ..self }
+    }
+
+    pub(super) fn store(&self) -> &dyn ObjectStore {
+        &*self.folder.store
+    }
+
+    pub(super) fn root(&self) -> &Path {
+        &self.root
+    }
+
+    pub(super) fn file_io(&self) -> FileIO {
+        FileIOBuilder::new(Arc::new(self.clone())).build()
+    }
+
+    pub(super) fn uri_of(&self, path: &Path) -> String {
+        format!("{}://{}/{path}", self.folder.url.scheme(), self.folder.url.authority())
+    }
+
+    /// The path in the store of a file that the metadata names.
+    pub(super) fn path_of(&self, uri: &str) -> std::result::Result<Path, LakeError> {
+        let (authority, path) = split_uri(uri);
+        let table = self.written_at.as_deref().map(split_uri).filter(|(other, _)| *other == authority);
+        let within = table.and_then(|(_, table)| path.strip_prefix(table)?.strip_prefix('/'));
+        let path = match within {
+            Some(within) => Path::parse(format!("{}/{}", self.root, within.trim_start_matches('/'))),
+            None => self.folder.check_store(authority).map(|()| Path::parse(path))?,
+        };
+        path.map_err(LakeError::read)
+    }
+
+    pub(super) async fn read_file(&self, uri: &str) -> std::result::Result<Bytes, LakeError> {
+        let file = self.store().get(&self.path_of(uri)?).await.map_err(LakeError::read)?;
+        file.bytes().await.map_err(LakeError::read)
+    }
+}
+
+/// The authority and the path. Iceberg's paths are not percent-encoded, so a parser of URLs would change them.
+fn split_uri(uri: &str) -> (&str, &str) {
+    let (authority, path) = match uri.split_once("://") {
+        Some((_, rest)) => rest.split_once('/').unwrap_or((rest, "")),
+        None => ("", uri.strip_prefix("file:").unwrap_or(uri)),
+    };
+    (authority, path.trim_matches('/'))
+}
+
+impl<'de> Deserialize<'de> for TableStorage {
+    fn deserialize<D: Deserializer<'de>>(_: D) -> std::result::Result<TableStorage, D::Error> {
+        Err(serde::de::Error::custom("a store cannot leave its process"))
+    }
+}
+
+#[typetag::serde]
+impl StorageFactory for TableStorage {
+    fn build(&self, _: &StorageConfig) -> Result<Arc<dyn Storage>> {
+        Ok(Arc::new(self.clone()))
+    }
+}
+
+/// Planning a scan only reads whole files.
+fn refuse<T>() -> Result<T> {
+    Err(Error::new(ErrorKind::FeatureUnsupported, "this storage only reads whole files"))
+}
+
+#[async_trait]
+#[typetag::serde]
+impl Storage for TableStorage {
+    async fn read(&self, uri: &str) -> Result<Bytes> {
+        let failed = |error| Error::new(ErrorKind::DataInvalid, "metadata cannot be read").with_source(error);
+        self.read_file(uri).await.map_err(failed)
+    }
+
+    fn new_input(&self, uri: &str) -> Result<InputFile> {
+        Ok(InputFile::new(Arc::new(self.clone()), uri.to_owned()))
+    }
+
+    async fn exists(&self, _: &str) -> Result<bool> {
+        refuse()
+    }
+
+    async fn metadata(&self, _: &str) -> Result<FileMetadata> {
+        refuse()
+    }
+
+    async fn reader(&self, _: &str) -> Result<Box<dyn FileRead>> {
+        refuse()
+    }
+
+    async fn write(&self, _: &str, _: Bytes) -> Result<()> {
+        refuse()
+    }
+
+    async fn writer(&self, _: &str) -> Result<Box<dyn FileWrite>> {
+        refuse()
+    }
+
+    async fn delete(&self, _: &str) -> Result<()> {
+        refuse()
+    }
+
+    async fn delete_prefix(&self, _: &str) -> Result<()> {
+        refuse()
+    }
+
+    async fn delete_stream(&self, _: BoxStream<'static, String>) -> Result<()> {
+        refuse()
+    }
+
+    fn new_output(&self, _: &str) -> Result<OutputFile> {
+        refuse()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::memory::InMemory;
+
+    use super::*;
+
+    #[test]
+    fn files_move_with_their_table_and_stay_in_its_store() {
+        let folder = TableFolder { store: Arc::new(InMemory::new()), url: "s3://lake/copy/".parse().unwrap() };
+        let storage = TableStorage::new(folder).unwrap().written_at("file:/old/t/");
+        let path = |uri| storage.path_of(uri).map(String::from).ok();
+        assert_eq!(path("file:///old/t/data/k=a%2Fb/1.parquet").unwrap(), "copy/data/k=a%2Fb/1.parquet");
+        assert_eq!(path("/old/t/1.parquet").unwrap(), "copy/1.parquet");
+        assert_eq!(path("s3a://lake/added/1.parquet").unwrap(), "added/1.parquet");
+        for elsewhere in ["file:/old/t2/1.parquet", "s3://other/old/t/1.parquet", "/old/t/../1.parquet"] {
+            assert_eq!(path(elsewhere), None, "{elsewhere}");
+        }
+    }
+}
