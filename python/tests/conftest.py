@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from nodes import Nodes
+from sql_session import Session
 
 from starling import Client
 
@@ -29,6 +30,12 @@ def client() -> Iterator[Client]:
     """A client of a cluster with two slots."""
     with Client(n_workers=2, threads_per_worker=1, set_as_default=False) as client:
         yield client
+
+
+@pytest.fixture
+def sql(client: Client) -> Session:
+    """The client, for queries over one table."""
+    return Session(client)
 
 
 @pytest.fixture

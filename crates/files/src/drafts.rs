@@ -2,7 +2,7 @@
 //! left.
 //!
 //! ```text
-//!  task:    content -> .part-WRITE-RANDOM.tmp   beside the final path, synced to the disk
+//!  task:    content -> .part-WRITE-RANDOM.tmp   in the write's directory, synced to the disk
 //!  client:  all tasks are done -> their files get their names, on the nodes that wrote them
 //!           otherwise          -> every file with WRITE in its name is removed, on all nodes
 //! ```
@@ -178,6 +178,13 @@ fn publish(files: Vec<(String, String)>, are_new: bool) -> Result<u32, WriteErro
     let mut lost = 0;
     let mut directories = BTreeSet::new();
     for (from, to) in &files {
+        // The final path may be in partition directories below the draft's.
+        let top = Path::new(from).parent();
+        let parent = Path::new(to).parent().filter(|parent| Some(*parent) != top && Path::new(from).exists());
+        if let Some(parent) = parent {
+            fs::create_dir_all(parent).map_err(WriteError::io(parent))?;
+            directories.extend(parent.ancestors().take_while(|above| top.is_some_and(|top| above.starts_with(top))));
+        }
         // `put_in_place` would sync each file and directory. These files are synced already, and each directory needs
         // it only once.
         match fs::rename(from, to) {
@@ -203,17 +210,24 @@ fn finish(write: u64, directory: Option<String>, is_good: bool) -> Result<(), Wr
     if let Some(node) = CurrentNode::get() {
         Writes::of(&node).end(write);
     }
-    let Some(directory) = directory else { return Ok(()) };
-    let entries = match fs::read_dir(&directory) {
+    directory.map_or(Ok(()), |directory| remove_written(Path::new(&directory), write, is_good))
+}
+
+/// Removes the files of a write from a directory. Those with final names may be in its partition directories.
+fn remove_written(directory: &Path, write: u64, only_drafts: bool) -> Result<(), WriteError> {
+    let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
         // Nothing was written on this node.
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => return Ok(()),
-        Err(error) => return Err(WriteError::io(&directory)(error)),
+        Err(error) => return Err(WriteError::io(directory)(error)),
     };
     for entry in entries {
-        let entry = entry.map_err(WriteError::io(&directory))?;
-        if is_of(&entry.file_name().to_string_lossy(), write, is_good) {
+        let entry = entry.map_err(WriteError::io(directory))?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if is_of(&name, write, only_drafts) {
             remove(&entry.path())?;
+        } else if !only_drafts && name.contains('=') && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            remove_written(&entry.path(), write, false)?;
         }
     }
     Ok(())

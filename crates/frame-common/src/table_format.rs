@@ -48,9 +48,9 @@ impl TableFormat {
             "csv" => TableFormat::Csv,
             "tsv" => TableFormat::Tsv,
             "json" | "jsonl" | "ndjson" => TableFormat::Json,
-            "parquet" => TableFormat::Parquet,
+            "parquet" | "parq" | "pq" => TableFormat::Parquet,
             "avro" => TableFormat::Avro,
-            "arrow" | "feather" => TableFormat::Arrow,
+            "arrow" | "feather" | "ipc" => TableFormat::Arrow,
             _ => return None,
         })
     }

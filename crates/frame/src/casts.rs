@@ -6,16 +6,16 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::array::{ArrayRef, RecordBatch};
 use datafusion::arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
 use datafusion::arrow::error::ArrowError;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::datasource::memory::DataSourceExec;
 use datafusion::datasource::physical_plan::FileScanConfigBuilder;
 use datafusion::error::{DataFusionError, Result};
-use datafusion::logical_expr::ColumnarValue;
-use datafusion::physical_expr::PhysicalExpr;
+use datafusion::logical_expr::{ColumnarValue, Volatility, create_udf};
 use datafusion::physical_expr::expressions::{CastExpr, Column};
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_expr_adapter::{
     DefaultPhysicalExprAdapterFactory, PhysicalExprAdapter, PhysicalExprAdapterFactory,
 };
@@ -36,9 +36,21 @@ pub(super) fn with_named_casts(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn E
     named.data()
 }
 
+/// A cast of `input` to `field` by a function of our own. It cannot be sent to workers.
+pub(super) fn map_array(
+    name: &str,
+    input: Arc<dyn PhysicalExpr>,
+    field: FieldRef,
+    function: impl Fn(&ArrayRef) -> Result<ArrayRef> + Send + Sync + 'static,
+) -> Arc<dyn PhysicalExpr> {
+    let call = move |args: &[ColumnarValue]| Ok(function(&ColumnarValue::values_to_arrays(args)?[0])?.into());
+    let function = create_udf(name, Vec::new(), field.data_type().clone(), Volatility::Immutable, Arc::new(call));
+    Arc::new(ScalarFunctionExpr::new(name, Arc::new(function), vec![input], field, Arc::default()))
+}
+
 /// Wraps DataFusion's casts for a file in [`NamedCast`]s.
 #[derive(Debug)]
-struct NamedCasts;
+pub(super) struct NamedCasts;
 
 impl PhysicalExprAdapterFactory for NamedCasts {
     fn create(&self, table: SchemaRef, file: SchemaRef) -> Result<Arc<dyn PhysicalExprAdapter>> {

@@ -252,7 +252,9 @@ impl PhysicalExtensionCodec for FrameCodec {
             let inner = converter.execution_plan_to_proto(&scan.scan, self)?.encode_to_vec();
             let json = scan.options.json.as_ref().map(postcard::to_allocvec).transpose();
             let json = json.map_err(|error| DataFusionError::External(Box::new(error)))?;
-            encoded.scan = Some(ScanNode { scan: inner, compression: scan.options.compression.clone(), json });
+            let lake = scan.options.lake.as_ref().map(postcard::to_allocvec).transpose();
+            let lake = lake.map_err(|error| DataFusionError::External(Box::new(error)))?;
+            encoded.scan = Some(ScanNode { scan: inner, compression: scan.options.compression.clone(), json, lake });
         } else if let Some(scan) = node.downcast_ref::<CsvScanExec>() {
             encoded.csv = Some(scan.encode()?);
         } else if let Some(write) = node.downcast_ref::<WriteFilesExec>() {
@@ -278,11 +280,13 @@ impl PhysicalExtensionCodec for FrameCodec {
         if let Some(scan) = node.csv {
             return CsvScanExec::decode(&scan, context);
         }
-        if let Some(ScanNode { scan, compression, json }) = node.scan {
+        if let Some(ScanNode { scan, compression, json, lake }) = node.scan {
             let scan = self.plan_with(&scan, context, converter)?;
             let json = json.as_deref().map(postcard::from_bytes).transpose();
             let json = json.map_err(|error| malformed(&error.to_string()))?;
-            return ScanOptions { compression, json }.restore(&scan);
+            let lake = lake.as_deref().map(postcard::from_bytes).transpose();
+            let lake = lake.map_err(|error| malformed(&error.to_string()))?;
+            return ScanOptions { compression, json, lake }.restore(&scan);
         }
         if let Some(plan) = node.encoded {
             return self.plan_with(&plan, context, converter);

@@ -36,7 +36,7 @@ use starling_macros::task;
 use super::mesh_exec::MeshSession;
 use super::node;
 use super::plan_methods::one_input;
-use super::tables::{FileKind, TableFormat};
+use super::tables::{FileKind, TableFormat, is_hidden};
 use super::write::with_config;
 use starling_files::drafts::{ByNode, remove_all};
 use starling_files::{self, FilesError};
@@ -242,8 +242,8 @@ async fn files_to_replace(
     let cluster = session_of.cluster.upgrade();
     let cluster = cluster.ok_or_else(|| DataFusionError::External(Box::new(FilesError::Closed)))?;
 
-    // The client writes files that are split by columns, and Arrow's, on its own machine. Tasks write the others.
-    let is_clients = !copy.partition_by.is_empty() || format == TableFormat::Arrow;
+    // The client writes Arrow's files, on its own machine. Tasks write the others.
+    let is_clients = format == TableFormat::Arrow;
     let is_local = url.scheme() == "file";
     let store = match url.scheme() {
         "file" => TargetStore::Client(Arc::new(LocalFileSystem::new())),
@@ -255,9 +255,8 @@ async fn files_to_replace(
     let mut old =
         ReplacedFiles { cluster: session_of.cluster.clone(), files: ByNode::new(), objects: Vec::new(), store };
     let is_in_the_way = |path: &Path| {
-        let mut below = path.prefix_match(url.prefix()).into_iter().flatten();
-        let is_hidden = below.any(|part| part.as_ref().starts_with(['.', '_']) && !part.as_ref().contains('='));
-        !is_hidden && path.filename().and_then(FileKind::of).is_some_and(|kind| kind.format() == format)
+        let below = path.as_ref().strip_prefix(url.prefix().as_ref()).unwrap_or_default();
+        !is_hidden(below, "") && path.filename().and_then(FileKind::of).is_some_and(|kind| kind.format() == format)
     };
     if !is_local || is_clients {
         let listed = old.store.list(&cluster, url.prefix()).await?;

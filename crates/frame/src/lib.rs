@@ -47,7 +47,9 @@ mod movable;
 mod node;
 #[doc(hidden)]
 pub mod outputs;
+mod parquet_files;
 mod parquet_scan;
+mod partitions;
 mod persist;
 mod plan_methods;
 mod planner;
@@ -71,6 +73,7 @@ mod utf8;
 mod values;
 mod write;
 mod write_exec;
+mod write_partitions;
 
 // `Cluster::local` needs the nodes of this crate.
 #[cfg(test)]

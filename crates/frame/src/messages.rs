@@ -50,6 +50,9 @@ pub(super) struct ScanNode {
     /// The options of a JSON scan.
     #[prost(bytes = "vec", optional, tag = "4")]
     pub(super) json: Option<Vec<u8>>,
+    /// The `LakeScan` of a Delta Lake or Iceberg table, in postcard.
+    #[prost(bytes = "vec", optional, tag = "5")]
+    pub(super) lake: Option<Vec<u8>>,
 }
 
 /// Expressions that have the same value in all rows of an exchange, or that equal each other.

@@ -1,5 +1,5 @@
 //! Wraps a scan of files for its way to a worker, with the options that DataFusion's encoding leaves out: the
-//! compression of the files, and the options of JSON.
+//! compression of the files, the options of JSON, and what a table's log says about Parquet files.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,6 +13,7 @@ use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 
 use super::json::{JsonRows, JsonScanOptions};
+use super::parquet_files::{LakeScan, needs_readers, with_readers};
 use super::plan_methods::unchanging;
 
 /// A scan with these options.
@@ -28,6 +29,7 @@ pub(super) struct ScanOptions {
     pub(super) compression: String,
     /// `None` for other formats.
     pub(super) json: Option<JsonScanOptions>,
+    pub(super) lake: Option<LakeScan>,
 }
 
 impl ScanExec {
@@ -43,9 +45,10 @@ impl ScanExec {
         }
         let compression = scan.file_compression_type;
         let json = JsonRows::options_of(&*scan.file_source);
-        if compression == FileCompressionType::UNCOMPRESSED && json.is_none() {
+        if compression == FileCompressionType::UNCOMPRESSED && json.is_none() && !needs_readers(scan) {
             return Ok(None);
         }
+        let lake = LakeScan::of(scan);
         let scan = match json {
             None => Arc::clone(plan),
             Some(_) => {
@@ -53,7 +56,10 @@ impl ScanExec {
                 DataSourceExec::from_data_source(FileScanConfigBuilder::from(scan.clone()).with_source(source).build())
             }
         };
-        Ok(Some(ScanExec { scan, options: ScanOptions { compression: compression.get_variant().to_string(), json } }))
+        Ok(Some(ScanExec {
+            scan,
+            options: ScanOptions { compression: compression.get_variant().to_string(), json, lake },
+        }))
     }
 }
 
@@ -67,7 +73,10 @@ impl ScanOptions {
         if let Some(options) = self.json {
             restored = restored.with_source(Arc::new(JsonRows::of(&*scan.file_source, options)));
         }
-        Ok(DataSourceExec::from_data_source(restored.build()))
+        if let Some(lake) = &self.lake {
+            restored = restored.with_file_groups(lake.attach(scan)?);
+        }
+        with_readers(DataSourceExec::from_data_source(restored.build()))
     }
 }
 

@@ -123,9 +123,7 @@ fn context(cluster: &Cluster, session: MeshSession) -> SessionContext {
         .with_physical_optimizer_rules(planner::rules(session))
         .build();
     state.table_factories_mut().insert("CSV".to_owned(), Arc::new(CsvTableFactory::new(cluster)));
-    for tables in state.table_factories_mut().values_mut() {
-        *tables = Arc::new(StatementTables::new(Arc::clone(tables)));
-    }
+    StatementTables::install(&mut state);
     if let Err(error) = state.register_file_format(Arc::new(JsonTablesFactory::default()), true) {
         tracing::error!(%error, "JSON is read by DataFusion's own reader");
     }

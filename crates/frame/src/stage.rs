@@ -26,6 +26,7 @@ use super::memory::{FrameNode, OutputRoom, with_remedy};
 use super::metrics::StageMetrics;
 use super::node::with_shared;
 pub(super) use super::node::{environment, with_runtime};
+use super::parquet_files::with_row_selections;
 use super::parquet_scan::with_filtered_scans;
 use super::sink::OutputSink;
 use super::slice::{Slice, slice};
@@ -149,7 +150,7 @@ fn run(plan: &Buffer, call: &StageCall, context: &Arc<TaskContext>, thrift: Thri
     let room = CurrentNode::get().and_then(|node| OutputRoom::of(node.memory(), node.store()));
     let mut sink = OutputSink::new(&plan.schema(), partitioning, batch_size, partition, call.tasks as usize, room)?;
     let seen = files::check(&plan, &context.runtime_env())?;
-    let plan = watched(&with_filtered_scans(with_named_casts(plan)?)?)?;
+    let plan = watched(&with_filtered_scans(with_named_casts(with_row_selections(plan)?)?)?)?;
     with_runtime(|runtime| {
         runtime.block_on(unless_cancelled(async {
             let outcome = fill(&mut sink, &plan, context).await;

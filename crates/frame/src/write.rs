@@ -1,5 +1,5 @@
-//! Writes files for `COPY ... TO`, `INSERT INTO` and `DataFrame::write_*`. Each partition becomes one file, written by
-//! the task that computes it. A write that fails leaves no files.
+//! Writes files for `COPY ... TO`, `INSERT INTO` and `DataFrame::write_*`. Each partition becomes one file, or one in each
+//! partition directory, written by the task that computes it. A write that fails leaves no files.
 //!
 //! On a node's disk the files are hidden until all are complete, and [`starling_files::drafts`] then gives all of them
 //! their names, or none. In an object store a file appears only when it is complete, so tasks write it under its name,
@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use datafusion::arrow::array::{RecordBatch, StringArray, UInt64Array};
+use datafusion::arrow::compute::concat_batches;
 use datafusion::arrow::csv::WriterBuilder;
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::file_options::csv_writer::CsvWriterOptions;
@@ -42,7 +43,8 @@ use url::Url;
 
 use super::node;
 use super::plan_methods::one_input;
-use starling_files::drafts::{Draft, WriteError, Writes, draft_name, is_of};
+use super::write_partitions::{DirectoryStreams, sort_by_directory};
+use starling_files::drafts::{Draft, RunningWrite, WriteError, Writes, draft_name, is_of};
 
 pub(super) fn external(error: WriteError) -> DataFusionError {
     DataFusionError::External(Box::new(error))
@@ -77,12 +79,12 @@ impl Target {
     pub(super) fn of(sink: &dyn DataSink) -> Option<Target> {
         let config = config_of(sink)?;
         let [url] = &config.table_paths[..] else { return None };
-        let is_plain = config.table_partition_cols.is_empty() && config.insert_op == InsertOp::Append;
-        if !is_plain || url.get_glob().is_some() {
+        if config.insert_op != InsertOp::Append || url.get_glob().is_some() {
             return None;
         }
         let mut parts: Vec<String> = url.prefix().parts().map(|part| part.as_ref().to_owned()).collect();
-        let file = config.file_output_mode.single_file_output(url).then(|| parts.pop()).flatten();
+        let is_file = config.table_partition_cols.is_empty() && config.file_output_mode.single_file_output(url);
+        let file = is_file.then(|| parts.pop()).flatten();
         Some(Target {
             store: config.object_store_url.as_str().to_owned(),
             directory: parts.join("/"),
@@ -131,7 +133,7 @@ impl Target {
         Ok(LocalFileSystem::new().path_to_filesystem(&directory)?)
     }
 
-    /// The URL of the file with this name.
+    /// The URL of the file with this path in the directory.
     fn url_of(&self, name: &str) -> Result<ListingTableUrl> {
         let malformed = || DataFusionError::Plan(format!("files cannot be written to the URL {}", self.url));
         let mut url = Url::parse(&self.url).map_err(|_| malformed())?;
@@ -141,7 +143,7 @@ impl Target {
             if self.is_file() {
                 segments.pop();
             }
-            segments.push(name);
+            segments.extend(name.split('/'));
         }
         ListingTableUrl::try_new(url, None)
     }
@@ -160,7 +162,7 @@ impl fmt::Display for Target {
     }
 }
 
-fn config_of(sink: &dyn DataSink) -> Option<&FileSinkConfig> {
+pub(super) fn config_of(sink: &dyn DataSink) -> Option<&FileSinkConfig> {
     if let Some(sink) = sink.downcast_ref::<ParquetSink>() {
         return Some(sink.config());
     }
@@ -220,8 +222,8 @@ fn with_formats(options: &CsvWriterOptions) -> CsvWriterOptions {
     CsvWriterOptions { writer_options: builder, ..options.clone() }
 }
 
-/// Writes each partition as a file. A partition returns one row: the number of written rows, the file's path if it has
-/// no final name yet, and the node.
+/// Writes the files of each partition. It returns a row for each file: the number of written rows, the file's path if it
+/// has no final name yet, the node, and the partition directory.
 #[derive(Debug)]
 pub(super) struct WriteFilesExec {
     input: Arc<dyn ExecutionPlan>,
@@ -229,8 +231,8 @@ pub(super) struct WriteFilesExec {
     sink: Arc<dyn ExecutionPlan>,
     target: Target,
     properties: Arc<PlanProperties>,
-    /// The sink of this task, for its metrics.
-    ran: OnceLock<Arc<dyn DataSink>>,
+    /// The sink of this task's first file, for its metrics.
+    ran: Arc<OnceLock<Arc<dyn DataSink>>>,
 }
 
 fn written_schema() -> SchemaRef {
@@ -238,11 +240,12 @@ fn written_schema() -> SchemaRef {
         Field::new("count", DataType::UInt64, false),
         Field::new("path", DataType::Utf8, true),
         Field::new("node", DataType::Utf8, false),
+        Field::new("directory", DataType::Utf8, false),
     ]))
 }
 
 impl WriteFilesExec {
-    /// `None` if the sink writes no files, or splits them by columns.
+    /// `None` if the sink writes no files.
     pub(super) fn try_new(sink: &DataSinkExec, input: Arc<dyn ExecutionPlan>) -> Result<Option<WriteFilesExec>> {
         if config_of(sink.sink()).is_none() {
             return Ok(None);
@@ -250,7 +253,7 @@ impl WriteFilesExec {
         // The tasks do not need the list of existing files.
         let bare = with_config(sink.sink(), |config| config.file_group = FileGroup::default())?;
         let nothing = Arc::new(EmptyExec::new(sink.input().schema()));
-        WriteFilesExec::of(Arc::new(DataSinkExec::new(nothing, bare, None)), input)
+        WriteFilesExec::of(Arc::new(DataSinkExec::new(nothing, bare, None)), sort_by_directory(sink, input)?)
     }
 
     /// Makes the node from a [`DataSinkExec`] without rows. `None` as in [`try_new`](WriteFilesExec::try_new).
@@ -263,7 +266,7 @@ impl WriteFilesExec {
             input.pipeline_behavior(),
             input.boundedness(),
         );
-        Ok(Some(WriteFilesExec { input, sink, target, properties: Arc::new(properties), ran: OnceLock::new() }))
+        Ok(Some(WriteFilesExec { input, sink, target, properties: Arc::new(properties), ran: Arc::default() }))
     }
 
     pub(super) fn target(&self) -> &Target {
@@ -318,52 +321,85 @@ impl ExecutionPlan for WriteFilesExec {
         let outside = || DataFusionError::Internal("only a stage's task can write files".to_owned());
         let task = context.session_config().get_extension::<WriteTask>().ok_or_else(outside)?;
         let node = CurrentNode::get().ok_or_else(outside)?;
-        let running = Writes::of(&node).begin(task.write).map_err(external)?;
-
-        let (name, path) = if self.target.is_local() {
-            let name = draft_name(task.write);
-            let path = self.target.path_of(&name)?;
-            (name, Some(path))
-        } else {
-            (self.target.name(task.write, task.partition as usize), None)
+        let files = TaskFiles {
+            sink: with_config(self.sink()?, |_| {})?,
+            target: self.target.clone(),
+            task: *task,
+            running: Arc::new(Writes::of(&node).begin(task.write).map_err(external)?),
+            node: node.node().hex(),
+            context: Arc::clone(&context),
+            ran: Arc::clone(&self.ran),
         };
-        let file = self.target.url_of(&name)?;
-        let sink = with_config(self.sink()?, |config| {
-            config.table_paths = vec![file];
-            config.file_output_mode = FileOutputMode::SingleFile;
-        })?;
-        let sink = Arc::clone(self.ran.get_or_init(|| sink));
-
         // The adapted stream fails for NULLs in columns that may not have them.
-        let sink_schema = Arc::clone(self.sink()?.schema());
-        let input = execute_input_stream(Arc::clone(&self.input), sink_schema, partition, Arc::clone(&context))?;
-        let running = Arc::new(running);
-        let still = Arc::clone(&running);
-        let input = RecordBatchStreamAdapter::new(
-            input.schema(),
-            input.map(move |batch| if still.is_over() { Err(external(WriteError::Over)) } else { batch }),
-        );
-        let node = node.node().hex();
-        let write = async move {
-            let draft = path.map(Draft::new);
-            let rows = sink.write_all(Box::pin(input), &context).await?;
-            let path = draft.map(Draft::keep);
-            drop(running);
-            let row = RecordBatch::try_new(
-                written_schema(),
-                vec![
-                    Arc::new(UInt64Array::from(vec![rows])),
-                    Arc::new(StringArray::from(vec![path])),
-                    Arc::new(StringArray::from(vec![node])),
-                ],
-            )?;
-            Ok(row)
-        };
-        Ok(Box::pin(RecordBatchStreamAdapter::new(written_schema(), stream::once(write))))
+        let input = execute_input_stream(Arc::clone(&self.input), Arc::clone(files.sink.schema()), partition, context)?;
+        Ok(Box::pin(RecordBatchStreamAdapter::new(written_schema(), stream::once(files.write_all(input)))))
     }
 
     fn metrics(&self) -> Option<MetricsSet> {
         self.ran.get()?.metrics()
+    }
+}
+
+/// Writes the files of one task.
+struct TaskFiles {
+    sink: Arc<dyn DataSink>,
+    target: Target,
+    task: WriteTask,
+    running: Arc<RunningWrite>,
+    node: String,
+    context: Arc<TaskContext>,
+    ran: Arc<OnceLock<Arc<dyn DataSink>>>,
+}
+
+impl TaskFiles {
+    async fn write_all(self, input: SendableRecordBatchStream) -> Result<RecordBatch> {
+        let Some(config) = config_of(&*self.sink).filter(|config| !config.table_partition_cols.is_empty()) else {
+            return self.write_file("", Arc::clone(self.sink.schema()), input).await;
+        };
+        let (directories, mut written) = (DirectoryStreams::new(input, config)?, Vec::new());
+        while let Some((directory, rows)) = directories.next().await? {
+            written.push(self.write_file(&directory, rows.schema(), rows).await?);
+        }
+        Ok(concat_batches(&written_schema(), &written)?)
+    }
+
+    /// Returns the file's row. Drafts stay in the top directory, so that a failed write makes no others.
+    async fn write_file(
+        &self,
+        directory: &str,
+        schema: SchemaRef,
+        rows: SendableRecordBatchStream,
+    ) -> Result<RecordBatch> {
+        let (name, draft) = if self.target.is_local() {
+            let name = draft_name(self.task.write);
+            let draft = Draft::new(self.target.path_of(&name)?);
+            (name, Some(draft))
+        } else {
+            (directory.to_owned() + &self.target.name(self.task.write, self.task.partition as usize), None)
+        };
+        let file = self.target.url_of(&name)?;
+        let sink = with_config(&*self.sink, |config| {
+            config.table_paths = vec![file];
+            config.table_partition_cols.clear();
+            config.output_schema = schema;
+            config.file_output_mode = FileOutputMode::SingleFile;
+        })?;
+        self.ran.get_or_init(|| Arc::clone(&sink));
+        let running = Arc::clone(&self.running);
+        let rows = RecordBatchStreamAdapter::new(
+            rows.schema(),
+            rows.map(move |batch| if running.is_over() { Err(external(WriteError::Over)) } else { batch }),
+        );
+        let count = sink.write_all(Box::pin(rows), &self.context).await?;
+        Ok(RecordBatch::try_new(
+            written_schema(),
+            vec![
+                Arc::new(UInt64Array::from(vec![count])),
+                Arc::new(StringArray::from(vec![draft.map(Draft::keep)])),
+                Arc::new(StringArray::from(vec![self.node.as_str()])),
+                Arc::new(StringArray::from(vec![directory])),
+            ],
+        )?)
     }
 }
 

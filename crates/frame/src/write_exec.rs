@@ -119,12 +119,14 @@ struct WriteRun {
     cluster: Cluster,
 }
 
-/// The row that a task returns for its file.
-struct WrittenPartition {
+/// The row that a task returns for a file.
+struct WrittenFile {
     rows: u64,
     /// The path of the file, if it has no final name yet.
     path: Option<String>,
     node: String,
+    /// Its partition directory with a slash at the end, or nothing.
+    directory: String,
 }
 
 fn failed(error: ClientError) -> DataFusionError {
@@ -167,14 +169,15 @@ impl WriteRun {
         let files = try_join_all(read).await?;
 
         let mut moves: ByNode<(String, String)> = ByNode::new();
-        for (partition, file) in files.iter().enumerate() {
-            if let Some(path) = &file.path {
-                let name = self.target.path_of(&self.target.name(write, partition))?;
+        for (partition, files) in files.iter().enumerate() {
+            for file in files {
+                let Some(path) = &file.path else { continue };
+                let name = self.target.path_of(&(file.directory.clone() + &self.target.name(write, partition)))?;
                 moves.entry(file.node.clone()).or_default().push((path.clone(), name));
             }
         }
         let lost = publish_all(&self.cluster, moves, !self.target.is_file()).await.map_err(failed)?;
-        Ok((files.iter().map(|file| file.rows).sum(), lost))
+        Ok((files.iter().flatten().map(|file| file.rows).sum(), lost))
     }
 }
 
@@ -193,12 +196,20 @@ fn of_write(context: &TaskContext, write: u64) -> Arc<TaskContext> {
     ))
 }
 
-fn written(batches: Vec<RecordBatch>) -> Result<WrittenPartition> {
-    let wrong = || DataFusionError::Internal("a task that writes a file must return one row".to_owned());
-    let batch = batches.iter().find(|batch| batch.num_rows() == 1).ok_or_else(wrong)?;
-    let [rows, path, node] = batch.columns() else { return Err(wrong()) };
-    let rows = rows.as_primitive_opt::<UInt64Type>().ok_or_else(wrong)?.value(0);
-    let path = path.as_string_opt::<i32>().ok_or_else(wrong)?;
-    let node = node.as_string_opt::<i32>().ok_or_else(wrong)?.value(0).to_owned();
-    Ok(WrittenPartition { rows, path: path.is_valid(0).then(|| path.value(0).to_owned()), node })
+fn written(batches: Vec<RecordBatch>) -> Result<Vec<WrittenFile>> {
+    let wrong = || DataFusionError::Internal("a task that writes files must return a row for each".to_owned());
+    let mut files = Vec::new();
+    for batch in &batches {
+        let [rows, path, node, directory] = batch.columns() else { return Err(wrong()) };
+        let rows = rows.as_primitive_opt::<UInt64Type>().ok_or_else(wrong)?;
+        let strings = [path, node, directory].map(|column| column.as_string_opt::<i32>());
+        let [Some(path), Some(node), Some(directory)] = strings else { return Err(wrong()) };
+        files.extend((0..batch.num_rows()).map(|row| WrittenFile {
+            rows: rows.value(row),
+            path: path.is_valid(row).then(|| path.value(row).to_owned()),
+            node: node.value(row).to_owned(),
+            directory: directory.value(row).to_owned(),
+        }));
+    }
+    Ok(files)
 }

@@ -5,8 +5,24 @@ use datafusion_common::DataFusionError;
 use crate::table_format::TableFormat;
 
 /// The file extensions that are known.
-const ENDINGS: &str = ".csv, .tsv, .json, .jsonl, .ndjson, .parquet, .avro, .arrow or .feather, the text formats also with \
+const ENDINGS: &str = ".csv, .tsv, .json, .jsonl, .ndjson, .parquet, .pq, .avro, .arrow or .feather, the text formats also with \
                        .gz, .zst, .bz2 or .xz behind it; or say the format (--format, TableSource::format)";
+
+/// What to do about a file whose extension is not that of a table.
+fn about_extension(path: &str) -> String {
+    match path.rsplit_once('.').map(|(_, extension)| extension.to_ascii_lowercase()).as_deref() {
+        Some("xlsx" | "xlsm" | "xlsb" | "xls" | "ods") => {
+            "is that of a spreadsheet, which cannot be read: save the sheet as CSV, or convert it with \
+             pandas.read_excel(...).to_parquet(...)"
+                .to_owned()
+        }
+        Some("orc") => {
+            "is that of an ORC file, which cannot be read: convert it with dask.dataframe.read_orc(...).to_parquet(...)"
+                .to_owned()
+        }
+        _ => format!("does not say what it holds: it should end in {ENDINGS}"),
+    }
+}
 
 /// The reason why files cannot be a table. Nothing was registered.
 #[derive(Debug, thiserror::Error)]
@@ -46,7 +62,7 @@ pub enum TableError {
         problem: String,
     },
     /// The file's name has no known extension.
-    #[error("the name of {path} does not say what it holds: it should end in {endings}", endings = ENDINGS)]
+    #[error("the name of {path} {}", about_extension(path))]
     UnknownFormat {
         /// The file.
         path: String,

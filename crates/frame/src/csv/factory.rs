@@ -4,13 +4,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider, TableProviderFactory};
 use datafusion::common::config::{ConfigFileType, CsvOptions};
 use datafusion::common::{exec_datafusion_err, plan_err};
 use datafusion::datasource::file_format::csv::CsvFormat;
-use datafusion::datasource::listing::{ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl};
-use datafusion::datasource::listing_table_factory::ListingTableFactory;
 use datafusion::datasource::provider::DefaultTableFactory;
 use datafusion::error::Result;
 use datafusion::logical_expr::CreateExternalTable;
@@ -18,8 +15,8 @@ use starling_client::{Cluster, WeakCluster};
 
 use super::CsvTableError;
 use super::options::CsvReadOptions;
-use super::table::{CreateStatement, CsvTable};
-use super::tasks::has_extension;
+use super::table::CsvTable;
+use crate::tables::{TableFormat, create_file_table, declared_columns, is_unbounded};
 use starling_bag::csv_files::CsvError;
 use starling_files::FilesError;
 
@@ -41,72 +38,27 @@ impl CsvTableFactory {
 #[async_trait]
 impl TableProviderFactory for CsvTableFactory {
     async fn create(&self, state: &dyn Session, command: &CreateExternalTable) -> Result<Arc<dyn TableProvider>> {
-        let is_unbounded = |(key, value): (&String, &String)| {
-            key.eq_ignore_ascii_case("unbounded") && value.eq_ignore_ascii_case("true")
-        };
-        if command.unbounded || command.options.iter().any(is_unbounded) {
+        if is_unbounded(command) {
             // The client itself reads such files, which may grow.
             return DefaultTableFactory::new().create(state, command).await;
         }
         let cluster = self.cluster.upgrade();
         let cluster = cluster.ok_or_else(|| exec_datafusion_err!("the session's client has been shut down"))?;
         let (mut options, theirs) = options(state, &command.options)?;
-        let named = &command.table_partition_cols;
-        if !command.schema.fields().is_empty() {
-            let declared = command.schema.as_arrow();
-            options.schema = Some(schema_of(command));
-            let mut partition_columns = Vec::new();
-            for name in named {
-                partition_columns.push((name.clone(), declared.field_with_name(name)?.data_type().clone()));
+        (options.schema, options.partition_columns) = declared_columns(command)?;
+        let is_declared = options.schema.is_some();
+        let format = Arc::new(CsvFormat::default().with_options(theirs));
+        match CsvTable::opened(&cluster, command.locations.clone(), options).await {
+            Ok(table) => Ok(Arc::new(table.declared(command, format))),
+            // No file exists yet, but rows can be inserted later.
+            Err(CsvTableError::Files(FilesError::Nowhere { .. }) | CsvTableError::File(CsvError::NotFound { .. }))
+                if is_declared =>
+            {
+                create_file_table(state, command, TableFormat::Csv, format).await
             }
-            options.partition_columns = Some(partition_columns);
-        } else if !named.is_empty() {
-            let text = DataType::Dictionary(Box::new(DataType::UInt16), Box::new(DataType::Utf8));
-            options.partition_columns = Some(named.iter().map(|name| (name.clone(), text.clone())).collect());
-        }
-        let schema = options.schema.clone();
-        let error = match CsvTable::opened(&cluster, command.locations.clone(), options).await {
-            Ok(mut table) => {
-                table.statement = CreateStatement {
-                    definition: command.definition.clone(),
-                    constraints: Some(command.constraints.clone()),
-                    column_defaults: command.column_defaults.clone(),
-                    format: Some(Arc::new(CsvFormat::default().with_options(theirs))),
-                };
-                return Ok(Arc::new(table));
-            }
-            Err(error) => error,
-        };
-        let is_nothing = matches!(
-            error,
-            CsvTableError::Files(FilesError::Nowhere { .. }) | CsvTableError::File(CsvError::NotFound { .. })
-        );
-        match (schema, &command.locations[..]) {
-            // The file does not exist yet, but its columns are declared: rows can be inserted later.
-            (Some(schema), [location]) if is_nothing && is_file(location) && named.is_empty() => {
-                let url = ListingTableUrl::parse(location)?.with_table_ref(command.name.clone());
-                let format = CsvFormat::default().with_options(theirs);
-                let options = ListingOptions::new(Arc::new(format));
-                let config = ListingTableConfig::new(url).with_listing_options(options).with_schema(schema);
-                Ok(Arc::new(ListingTable::try_new(config)?.with_definition(command.definition.clone())))
-            }
-            (Some(_), _) if is_nothing => ListingTableFactory::new().create(state, command).await,
-            _ => Err(error.into()),
+            Err(error) => Err(error.into()),
         }
     }
-}
-
-/// True if a missing location would be a file.
-fn is_file(location: &str) -> bool {
-    let name = location.rsplit('/').next().unwrap_or_default();
-    has_extension(name, ".csv") || has_extension(name, ".tsv")
-}
-
-/// The declared columns, without those that directories give.
-fn schema_of(command: &CreateExternalTable) -> SchemaRef {
-    let columns = command.schema.as_arrow().fields().iter();
-    let columns = columns.filter(|field| !command.table_partition_cols.contains(field.name())).cloned();
-    Arc::new(Schema::new(columns.collect::<Vec<_>>()))
 }
 
 /// The options that DataFusion does not have.

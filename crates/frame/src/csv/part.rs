@@ -141,7 +141,7 @@ pub(super) fn partition_value(
     value: Option<String>,
 ) -> Result<ScalarValue, CsvTableError> {
     let Some(value) = value else { return Ok(ScalarValue::Null) };
-    ScalarValue::try_from_string(value.clone(), data_type).map_err(|_| CsvTableError::PartitionValue {
+    crate::partitions::parse_value(Some(&value), data_type).map_err(|_| CsvTableError::PartitionValue {
         path: place.name(),
         column: column.to_owned(),
         value,

@@ -1,6 +1,5 @@
 //! CSV files as a table: finds the files, infers their columns, and plans scans.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,13 +11,11 @@ use datafusion::common::stats::Precision;
 use datafusion::common::{Constraints, GetExt, Statistics, exec_datafusion_err, plan_err};
 use datafusion::datasource::TableType;
 use datafusion::datasource::file_format::FileFormat;
-use datafusion::datasource::listing::{ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl};
-use datafusion::datasource::physical_plan::wrap_partition_type_in_dict;
-use datafusion::datasource::sink::DataSinkExec;
+use datafusion::datasource::listing::ListingTableUrl;
 use datafusion::error::Result;
 use datafusion::execution::TaskContext;
-use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::dml::InsertOp;
+use datafusion::logical_expr::{CreateExternalTable, Expr, TableProviderFilterPushDown};
 use datafusion::physical_plan::ExecutionPlan;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use starling_client::{Cluster, WeakCluster};
@@ -30,7 +27,6 @@ use starling_frame_common::FrameError;
 use super::super::decompress;
 use super::super::files::together;
 use super::super::session::Frames;
-use super::super::write::with_config;
 use super::CsvTableError;
 use super::cuts::{Cuts, cuts};
 use super::exec::CsvScanExec;
@@ -39,6 +35,8 @@ use super::part::{FilePart, FilePlace, RemoteObject, TableFile, TableSpec, deal,
 use super::source;
 use super::tasks::{self, Sample};
 use super::union;
+use crate::partitions::{self, PartitionPath};
+use crate::tables::{Declaration, Insertion, as_declared, is_hidden, list, relative_path, string_columns};
 use starling_bag::csv_files::{CsvError, FileStamp};
 use starling_files::MeshFile;
 use starling_files::paths::absolute;
@@ -48,9 +46,6 @@ const FILES_AT_ONCE: usize = 64;
 
 /// For up to this many rows a query reads the files from their start, in one partition and without cuts.
 const ROWS_FEW: usize = 10_000;
-
-/// The value in a directory's name that means NULL.
-const NULL_DIRECTORY: &str = "__HIVE_DEFAULT_PARTITION__";
 
 /// A table of CSV files.
 pub struct CsvTable {
@@ -67,17 +62,9 @@ pub struct CsvTable {
     warnings: Mutex<Vec<String>>,
     /// True if rows may have been inserted since the files were last found.
     is_written: AtomicBool,
-    pub(super) statement: CreateStatement,
-}
-
-/// The parts of a `CREATE EXTERNAL TABLE` statement that the table keeps.
-#[derive(Default)]
-pub(super) struct CreateStatement {
-    pub(super) definition: Option<String>,
-    pub(super) constraints: Option<Constraints>,
-    pub(super) column_defaults: HashMap<String, Expr>,
-    /// The format of inserted rows.
-    pub(super) format: Option<Arc<dyn FileFormat>>,
+    declaration: Declaration,
+    /// The format and the columns of inserted rows, if a statement made the table.
+    inserted: Option<(Arc<dyn FileFormat>, SchemaRef)>,
 }
 
 impl fmt::Debug for CsvTable {
@@ -128,8 +115,15 @@ impl CsvTable {
             records,
             warnings: Mutex::new(notes),
             is_written: AtomicBool::new(false),
-            statement: CreateStatement::default(),
+            declaration: Declaration::default(),
+            inserted: None,
         })
+    }
+
+    /// The table as this statement declares it.
+    pub(super) fn declared(self, command: &CreateExternalTable, format: Arc<dyn FileFormat>) -> CsvTable {
+        let schema = Arc::new(Schema::new(as_declared(command, self.schema.fields())));
+        CsvTable { declaration: Declaration::of(command), inserted: Some((format, schema)), ..self }
     }
 
     /// Finds the present files, and looks at `records` records of each. Returns warnings too.
@@ -161,13 +155,12 @@ impl CsvTable {
         let notes = samples.iter().flat_map(|sample| &sample.notes).filter(|(column, _)| !is_given(column));
         let mut notes: Vec<String> = notes.map(|(_, note)| note.clone()).collect();
         let columns = union::columns(&found, &samples, options, &mut notes)?;
-        let partition_columns = partition_columns(&found, options)?;
+        let mut partition_columns = partition_columns(&found, options)?;
+        let paths: Vec<PartitionPath> = found.iter().map(|file| file.partitions.clone()).collect();
+        let read = partitions::resolve_stored(&columns.schema, &mut partition_columns, &paths);
+        let columns = columns.project(&read);
         let mut fields: Vec<Arc<Field>> = columns.schema.fields().iter().cloned().collect();
-        fields.extend(partition_columns.iter().map(|(name, kind)| {
-            let is_null =
-                |file: &FoundCsvFile| file.hive.iter().any(|(column, value)| column == name && value == NULL_DIRECTORY);
-            Arc::new(Field::new(name, kind.clone(), found.iter().any(is_null)))
-        }));
+        fields.extend(partition_columns.iter().map(|(name, kind)| Arc::new(Field::new(name, kind.clone(), true))));
         let files = found
             .into_iter()
             .zip(samples)
@@ -175,10 +168,7 @@ impl CsvTable {
             .map(|((file, sample), mapping)| {
                 let partition_values = partition_columns
                     .iter()
-                    .map(|(name, _)| {
-                        let (_, value) = file.hive.iter().find(|(column, _)| column == name)?;
-                        (value != NULL_DIRECTORY).then(|| value.clone())
-                    })
+                    .map(|(name, _)| file.partitions.get(name).flatten().map(str::to_owned))
                     .collect();
                 TableFile {
                     compression: compression(&file.place, options),
@@ -221,8 +211,8 @@ impl CsvTable {
         Ok(spec)
     }
 
-    /// The same files as a table of DataFusion, which can insert rows.
-    fn listing(&self) -> Result<ListingTable> {
+    /// The location to which inserted rows go.
+    fn url(&self) -> Result<ListingTableUrl> {
         let [path] = &self.paths[..] else {
             return plan_err!("rows can be inserted into a table of one directory, and this one has several locations");
         };
@@ -234,20 +224,26 @@ impl CsvTable {
             FilePlace::Local(stamp) => stamp.path == absolute(local),
             FilePlace::Remote(_) => place.name() == *path,
         };
-        let url = match self.spec().files.iter().any(|file| is_file(&file.place)) {
-            true => ListingTableUrl::parse(path)?,
-            false => ListingTableUrl::parse(format!("{}/", path.trim_end_matches('/')))?,
-        };
-        let format = match &self.statement.format {
-            Some(format) => Arc::clone(format),
-            None => Arc::new(self.options.format()),
-        };
-        let options = ListingOptions::new(format)
-            .with_file_extension(&self.options.file_extension)
-            .with_table_partition_cols(self.options.partition_columns.clone().unwrap_or_default());
-        let config = ListingTableConfig::new(url).with_listing_options(options);
-        let columns = self.options.schema.clone().unwrap_or_else(|| Arc::clone(&self.schema));
-        ListingTable::try_new(config.with_schema(columns))
+        match self.spec().files.iter().any(|file| is_file(&file.place)) {
+            true => ListingTableUrl::parse(path),
+            false => ListingTableUrl::parse(format!("{}/", path.trim_end_matches('/'))),
+        }
+    }
+
+    fn partition_fields(&self) -> &[Arc<Field>] {
+        &self.schema.fields()[self.spec().file_columns..]
+    }
+
+    /// The table without the files that the filters exclude by their directories.
+    fn prune(&self, state: &dyn Session, spec: Arc<TableSpec>, filters: &[Expr]) -> Result<Arc<TableSpec>> {
+        if filters.is_empty() {
+            return Ok(spec);
+        }
+        let (mut spec, columns) = (Arc::unwrap_or_clone(spec), self.partition_fields());
+        partitions::prune(state, columns, filters, &mut spec.files, |file, column| {
+            partitions::parse_value(file.partition_values[column].as_deref(), columns[column].data_type())
+        })?;
+        Ok(Arc::new(spec))
     }
 
     /// The extension for new files. It is that of the existing files, by which the table finds them.
@@ -275,17 +271,17 @@ impl CsvTable {
         self.warnings.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Plans a scan with up to `partitions` partitions.
     async fn plan(
         &self,
-        context: &TaskContext,
-        partitions: usize,
+        state: &dyn Session,
         projection: Option<&Vec<usize>>,
+        filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<CsvScanExec> {
+        let (context, partitions) = (&state.task_ctx(), state.config().target_partitions());
         let cluster = self.cluster.upgrade();
         let cluster = cluster.ok_or_else(|| exec_datafusion_err!("the table's client has been shut down"))?;
-        let spec = self.spec_now(&cluster).await?;
+        let spec = self.prune(state, self.spec_now(&cluster).await?, filters)?;
         let files = &spec.files;
         let bytes_min = self.options.partition_bytes_min;
         let whole = Arc::<Cuts>::default();
@@ -345,15 +341,15 @@ impl TableProvider for CsvTable {
     }
 
     fn constraints(&self) -> Option<&Constraints> {
-        self.statement.constraints.as_ref()
+        Some(&self.declaration.constraints)
     }
 
     fn get_table_definition(&self) -> Option<&str> {
-        self.statement.definition.as_deref()
+        self.declaration.definition.as_deref()
     }
 
     fn get_column_default(&self, column: &str) -> Option<&Expr> {
-        self.statement.column_defaults.get(column)
+        self.declaration.column_defaults.get(column)
     }
 
     async fn insert_into(
@@ -362,11 +358,13 @@ impl TableProvider for CsvTable {
         input: Arc<dyn ExecutionPlan>,
         op: InsertOp,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let plan = self.listing()?.insert_into(state, input, op).await?;
+        let (format, schema) =
+            self.inserted.clone().unwrap_or_else(|| (Arc::new(self.options.format()), self.schema()));
+        let (url, extension, partition_columns) = (self.url()?, self.extension(), self.partition_fields());
+        let insertion = Insertion { url, format: &*format, extension, schema, partition_columns, order: None };
+        let plan = insertion.plan(state, input, op).await?;
         self.is_written.store(true, Ordering::Relaxed);
-        let Some(write) = plan.downcast_ref::<DataSinkExec>() else { return Ok(plan) };
-        let sink = with_config(write.sink(), |config| config.file_extension = self.extension())?;
-        Ok(Arc::new(DataSinkExec::new(Arc::clone(write.input()), sink, write.sort_order().clone())))
+        Ok(plan)
     }
 
     fn table_type(&self) -> TableType {
@@ -377,11 +375,18 @@ impl TableProvider for CsvTable {
         &self,
         state: &dyn Session,
         projection: Option<&Vec<usize>>,
-        _filters: &[Expr],
+        filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let partitions = state.config().target_partitions();
-        Ok(Arc::new(self.plan(&state.task_ctx(), partitions, projection, limit).await?))
+        Ok(Arc::new(self.plan(state, projection, filters, limit).await?))
+    }
+
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
+        let support = |filter: &&Expr| match partitions::is_partition_filter(self.partition_fields(), filter) {
+            true => TableProviderFilterPushDown::Exact,
+            false => TableProviderFilterPushDown::Unsupported,
+        };
+        Ok(filters.iter().map(support).collect())
     }
 
     fn statistics(&self) -> Option<Statistics> {
@@ -394,14 +399,7 @@ impl TableProvider for CsvTable {
 /// A file of the table, with the columns from its path.
 pub(super) struct FoundCsvFile {
     pub(super) place: FilePlace,
-    hive: Vec<(String, String)>,
-}
-
-/// The names and values of `name=value` directories in `path`.
-fn hive(path: &str) -> Vec<(String, String)> {
-    let directories = path.rsplit_once('/').map_or("", |(directories, _)| directories);
-    let pair = |directory: &str| directory.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
-    directories.split('/').filter_map(pair).collect()
+    partitions: PartitionPath,
 }
 
 async fn find(cluster: &Cluster, path: &str, options: &CsvReadOptions) -> Result<Vec<FoundCsvFile>, CsvTableError> {
@@ -419,14 +417,19 @@ async fn find(cluster: &Cluster, path: &str, options: &CsvReadOptions) -> Result
     let root = if is_directory { path.len() } else { path[..fixed].rfind('/').map_or(0, |place| place + 1) };
     let is_table_file = |file: &&MeshFile| {
         let within = file.path.get(root..).unwrap_or_default();
-        let is_hidden = within.split('/').any(|name| name.starts_with(['.', '_']));
-        !is_directory || (!is_hidden && tasks::has_extension(within, &options.file_extension))
+        match is_directory {
+            true => !is_hidden(within, "") && tasks::has_extension(within, &options.file_extension),
+            false => !is_pattern || !is_hidden(within, &path[root..]),
+        }
     };
     let found = listing.files.iter().filter(is_table_file).map(|file| {
         let modified = file.modified();
         let or_older = file.copies.iter().any(|copy| copy.modified != modified);
         let stamp = FileStamp { path: file.path.clone(), len: file.size(), modified, or_older };
-        FoundCsvFile { place: FilePlace::Local(stamp), hive: hive(file.path.get(root..).unwrap_or_default()) }
+        FoundCsvFile {
+            place: FilePlace::Local(stamp),
+            partitions: PartitionPath::parse(file.path.get(root..).unwrap_or_default()),
+        }
     });
     let found: Vec<FoundCsvFile> = found.collect();
     if found.is_empty() {
@@ -459,20 +462,14 @@ async fn find_objects(
     let listed = listed.map_err(refused)?;
     let state = Frames::of(cluster).context().state();
     let store = state.runtime_env().object_store(&listed).map_err(refused)?;
-    let objects = listed.list_all_files(&state, store.as_ref(), "").await.map_err(refused)?;
-    let mut objects: Vec<_> = objects.try_collect().await.map_err(refused)?;
-    objects.sort_by(|one, other| one.location.cmp(&other.location));
-    if listed.is_collection() && listed.get_glob().is_none() {
-        let is_table_file = |name: &str| tasks::has_extension(name, &options.file_extension);
-        objects.retain(|object| object.location.filename().is_some_and(is_table_file));
-    }
+    let is_wanted = |name: &str| listed.get_glob().is_some() || tasks::has_extension(name, &options.file_extension);
+    let objects = list(&*store, &listed, None, &is_wanted).await.map_err(refused)?.files;
     if objects.is_empty() {
         return Err(CsvError::NotFound { pattern: url.to_owned() }.into());
     }
-    let root = listed.prefix().as_ref().len();
     let found = |object: object_store::ObjectMeta| {
         let path = object.location.as_ref().to_owned();
-        let hive = if listed.is_collection() { hive(path.get(root..).unwrap_or_default()) } else { Vec::new() };
+        let partitions = PartitionPath::parse(relative_path(&listed, &object));
         let place = FilePlace::Remote(RemoteObject {
             store: listed.object_store().as_str().to_owned(),
             path,
@@ -480,7 +477,7 @@ async fn find_objects(
             modified_ms: object.last_modified.timestamp_millis(),
             etag: object.e_tag,
         });
-        FoundCsvFile { place, hive }
+        FoundCsvFile { place, partitions }
     };
     Ok(objects.into_iter().map(found).collect())
 }
@@ -558,14 +555,11 @@ fn partition_columns(
 ) -> Result<Vec<(String, DataType)>, CsvTableError> {
     let columns = match (&options.partition_columns, found.first()) {
         (Some(columns), _) => columns.clone(),
-        // DataFusion has the same type: a dictionary of texts, since there are few values.
-        (None, Some(first)) => {
-            first.hive.iter().map(|(name, _)| (name.clone(), wrap_partition_type_in_dict(DataType::Utf8))).collect()
-        }
+        (None, Some(first)) => string_columns(first.partitions.keys()),
         (None, None) => Vec::new(),
     };
     for file in found {
-        if let Some((_, _)) = columns.iter().find(|(name, _)| !file.hive.iter().any(|(column, _)| column == name)) {
+        if columns.iter().any(|(name, _)| file.partitions.get(name).is_none()) {
             let expected = columns.iter().map(|(name, _)| name.clone()).collect();
             return Err(CsvTableError::PartitionColumns { path: file.place.name(), expected });
         }

@@ -19,6 +19,20 @@ pub(super) struct TableColumns {
     pub(super) mappings: Vec<Option<Vec<Option<usize>>>>,
 }
 
+impl TableColumns {
+    /// Keeps the columns with these indices.
+    pub(super) fn project(self, kept: &[usize]) -> TableColumns {
+        let fields: Vec<_> = kept.iter().map(|index| Arc::clone(&self.schema.fields()[*index])).collect();
+        let mappings = self.mappings.iter().map(|mapping| {
+            unless_same(
+                kept.iter().map(|index| mapping.as_ref().map_or(Some(*index), |places| places[*index])).collect(),
+            )
+        });
+        let schema = Arc::new(Schema::new_with_metadata(fields, self.schema.metadata().clone()));
+        TableColumns { schema, mappings: mappings.collect() }
+    }
+}
+
 /// The columns of a table of these files. Warnings are added to `notes`.
 pub(super) fn columns(
     found: &[FoundCsvFile],

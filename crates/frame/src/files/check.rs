@@ -66,6 +66,8 @@ pub fn check(plan: &Arc<dyn ExecutionPlan>, runtime: &RuntimeEnv) -> Result<Chec
     let mut checked = Checked { local: Vec::new(), remote: Vec::new() };
     for_each_scan(plan, |scan| {
         let is_local = is_local(scan);
+        // Such files never change, so they are not worth a request.
+        let is_lake = crate::parquet_files::is_lake(scan);
         let mut metas: Vec<&ObjectMeta> = metas_of(scan).collect();
         // A plan can have several ranges of one file.
         metas.sort_unstable_by(|a, b| a.location.cmp(&b.location));
@@ -75,7 +77,7 @@ pub fn check(plan: &Arc<dyn ExecutionPlan>, runtime: &RuntimeEnv) -> Result<Chec
                 let seen = FileState::of(files.path_to_filesystem(&meta.location)?)?;
                 compare(&seen, meta)?;
                 checked.local.push(seen);
-            } else {
+            } else if !is_lake {
                 checked.remote.push((runtime.object_store(&scan.object_store_url)?, meta.clone()));
             }
         }

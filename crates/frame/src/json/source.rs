@@ -108,7 +108,8 @@ impl FileSource for JsonRows {
             compression: config.file_compression_type,
             projected: Arc::new(schema.project(&self.projection.file_indices)?),
             wanted: self.projection.file_indices.clone(),
-            schema: Arc::clone(&schema),
+            // Records may repeat the partition columns, which are no unknown keys.
+            schema: Arc::clone(self.schema.table_schema()),
             options: self.options,
             batch_size: self.batch_size.max(1),
             root: root_of(config.object_store_url.as_str()),

@@ -20,7 +20,8 @@ use datafusion::parquet::errors::ParquetError;
 use datafusion::parquet::file::metadata::ParquetMetaData;
 use datafusion::parquet::file::reader::{ChunkReader, Length};
 use datafusion::parquet::file::serialized_reader::SerializedPageReader;
-use datafusion::physical_optimizer::pruning::PruningPredicate;
+use datafusion::physical_expr::utils::reassign_expr_columns;
+use datafusion::physical_optimizer::pruning::{PruningPredicate, build_pruning_predicate};
 use datafusion::physical_plan::metrics::Count;
 
 use super::column::{Cells, ColumnReader};
@@ -97,11 +98,21 @@ impl FilteredFile {
     }
 
     /// Drops the row groups whose statistics show that the predicate holds for none of their rows.
-    pub(super) fn prune(&mut self, predicate: &PruningPredicate) {
+    pub(super) fn prune(&mut self, predicate: &Arc<PruningPredicate>) {
+        let Some(predicate) = &self.in_file_order(predicate) else { return };
         let mut groups = RowGroupAccessPlanFilter::new(self.groups.clone());
         let (leaves, all) = (self.metadata.file_metadata().schema_descr(), self.metadata.row_groups());
         groups.prune_by_statistics(&self.schema, leaves, all, predicate, &self.metrics);
         self.groups = ParquetAccessPlan::new(groups.build().into_inner());
+    }
+
+    /// The predicate with the indices that its columns have in this file, which may not be those of the table.
+    fn in_file_order(&self, predicate: &Arc<PruningPredicate>) -> Option<Arc<PruningPredicate>> {
+        let reassigned = reassign_expr_columns(Arc::clone(predicate.orig_expr()), &self.schema).ok()?;
+        if reassigned.eq(predicate.orig_expr()) {
+            return Some(Arc::clone(predicate));
+        }
+        build_pruning_predicate(reassigned, &Arc::new(self.schema.clone()), &Count::new())
     }
 
     /// The number of rows in the current row group.

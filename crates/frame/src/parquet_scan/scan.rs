@@ -26,6 +26,7 @@ use super::condition::{Condition, columns_of};
 use super::file::{FilteredFile, SomeColumns};
 use super::{FilteredScan, HANDED_OVER, unknown};
 use crate::keys::KeySet;
+use crate::parquet_files::deleted_rows;
 
 /// The state of a run.
 pub(super) struct ScanRun {
@@ -127,6 +128,9 @@ impl ScanRun {
     }
 
     async fn open(&mut self, listed: &PartitionedFile) -> Result<FilteredFile> {
+        if deleted_rows(listed).is_some() {
+            return Err(unknown("a file with deleted rows"));
+        }
         let FilteredScan { config, source, .. } = &*self.spec;
         let readers = source.parquet_file_reader_factory().ok_or_else(|| unknown("a scan without readers"))?;
         let hint = source.table_parquet_options().global.metadata_size_hint;

@@ -39,9 +39,11 @@ use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner};
 use super::cut::limited;
 use super::low_memory::Tight;
 use super::mesh_exec::{MeshExec, MeshSession};
+use super::parquet_files::with_row_selections;
 use super::single::SinglePartitionExec;
 use super::statement::Statement;
 use super::write_exec::WriteExec;
+use super::write_partitions::name_nulls;
 use super::{deep, existing};
 use duplicate_columns::WithBarriers;
 use join_order::JoinOrder;
@@ -75,7 +77,7 @@ impl QueryPlanner for MeshPlanner {
                 Ok(TreeNodeRecursion::Jump)
             })?;
         }
-        Ok(plan)
+        name_nulls(plan, logical, session)
     }
 }
 
@@ -215,7 +217,7 @@ impl OntoMesh {
             Err(error) => {
                 tracing::warn!("the query runs in the client: {}", reason(&error));
                 tracing::debug!(%error, "the plan of a query cannot be sent to workers");
-                Ok(plan)
+                with_row_selections(plan)
             }
         }
     }

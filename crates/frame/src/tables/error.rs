@@ -1,5 +1,7 @@
 //! Helpers for the errors of tables.
 
+use datafusion::error::DataFusionError;
+use starling_files::FilesError;
 use starling_frame_common::TableError;
 
 /// The largest number of files that an error names.
@@ -20,4 +22,25 @@ pub(super) fn some_of(names: &[String]) -> String {
     let (first, others) = names.split_at(names.len().min(NAMED_MAX));
     let first = first.join(", ");
     if others.is_empty() { first } else { format!("{first} and {} more", others.len()) }
+}
+
+/// The error for a directory in which no file has a known extension. ORC files and spreadsheets get their own advice.
+pub(super) fn other_files(location: String, names: &[String]) -> TableError {
+    match names.iter().find(|name| [".orc", ".xlsx"].iter().any(|end| name.to_ascii_lowercase().ends_with(end))) {
+        Some(name) => TableError::UnknownFormat { path: name.clone() },
+        None => TableError::OtherFiles { location, files: some_of(names) },
+    }
+}
+
+pub(super) fn into_query_error(error: TableError) -> DataFusionError {
+    match error {
+        TableError::Read(error) => error,
+        other => DataFusionError::External(Box::new(other)),
+    }
+}
+
+/// True if the error's cause is that no worker has the file.
+pub(super) fn is_nowhere(error: &DataFusionError) -> bool {
+    let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
+    causes.any(|cause| matches!(cause.downcast_ref(), Some(FilesError::Nowhere { .. })))
 }

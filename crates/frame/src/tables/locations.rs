@@ -1,26 +1,38 @@
-//! Converts locations to URLs that DataFusion lists: paths, directories, globs and URLs.
+//! Converts locations to URLs that can be listed: paths, directories, globs and URLs.
 
 use std::path::Component;
 
 use datafusion::datasource::listing::ListingTableUrl;
-use object_store::ObjectMeta;
 use object_store::path::Path;
 use url::Url;
 
-use super::TableError;
+use super::{TableError, is_hidden};
 
 /// The characters that make a path a glob.
-pub(super) const GLOB: [char; 3] = ['*', '?', '['];
-/// Matches the names of files and directories that are read, but not `.part.csv` or `_temporary`.
-const NOT_HIDDEN: &str = "[!._]*";
+const GLOB: [char; 3] = ['*', '?', '['];
 
-/// The URLs of a location, at least one.
-pub(super) fn urls_of(location: &str) -> Result<Vec<ListingTableUrl>, TableError> {
-    if location.contains("://") {
-        return Ok(vec![remote(location)?]);
+/// True for a path with wildcards, unless a file has that name.
+pub(super) fn is_local_glob(location: &str) -> bool {
+    !location.contains("://") && location.contains(GLOB) && std::fs::metadata(location).is_err()
+}
+
+/// The URL of a location. A glob is matched whenever the URL is listed.
+pub(super) fn url_of(location: &str) -> Result<ListingTableUrl, TableError> {
+    if location.contains("://") || location.starts_with("file:") {
+        return remote(location);
     }
-    if std::fs::metadata(location).is_ok() || !location.contains(GLOB) {
-        return Ok(vec![local(location, location)?]);
+    let Some(wildcard) = location.find(GLOB).filter(|_| is_local_glob(location)) else {
+        return local(location, location);
+    };
+    let (folder, glob) = location.split_at(location[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
+    with_glob(local(if folder.is_empty() { "./" } else { folder }, location)?.as_str(), glob, location)
+}
+
+/// The URLs of a location, at least one. A glob is matched on this machine, which is quicker than a listing of all that is
+/// below it.
+pub(super) fn urls_of(location: &str) -> Result<Vec<ListingTableUrl>, TableError> {
+    if !is_local_glob(location) {
+        return Ok(vec![url_of(location)?]);
     }
     if let Some(url) = partitioned(location)? {
         return Ok(vec![url]);
@@ -30,7 +42,9 @@ pub(super) fn urls_of(location: &str) -> Result<Vec<ListingTableUrl>, TableError
     for path in glob::glob(location).map_err(|error| problem(error.to_string()))? {
         let path = path.map_err(|error| problem(error.to_string()))?;
         let text = path.to_str().ok_or_else(|| problem(format!("{} is not UTF-8", path.display())))?;
-        urls.push(local(text, location)?);
+        if !is_hidden(text, location) {
+            urls.push(local(text, location)?);
+        }
     }
     if urls.is_empty() {
         return Err(TableError::NoMatch { location: location.to_owned() });
@@ -44,12 +58,14 @@ fn local(path: &str, location: &str) -> Result<ListingTableUrl, TableError> {
     let mut absolute = std::path::absolute(path).map_err(|error| problem(&error.to_string()))?;
     if absolute.components().any(|part| part == Component::ParentDir) {
         // Stores do not take `..`, and only the file system can resolve it behind a symbolic link.
-        absolute = absolute.canonicalize().map_err(|_| TableError::NoFiles { location: location.to_owned() })?;
+        let last = absolute.ancestors().find(|above| above.ends_with("..")).unwrap_or(&absolute);
+        let resolved = last.canonicalize().map_err(|_| TableError::NoFiles { location: location.to_owned() })?;
+        absolute = resolved.join(absolute.strip_prefix(last).unwrap_or(&absolute));
     }
     let is_directory = path.ends_with('/') || absolute.is_dir();
     if is_directory {
         let url = Url::from_directory_path(&absolute).map_err(|()| problem("it is not the path of a directory"))?;
-        return with_glob(url.as_str(), NOT_HIDDEN, location);
+        return Ok(ListingTableUrl::try_new(url, None)?);
     }
     let url = Url::from_file_path(&absolute).map_err(|()| problem("it is not the path of a file"))?;
     Ok(ListingTableUrl::try_new(url, None)?)
@@ -76,12 +92,12 @@ fn partitioned(location: &str) -> Result<Option<ListingTableUrl>, TableError> {
     with_glob(base.as_str(), name, location).map(Some)
 }
 
-/// The URL of a location in a store. Its last part may be a glob.
+/// The URL of a location in a store. Its path may be a glob.
 fn remote(location: &str) -> Result<ListingTableUrl, TableError> {
     // A question mark is no glob, since it begins the query of a URL.
-    match location.rsplit_once('/').filter(|(_, name)| name.contains(['*', '['])) {
-        Some((folder, name)) => with_glob(&format!("{folder}/"), name, location),
-        None if location.ends_with('/') => with_glob(location, NOT_HIDDEN, location),
+    let path = location.match_indices('/').nth(2).map_or(location.len(), |(slash, _)| slash);
+    match location[path..].find(['*', '[']).and_then(|wildcard| location[..path + wildcard].rfind('/')) {
+        Some(slash) => with_glob(&location[..=slash], &location[slash + 1..], location),
         None => ListingTableUrl::parse(location).map_err(TableError::Read),
     }
 }
@@ -89,14 +105,17 @@ fn remote(location: &str) -> Result<ListingTableUrl, TableError> {
 fn with_glob(folder: &str, name: &str, location: &str) -> Result<ListingTableUrl, TableError> {
     let problem = |problem: String| TableError::Location { location: location.to_owned(), problem };
     let url = Url::parse(folder).map_err(|error| problem(error.to_string()))?;
-    let glob = glob::Pattern::new(name).map_err(|error| problem(error.to_string()))?;
+    let glob = glob::Pattern::new(name.trim_end_matches('/')).map_err(|error| problem(error.to_string()))?;
     Ok(ListingTableUrl::try_new(url, Some(glob))?)
 }
 
 /// True if this machine has the file behind a URL, or a file that it matches directly in its directory.
 pub(super) fn is_here(url: &ListingTableUrl) -> bool {
     let Some(path) = url.get_url().to_file_path().ok().filter(|_| url.scheme() == "file") else { return false };
-    let is_meant = |path: &std::path::Path| Path::from_absolute_path(path).is_ok_and(|path| url.contains(&path, false));
+    let is_meant = |path: &std::path::Path| {
+        let is_visible = |path: &Path| !is_hidden(path.filename().unwrap_or_default(), "");
+        Path::from_absolute_path(path).is_ok_and(|path| is_visible(&path) && url.contains(&path, false))
+    };
     path.is_file()
         || std::fs::read_dir(&path).is_ok_and(|entries| {
             entries.flatten().map(|entry| entry.path()).any(|path| path.is_file() && is_meant(&path))
@@ -104,18 +123,17 @@ pub(super) fn is_here(url: &ListingTableUrl) -> bool {
 }
 
 /// The path or URL of a file, for errors.
-pub(super) fn shown(url: &ListingTableUrl, file: &ObjectMeta) -> String {
+pub(super) fn shown(url: &ListingTableUrl, path: &Path) -> String {
     let store = if url.scheme() == "file" { "/".to_owned() } else { url.object_store().to_string() };
-    format!("{store}{}", file.location)
+    format!("{store}{path}")
 }
 
-/// The URL of another file in the same store.
-pub(super) fn url_beside(other: &Url, location: &Path) -> Url {
-    let mut url = other.clone();
-    url.set_query(None);
-    // Only URLs without a path, such as `mailto:`, have no segments.
-    if let Ok(mut segments) = url.path_segments_mut() {
-        segments.clear().extend(location.parts());
+/// The URL with a slash at its end.
+pub(super) fn as_directory(url: ListingTableUrl) -> datafusion::error::Result<ListingTableUrl> {
+    if url.is_collection() {
+        return Ok(url);
     }
-    url
+    let mut directory = url.get_url().clone();
+    directory.set_path(&format!("{}/", directory.path()));
+    ListingTableUrl::try_new(directory, None)
 }

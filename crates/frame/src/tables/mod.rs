@@ -2,15 +2,21 @@
 //!
 //! A location is a path, a directory with its subdirectories, a glob, or a URL of one of these. All files of a table
 //! have the same format. Directories named `key=value` give columns. Before a query only names are read, and as much of
-//! the files as is needed to infer the columns.
+//! the files as is needed to infer the columns. A folder with the log of Delta Lake or Iceberg is read by that log.
 
+mod columns;
 mod error;
+mod file_table;
 mod found;
+mod insert;
 mod kind;
+mod lake;
+mod listing;
 mod locations;
 mod options;
-mod partitions;
+mod parquet_types;
 mod statement;
+mod statistics;
 #[cfg(test)]
 mod tests;
 mod widened;
@@ -22,10 +28,16 @@ use datafusion::catalog::TableProvider;
 use datafusion::common::TableReference;
 use datafusion::prelude::DataFrame;
 
+pub(super) use self::file_table::{Declaration, FileTable};
 use self::found::ResolvedSource;
+pub(super) use self::insert::Insertion;
 pub(super) use self::kind::FileKind;
+use self::lake::LakeTable;
+pub(super) use self::listing::{is_hidden, list, relative_path};
 use self::options::{Settings, key_of};
-pub(super) use self::statement::StatementTables;
+pub(super) use self::statement::{
+    StatementTables, as_declared, create_file_table, declared_columns, is_unbounded, string_columns,
+};
 use super::csv::{CsvTable, OnBadRow};
 use super::session::Frames;
 use starling_frame_common::FrameError;
@@ -126,7 +138,7 @@ impl Frames {
     /// [`FrameError::Table`] if the files do not exist or cannot be read as a table.
     pub async fn register(&self, name: &str, source: TableSource) -> Result<(), FrameError> {
         let name = TableReference::from(name);
-        let table = self.provider(&source, Some(&name)).await?;
+        let table = self.provider(&source).await?;
         self.context().deregister_table(name.clone())?;
         self.context().register_table(name, table)?;
         Ok(())
@@ -137,23 +149,26 @@ impl Frames {
     /// # Errors
     /// As [`Frames::register`].
     pub async fn read(&self, source: TableSource) -> Result<DataFrame, FrameError> {
-        let table = self.provider(&source, None).await?;
+        let table = self.provider(&source).await?;
         Ok(self.context().read_table(table)?)
     }
 
     /// Makes the provider through which queries read the files.
-    async fn provider(
-        &self,
-        source: &TableSource,
-        name: Option<&TableReference>,
-    ) -> Result<Arc<dyn TableProvider>, FrameError> {
+    async fn provider(&self, source: &TableSource) -> Result<Arc<dyn TableProvider>, FrameError> {
         let state = self.context().state();
-        let found = ResolvedSource::find(&state, source, name).await?;
+        if source.format.is_none_or(|format| format == TableFormat::Parquet)
+            && let Some(format) = lake::detect(&state, &source.locations).await
+        {
+            let table = LakeTable::open(&state, format, &source.locations[0], &source.settings).await;
+            let table = table.and_then(|table| table.into_provider(source.options.schema.as_ref(), None));
+            return Ok(table.map_err(TableError::Read)?);
+        }
+        let found = ResolvedSource::find(&state, source).await?;
         match found.format(&state, source)? {
-            Some(format) => Ok(found.listing(&state, format, source).await?),
+            Some(format) => Ok(found.into_table(&state, format, source).await?),
             None => {
                 let options = found.csv_options(&state, source)?;
-                Ok(CsvTable::open(self.cluster(), found.locations(source), options).await?)
+                Ok(CsvTable::open(self.cluster(), found.csv_locations, options).await?)
             }
         }
     }

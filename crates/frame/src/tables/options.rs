@@ -71,7 +71,7 @@ pub(super) fn explained(error: DataFusionError, format: TableFormat) -> TableErr
 }
 
 /// The option that DataFusion's error calls unknown.
-fn unknown_name(message: &str) -> Option<&str> {
+pub(super) fn unknown_name(message: &str) -> Option<&str> {
     let (_, rest) = message.split_once("Config value \"")?;
     let (name, rest) = rest.split_once('"')?;
     rest.starts_with(" not found on ").then_some(name)

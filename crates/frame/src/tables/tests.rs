@@ -46,7 +46,7 @@ impl Folder {
     }
 
     async fn table(&self, source: TableSource) -> Result<Arc<dyn TableProvider>, TableError> {
-        self.frames.provider(&source, None).await.map_err(|error| match error {
+        self.frames.provider(&source).await.map_err(|error| match error {
             FrameError::Table(error) => error,
             other => TableError::Read(DataFusionError::External(Box::new(other))),
         })
@@ -321,8 +321,8 @@ async fn what_is_no_table_is_told_with_what_to_do() {
     fs::create_dir(folder.path("empty")).unwrap();
     let missing = folder.error(TableSource::new(folder.path("empty"))).await;
     assert!(matches!(missing, TableError::NoFiles { .. }), "{missing}");
-    let unknown = folder.error(TableSource::new(folder.file("x.xlsx", "x"))).await;
-    assert!(unknown.to_string().contains("x.xlsx does not say what it holds: it should end in .csv"), "{unknown}");
+    let unknown = folder.error(TableSource::new(folder.file("x.dat", "x"))).await;
+    assert!(unknown.to_string().contains("x.dat does not say what it holds: it should end in .csv"), "{unknown}");
     let compressed = folder.error(TableSource::new(folder.file("x.parquet.gz", "x"))).await;
     assert!(matches!(compressed, TableError::Compressed { .. }), "{compressed}");
     folder.file("mixed/a.csv", "n\n1\n");
@@ -331,10 +331,7 @@ async fn what_is_no_table_is_told_with_what_to_do() {
     assert!(mixed.to_string().ends_with("holds csv files and json files: choose one kind with a glob, such as *.csv"));
     folder.file("lines/a.json", "{\"n\":1}\n");
     folder.file("lines/b.jsonl", "{\"n\":2}\n");
-    let mixed = folder.error(TableSource::new(folder.path("lines"))).await;
-    assert!(
-        mixed.to_string().ends_with("holds json files and jsonl files: choose one kind with a glob, such as *.json")
-    );
+    assert_eq!(folder.answer(TableSource::new(folder.path("lines")), "SELECT sum(n) FROM t").await, ["3"]);
     let all = TableSource::new(folder.path("lines")).format(TableFormat::Json);
     assert_eq!(folder.answer(all, "SELECT count(*) FROM t").await, ["2"]);
     let stores = folder.error(TableSource::of([folder.path("mixed/a.csv"), "http://localhost/b.csv".to_owned()])).await;

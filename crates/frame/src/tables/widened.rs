@@ -3,20 +3,9 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
-use datafusion::arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
+use datafusion::arrow::datatypes::{DataType, FieldRef, IntervalUnit, Schema};
 use datafusion::arrow::error::ArrowError;
-use datafusion::catalog::Session;
-use datafusion::common::Statistics;
-use datafusion::datasource::file_format::FileFormat;
-use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
-use datafusion::datasource::physical_plan::{FileScanConfig, FileSinkConfig, FileSource};
-use datafusion::datasource::table_schema::TableSchema;
-use datafusion::error::Result;
 use datafusion::logical_expr::binary::binary_numeric_coercion;
-use datafusion::physical_expr::LexRequirement;
-use datafusion::physical_plan::ExecutionPlan;
-use object_store::{ObjectMeta, ObjectStore};
 
 /// Adds the columns of a file to those of the files before it.
 ///
@@ -46,6 +35,17 @@ pub(super) fn merged(before: &Schema, file: &Schema) -> Result<Schema, ArrowErro
     Ok(Schema::new_with_metadata(fields, before.metadata().clone()))
 }
 
+/// Gives dictionaries keys of 32 bits. pandas takes the narrowest that fit one file, and several files have more values.
+pub(super) fn with_wide_keys(schema: Schema) -> Schema {
+    let fields = schema.fields.iter().map(|field| match field.data_type() {
+        DataType::Dictionary(keys, values) if keys.primitive_width() < Some(4) => Arc::new(
+            field.as_ref().clone().with_data_type(DataType::Dictionary(Box::new(DataType::Int32), values.clone())),
+        ),
+        _ => Arc::clone(field),
+    });
+    Schema::new_with_metadata(fields.collect::<Vec<_>>(), schema.metadata)
+}
+
 /// The type that holds the values of both types, if there is one.
 fn widest(one: &DataType, other: &DataType) -> Option<DataType> {
     match (one, other) {
@@ -53,6 +53,28 @@ fn widest(one: &DataType, other: &DataType) -> Option<DataType> {
         (DataType::Null, wide) | (wide, DataType::Null) => Some(wide.clone()),
         (DataType::Timestamp(unit, zone), DataType::Timestamp(other_unit, other_zone)) if zone == other_zone => {
             Some(DataType::Timestamp(*unit.max(other_unit), zone.clone()))
+        }
+        // Both are instants, and a zone only says how to show them. A time without a zone is no instant.
+        (DataType::Timestamp(unit, Some(_)), DataType::Timestamp(other_unit, Some(_))) => {
+            Some(DataType::Timestamp(*unit.max(other_unit), Some("UTC".into())))
+        }
+        (DataType::Interval(_), DataType::Interval(_)) => Some(DataType::Interval(IntervalUnit::MonthDayNano)),
+        (DataType::Dictionary(_, values), plain) | (plain, DataType::Dictionary(_, values)) => widest(values, plain),
+        _ if one.is_string() && other.is_string() => Some(DataType::Utf8View),
+        _ if one.is_binary() && other.is_binary() => Some(DataType::BinaryView),
+        (DataType::Struct(fields), DataType::Struct(others)) => {
+            Some(DataType::Struct(merged(&Schema::new(fields.clone()), &Schema::new(others.clone())).ok()?.fields))
+        }
+        (DataType::List(element), DataType::List(other)) => Some(DataType::List(widest_element(element, other)?)),
+        (DataType::LargeList(element), DataType::LargeList(other)) => {
+            Some(DataType::LargeList(widest_element(element, other)?))
+        }
+        // Between these two the cast would match the fields of structs by position.
+        (DataType::List(element), DataType::LargeList(other))
+        | (DataType::LargeList(other), DataType::List(element))
+            if !element.data_type().is_nested() || element.data_type() == other.data_type() =>
+        {
+            Some(DataType::LargeList(widest_element(element, other)?))
         }
         // A decimal type would round floats.
         _ if one.is_numeric() && other.is_numeric() && (one.is_floating() || other.is_floating()) => {
@@ -62,71 +84,9 @@ fn widest(one: &DataType, other: &DataType) -> Option<DataType> {
     }
 }
 
-/// True if both schemas have the same columns, apart from metadata.
-pub(super) fn are_same(one: &Schema, other: &Schema) -> bool {
-    let columns = |schema: &Schema| {
-        let fields = schema.fields().iter();
-        fields.map(|field| (field.name().clone(), field.data_type().clone(), field.is_nullable())).collect::<Vec<_>>()
-    };
-    columns(one) == columns(other)
-}
-
-/// The format of a table with other types than its files. It drops the files' minimum and maximum values, since
-/// DataFusion would compare them as the table's types.
-#[derive(Debug)]
-pub(super) struct WidenedFiles(pub(super) Arc<dyn FileFormat>);
-
-#[async_trait]
-impl FileFormat for WidenedFiles {
-    fn get_ext(&self) -> String {
-        self.0.get_ext()
-    }
-
-    fn get_ext_with_compression(&self, compression: &FileCompressionType) -> Result<String> {
-        self.0.get_ext_with_compression(compression)
-    }
-
-    fn compression_type(&self) -> Option<FileCompressionType> {
-        self.0.compression_type()
-    }
-
-    async fn infer_schema(
-        &self,
-        state: &dyn Session,
-        store: &Arc<dyn ObjectStore>,
-        files: &[ObjectMeta],
-    ) -> Result<SchemaRef> {
-        self.0.infer_schema(state, store, files).await
-    }
-
-    async fn infer_stats(
-        &self,
-        state: &dyn Session,
-        store: &Arc<dyn ObjectStore>,
-        schema: SchemaRef,
-        file: &ObjectMeta,
-    ) -> Result<Statistics> {
-        let statistics = self.0.infer_stats(state, store, Arc::clone(&schema), file).await?;
-        Ok(Statistics { column_statistics: Statistics::unknown_column(&schema), ..statistics })
-    }
-
-    async fn create_physical_plan(&self, state: &dyn Session, scan: FileScanConfig) -> Result<Arc<dyn ExecutionPlan>> {
-        self.0.create_physical_plan(state, scan).await
-    }
-
-    async fn create_writer_physical_plan(
-        &self,
-        input: Arc<dyn ExecutionPlan>,
-        state: &dyn Session,
-        sink: FileSinkConfig,
-        order: Option<LexRequirement>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        self.0.create_writer_physical_plan(input, state, sink, order).await
-    }
-
-    fn file_source(&self, schema: TableSchema) -> Arc<dyn FileSource> {
-        self.0.file_source(schema)
-    }
+fn widest_element(one: &FieldRef, other: &FieldRef) -> Option<FieldRef> {
+    let data_type = widest(one.data_type(), other.data_type())?;
+    Some(Arc::new(one.as_ref().clone().with_data_type(data_type).with_nullable(true)))
 }
 
 #[cfg(test)]

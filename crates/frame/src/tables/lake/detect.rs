@@ -1,0 +1,52 @@
+//! Keeps the files of a table with a log from being read as plain Parquet, with their deleted and replaced rows.
+
+use std::collections::BTreeSet;
+
+use datafusion::catalog::Session;
+use datafusion::common::plan_datafusion_err;
+use datafusion::datasource::listing::ListingTableUrl;
+use datafusion::error::{DataFusionError, Result};
+use object_store::ObjectStore;
+use object_store::path::Path;
+use starling_lake::LakeFormat;
+
+use crate::tables::FileKind;
+use crate::tables::locations::{shown, url_of};
+
+/// The format of the table whose folder is the only location. Errors are left to the listing that follows.
+pub(in crate::tables) async fn detect(state: &dyn Session, locations: &[String]) -> Option<LakeFormat> {
+    let [location] = locations else { return None };
+    let url = url_of(location).ok().filter(|url| url.get_glob().is_none())?;
+    let is_named_as_file = url.scheme().starts_with("http") || url.prefix().filename().and_then(FileKind::of).is_some();
+    if is_named_as_file && !url.is_collection() {
+        return None;
+    }
+    LakeFormat::detect(&*state.runtime_env().object_store(&url).ok()?, url.prefix()).await
+}
+
+/// Fails if a location is inside a table: a partition directory, `data/` of Iceberg, or a match of a glob there.
+pub(in crate::tables) async fn refuse_enclosing(store: &dyn ObjectStore, urls: &[ListingTableUrl]) -> Result<()> {
+    let mut folders = BTreeSet::new();
+    for url in urls {
+        let parts: Vec<_> = url.prefix().parts().collect();
+        let is_inner = |part: &str| part.contains('=') || FileKind::of(part).is_some();
+        let outer = parts.iter().rposition(|part| !is_inner(part.as_ref())).map_or(0, |last| last + 1);
+        let is_candidate = |end: &usize| *end == outer || parts[*end].as_ref() == "data";
+        folders.extend((0..parts.len()).filter(is_candidate).map(|end| Path::from_iter(parts[..end].iter().cloned())));
+    }
+    for folder in folders {
+        if let Some(format) = LakeFormat::detect(store, &folder).await {
+            return Err(part_of_lake(&urls[0], format, &folder));
+        }
+    }
+    Ok(())
+}
+
+/// The error for files of the table in `folder`, which is in the store of `url`.
+pub(in crate::tables) fn part_of_lake(url: &ListingTableUrl, format: LakeFormat, folder: &Path) -> DataFusionError {
+    plan_datafusion_err!(
+        "the location has files of the {format} table {}/, which may hold deleted and replaced rows: name only that folder, and \
+         choose rows with WHERE",
+        shown(url, folder).trim_end_matches('/')
+    )
+}

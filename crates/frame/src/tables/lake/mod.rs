@@ -1,0 +1,190 @@
+//! Delta Lake and Iceberg tables. `starling-lake` lists the files of a snapshot, and the usual Parquet scans read them.
+
+mod detect;
+mod filter;
+mod scan;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit};
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::config::{ConfigFileType, TableParquetOptions};
+use datafusion::common::{ScalarValue, plan_datafusion_err, plan_err, project_schema};
+use datafusion::datasource::file_format::parquet::{ParquetFormat, transform_schema_to_view};
+use datafusion::datasource::listing::ListingTableUrl;
+use datafusion::error::{DataFusionError, Result};
+use datafusion::logical_expr::dml::InsertOp;
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
+use datafusion::physical_expr::expressions::{cast, col};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::empty::EmptyExec;
+use datafusion::physical_plan::projection::ProjectionExec;
+use futures::StreamExt;
+use starling_lake::{AsOf, ColumnMapping, LakeError, LakeFormat, Snapshot, TableFolder};
+
+pub(super) use self::detect::{detect, part_of_lake, refuse_enclosing};
+use super::error::into_query_error;
+use super::locations::{as_directory, shown, url_of};
+use super::options::{Settings, unknown_name};
+
+/// One snapshot of a table. It is chosen when the table is made, so that all scans of a query agree.
+#[derive(Debug)]
+pub(super) struct LakeTable {
+    format: LakeFormat,
+    url: ListingTableUrl,
+    snapshot: Arc<dyn Snapshot>,
+    schema: SchemaRef,
+    mapping: Arc<[ColumnMapping]>,
+    parquet: ParquetFormat,
+    /// The columns that queries see, if they are not those of `schema`.
+    declared: Option<SchemaRef>,
+    definition: Option<String>,
+}
+
+/// A table that cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[error("the {format} table {folder} cannot be read: {cause}")]
+struct LakeTableError {
+    format: LakeFormat,
+    folder: String,
+    cause: LakeError,
+}
+
+fn failed(format: LakeFormat, url: &ListingTableUrl, cause: LakeError) -> DataFusionError {
+    DataFusionError::External(Box::new(LakeTableError { format, folder: shown(url, url.prefix()), cause }))
+}
+
+impl LakeTable {
+    pub(super) async fn open(
+        state: &dyn Session,
+        format: LakeFormat,
+        location: &str,
+        settings: &Settings,
+    ) -> Result<LakeTable> {
+        let mut settings = settings.clone();
+        let as_of = take_as_of(&mut settings)?;
+        let parquet = ParquetFormat::new().with_options(parquet_options(state, format, &settings)?);
+        let url = as_directory(url_of(location).map_err(into_query_error)?)?;
+        let folder = TableFolder { store: state.runtime_env().object_store(&url)?, url: url.get_url().clone() };
+        let snapshot =
+            Box::pin(starling_lake::open(format, folder, as_of)).await.map_err(|cause| failed(format, &url, cause))?;
+        let mut schema = snapshot.schema();
+        if parquet.force_view_types() {
+            schema = Arc::new(transform_schema_to_view(&schema));
+        }
+        Ok(LakeTable {
+            format,
+            url,
+            schema,
+            mapping: snapshot.mapping().into(),
+            snapshot,
+            parquet,
+            declared: None,
+            definition: None,
+        })
+    }
+
+    /// The table with the declared columns, if there are any. They are found by name.
+    pub(super) fn into_provider(
+        self,
+        declared: Option<&SchemaRef>,
+        definition: Option<String>,
+    ) -> Result<Arc<dyn TableProvider>> {
+        let mut columns = Vec::new();
+        for field in declared.iter().flat_map(|declared| declared.fields()) {
+            self.schema.index_of(field.name())?;
+            columns.push(field.as_ref().clone().with_nullable(true));
+        }
+        let declared = declared.map(|_| Arc::new(Schema::new(columns)));
+        Ok(Arc::new(LakeTable { declared, definition, ..self }))
+    }
+}
+
+/// Removes the options that choose a snapshot.
+fn take_as_of(settings: &mut Settings) -> Result<AsOf> {
+    let given = ["format.version", "format.timestamp", "format.metadata_file"].map(|name| settings.remove(name));
+    Ok(match given {
+        [None, None, None] => AsOf::Latest,
+        [Some(version), None, None] => AsOf::Version(version),
+        [None, None, Some(file)] => AsOf::MetadataFile(file),
+        [None, Some(text), None] => {
+            match ScalarValue::try_from_string(text.clone(), &DataType::Timestamp(TimeUnit::Millisecond, None)) {
+                Ok(ScalarValue::TimestampMillisecond(Some(ms), _)) => AsOf::Timestamp(ms),
+                _ => {
+                    return plan_err!(
+                        "{text} is not a timestamp: write it like 2026-03-31 or 2026-03-31T12:00:00+02:00"
+                    );
+                }
+            }
+        }
+        _ => return plan_err!("give only one of the options version, timestamp and metadata_file"),
+    })
+}
+
+fn parquet_options(state: &dyn Session, format: LakeFormat, settings: &Settings) -> Result<TableParquetOptions> {
+    let mut options = state.default_table_options();
+    options.set_config_format(ConfigFileType::PARQUET);
+    options.alter_with_string_hash_map(settings).map_err(|error| match unknown_name(&error.to_string()) {
+        Some(name) => plan_datafusion_err!(
+            "{format} tables have no option {name}: there are version, timestamp, metadata_file and those of Parquet"
+        ),
+        None => error,
+    })?;
+    options.parquet.global.coerce_int96 = Some("us".to_owned());
+    Ok(options.parquet)
+}
+
+#[async_trait]
+impl TableProvider for LakeTable {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(self.declared.as_ref().unwrap_or(&self.schema))
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn get_table_definition(&self) -> Option<&str> {
+        self.definition.as_deref()
+    }
+
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
+        Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        _limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        if self.url.scheme() == "file" {
+            // The store learns from a listing which nodes have the files. If it fails, any node may get a task.
+            state.runtime_env().object_store(&self.url)?.list(Some(self.url.prefix())).next().await;
+        }
+        let files = self.snapshot.files(&filter::convert_all(filters, &self.schema)).await;
+        let files = files.map_err(|cause| failed(self.format, &self.url, cause))?;
+        let wanted = project_schema(&self.schema(), projection)?;
+        let names: Vec<&str> = wanted.fields().iter().map(|field| field.name().as_str()).collect();
+        if files.data.is_empty() {
+            return Ok(Arc::new(EmptyExec::new(wanted)));
+        }
+        let rows = self.plan_scan(state, files, &names).await?;
+        let read = rows.schema();
+        let columns = wanted.fields().iter().map(|field| {
+            Ok((cast(col(field.name(), &read)?, &read, field.data_type().clone())?, field.name().clone()))
+        });
+        Ok(Arc::new(ProjectionExec::try_new(columns.collect::<Result<Vec<_>>>()?, rows)?))
+    }
+
+    async fn insert_into(
+        &self,
+        _: &dyn Session,
+        _: Arc<dyn ExecutionPlan>,
+        _: InsertOp,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        plan_err!("{} tables are read-only: write the rows to another directory with COPY", self.format)
+    }
+}

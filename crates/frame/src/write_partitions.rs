@@ -1,0 +1,189 @@
+//! Splits written rows into partition directories.
+//!
+//! A task sorts its rows by the partition columns, on disk if need be, and writes one file after the other. So its memory
+//! does not grow with the number of directories. What only the client can write is split by DataFusion.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{Array, ArrayRef, RecordBatch, StringArray};
+use datafusion::arrow::compute::partition;
+use datafusion::arrow::datatypes::{DataType, Field, SchemaRef};
+use datafusion::catalog::Session;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::{ScalarValue, exec_err, plan_err};
+use datafusion::datasource::physical_plan::FileSinkConfig;
+use datafusion::datasource::sink::DataSinkExec;
+use datafusion::datasource::source_as_provider;
+use datafusion::error::Result;
+use datafusion::execution::SendableRecordBatchStream;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::physical_expr::expressions::{Column, cast, col};
+use datafusion::physical_expr::{LexOrdering, PhysicalExpr, PhysicalSortExpr};
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
+use futures::{TryStreamExt, stream};
+use tokio::sync::Mutex;
+
+use super::casts::map_array;
+use super::partitions::{NULL_NAME, directory_name, format_value};
+use super::tables::FileTable;
+use super::write::config_of;
+
+/// Sorts each partition of a write's input by its directories, and within them as the sink requires.
+pub(super) fn sort_by_directory(sink: &DataSinkExec, input: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let Some(config) = config_of(sink.sink()) else { return Ok(input) };
+    let (schema, mut keys) = (input.schema(), Vec::new());
+    for (name, _) in &config.table_partition_cols {
+        let mut key = col(name, &schema)?;
+        // Values that share a directory must follow each other, but NaN is at both ends of the floats.
+        if key.data_type(&schema)?.is_floating() {
+            key = cast(key, &schema, DataType::Utf8)?;
+        } else if key.data_type(&schema)? == DataType::Date64 {
+            key = cast(key, &schema, DataType::Date32)?;
+        }
+        keys.push(PhysicalSortExpr::new_default(key));
+    }
+    let Some(mut order) = LexOrdering::new(keys) else { return Ok(input) };
+    order.extend(sink.sort_order().iter().flatten().cloned().map(PhysicalSortExpr::from));
+    Ok(Arc::new(SortExec::new(order, input).with_preserve_partitioning(true)))
+}
+
+/// Rows that are sorted by their directories, as one stream after the other.
+pub(super) struct DirectoryStreams {
+    /// The columns of the files.
+    schema: SchemaRef,
+    runs: Arc<Mutex<Runs>>,
+}
+
+struct Runs {
+    input: SendableRecordBatchStream,
+    /// The names and indices of the partition columns.
+    keys: Vec<(String, usize)>,
+    /// The indices of the columns of the files.
+    stored: Vec<usize>,
+    /// What is left of the last batch, in pieces with their directories.
+    pending: VecDeque<(String, RecordBatch)>,
+    is_exhausted: bool,
+}
+
+impl DirectoryStreams {
+    pub(super) fn new(input: SendableRecordBatchStream, config: &FileSinkConfig) -> Result<DirectoryStreams> {
+        let all = config.output_schema();
+        let keys = config.table_partition_cols.iter().map(|(name, _)| Ok((name.clone(), all.index_of(name)?)));
+        let keys: Vec<(String, usize)> = keys.collect::<Result<_>>()?;
+        let is_stored = |index: &usize| config.keep_partition_by_columns || keys.iter().all(|(_, key)| key != index);
+        let stored: Vec<usize> = (0..all.fields().len()).filter(is_stored).collect();
+        if stored.is_empty() {
+            return plan_err!("all columns are in PARTITIONED BY, so the files would have none: leave one out");
+        }
+        let schema = Arc::new(all.project(&stored)?);
+        let runs = Runs { input, keys, stored, pending: VecDeque::new(), is_exhausted: false };
+        Ok(DirectoryStreams { schema, runs: Arc::new(Mutex::new(runs)) })
+    }
+
+    /// The next directory, with a slash at its end, and its rows. They must be read to their end before the next call.
+    pub(super) async fn next(&self) -> Result<Option<(String, SendableRecordBatchStream)>> {
+        let Some(directory) = self.runs.lock().await.peek().await?.cloned() else { return Ok(None) };
+        let rows = stream::try_unfold((Arc::clone(&self.runs), directory.clone()), |(shared, directory)| async move {
+            let mut runs = shared.lock().await;
+            let next = if runs.peek().await? == Some(&directory) { runs.pending.pop_front() } else { None };
+            Ok(next.map(|(_, batch)| (batch, (Arc::clone(&shared), directory))))
+        });
+        Ok(Some((directory, Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), rows)))))
+    }
+}
+
+impl Runs {
+    /// The directory of the next row.
+    async fn peek(&mut self) -> Result<Option<&String>> {
+        while self.pending.is_empty() && !self.is_exhausted {
+            match self.input.try_next().await? {
+                Some(batch) => self.split(&batch)?,
+                None => self.is_exhausted = true,
+            }
+        }
+        Ok(self.pending.front().map(|(directory, _)| directory))
+    }
+
+    fn split(&mut self, batch: &RecordBatch) -> Result<()> {
+        let keys: Vec<ArrayRef> = self.keys.iter().map(|(_, index)| Arc::clone(batch.column(*index))).collect();
+        let stored = batch.project(&self.stored)?;
+        for run in partition(&keys)?.ranges() {
+            let names = self.keys.iter().zip(&keys).map(|((name, _), values)| {
+                Ok(directory_name(name, format_value(&ScalarValue::try_from_array(values, run.start)?)?.as_deref())
+                    + "/")
+            });
+            self.pending.push_back((names.collect::<Result<_>>()?, stored.slice(run.start, run.len())));
+        }
+        Ok(())
+    }
+}
+
+/// Gives the client's sinks the partition values as strings. DataFusion would write NULL as `0` or an empty string.
+pub(super) fn name_nulls(
+    plan: Arc<dyn ExecutionPlan>,
+    logical: &LogicalPlan,
+    session: &dyn Session,
+) -> Result<Arc<dyn ExecutionPlan>> {
+    // The sink of Arrow files does not show its configuration, so the statement is asked, too.
+    let mut is_kept = session.config_options().execution.keep_partition_by_columns;
+    let of_statement = match logical {
+        LogicalPlan::Analyze(analyze) => return name_nulls(plan, &analyze.input, session),
+        LogicalPlan::Copy(copy) => {
+            is_kept =
+                copy.options.get("execution.keep_partition_by_columns").map_or(is_kept, |text| text.trim() == "true");
+            copy.partition_by.clone()
+        }
+        LogicalPlan::Dml(insert) => {
+            let table = source_as_provider(&insert.target)?;
+            let columns = table.downcast_ref::<FileTable>().map(FileTable::partition_columns).unwrap_or_default();
+            columns.iter().map(|column| column.name().clone()).collect()
+        }
+        _ => return Ok(plan),
+    };
+    let named = plan.transform_up(|node| {
+        let Some(sink) = node.downcast_ref::<DataSinkExec>() else { return Ok(Transformed::no(node)) };
+        let keys: Vec<&String> = match config_of(sink.sink()) {
+            Some(config) => config.table_partition_cols.iter().map(|(name, _)| name).collect(),
+            None => of_statement.iter().collect(),
+        };
+        if keys.is_empty() {
+            return Ok(Transformed::no(node));
+        }
+        let schema = sink.input().schema();
+        let columns = schema.fields().iter().enumerate().map(|(index, field)| {
+            let column = Arc::new(Column::new(field.name(), index));
+            (
+                if keys.contains(&field.name()) { name_values(column, field, is_kept) } else { column },
+                field.name().clone(),
+            )
+        });
+        let input = Arc::new(ProjectionExec::try_new(columns, Arc::clone(sink.input()))?);
+        Ok(Transformed::yes(replace_children_if_necessary(node, vec![input])?))
+    });
+    named.data()
+}
+
+/// A column that is kept in the files cannot become strings, so there NULL is an error.
+fn name_values(column: Arc<dyn PhysicalExpr>, field: &Field, is_kept: bool) -> Arc<dyn PhysicalExpr> {
+    let name = field.name().clone();
+    if is_kept {
+        return map_array("not_null", column, Arc::new(field.clone()), move |values| {
+            match values.logical_null_count() {
+                0 => Ok(Arc::clone(values)),
+                _ => exec_err!(
+                    "the client cannot keep the partition column {name} with its NULLs: turn off keep_partition_by_columns"
+                ),
+            }
+        });
+    }
+    map_array("partition_name", column, Arc::new(Field::new(name, DataType::Utf8, false)), |values| {
+        let names = (0..values.len()).map(|row| {
+            Ok(format_value(&ScalarValue::try_from_array(values, row)?)?.or_else(|| Some(NULL_NAME.to_owned())))
+        });
+        Ok(Arc::new(names.collect::<Result<StringArray>>()?))
+    })
+}
