@@ -17,6 +17,7 @@ starling_runtime::task::inventory::collect!(LinkedFunctions);
 
 /// Registers all functions that are linked into the binary.
 pub(super) fn register_linked(registry: &mut dyn FunctionRegistry) -> Result<()> {
+    super::semantics::register_aggregates(registry)?;
     starling_runtime::task::inventory::iter::<LinkedFunctions>().try_for_each(|linked| (linked.0)(registry))
 }
 

@@ -59,6 +59,7 @@ mod repeatable;
 mod row;
 mod rows;
 mod scan;
+mod semantics;
 mod session;
 mod shown;
 mod single;

@@ -17,6 +17,7 @@ use super::labels::titled;
 use super::mesh_exec::MeshSession;
 use super::planner;
 use super::progress::QueryProgress;
+use super::semantics;
 use super::tables::StatementTables;
 use starling_frame_common::FrameError;
 
@@ -105,7 +106,7 @@ impl Frames {
                 let statement = self.context().state().sql_to_statement(query, &dialect)?;
                 deep::limit(deep::levels_of_statement(&statement), most)?;
             }
-            let frame = self.context().sql(query).await?;
+            let frame = semantics::sql(self.context(), query).await?;
             deep::limit(deep::levels(frame.logical_plan())?, most)?;
             Ok::<_, DataFusionError>(frame)
         });
@@ -114,7 +115,7 @@ impl Frames {
 }
 
 fn context(cluster: &Cluster, session: MeshSession) -> SessionContext {
-    let mut state = SessionStateBuilder::new()
+    let mut state = semantics::with_rules(SessionStateBuilder::new())
         .with_config(config(cluster).with_extension(Arc::new(session.clone())))
         .with_default_features()
         .with_runtime_env(Arc::clone(&session.runtime))

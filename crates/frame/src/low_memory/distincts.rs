@@ -144,7 +144,7 @@ impl DistinctSplit {
                 SplitFunction::Whole(_) => {
                     let filter = Some(Box::new(is_set(None)?));
                     AggregateFunction::new_udf(
-                        max_udaf(),
+                        crate::semantics::corrected_aggregate(max_udaf()),
                         vec![column("whole", number)],
                         false,
                         filter,

@@ -40,6 +40,7 @@ use super::cut::limited;
 use super::low_memory::Tight;
 use super::mesh_exec::{MeshExec, MeshSession};
 use super::parquet_files::with_row_selections;
+use super::semantics::{InexactFloatBounds, NanSafePruning, compute_shared_ctes};
 use super::single::SinglePartitionExec;
 use super::statement::Statement;
 use super::write_exec::WriteExec;
@@ -83,6 +84,8 @@ impl QueryPlanner for MeshPlanner {
 
 /// Plans a query for speed, or for less memory if it reads more than the workers' memory can take.
 async fn planned(logical: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
+    let with_shared_ctes = compute_shared_ctes(logical, session).await?;
+    let logical = with_shared_ctes.as_ref().unwrap_or(logical);
     let planner = DefaultPhysicalPlanner::default();
     let plan = planner.create_physical_plan(logical, session).await?;
     let state = session.as_any().downcast_ref::<SessionState>();
@@ -107,6 +110,8 @@ pub(super) fn rules(session: MeshSession) -> Vec<Arc<dyn PhysicalOptimizerRule +
     let after = rules.iter().position(|rule| rule.name() == "join_selection").map_or(0, |place| place + 1);
     rules.insert(after, Arc::new(JoinOrder));
     rules.insert(after + 1, Arc::new(SplitJoins));
+    rules.insert(0, Arc::new(InexactFloatBounds));
+    rules.push(Arc::new(NanSafePruning));
     rules.push(Arc::new(RowFilters));
     rules.push(Arc::new(OntoMesh { session }));
     rules

@@ -1,0 +1,178 @@
+//! `sum`, `min` and `max` in place of DataFusion's, with the same names, types and partial states.
+//!
+//! - A sum of integers that leaves 64 bits is an error. DataFusion's wraps around.
+//! - The minimum and maximum of floats follow the order of `ORDER BY`. In DataFusion's groups a NaN makes them forget
+//!   the values before it, and a group of infinities gets the largest finite number.
+
+mod grouped;
+mod integer_sum;
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, FieldRef, Float16Type, Float32Type, Float64Type, Int64Type, UInt64Type};
+use datafusion::common::ScalarValue;
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::error::Result;
+use datafusion::execution::FunctionRegistry;
+use datafusion::functions_aggregate::min_max::{Max, Min, max_udaf, min_udaf};
+use datafusion::functions_aggregate::sum::{Sum, sum_udaf};
+use datafusion::logical_expr::expr::AggregateFunction;
+use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion::logical_expr::utils::AggregateOrderSensitivity;
+use datafusion::logical_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, BinaryExpr, Documentation, Expr, GroupsAccumulator, LogicalPlan,
+    Operator, ReversedUDAF, SetMonotonicity, Signature, StatisticsArgs, WindowFunctionDefinition, cast,
+};
+
+use grouped::{checked_sums, float_extremes};
+use integer_sum::IntegerSum;
+
+/// Registers the functions, which replace DataFusion's.
+pub(crate) fn register_aggregates(registry: &mut dyn FunctionRegistry) -> Result<()> {
+    for function in [sum_udaf(), min_udaf(), max_udaf()] {
+        registry.register_udaf(corrected_aggregate(function))?;
+    }
+    Ok(())
+}
+
+/// The function that workers know under the name of one of DataFusion's.
+pub(crate) fn corrected_aggregate(mut function: Arc<AggregateUDF>) -> Arc<AggregateUDF> {
+    replace_builtin(&mut function);
+    function
+}
+
+/// Replaces DataFusion's functions in a node. Expressions that a program builds have them without asking the session.
+pub(super) fn replace_builtins(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    if !matches!(node, LogicalPlan::Aggregate(_) | LogicalPlan::Window(_)) {
+        return Ok(Transformed::no(node));
+    }
+    node.map_expressions(|expr| {
+        expr.transform_down(|mut part| {
+            let is_replaced = match &mut part {
+                Expr::AggregateFunction(call) => replace_builtin(&mut call.func),
+                Expr::WindowFunction(call) => match &mut call.fun {
+                    WindowFunctionDefinition::AggregateUDF(function) => replace_builtin(function),
+                    WindowFunctionDefinition::WindowUDF(_) => false,
+                },
+                _ => false,
+            };
+            Ok(Transformed::new_transformed(part, is_replaced))
+        })
+    })
+}
+
+fn replace_builtin(function: &mut Arc<AggregateUDF>) -> bool {
+    let is_builtin = function.inner().is::<Sum>() || function.inner().is::<Min>() || function.inner().is::<Max>();
+    if is_builtin {
+        *function = Arc::new(CorrectedAggregate { builtin: Arc::clone(function) }.into());
+    }
+    is_builtin
+}
+
+/// One of DataFusion's three functions, with other accumulators for some types.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct CorrectedAggregate {
+    builtin: Arc<AggregateUDF>,
+}
+
+impl CorrectedAggregate {
+    fn is_sum(&self) -> bool {
+        self.builtin.inner().is::<Sum>()
+    }
+
+    fn integer_sum(&self, args: &AccumulatorArgs<'_>) -> Option<Box<dyn Accumulator>> {
+        match args.return_type() {
+            DataType::Int64 if self.is_sum() => Some(Box::new(IntegerSum::<Int64Type>::new(args.is_distinct))),
+            DataType::UInt64 if self.is_sum() => Some(Box::new(IntegerSum::<UInt64Type>::new(args.is_distinct))),
+            _ => None,
+        }
+    }
+}
+
+impl AggregateUDFImpl for CorrectedAggregate {
+    fn accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        self.integer_sum(&args).map_or_else(|| self.builtin.accumulator(args), Ok)
+    }
+
+    fn create_sliding_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        self.integer_sum(&args).map_or_else(|| self.builtin.create_sliding_accumulator(args), Ok)
+    }
+
+    fn create_groups_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn GroupsAccumulator>> {
+        let is_max = self.builtin.inner().is::<Max>();
+        Ok(match (self.is_sum(), args.return_type()) {
+            (true, DataType::Int64) => checked_sums::<Int64Type>(i64::overflowing_add),
+            (true, DataType::UInt64) => checked_sums::<UInt64Type>(u64::overflowing_add),
+            (false, DataType::Float16) => float_extremes::<Float16Type>(is_max),
+            (false, DataType::Float32) => float_extremes::<Float32Type>(is_max),
+            (false, DataType::Float64) => float_extremes::<Float64Type>(is_max),
+            _ => self.builtin.create_groups_accumulator(args)?,
+        })
+    }
+
+    /// DataFusion computes `sum(x + 1)` as `sum(x) + 1 * count(x)`, which must not wrap around either.
+    fn simplify_expr_op_literal(
+        &self,
+        call: &AggregateFunction,
+        arg: &Expr,
+        op: Operator,
+        literal: &Expr,
+        arg_is_left: bool,
+    ) -> Result<Option<Expr>> {
+        let simplified = self.builtin.inner().simplify_expr_op_literal(call, arg, op, literal, arg_is_left)?;
+        let integer = literal.as_literal().map(ScalarValue::data_type).filter(DataType::is_integer);
+        let Some(integer) = integer else { return Ok(simplified) };
+        let Some(Expr::BinaryExpr(BinaryExpr { left: sum, right: product, .. })) = simplified else { return Ok(None) };
+        let Expr::BinaryExpr(product) = *product else { return Ok(None) };
+        let widen = |expr: Expr| cast(expr, DataType::Decimal128(38, 0));
+        Ok(Some(cast(widen(*sum) + widen(*product.left) * widen(*product.right), integer)))
+    }
+
+    fn name(&self) -> &str {
+        self.builtin.inner().name()
+    }
+
+    fn signature(&self) -> &Signature {
+        self.builtin.inner().signature()
+    }
+
+    fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
+        self.builtin.inner().coerce_types(types)
+    }
+
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        self.builtin.inner().return_type(types)
+    }
+
+    fn state_fields(&self, args: StateFieldsArgs<'_>) -> Result<Vec<FieldRef>> {
+        self.builtin.inner().state_fields(args)
+    }
+
+    fn groups_accumulator_supported(&self, args: AccumulatorArgs<'_>) -> bool {
+        self.builtin.inner().groups_accumulator_supported(args)
+    }
+
+    fn reverse_expr(&self) -> ReversedUDAF {
+        self.builtin.inner().reverse_expr()
+    }
+
+    fn order_sensitivity(&self) -> AggregateOrderSensitivity {
+        self.builtin.inner().order_sensitivity()
+    }
+
+    fn is_descending(&self) -> Option<bool> {
+        self.builtin.inner().is_descending()
+    }
+
+    fn set_monotonicity(&self, data_type: &DataType) -> SetMonotonicity {
+        self.builtin.inner().set_monotonicity(data_type)
+    }
+
+    fn value_from_stats(&self, args: &StatisticsArgs<'_>) -> Option<ScalarValue> {
+        self.builtin.inner().value_from_stats(args)
+    }
+
+    fn documentation(&self) -> Option<&Documentation> {
+        self.builtin.inner().documentation()
+    }
+}

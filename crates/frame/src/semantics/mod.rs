@@ -1,0 +1,133 @@
+//! Gives the SQL standard's answers where DataFusion gives others.
+//!
+//! ```text
+//!  statement      using_joins, shared_ctes     only in `plan_statement`, since plans no longer show the difference
+//!  relations      table_sample
+//!  analyzer       aggregates, guarded_case, set_operations, shared_ctes
+//!  optimizer      subqueries
+//!  physical plan  nan_statistics
+//! ```
+//!
+//! A rule leaves the plans alone that DataFusion answers correctly. `python/tests/sql_differential.py` compares the
+//! answers to random queries with those of DuckDB.
+
+mod aggregates;
+mod guarded_case;
+mod nan_statistics;
+mod set_operations;
+mod shared_ctes;
+mod subqueries;
+mod table_sample;
+#[cfg(test)]
+mod tests;
+mod using_joins;
+
+use std::sync::Arc;
+
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::error::Result;
+use datafusion::execution::{SessionState, SessionStateBuilder};
+use datafusion::logical_expr::{DdlStatement, Expr, LogicalPlan};
+use datafusion::optimizer::AnalyzerRule;
+use datafusion::prelude::{DataFrame, SessionContext};
+use datafusion::sql::parser::{CopyToSource, CopyToStatement, Statement};
+use datafusion::sql::sqlparser::ast::{self, VisitMut, VisitorMut};
+
+pub(super) use aggregates::{corrected_aggregate, register_aggregates};
+pub(super) use nan_statistics::{InexactFloatBounds, NanSafePruning};
+pub(super) use shared_ctes::compute_shared_ctes;
+
+/// Adds the rules for logical plans to a session.
+pub(super) fn with_rules(mut session: SessionStateBuilder) -> SessionStateBuilder {
+    session.optimizer().get_or_insert_default().rules.insert(0, Arc::new(subqueries::ThreeValuedSubqueries));
+    session
+        .with_relation_planners(vec![Arc::new(table_sample::TableSamples), Arc::new(using_joins::UsingJoins)])
+        .with_analyzer_rule(Arc::new(StandardSemantics))
+}
+
+/// [`SessionContext::sql`] with [`plan_statement`].
+pub(super) async fn sql(context: &SessionContext, query: &str) -> Result<DataFrame> {
+    let state = Box::new(context.state());
+    let statement = state.sql_to_statement(query, &state.config_options().sql_parser.dialect)?;
+    context.execute_logical_plan(plan_statement(&state, statement).await?).await
+}
+
+/// [`SessionState::statement_to_plan`] with the rules that need the statement.
+pub(super) async fn plan_statement(state: &SessionState, mut statement: Statement) -> Result<LogicalPlan> {
+    let is_view = matches!(&statement, Statement::Statement(inner) if matches!(**inner, ast::Statement::CreateView(_)));
+    let view_definition = is_view.then(|| statement.to_string());
+    let mut joins = using_joins::JoinMarker::default();
+    let mut ctes = shared_ctes::CteUses::new(state.config_options());
+    visit_statement(&mut statement, &mut joins);
+    visit_statement(&mut statement, &mut ctes);
+    let mut plan = state.statement_to_plan(statement).await?;
+    if joins.has_marked {
+        plan = using_joins::remove_scaffolds(plan)?;
+        if let LogicalPlan::Ddl(DdlStatement::CreateView(view)) = &mut plan {
+            view.definition = view_definition;
+        }
+    }
+    ctes.mark_shared(plan)
+}
+
+fn visit_statement(statement: &mut Statement, visitor: &mut impl VisitorMut<Break = ()>) {
+    // The visitors never break off.
+    match statement {
+        Statement::Statement(statement) => _ = statement.visit(visitor),
+        Statement::CopyTo(CopyToStatement { source: CopyToSource::Query(query), .. }) => _ = query.visit(visitor),
+        Statement::Explain(explain) => visit_statement(&mut explain.statement, visitor),
+        _ => {}
+    }
+}
+
+/// The rules that run once, after the coercion of types.
+#[derive(Debug)]
+struct StandardSemantics;
+
+impl AnalyzerRule for StandardSemantics {
+    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
+        let rewritten = rewrite_bottom_up(plan, |node| {
+            aggregates::replace_builtins(node)?
+                .transform_data(guarded_case::keep_guards)?
+                .transform_data(set_operations::count_duplicates)?
+                .transform_data(shared_ctes::scan_shared)
+        });
+        rewritten.data()
+    }
+
+    fn name(&self) -> &str {
+        "standard_semantics"
+    }
+}
+
+/// Rewrites each node of a plan and of its subqueries. If a column becomes nullable, the nodes above learn of it.
+fn rewrite_bottom_up(
+    plan: LogicalPlan,
+    mut rewrite: impl FnMut(LogicalPlan) -> Result<Transformed<LogicalPlan>>,
+) -> Result<Transformed<LogicalPlan>> {
+    let mut is_stale = false;
+    plan.transform_up_with_subqueries(|node| {
+        let node = if is_stale { node.recompute_schema()? } else { node };
+        let before = Arc::clone(node.schema());
+        let rewritten = rewrite(node)?;
+        let mut fields = before.fields().iter().zip(rewritten.data.schema().fields());
+        is_stale |= rewritten.transformed && fields.any(|(old, new)| new.is_nullable() && !old.is_nullable());
+        Ok(rewritten)
+    })
+}
+
+/// True if `is_wanted` is true for a part of one of the node's own expressions.
+fn has_expr(node: &LogicalPlan, is_wanted: impl Fn(&Expr) -> bool) -> Result<bool> {
+    let mut is_found = false;
+    node.apply_expressions(|expr| {
+        is_found = is_found || expr.exists(|part| Ok(is_wanted(part)))?;
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(is_found)
+}
+
+/// The output columns of a plan, for a projection.
+fn output_columns(plan: &LogicalPlan) -> Vec<Expr> {
+    plan.schema().columns().into_iter().map(Expr::Column).collect()
+}

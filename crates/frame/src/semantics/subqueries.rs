@@ -1,0 +1,235 @@
+//! Gives `IN`, `ANY` and `ALL` with a subquery their third value, NULL.
+//!
+//! DataFusion's mark join tells only whether a row has a match. That is enough where NULL and false both drop the row.
+//! Elsewhere this rule plans the joins itself:
+//!
+//! ```text
+//!  x op ANY (S)   true   if `x op y` for a row y of S
+//!                 NULL   otherwise, if S has a NULL, or if x is NULL and S has a row
+//!                 false  otherwise
+//! ```
+//!
+//! `IN` is `= ANY`, and `ALL` is the negation of `ANY` with the opposite operator. The same joins answer these and
+//! `EXISTS` in select lists and in the arguments of aggregates, where DataFusion has no plan for them.
+
+use std::sync::Arc;
+
+use datafusion::common::alias::AliasGenerator;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::{Column, ScalarValue, not_impl_datafusion_err};
+use datafusion::error::{DataFusionError, Result};
+use datafusion::functions_aggregate::expr_fn::bool_or;
+use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison, SetQuantifier};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::utils::conjunction;
+use datafusion::logical_expr::{
+    BinaryExpr, Expr, ExprSchemable, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, binary_expr, col,
+    lit,
+};
+use datafusion::optimizer::decorrelate::PullUpCorrelatedExpr;
+use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
+
+use super::{has_expr, output_columns, rewrite_bottom_up};
+use crate::deep;
+
+/// The first rule of each pass of the optimizer, so that it also sees the conditions of joins that have become filters.
+#[derive(Debug)]
+pub(super) struct ThreeValuedSubqueries;
+
+impl OptimizerRule for ThreeValuedSubqueries {
+    fn name(&self) -> &str {
+        "three_valued_subqueries"
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        rewrite_bottom_up(plan, |node| rewrite_node(node, config.alias_generator()))
+    }
+}
+
+/// Where an expression stands.
+#[derive(Clone, Copy, PartialEq)]
+enum Position {
+    /// A term of a filter's conjunction.
+    Conjunct,
+    /// In a filter, below only `AND` and `OR`: NULL has the effect of false.
+    Monotone,
+    /// Anywhere else.
+    Value,
+}
+
+fn rewrite_node(node: LogicalPlan, aliases: &AliasGenerator) -> Result<Transformed<LogicalPlan>> {
+    let (input, position) = match &node {
+        LogicalPlan::Filter(filter) => (&filter.input, Position::Conjunct),
+        LogicalPlan::Projection(projection) => (&projection.input, Position::Value),
+        LogicalPlan::Aggregate(aggregate) => (&aggregate.input, Position::Value),
+        LogicalPlan::Window(window) => (&window.input, Position::Value),
+        _ => return Ok(Transformed::no(node)),
+    };
+    if !has_expr(&node, |expr| matches!(expr, Expr::InSubquery(_) | Expr::SetComparison(_) | Expr::Exists(_)))? {
+        return Ok(Transformed::no(node));
+    }
+    let mut joins = SubqueryJoins { input: Arc::clone(input), aliases };
+    let (columns, names) = (output_columns(&node), NamePreserver::new(&node));
+    let rewritten = node.map_expressions(|expr| {
+        let name = names.save(&expr);
+        Ok(joins.rewrite(expr, position)?.update_data(|expr| name.restore(expr)))
+    })?;
+    if !rewritten.transformed {
+        return Ok(rewritten);
+    }
+    let node = rewritten.data.map_children(|_| Ok(Transformed::yes(LogicalPlan::clone(&joins.input))))?.data;
+    LogicalPlanBuilder::from(node.recompute_schema()?).project(columns)?.build().map(Transformed::yes)
+}
+
+/// The input of a node, with the joins that its subqueries have needed so far.
+struct SubqueryJoins<'a> {
+    input: Arc<LogicalPlan>,
+    aliases: &'a AliasGenerator,
+}
+
+impl SubqueryJoins<'_> {
+    fn rewrite(&mut self, expr: Expr, position: Position) -> Result<Transformed<Expr>> {
+        let below = match &expr {
+            Expr::BinaryExpr(BinaryExpr { op: Operator::And, .. }) => position,
+            Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }) if position != Position::Value => Position::Monotone,
+            Expr::Not(inner) if is_planned_correctly(inner, true, position) => return Ok(Transformed::no(expr)),
+            _ => Position::Value,
+        };
+        expr.map_children(|child| deep::step(|| self.rewrite(child, below)))?.transform_data(|expr| {
+            let (value, is_negated) = match expr {
+                expr if is_planned_correctly(&expr, false, position) => return Ok(Transformed::no(expr)),
+                Expr::Exists(Exists { subquery, negated }) => (self.exists(&subquery)?, negated),
+                Expr::InSubquery(InSubquery { expr, subquery, negated }) => {
+                    (self.any(*expr, Operator::Eq, subquery)?, negated)
+                }
+                Expr::SetComparison(SetComparison { expr, subquery, op, quantifier }) => match quantifier {
+                    SetQuantifier::Any => (self.any(*expr, op, subquery)?, false),
+                    SetQuantifier::All => {
+                        let opposite =
+                            op.negate().ok_or_else(|| not_impl_datafusion_err!("{op} ALL with a subquery"))?;
+                        (self.any(*expr, opposite, subquery)?, true)
+                    }
+                },
+                expr => return Ok(Transformed::no(expr)),
+            };
+            Ok(Transformed::yes(if is_negated { !value } else { value }))
+        })
+    }
+
+    fn exists(&mut self, subquery: &Subquery) -> Result<Expr> {
+        if has_one_row(&subquery.subquery) {
+            return Ok(lit(true));
+        }
+        self.mark(&Decorrelated::new(subquery, true)?, |_| None)
+    }
+
+    fn any(&mut self, value: Expr, op: Operator, subquery: Subquery) -> Result<Expr> {
+        if has_one_row(&subquery.subquery) {
+            return Ok(binary_expr(value, op, Expr::ScalarSubquery(subquery)));
+        }
+        let rows = Decorrelated::new(&subquery, false)?;
+        let has_match = self.mark(&rows, |item| Some(binary_expr(value.clone(), op, item)))?;
+        if !value.nullable(self.input.schema())? && !rows.item.nullable(rows.plan.schema())? {
+            return Ok(has_match);
+        }
+        let (has_null, has_row) = if rows.correlation.is_empty() {
+            let name = self.aliases.next("__has_null");
+            let summary = [bool_or(rows.item.is_null()).alias(&name)];
+            let summary = LogicalPlanBuilder::from(rows.plan).aggregate(Vec::<Expr>::new(), summary)?.build()?;
+            self.input = Arc::new(LogicalPlanBuilder::from(Arc::clone(&self.input)).cross_join(summary)?.build()?);
+            (col(&name).is_true(), col(&name).is_not_null())
+        } else {
+            (self.mark(&rows, |item| Some(item.is_null()))?, self.mark(&rows, |_| None)?)
+        };
+        Ok(has_match.or(has_null.or(value.is_null().and(has_row)).and(lit(ScalarValue::Boolean(None)))))
+    }
+
+    /// Adds a column that tells whether the subquery has a row whose item meets the condition.
+    fn mark(&mut self, rows: &Decorrelated, condition: impl FnOnce(Expr) -> Option<Expr>) -> Result<Expr> {
+        let alias = self.aliases.next("__correlated_sq");
+        let mut right = LogicalPlanBuilder::from(Arc::clone(&rows.plan)).alias(alias.as_str())?;
+        let requalify = |expr: &Expr| {
+            let requalified = expr.clone().transform_up(|part| match &part {
+                Expr::Column(column) if rows.inner_columns.contains(column) => {
+                    let schema = rows.plan.schema();
+                    let index = schema.maybe_index_of_column(column);
+                    let index = index.or_else(|| schema.index_of_column_by_name(None, &column.name));
+                    let index = index.ok_or_else(unsupported_correlation)?;
+                    Ok(Transformed::yes(Expr::from(right.schema().qualified_field(index))))
+                }
+                _ => Ok(Transformed::no(part)),
+            });
+            requalified.data()
+        };
+        let correlation = rows.correlation.iter().map(requalify).collect::<Result<Vec<_>>>()?;
+        let filter = conjunction(condition(requalify(&rows.item)?).into_iter().chain(correlation));
+        if filter.is_none() {
+            right = right.limit(0, Some(1))?;
+        }
+        let left = LogicalPlanBuilder::from(Arc::clone(&self.input));
+        let joined = left.join_on(right.build()?, JoinType::LeftMark, [filter.unwrap_or(lit(true))])?;
+        self.input = Arc::new(joined.build()?);
+        Ok(Expr::Column(Column::new(Some(alias), "mark")))
+    }
+}
+
+/// True for a subquery that is left to DataFusion.
+fn is_planned_correctly(expr: &Expr, is_under_not: bool, position: Position) -> bool {
+    let is_correlated = |subquery: &Subquery| !subquery.outer_ref_columns.is_empty();
+    match expr {
+        _ if position == Position::Value => false,
+        // As a join, an aggregate loses the row that it has for an empty input.
+        Expr::Exists(Exists { subquery, .. }) | Expr::InSubquery(InSubquery { subquery, .. })
+            if is_correlated(subquery) && has_one_row(&subquery.subquery) =>
+        {
+            false
+        }
+        Expr::Exists(_) => true,
+        Expr::InSubquery(test) if test.negated == is_under_not => true,
+        // The null-aware anti join has one key, and is chosen only for nullable columns, not for nullable expressions.
+        Expr::InSubquery(test) => {
+            position == Position::Conjunct && !is_correlated(&test.subquery) && matches!(*test.expr, Expr::Column(_))
+        }
+        _ => false,
+    }
+}
+
+/// True for an aggregate without `GROUP BY` and `HAVING`.
+fn has_one_row(mut plan: &LogicalPlan) -> bool {
+    while let LogicalPlan::Projection(projection) = plan {
+        plan = &projection.input;
+    }
+    matches!(plan, LogicalPlan::Aggregate(aggregate) if aggregate.group_expr.is_empty())
+}
+
+/// A subquery without its conditions on the outer row.
+struct Decorrelated {
+    plan: Arc<LogicalPlan>,
+    /// The column that the subquery selects.
+    item: Expr,
+    /// The conditions on the outer row.
+    correlation: Vec<Expr>,
+    /// The columns in `item` and `correlation` that belong to the subquery.
+    inner_columns: Vec<Column>,
+}
+
+impl Decorrelated {
+    fn new(subquery: &Subquery, is_exists: bool) -> Result<Decorrelated> {
+        let mut pull_up = PullUpCorrelatedExpr::new().with_exists_sub_query(is_exists);
+        let plan = Arc::new(LogicalPlan::clone(&subquery.subquery).rewrite(&mut pull_up).data()?);
+        if !pull_up.can_pull_up {
+            return Err(unsupported_correlation());
+        }
+        let item = subquery.subquery.schema().columns().into_iter().next();
+        let inner_columns = pull_up.correlated_subquery_cols_map.into_values().flatten().chain(item.clone()).collect();
+        let item = item.map_or(lit(true), Expr::Column);
+        Ok(Decorrelated { plan, item, correlation: pull_up.join_filters, inner_columns })
+    }
+}
+
+fn unsupported_correlation() -> DataFusionError {
+    not_impl_datafusion_err!(
+        "this subquery of IN, ANY, ALL or EXISTS refers to the outer query elsewhere than in its WHERE, or below a \
+         LIMIT, UNION or aggregate: write it as a join"
+    )
+}
