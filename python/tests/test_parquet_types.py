@@ -23,6 +23,9 @@ def test_int96_holds_all_years(sql, tmp_path, store_schema):
         assert sql.ids("at > TIMESTAMP '2030-01-01'") == [3]
         assert sql.ids("at >= '9999-12-31'") == [3]
         assert sql.ids("at >= DATE '9999-12-31'") == [3]
+        assert sql.ids("at < TIMESTAMP '9999-12-31 00:00:00'") == [1, 2]
+        assert sql.ids("at::DATE BETWEEN at AND at") == [1, 2]
+        assert sql.ids("at > now()") == [3]
 
 
 def test_int96_from_arrow_keeps_its_nanoseconds(sql, tmp_path):

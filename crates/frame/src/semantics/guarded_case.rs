@@ -7,11 +7,9 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::DFSchema;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::error::Result;
-use datafusion::logical_expr::expr_rewriter::NamePreserver;
-use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable, LogicalPlan, Operator, lit};
 
-use super::has_expr;
+use super::{has_expr, rewrite_exprs};
 use crate::deep;
 
 /// Rewrites each `CASE` of the node that would be simplified although it guards something that can fail.
@@ -19,17 +17,7 @@ pub(super) fn keep_guards(node: LogicalPlan) -> Result<Transformed<LogicalPlan>>
     if !has_expr(&node, |expr| matches!(expr, Expr::Case(_)))? {
         return Ok(Transformed::no(node));
     }
-    let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
-    let rewrite_named = |expr: Expr| {
-        let name = names.save(&expr);
-        let (expr, _) = rewrite(expr, &schema)?;
-        Ok(if expr.transformed { expr.update_data(|expr| name.restore(expr)) } else { expr })
-    };
-    let rewritten = node.map_expressions(|expr| match expr {
-        Expr::GroupingSet(_) => expr.map_children(rewrite_named),
-        expr => rewrite_named(expr),
-    })?;
-    if rewritten.transformed { rewritten.map_data(LogicalPlan::recompute_schema) } else { Ok(rewritten) }
+    rewrite_exprs(node, |expr, schema| Ok(rewrite(expr, schema)?.0))
 }
 
 /// The rewritten expression, and whether a part of it can fail.

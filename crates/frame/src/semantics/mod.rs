@@ -3,7 +3,7 @@
 //! ```text
 //!  statement      using_joins, shared_ctes     only in `plan_statement`, since plans no longer show the difference
 //!  relations      table_sample
-//!  analyzer       aggregates, guarded_case, set_operations, shared_ctes
+//!  analyzer       aggregates, distant_times, guarded_case, set_operations, shared_ctes
 //!  optimizer      subqueries
 //!  physical plan  nan_statistics
 //! ```
@@ -12,6 +12,7 @@
 //! answers to random queries with those of DuckDB.
 
 mod aggregates;
+mod distant_times;
 mod guarded_case;
 mod nan_statistics;
 mod set_operations;
@@ -24,16 +25,20 @@ mod using_joins;
 
 use std::sync::Arc;
 
+use datafusion::common::DFSchema;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
 use datafusion::error::Result;
 use datafusion::execution::{SessionState, SessionStateBuilder};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{DdlStatement, Expr, LogicalPlan};
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::prelude::{DataFrame, SessionContext};
 use datafusion::sql::parser::{CopyToSource, CopyToStatement, Statement};
 use datafusion::sql::sqlparser::ast::{self, VisitMut, VisitorMut};
 
+use crate::tables::QuotedPaths;
 pub(super) use aggregates::{corrected_aggregate, register_aggregates};
 pub(super) use nan_statistics::{InexactFloatBounds, NanSafePruning};
 pub(super) use shared_ctes::compute_shared_ctes;
@@ -61,7 +66,10 @@ pub(super) async fn plan_statement(state: &SessionState, mut statement: Statemen
     let mut ctes = shared_ctes::CteUses::new(state.config_options());
     visit_statement(&mut statement, &mut joins);
     visit_statement(&mut statement, &mut ctes);
-    let mut plan = state.statement_to_plan(statement).await?;
+    let mut paths = QuotedPaths::default();
+    visit_statement(&mut statement, &mut paths);
+    let with_files = paths.open(state).await?;
+    let mut plan = with_files.as_deref().unwrap_or(state).statement_to_plan(statement).await?;
     if joins.has_marked {
         plan = using_joins::remove_scaffolds(plan)?;
         if let LogicalPlan::Ddl(DdlStatement::CreateView(view)) = &mut plan {
@@ -89,6 +97,7 @@ impl AnalyzerRule for StandardSemantics {
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
         let rewritten = rewrite_bottom_up(plan, |node| {
             aggregates::replace_builtins(node)?
+                .transform_data(distant_times::compare_in_microseconds)?
                 .transform_data(guarded_case::keep_guards)?
                 .transform_data(set_operations::count_duplicates)?
                 .transform_data(shared_ctes::scan_shared)
@@ -115,6 +124,24 @@ fn rewrite_bottom_up(
         is_stale |= rewritten.transformed && fields.any(|(old, new)| new.is_nullable() && !old.is_nullable());
         Ok(rewritten)
     })
+}
+
+/// Rewrites the node's own expressions, which keep their names. `rewrite` gets the columns of the node's inputs.
+fn rewrite_exprs(
+    node: LogicalPlan,
+    rewrite: impl Fn(Expr, &DFSchema) -> Result<Transformed<Expr>>,
+) -> Result<Transformed<LogicalPlan>> {
+    let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
+    let rewrite_named = |expr: Expr| {
+        let name = names.save(&expr);
+        let expr = rewrite(expr, &schema)?;
+        Ok(if expr.transformed { expr.update_data(|expr| name.restore(expr)) } else { expr })
+    };
+    let rewritten = node.map_expressions(|expr| match expr {
+        Expr::GroupingSet(_) => expr.map_children(rewrite_named),
+        expr => rewrite_named(expr),
+    })?;
+    if rewritten.transformed { rewritten.map_data(LogicalPlan::recompute_schema) } else { Ok(rewritten) }
 }
 
 /// True if `is_wanted` is true for a part of one of the node's own expressions.

@@ -15,6 +15,7 @@ mod listing;
 mod locations;
 mod options;
 mod parquet_types;
+mod quoted_paths;
 mod statement;
 mod statistics;
 #[cfg(test)]
@@ -24,9 +25,10 @@ mod widened;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::SchemaRef;
-use datafusion::catalog::TableProvider;
+use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::TableReference;
 use datafusion::prelude::DataFrame;
+use starling_client::Cluster;
 
 pub(super) use self::file_table::{Declaration, FileTable};
 use self::found::ResolvedSource;
@@ -35,6 +37,7 @@ pub(super) use self::kind::FileKind;
 use self::lake::LakeTable;
 pub(super) use self::listing::{is_hidden, list, relative_path};
 use self::options::{Settings, key_of};
+pub(super) use self::quoted_paths::QuotedPaths;
 pub(super) use self::statement::{
     StatementTables, as_declared, create_file_table, declared_columns, is_unbounded, string_columns,
 };
@@ -155,21 +158,28 @@ impl Frames {
 
     /// Makes the provider through which queries read the files.
     async fn provider(&self, source: &TableSource) -> Result<Arc<dyn TableProvider>, FrameError> {
-        let state = self.context().state();
-        if source.format.is_none_or(|format| format == TableFormat::Parquet)
-            && let Some(format) = lake::detect(&state, &source.locations).await
-        {
-            let table = LakeTable::open(&state, format, &source.locations[0], &source.settings).await;
-            let table = table.and_then(|table| table.into_provider(source.options.schema.as_ref(), None));
-            return Ok(table.map_err(TableError::Read)?);
-        }
-        let found = ResolvedSource::find(&state, source).await?;
-        match found.format(&state, source)? {
-            Some(format) => Ok(found.into_table(&state, format, source).await?),
-            None => {
-                let options = found.csv_options(&state, source)?;
-                Ok(CsvTable::open(self.cluster(), found.csv_locations, options).await?)
-            }
+        open_table(&self.context().state(), self.cluster(), source).await
+    }
+}
+
+async fn open_table(
+    state: &dyn Session,
+    cluster: &Cluster,
+    source: &TableSource,
+) -> Result<Arc<dyn TableProvider>, FrameError> {
+    if source.format.is_none_or(|format| format == TableFormat::Parquet)
+        && let Some(format) = lake::detect(state, &source.locations).await
+    {
+        let table = LakeTable::open(state, format, &source.locations[0], &source.settings).await;
+        let table = table.and_then(|table| table.into_provider(source.options.schema.as_ref(), None));
+        return Ok(table.map_err(TableError::Read)?);
+    }
+    let found = ResolvedSource::find(state, source).await?;
+    match found.format(state, source)? {
+        Some(format) => Ok(found.into_table(state, format, source).await?),
+        None => {
+            let options = found.csv_options(state, source)?;
+            Ok(CsvTable::open(cluster, found.csv_locations, options).await?)
         }
     }
 }

@@ -1,0 +1,80 @@
+//! `FROM 'posts.csv'`: a location in single quotes is a table for one statement.
+
+use std::collections::{BTreeSet, HashMap};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use datafusion::catalog::{DynamicFileCatalog, TableProvider, UrlTableFactory};
+use datafusion::common::TableReference;
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::SessionState;
+use datafusion::sql::sqlparser::ast::{Query, TableFactor, VisitorMut};
+use starling_frame_common::FrameError;
+
+use super::error::into_query_error;
+use super::{TableSource, open_table};
+use crate::mesh_exec::MeshSession;
+
+/// Collects the names in single quotes that a statement reads.
+#[derive(Default)]
+pub(crate) struct QuotedPaths {
+    paths: BTreeSet<String>,
+    ctes: BTreeSet<String>,
+}
+
+impl VisitorMut for QuotedPaths {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        self.ctes.extend(query.with.iter().flat_map(|with| &with.cte_tables).map(|cte| cte.alias.name.value.clone()));
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+        if let TableFactor::Table { name, args: None, .. } = table
+            && let [name] = &name.0[..]
+            && let Some(name) = name.as_ident().filter(|name| name.quote_style == Some('\''))
+        {
+            self.paths.insert(name.value.clone());
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+impl QuotedPaths {
+    /// A copy of the state that has the files as tables; `None` if there are none. A table of the same name goes first.
+    pub(crate) async fn open(self, state: &SessionState) -> Result<Option<Box<SessionState>>> {
+        let cluster = state.config().get_extension::<MeshSession>().and_then(|session| session.cluster.upgrade());
+        let Some(cluster) = cluster else { return Ok(None) };
+        let mut tables = HashMap::new();
+        for path in self.paths {
+            if self.ctes.contains(&path) || state.schema_for_ref(TableReference::bare(&*path))?.table_exist(&path) {
+                continue;
+            }
+            let table =
+                Box::pin(open_table(state, &cluster, &TableSource::new(&path))).await.map_err(|error| match error {
+                    FrameError::Table(error) => into_query_error(error),
+                    error => DataFusionError::External(Box::new(error)),
+                });
+            tables.insert(path, table?);
+        }
+        if tables.is_empty() {
+            return Ok(None);
+        }
+        let catalogs = DynamicFileCatalog::new(Arc::clone(state.catalog_list()), Arc::new(OpenedTables(tables)));
+        let mut state = Box::new(state.clone());
+        state.register_catalog_list(Arc::new(catalogs));
+        Ok(Some(state))
+    }
+}
+
+#[derive(Debug)]
+struct OpenedTables(HashMap<String, Arc<dyn TableProvider>>);
+
+#[async_trait]
+impl UrlTableFactory for OpenedTables {
+    async fn try_new(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
+        Ok(self.0.get(name).cloned())
+    }
+}
