@@ -143,7 +143,7 @@ enum NodeCommand {
 
 /// The log filter of a node unless `STARLING_LOG` sets another. openraft is off: several times a second it reports a
 /// voter that does not answer, which the quorum reports once.
-const LOG_OF_NODE: &str = "warn,openraft=off,starling_runtime=info,starling_actors=info";
+const LOG_OF_NODE: &str = "warn,delta_kernel=off,openraft=off,starling_runtime=info,starling_actors=info";
 
 impl NodeCommand {
     fn log(&self) -> &'static str {

@@ -41,7 +41,9 @@ impl LakeFormat {
         let (name, log) = (parts.next()?, parts.next()?);
         let format = LakeFormat::ALL.into_iter().find(|format| format.log_folder() == log)?;
         let table = Path::parse(parts.next().unwrap_or_default()).ok()?;
-        (format != LakeFormat::Iceberg || metadata_version(name).is_some()).then_some((format, table))
+        let is_manifest_list = name.starts_with("snap-") && name.ends_with(".avro");
+        (format != LakeFormat::Iceberg || is_manifest_list || metadata_version(name).is_some())
+            .then_some((format, table))
     }
 
     pub(crate) fn log_folder(self) -> &'static str {

@@ -4,7 +4,7 @@ mod schema;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use arrow::array::ArrayRef;
 use arrow::datatypes::{Schema, SchemaRef};
@@ -56,7 +56,9 @@ impl Snapshot for DeltaSnapshot {
 
     async fn files(&self, filter: &Filter) -> Result<SnapshotFiles, LakeError> {
         let (log, predicate) = (Arc::clone(&self.log), schema::convert_filter(filter, &self.schema));
-        let files = stream::iter(blocking(move || log.list(predicate)).await?).map(|file| {
+        let waiter = Arc::new(());
+        let waiting = Arc::downgrade(&waiter);
+        let files = stream::iter(blocking(move || log.list(predicate, &waiting)).await?).map(|file| {
             let log = Arc::clone(&self.log);
             async move {
                 match file.dv_info.has_vector() {
@@ -97,10 +99,11 @@ impl DeltaLog {
         Ok(DeltaLog { folder, engine: Box::new(engine), snapshot })
     }
 
-    fn list(&self, predicate: Option<Predicate>) -> Result<Vec<ScanFile>, LakeError> {
+    /// Replays the log, but only as long as a query waits for it.
+    fn list(&self, predicate: Option<Predicate>, waiter: &Weak<()>) -> Result<Vec<ScanFile>, LakeError> {
         let scan = Arc::clone(&self.snapshot).scan_builder().with_predicate(predicate.map(Arc::new)).build()?;
         let mut files = Vec::new();
-        for batch in scan.scan_metadata(&*self.engine)? {
+        for batch in scan.scan_metadata(&*self.engine)?.take_while(|_| waiter.strong_count() > 0) {
             files = batch?.visit_scan_files(files, Vec::push)?;
         }
         Ok(files)

@@ -35,7 +35,9 @@ pub(super) async fn find_metadata_file(storage: &TableStorage, as_of: &AsOf) -> 
         )));
     }
     let newest = newest.and_then(|names| names.first());
-    let newest = newest.ok_or_else(|| LakeError::NoSnapshot("it has no file metadata/*.metadata.json".to_owned()))?;
+    let newest = newest.ok_or_else(|| {
+        LakeError::NoSnapshot("no file in metadata/ has a version: name one in the option metadata_file".to_owned())
+    })?;
     Ok(folder.join(newest.as_str()))
 }
 

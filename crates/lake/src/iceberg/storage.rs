@@ -77,7 +77,7 @@ fn split_uri(uri: &str) -> (&str, &str) {
         Some((_, rest)) => rest.split_once('/').unwrap_or((rest, "")),
         None => ("", uri.strip_prefix("file:").unwrap_or(uri)),
     };
-    (authority, path.trim_matches('/'))
+    (authority, path.trim_start_matches("./").trim_matches('/'))
 }
 
 impl<'de> Deserialize<'de> for TableStorage {
