@@ -3,6 +3,8 @@
 //! On its way down a plan, a filter finds its columns by their names, without their tables. After a join of two tables
 //! that both have `id`, the filter of one would drop rows of the other. So while filters move, a barrier stands above
 //! each operator in which a name may mean two columns.
+//!
+//! One also stands above a volatile column, which a filter below it would compute a second time.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -13,12 +15,15 @@ use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::error::Result;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::logical_expr::JoinType;
+use datafusion::physical_expr_common::physical_expr::is_volatile;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::joins::HashJoinExec;
+use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 
 use crate::estimate::index_of;
 use crate::plan_methods::one_input;
+use crate::scan::config_of;
 
 /// One of DataFusion's rules that move filters, with barriers.
 #[derive(Debug)]
@@ -27,7 +32,7 @@ pub(super) struct WithBarriers(pub(super) Arc<dyn PhysicalOptimizerRule + Send +
 impl PhysicalOptimizerRule for WithBarriers {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         let barred = plan.transform_up(|input| {
-            Ok(match has_duplicate_names(&input) {
+            Ok(match has_duplicate_names(&input) || has_volatile_column(&input) {
                 true => Transformed::yes(Arc::new(BarrierExec { input }) as _),
                 false => Transformed::no(input),
             })
@@ -48,6 +53,12 @@ impl PhysicalOptimizerRule for WithBarriers {
     fn schema_check(&self) -> bool {
         self.0.schema_check()
     }
+}
+
+fn has_volatile_column(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    let projection = plan.downcast_ref::<ProjectionExec>().map(ProjectionExec::projection_expr);
+    let projection = projection.or_else(|| config_of(plan)?.file_source.projection());
+    projection.is_some_and(|projection| projection.expr_iter().any(|expr| is_volatile(&expr)))
 }
 
 fn has_duplicate_names(plan: &Arc<dyn ExecutionPlan>) -> bool {

@@ -40,7 +40,7 @@ use super::cut::limited;
 use super::low_memory::Tight;
 use super::mesh_exec::{MeshExec, MeshSession};
 use super::parquet_files::with_row_selections;
-use super::semantics::{InexactFloatBounds, NanSafePruning, compute_shared_ctes};
+use super::semantics::{InexactFloatBounds, NanSafePruning, NoFloatTopK, compute_shared_ctes};
 use super::single::SinglePartitionExec;
 use super::statement::Statement;
 use super::write_exec::WriteExec;
@@ -112,6 +112,7 @@ pub(super) fn rules(session: MeshSession) -> Vec<Arc<dyn PhysicalOptimizerRule +
     rules.insert(after + 1, Arc::new(SplitJoins));
     rules.insert(0, Arc::new(InexactFloatBounds));
     rules.push(Arc::new(NanSafePruning));
+    rules.push(Arc::new(NoFloatTopK));
     rules.push(Arc::new(RowFilters));
     rules.push(Arc::new(OntoMesh { session }));
     rules

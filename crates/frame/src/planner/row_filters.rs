@@ -14,6 +14,7 @@ use datafusion::datasource::memory::DataSourceExec;
 use datafusion::datasource::physical_plan::{FileScanConfigBuilder, FileSource, ParquetSource};
 use datafusion::error::Result;
 use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr_common::physical_expr::is_volatile;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::filter::FilterExec;
@@ -78,7 +79,8 @@ fn scan_with_row_filter(plan: &Arc<dyn ExecutionPlan>, keys: &[u64]) -> Result<O
     // Row numbers and the like do not exist yet when rows are compared, and a limit counts the rows before that.
     let is_plain = source.table_schema().virtual_columns().is_empty() && config.limit.is_none();
     let Some(filter) = source.filter().filter(|_| is_plain) else { return Ok(None) };
-    if !has_one_of(&filter, keys)? {
+    // The filter above the scan would draw other random numbers, and drop rows a second time.
+    if !has_one_of(&filter, keys)? || is_volatile(&filter) {
         return Ok(None);
     }
     let source = source.clone().with_pushdown_filters(true);

@@ -7,6 +7,7 @@ use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::DFSchema;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::error::Result;
+use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Operator, cast};
 
 use super::{has_expr, rewrite_exprs};
@@ -15,7 +16,8 @@ pub(super) fn compare_in_microseconds(node: LogicalPlan) -> Result<Transformed<L
     if !has_expr(&node, |expr| matches!(expr, Expr::Cast(cast) if is_nanoseconds(cast.field.data_type())))? {
         return Ok(Transformed::no(node));
     }
-    rewrite_exprs(node, |expr, schema| expr.transform_up(|expr| Ok(rewrite_comparison(expr, schema))))
+    let schema = &merge_schema(&node.inputs());
+    rewrite_exprs(node, |expr| expr.transform_up(|expr| Ok(rewrite_comparison(expr, schema))))
 }
 
 fn is_nanoseconds(data_type: &DataType) -> bool {

@@ -2,11 +2,14 @@
 //!
 //! DataFusion simplifies a boolean `CASE WHEN k <> 0 THEN 100 / k > 1 END` to `k <> 0 AND 100 / k > 1`, and computes
 //! both terms for all rows. It leaves `CASE true WHEN k <> 0 THEN ...` alone, which means the same.
+//!
+//! It also computes the argument of an aggregate for the rows that its `FILTER` drops, so that gets such a `CASE`.
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::DFSchema;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::error::Result;
+use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable, LogicalPlan, Operator, lit};
 
 use super::{has_expr, rewrite_exprs};
@@ -14,10 +17,15 @@ use crate::deep;
 
 /// Rewrites each `CASE` of the node that would be simplified although it guards something that can fail.
 pub(super) fn keep_guards(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    if !has_expr(&node, |expr| matches!(expr, Expr::Case(_)))? {
+    let has_guard = |expr: &Expr| match expr {
+        Expr::AggregateFunction(call) => call.params.filter.is_some(),
+        expr => matches!(expr, Expr::Case(_)),
+    };
+    if !has_expr(&node, has_guard)? {
         return Ok(Transformed::no(node));
     }
-    rewrite_exprs(node, |expr, schema| Ok(rewrite(expr, schema)?.0))
+    let schema = merge_schema(&node.inputs());
+    rewrite_exprs(node, |expr| Ok(rewrite(expr, &schema)?.0))
 }
 
 /// The rewritten expression, and whether a part of it can fail.
@@ -36,7 +44,18 @@ fn rewrite(expr: Expr, schema: &DFSchema) -> Result<(Transformed<Expr>, bool)> {
         case.expr = Some(Box::new(lit(true)));
         expr.transformed = true;
     }
-    let can_fail = fallible.contains(&true) || can_fail(&expr.data);
+    if let Expr::AggregateFunction(call) = &mut expr.data
+        && let Some(filter) = call.params.filter.as_ref().filter(|filter| !filter.is_volatile())
+    {
+        for (arg, _) in
+            call.params.args.iter_mut().zip(&fallible).filter(|(arg, can_fail)| **can_fail && arg.any_column_refs())
+        {
+            let branch = (filter.clone(), Box::new(std::mem::take(arg)));
+            *arg = Expr::Case(Case::new(Some(Box::new(lit(true))), vec![branch], None));
+            expr.transformed = true;
+        }
+    }
+    let can_fail = fallible.contains(&true) || can_fail(&expr.data, schema);
     Ok((expr, can_fail))
 }
 
@@ -47,13 +66,22 @@ fn may_be_simplified(case: &Case, schema: &DFSchema) -> bool {
         || results.all(|result| !result.any_column_refs())
 }
 
-fn can_fail(expr: &Expr) -> bool {
+fn can_fail(expr: &Expr, schema: &DFSchema) -> bool {
     use Operator::{Divide, Modulo, RegexIMatch, RegexMatch, RegexNotIMatch, RegexNotMatch};
     match expr {
         Expr::BinaryExpr(BinaryExpr { op, .. }) => {
             matches!(op, Divide | Modulo | RegexMatch | RegexIMatch | RegexNotMatch | RegexNotIMatch)
         }
-        Expr::Cast(cast) => !matches!(*cast.expr, Expr::Literal(..)),
+        Expr::Cast(cast) => match (&*cast.expr, cast.field.data_type()) {
+            (Expr::Literal(..), _) => false,
+            (column @ Expr::Column(_), DataType::Int64) => {
+                !column.get_type(schema).is_ok_and(|from| from.is_signed_integer())
+            }
+            (column @ Expr::Column(_), DataType::Float64) => {
+                !column.get_type(schema).is_ok_and(|from| from.is_numeric())
+            }
+            _ => true,
+        },
         Expr::ScalarFunction(_) => true,
         _ => false,
     }

@@ -3,18 +3,22 @@
 //! ```text
 //!  statement      using_joins, shared_ctes     only in `plan_statement`, since plans no longer show the difference
 //!  relations      table_sample
-//!  analyzer       aggregates, distant_times, guarded_case, set_operations, shared_ctes
+//!  analyzer       aggregates, correlation, distant_times, guarded_case, in_lists, set_operations, shared_ctes
 //!  optimizer      subqueries
-//!  physical plan  nan_statistics
+//!  physical plan  nan_statistics, float_top_k
 //! ```
 //!
 //! A rule leaves the plans alone that DataFusion answers correctly. `python/tests/sql_differential.py` compares the
 //! answers to random queries with those of DuckDB.
 
 mod aggregates;
+mod correlation;
 mod distant_times;
+mod float_top_k;
 mod guarded_case;
+mod in_lists;
 mod nan_statistics;
+mod position;
 mod set_operations;
 mod shared_ctes;
 mod subqueries;
@@ -25,21 +29,20 @@ mod using_joins;
 
 use std::sync::Arc;
 
-use datafusion::common::DFSchema;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
 use datafusion::error::Result;
 use datafusion::execution::{SessionState, SessionStateBuilder};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
-use datafusion::logical_expr::utils::merge_schema;
-use datafusion::logical_expr::{DdlStatement, Expr, LogicalPlan};
+use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::prelude::{DataFrame, SessionContext};
 use datafusion::sql::parser::{CopyToSource, CopyToStatement, Statement};
-use datafusion::sql::sqlparser::ast::{self, VisitMut, VisitorMut};
+use datafusion::sql::sqlparser::ast::{VisitMut, VisitorMut};
 
 use crate::tables::QuotedPaths;
 pub(super) use aggregates::{corrected_aggregate, register_aggregates};
+pub(super) use float_top_k::NoFloatTopK;
 pub(super) use nan_statistics::{InexactFloatBounds, NanSafePruning};
 pub(super) use shared_ctes::compute_shared_ctes;
 
@@ -47,7 +50,7 @@ pub(super) use shared_ctes::compute_shared_ctes;
 pub(super) fn with_rules(mut session: SessionStateBuilder) -> SessionStateBuilder {
     session.optimizer().get_or_insert_default().rules.insert(0, Arc::new(subqueries::ThreeValuedSubqueries));
     session
-        .with_relation_planners(vec![Arc::new(table_sample::TableSamples), Arc::new(using_joins::UsingJoins)])
+        .with_relation_planners(vec![Arc::new(table_sample::TableSamples)])
         .with_analyzer_rule(Arc::new(StandardSemantics))
 }
 
@@ -60,23 +63,13 @@ pub(super) async fn sql(context: &SessionContext, query: &str) -> Result<DataFra
 
 /// [`SessionState::statement_to_plan`] with the rules that need the statement.
 pub(super) async fn plan_statement(state: &SessionState, mut statement: Statement) -> Result<LogicalPlan> {
-    let is_view = matches!(&statement, Statement::Statement(inner) if matches!(**inner, ast::Statement::CreateView(_)));
-    let view_definition = is_view.then(|| statement.to_string());
-    let mut joins = using_joins::JoinMarker::default();
-    let mut ctes = shared_ctes::CteUses::new(state.config_options());
-    visit_statement(&mut statement, &mut joins);
-    visit_statement(&mut statement, &mut ctes);
     let mut paths = QuotedPaths::default();
     visit_statement(&mut statement, &mut paths);
     let with_files = paths.open(state).await?;
-    let mut plan = with_files.as_deref().unwrap_or(state).statement_to_plan(statement).await?;
-    if joins.has_marked {
-        plan = using_joins::remove_scaffolds(plan)?;
-        if let LogicalPlan::Ddl(DdlStatement::CreateView(view)) = &mut plan {
-            view.definition = view_definition;
-        }
-    }
-    ctes.mark_shared(plan)
+    let state = with_files.as_deref().unwrap_or(state);
+    let mut ctes = shared_ctes::CteUses::new(state.config_options());
+    visit_statement(&mut statement, &mut ctes);
+    ctes.mark_shared(using_joins::plan_with_keys(state, statement).await?)
 }
 
 fn visit_statement(statement: &mut Statement, visitor: &mut impl VisitorMut<Break = ()>) {
@@ -96,8 +89,10 @@ struct StandardSemantics;
 impl AnalyzerRule for StandardSemantics {
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
         let rewritten = rewrite_bottom_up(plan, |node| {
+            correlation::check_subquery(&node)?;
             aggregates::replace_builtins(node)?
                 .transform_data(distant_times::compare_in_microseconds)?
+                .transform_data(in_lists::keep_nulls)?
                 .transform_data(guarded_case::keep_guards)?
                 .transform_data(set_operations::count_duplicates)?
                 .transform_data(shared_ctes::scan_shared)
@@ -126,15 +121,15 @@ fn rewrite_bottom_up(
     })
 }
 
-/// Rewrites the node's own expressions, which keep their names. `rewrite` gets the columns of the node's inputs.
+/// Rewrites the node's own expressions. Its columns keep their names.
 fn rewrite_exprs(
     node: LogicalPlan,
-    rewrite: impl Fn(Expr, &DFSchema) -> Result<Transformed<Expr>>,
+    rewrite: impl Fn(Expr) -> Result<Transformed<Expr>>,
 ) -> Result<Transformed<LogicalPlan>> {
-    let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
+    let names = NamePreserver::new(&node);
     let rewrite_named = |expr: Expr| {
         let name = names.save(&expr);
-        let expr = rewrite(expr, &schema)?;
+        let expr = rewrite(expr)?;
         Ok(if expr.transformed { expr.update_data(|expr| name.restore(expr)) } else { expr })
     };
     let rewritten = node.map_expressions(|expr| match expr {

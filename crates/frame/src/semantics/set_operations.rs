@@ -5,11 +5,13 @@
 
 use std::sync::Arc;
 
-use datafusion::common::NullEquality;
 use datafusion::common::tree_node::Transformed;
+use datafusion::common::{NullEquality, ScalarValue};
 use datafusion::error::Result;
 use datafusion::functions_window::expr_fn::row_number;
-use datafusion::logical_expr::{Distinct, Expr, ExprFunctionExt, Join, JoinType, LogicalPlan, LogicalPlanBuilder, col};
+use datafusion::logical_expr::{
+    Distinct, Expr, ExprFunctionExt, ExprSchemable, Join, JoinType, LogicalPlan, LogicalPlanBuilder, col, lit,
+};
 
 use super::output_columns;
 
@@ -44,6 +46,11 @@ fn is_multiset_operation(join: &Join) -> bool {
 }
 
 fn number_copies(side: Arc<LogicalPlan>, keys: Vec<Expr>, name: &str) -> Result<Arc<LogicalPlan>> {
-    let number = row_number().partition_by(keys).build()?.alias(name);
+    // The join takes -0.0 for 0.0, and partitions do so only after an addition.
+    let keys = keys.into_iter().map(|key| {
+        let data_type = key.get_type(side.schema())?;
+        Ok(if data_type.is_floating() { key + lit(ScalarValue::new_zero(&data_type)?) } else { key })
+    });
+    let number = row_number().partition_by(keys.collect::<Result<_>>()?).build()?.alias(name);
     LogicalPlanBuilder::from(side).window([number])?.build().map(Arc::new)
 }

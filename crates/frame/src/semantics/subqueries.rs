@@ -23,14 +23,17 @@ use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison, SetQuant
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{
-    BinaryExpr, Expr, ExprSchemable, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, binary_expr, col,
-    lit,
+    Expr, ExprSchemable, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, binary_expr, col, lit,
 };
 use datafusion::optimizer::decorrelate::PullUpCorrelatedExpr;
 use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
 
+use super::position::Position;
 use super::{has_expr, output_columns, rewrite_bottom_up};
 use crate::deep;
+
+/// The name of what a rewritten subquery selects.
+const ITEM: &str = "__item";
 
 /// The first rule of each pass of the optimizer, so that it also sees the conditions of joins that have become filters.
 #[derive(Debug)]
@@ -44,17 +47,6 @@ impl OptimizerRule for ThreeValuedSubqueries {
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         rewrite_bottom_up(plan, |node| rewrite_node(node, config.alias_generator()))
     }
-}
-
-/// Where an expression stands.
-#[derive(Clone, Copy, PartialEq)]
-enum Position {
-    /// A term of a filter's conjunction.
-    Conjunct,
-    /// In a filter, below only `AND` and `OR`: NULL has the effect of false.
-    Monotone,
-    /// Anywhere else.
-    Value,
 }
 
 fn rewrite_node(node: LogicalPlan, aliases: &AliasGenerator) -> Result<Transformed<LogicalPlan>> {
@@ -89,25 +81,24 @@ struct SubqueryJoins<'a> {
 
 impl SubqueryJoins<'_> {
     fn rewrite(&mut self, expr: Expr, position: Position) -> Result<Transformed<Expr>> {
-        let below = match &expr {
-            Expr::BinaryExpr(BinaryExpr { op: Operator::And, .. }) => position,
-            Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }) if position != Position::Value => Position::Monotone,
-            Expr::Not(inner) if is_planned_correctly(inner, true, position) => return Ok(Transformed::no(expr)),
-            _ => Position::Value,
-        };
+        if matches!(&expr, Expr::Not(inner) if is_planned_correctly(inner, true, position)) {
+            return Ok(Transformed::no(expr));
+        }
+        let below = position.below(&expr);
+        let shows_null = position == Position::Value;
         expr.map_children(|child| deep::step(|| self.rewrite(child, below)))?.transform_data(|expr| {
             let (value, is_negated) = match expr {
                 expr if is_planned_correctly(&expr, false, position) => return Ok(Transformed::no(expr)),
                 Expr::Exists(Exists { subquery, negated }) => (self.exists(&subquery)?, negated),
                 Expr::InSubquery(InSubquery { expr, subquery, negated }) => {
-                    (self.any(*expr, Operator::Eq, subquery)?, negated)
+                    (self.any(*expr, Operator::Eq, subquery, shows_null || negated)?, negated)
                 }
                 Expr::SetComparison(SetComparison { expr, subquery, op, quantifier }) => match quantifier {
-                    SetQuantifier::Any => (self.any(*expr, op, subquery)?, false),
+                    SetQuantifier::Any => (self.any(*expr, op, subquery, shows_null)?, false),
                     SetQuantifier::All => {
                         let opposite =
                             op.negate().ok_or_else(|| not_impl_datafusion_err!("{op} ALL with a subquery"))?;
-                        (self.any(*expr, opposite, subquery)?, true)
+                        (self.any(*expr, opposite, subquery, true)?, true)
                     }
                 },
                 expr => return Ok(Transformed::no(expr)),
@@ -117,19 +108,20 @@ impl SubqueryJoins<'_> {
     }
 
     fn exists(&mut self, subquery: &Subquery) -> Result<Expr> {
-        if has_one_row(&subquery.subquery) {
-            return Ok(lit(true));
+        match single_row_condition(subquery)? {
+            Some(has_row) => Ok(has_row),
+            None => self.mark(&Decorrelated::new(subquery, true)?, |_| None),
         }
-        self.mark(&Decorrelated::new(subquery, true)?, |_| None)
     }
 
-    fn any(&mut self, value: Expr, op: Operator, subquery: Subquery) -> Result<Expr> {
-        if has_one_row(&subquery.subquery) {
-            return Ok(binary_expr(value, op, Expr::ScalarSubquery(subquery)));
+    /// Without `shows_null` the result may be false in place of NULL.
+    fn any(&mut self, value: Expr, op: Operator, subquery: Subquery, shows_null: bool) -> Result<Expr> {
+        if let Some(has_row) = single_row_condition(&subquery)? {
+            return Ok(has_row.and(binary_expr(value, op, Expr::ScalarSubquery(subquery))));
         }
         let rows = Decorrelated::new(&subquery, false)?;
         let has_match = self.mark(&rows, |item| Some(binary_expr(value.clone(), op, item)))?;
-        if !value.nullable(self.input.schema())? && !rows.item.nullable(rows.plan.schema())? {
+        if !(shows_null && (value.nullable(self.input.schema())? || rows.item.nullable(rows.plan.schema())?)) {
             return Ok(has_match);
         }
         let (has_null, has_row) = if rows.correlation.is_empty() {
@@ -180,12 +172,17 @@ fn is_planned_correctly(expr: &Expr, is_under_not: bool, position: Position) -> 
         _ if position == Position::Value => false,
         // As a join, an aggregate loses the row that it has for an empty input.
         Expr::Exists(Exists { subquery, .. }) | Expr::InSubquery(InSubquery { subquery, .. })
-            if is_correlated(subquery) && has_one_row(&subquery.subquery) =>
+            if is_correlated(subquery) && scalar_aggregate(&subquery.subquery).is_some() =>
         {
             false
         }
         Expr::Exists(_) => true,
-        Expr::InSubquery(test) if test.negated == is_under_not => true,
+        // DataFusion's mark join fails for a column without a table, and all its joins for some casts.
+        Expr::InSubquery(InSubquery { subquery, negated, .. }) if *negated == is_under_not => {
+            let has_table = subquery.subquery.schema().iter().all(|(table, _)| table.is_some());
+            (position == Position::Conjunct || has_table)
+                && !(is_correlated(subquery) && alias_cast(&subquery.subquery).is_some())
+        }
         // The null-aware anti join has one key, and is chosen only for nullable columns, not for nullable expressions.
         Expr::InSubquery(test) => {
             position == Position::Conjunct && !is_correlated(&test.subquery) && matches!(*test.expr, Expr::Column(_))
@@ -194,12 +191,33 @@ fn is_planned_correctly(expr: &Expr, is_under_not: bool, position: Position) -> 
     }
 }
 
-/// True for an aggregate without `GROUP BY` and `HAVING`.
-fn has_one_row(mut plan: &LogicalPlan) -> bool {
+/// The aggregate without `GROUP BY` from which a plan selects, and the condition of its `HAVING`.
+fn scalar_aggregate(mut plan: &LogicalPlan) -> Option<(&LogicalPlan, Option<&Expr>)> {
     while let LogicalPlan::Projection(projection) = plan {
         plan = &projection.input;
     }
-    matches!(plan, LogicalPlan::Aggregate(aggregate) if aggregate.group_expr.is_empty())
+    let (plan, having) = match plan {
+        LogicalPlan::Filter(filter) if !filter.predicate.contains_outer() => (&*filter.input, Some(&filter.predicate)),
+        plan => (plan, None),
+    };
+    matches!(plan, LogicalPlan::Aggregate(aggregate) if aggregate.group_expr.is_empty()).then_some((plan, having))
+}
+
+/// For an aggregate without `GROUP BY`, the condition under which it has its row.
+fn single_row_condition(subquery: &Subquery) -> Result<Option<Expr>> {
+    let Some((aggregate, having)) = scalar_aggregate(&subquery.subquery) else { return Ok(None) };
+    let Some(having) = having else { return Ok(Some(lit(true))) };
+    let plan = LogicalPlanBuilder::from(aggregate.clone()).project([having.clone().alias(ITEM)])?.build()?;
+    Ok(Some(Expr::ScalarSubquery(subquery.with_plan(Arc::new(plan))).is_true()))
+}
+
+/// The plan with an alias for the cast that it selects; `None` if it selects something else. A cast has the name of
+/// its column, which a condition on the outer row may need beside it.
+fn alias_cast(plan: &LogicalPlan) -> Option<Result<LogicalPlan>> {
+    let LogicalPlan::Projection(projection) = plan else { return None };
+    let [cast @ Expr::Cast(_)] = projection.expr.as_slice() else { return None };
+    let input = LogicalPlanBuilder::from(Arc::clone(&projection.input));
+    Some(input.project([cast.clone().alias(ITEM)]).and_then(LogicalPlanBuilder::build))
 }
 
 /// A subquery without its conditions on the outer row.
@@ -216,11 +234,13 @@ struct Decorrelated {
 impl Decorrelated {
     fn new(subquery: &Subquery, is_exists: bool) -> Result<Decorrelated> {
         let mut pull_up = PullUpCorrelatedExpr::new().with_exists_sub_query(is_exists);
-        let plan = Arc::new(LogicalPlan::clone(&subquery.subquery).rewrite(&mut pull_up).data()?);
+        let plan =
+            alias_cast(&subquery.subquery).transpose()?.unwrap_or_else(|| LogicalPlan::clone(&subquery.subquery));
+        let item = plan.schema().columns().into_iter().next();
+        let plan = Arc::new(plan.rewrite(&mut pull_up).data()?);
         if !pull_up.can_pull_up {
             return Err(unsupported_correlation());
         }
-        let item = subquery.subquery.schema().columns().into_iter().next();
         let inner_columns = pull_up.correlated_subquery_cols_map.into_values().flatten().chain(item.clone()).collect();
         let item = item.map_or(lit(true), Expr::Column);
         Ok(Decorrelated { plan, item, correlation: pull_up.join_filters, inner_columns })

@@ -1,11 +1,13 @@
-//! `sum`, `min` and `max` in place of DataFusion's, with the same names, types and partial states.
+//! `sum`, `avg`, `min` and `max` in place of DataFusion's, with the same names, types and partial states.
 //!
 //! - A sum of integers that leaves 64 bits is an error. DataFusion's wraps around.
 //! - The minimum and maximum of floats follow the order of `ORDER BY`. In DataFusion's groups a NaN makes them forget
 //!   the values before it, and a group of infinities gets the largest finite number.
+//! - A moving sum or mean recovers when a NaN or an infinity has left its frame.
 
 mod grouped;
 mod integer_sum;
+mod sliding;
 
 use std::sync::Arc;
 
@@ -14,6 +16,7 @@ use datafusion::common::ScalarValue;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::error::Result;
 use datafusion::execution::FunctionRegistry;
+use datafusion::functions_aggregate::average::{Avg, avg_udaf};
 use datafusion::functions_aggregate::min_max::{Max, Min, max_udaf, min_udaf};
 use datafusion::functions_aggregate::sum::{Sum, sum_udaf};
 use datafusion::logical_expr::expr::AggregateFunction;
@@ -26,10 +29,11 @@ use datafusion::logical_expr::{
 
 use grouped::{checked_sums, float_extremes};
 use integer_sum::IntegerSum;
+use sliding::SlidingFloats;
 
 /// Registers the functions, which replace DataFusion's.
 pub(crate) fn register_aggregates(registry: &mut dyn FunctionRegistry) -> Result<()> {
-    for function in [sum_udaf(), min_udaf(), max_udaf()] {
+    for function in [sum_udaf(), avg_udaf(), min_udaf(), max_udaf()] {
         registry.register_udaf(corrected_aggregate(function))?;
     }
     Ok(())
@@ -62,14 +66,15 @@ pub(super) fn replace_builtins(node: LogicalPlan) -> Result<Transformed<LogicalP
 }
 
 fn replace_builtin(function: &mut Arc<AggregateUDF>) -> bool {
-    let is_builtin = function.inner().is::<Sum>() || function.inner().is::<Min>() || function.inner().is::<Max>();
+    let inner = function.inner();
+    let is_builtin = inner.is::<Sum>() || inner.is::<Avg>() || inner.is::<Min>() || inner.is::<Max>();
     if is_builtin {
         *function = Arc::new(CorrectedAggregate { builtin: Arc::clone(function) }.into());
     }
     is_builtin
 }
 
-/// One of DataFusion's three functions, with other accumulators for some types.
+/// One of DataFusion's four functions, with other accumulators for some types.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct CorrectedAggregate {
     builtin: Arc<AggregateUDF>,
@@ -95,17 +100,20 @@ impl AggregateUDFImpl for CorrectedAggregate {
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        if (self.is_sum() || self.builtin.inner().is::<Avg>()) && *args.return_type() == DataType::Float64 {
+            return Ok(Box::new(SlidingFloats::new(self.builtin.create_sliding_accumulator(args)?)));
+        }
         self.integer_sum(&args).map_or_else(|| self.builtin.create_sliding_accumulator(args), Ok)
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn GroupsAccumulator>> {
-        let is_max = self.builtin.inner().is::<Max>();
-        Ok(match (self.is_sum(), args.return_type()) {
-            (true, DataType::Int64) => checked_sums::<Int64Type>(i64::overflowing_add),
-            (true, DataType::UInt64) => checked_sums::<UInt64Type>(u64::overflowing_add),
-            (false, DataType::Float16) => float_extremes::<Float16Type>(is_max),
-            (false, DataType::Float32) => float_extremes::<Float32Type>(is_max),
-            (false, DataType::Float64) => float_extremes::<Float64Type>(is_max),
+        // Only `min` and `max` have a direction.
+        Ok(match (args.return_type(), self.is_descending()) {
+            (DataType::Int64, _) if self.is_sum() => checked_sums::<Int64Type>(i64::overflowing_add),
+            (DataType::UInt64, _) if self.is_sum() => checked_sums::<UInt64Type>(u64::overflowing_add),
+            (DataType::Float16, Some(is_max)) => float_extremes::<Float16Type>(is_max),
+            (DataType::Float32, Some(is_max)) => float_extremes::<Float32Type>(is_max),
+            (DataType::Float64, Some(is_max)) => float_extremes::<Float64Type>(is_max),
             _ => self.builtin.create_groups_accumulator(args)?,
         })
     }
@@ -130,6 +138,10 @@ impl AggregateUDFImpl for CorrectedAggregate {
 
     fn name(&self) -> &str {
         self.builtin.inner().name()
+    }
+
+    fn aliases(&self) -> &[String] {
+        self.builtin.inner().aliases()
     }
 
     fn signature(&self) -> &Signature {

@@ -10,6 +10,8 @@
 //! DataFusion takes columns for one key only if a single `USING` join names them all. A *scaffold* is such a join with
 //! nothing. It exists only while names are resolved.
 
+mod bare_keys;
+
 use std::mem;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -17,22 +19,48 @@ use std::sync::Arc;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Column, NullEquality, TableReference, not_impl_err};
 use datafusion::error::Result;
+use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::functions::expr_fn::coalesce;
 use datafusion::logical_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
 use datafusion::logical_expr::utils::expand_wildcard;
-use datafusion::logical_expr::{Expr, Join, JoinConstraint, JoinType, LogicalPlan, LogicalPlanBuilder, Projection};
+use datafusion::logical_expr::{
+    DdlStatement, Expr, Join, JoinConstraint, JoinType, LogicalPlan, LogicalPlanBuilder, Projection,
+};
+use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, JoinOperator, TableFactor, TableWithJoins, VisitorMut};
 
+use super::visit_statement;
 use crate::deep;
+use bare_keys::{BareKeys, KeyMarker};
 
 /// The aliases that mark a join for [`UsingJoins`], in a `SELECT` without and with `*`.
 const MARK: &str = "\0using";
 const MARK_WILDCARD: &str = "\0using *";
 
+/// Plans a statement, with the right keys if it has such joins.
+pub(super) async fn plan_with_keys(state: &SessionState, mut statement: Statement) -> Result<LogicalPlan> {
+    let is_view = matches!(&statement, Statement::Statement(inner) if matches!(**inner, ast::Statement::CreateView(_)));
+    let view_definition = is_view.then(|| statement.to_string());
+    let mut joins = JoinMarker::default();
+    visit_statement(&mut statement, &mut joins);
+    if !joins.has_marked {
+        return state.statement_to_plan(statement).await;
+    }
+    visit_statement(&mut statement, &mut KeyMarker::default());
+    let (mut state, keys) = (Box::new(state.clone()), Arc::new(BareKeys::default()));
+    state.register_relation_planner(Arc::new(UsingJoins { keys: Arc::clone(&keys) }))?;
+    state.register_expr_planner(keys)?;
+    let mut plan = remove_scaffolds(state.statement_to_plan(statement).await?)?;
+    if let LogicalPlan::Ddl(DdlStatement::CreateView(view)) = &mut plan {
+        view.definition = view_definition;
+    }
+    Ok(plan)
+}
+
 /// Puts each `USING` join in marked parentheses, since a relation planner sees no other joins.
 #[derive(Default)]
-pub(super) struct JoinMarker {
-    pub(super) has_marked: bool,
+struct JoinMarker {
+    has_marked: bool,
 }
 
 impl JoinMarker {
@@ -70,6 +98,15 @@ impl VisitorMut for JoinMarker {
     }
 }
 
+fn has_using(from: &TableWithJoins) -> bool {
+    let nests_using = |relation: &TableFactor| match relation {
+        TableFactor::NestedJoin { table_with_joins, .. } => deep::step(|| has_using(table_with_joins)),
+        _ => false,
+    };
+    from.joins.iter().any(|join| is_using(&join.join_operator) || nests_using(&join.relation))
+        || nests_using(&from.relation)
+}
+
 fn is_using(operator: &JoinOperator) -> bool {
     use JoinOperator::{FullOuter, Inner, Join, Left, LeftOuter, Right, RightOuter};
     match operator {
@@ -82,7 +119,9 @@ fn is_using(operator: &JoinOperator) -> bool {
 
 /// Plans the joins that [`JoinMarker`] has marked.
 #[derive(Debug)]
-pub(super) struct UsingJoins;
+struct UsingJoins {
+    keys: Arc<BareKeys>,
+}
 
 impl RelationPlanner for UsingJoins {
     fn plan_relation(
@@ -96,7 +135,10 @@ impl RelationPlanner for UsingJoins {
         let plan = deep::step(|| context.plan(TableFactor::NestedJoin { table_with_joins, alias: None }))?;
         let planned = match (plan, alias.name.value.as_str()) {
             (LogicalPlan::Join(join), mark @ (MARK | MARK_WILDCARD)) => {
-                PlannedRelation::new(merge_keys(join, mark == MARK_WILDCARD)?, None)
+                let keys: Vec<_> = join.on.iter().filter_map(|(left, _)| left.try_as_col().cloned()).collect();
+                let plan = merge_keys(join, mark == MARK_WILDCARD)?;
+                keys.iter().for_each(|key| self.keys.insert(plan.schema().columns_with_unqualified_name(&key.name)));
+                PlannedRelation::new(plan, None)
             }
             (plan, MARK | MARK_WILDCARD) => PlannedRelation::new(plan, None),
             (plan, _) => PlannedRelation::new(with_single_keys(plan)?, Some(alias)),
@@ -183,7 +225,7 @@ fn scaffold(plan: LogicalPlan, keys: Vec<Column>) -> Result<LogicalPlan> {
 }
 
 /// The plan without scaffolds. No other `USING` join has a side without columns.
-pub(super) fn remove_scaffolds(plan: LogicalPlan) -> Result<LogicalPlan> {
+fn remove_scaffolds(plan: LogicalPlan) -> Result<LogicalPlan> {
     let removed = plan.transform_up_with_subqueries(|node| match node {
         LogicalPlan::Join(Join { left, right, join_constraint: JoinConstraint::Using, .. })
             if right.schema().fields().is_empty() =>

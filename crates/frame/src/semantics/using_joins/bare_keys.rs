@@ -1,0 +1,111 @@
+//! Resolves the key of a `USING` join where it is written without a table.
+//!
+//! In `WHERE` and `ON` DataFusion calls such a name ambiguous, and in a subquery it takes the outer query's column of
+//! that name. No planner is asked about names, so [`KeyMarker`] puts them under an operator that [`BareKeys`] plans.
+
+use std::collections::HashSet;
+use std::ops::ControlFlow;
+use std::sync::{Mutex, PoisonError};
+
+use datafusion::common::{Column, DFSchema};
+use datafusion::error::Result;
+use datafusion::logical_expr::Expr;
+use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use datafusion::sql::sqlparser::ast::{self, AccessExpr, BinaryOperator, FunctionArg, FunctionArguments, VisitorMut};
+
+use super::{MARK, has_using};
+
+/// Marks the bare names in each `SELECT` that has a `USING` join.
+#[derive(Default)]
+pub(super) struct KeyMarker {
+    /// For each query and `SELECT` around the current expression, whether its names are marked.
+    scopes: Vec<bool>,
+}
+
+impl VisitorMut for KeyMarker {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, _: &mut ast::Query) -> ControlFlow<()> {
+        self.scopes.push(false);
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _: &mut ast::Query) -> ControlFlow<()> {
+        self.scopes.pop();
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<()> {
+        self.scopes.push(select.from.iter().any(has_using));
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_select(&mut self, _: &mut ast::Select) -> ControlFlow<()> {
+        self.scopes.pop();
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
+        match expr {
+            ast::Expr::Identifier(_) if self.scopes.last() == Some(&true) => {
+                let (left, right) = (Box::new(expr.clone()), Box::new(ast::Expr::value(ast::Value::Null)));
+                *expr = ast::Expr::BinaryOp { left, op: BinaryOperator::Custom(MARK.to_owned()), right };
+            }
+            // The names of tables, fields and arguments are not columns.
+            ast::Expr::CompoundFieldAccess { root, access_chain } => {
+                unmark(root);
+                for access in access_chain {
+                    if let AccessExpr::Dot(field) = access {
+                        unmark(field);
+                    }
+                }
+            }
+            ast::Expr::Function(ast::Function { args: FunctionArguments::List(list), .. }) => {
+                for argument in &mut list.args {
+                    if let FunctionArg::ExprNamed { name, .. } = argument {
+                        unmark(name);
+                    }
+                }
+            }
+            ast::Expr::Tuple(values) => values.iter_mut().take(1).for_each(unmark),
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+fn is_mark(op: &BinaryOperator) -> bool {
+    matches!(op, BinaryOperator::Custom(name) if name == MARK)
+}
+
+fn unmark(expr: &mut ast::Expr) {
+    if let ast::Expr::BinaryOp { left, op, .. } = expr
+        && is_mark(op)
+    {
+        *expr = ast::Expr::clone(left);
+    }
+}
+
+/// The keys of the joins of one statement that are planned so far. Of a key's columns the first has its value.
+#[derive(Debug, Default)]
+pub(super) struct BareKeys(Mutex<HashSet<Vec<Column>>>);
+
+impl BareKeys {
+    pub(super) fn insert(&self, columns: Vec<Column>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(columns);
+    }
+}
+
+impl ExprPlanner for BareKeys {
+    fn plan_binary_op(&self, expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+        if !is_mark(&expr.op) {
+            return Ok(PlannerResult::Original(expr));
+        }
+        let (Expr::Column(column) | Expr::OuterReferenceColumn(_, column)) = &expr.left else {
+            return Ok(PlannerResult::Planned(expr.left));
+        };
+        let keys = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = keys.get(&schema.columns_with_unqualified_name(&column.name)).and_then(|columns| columns.first());
+        Ok(PlannerResult::Planned(key.cloned().map_or(expr.left, Expr::Column)))
+    }
+}
