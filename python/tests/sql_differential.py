@@ -1,0 +1,124 @@
+"""Compares the answers to random queries with DuckDB's. A seed determines the tables and the queries.
+
+STARLING_PROGRAM=... PYTHONPATH=python python python/tests/sql_differential.py --seeds 200
+"""
+
+from __future__ import annotations
+
+import argparse
+import random
+import sys
+import tempfile
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal
+
+import duckdb
+import pyarrow as pa
+import pyarrow.parquet as pq
+from sql_generator import TABLES, QueryGenerator, random_table
+
+from starling import Client, StarlingError
+
+LOW_MEMORY_LIMIT = "32MiB"
+LOW_MEMORY_ROWS = 150_000
+
+
+@dataclass
+class Outcome:
+    """The result of one query. Only with little memory may a query be `out of memory`."""
+
+    kind: Literal["same", "out of memory", "different", "failed"]
+    report: str
+
+    @property
+    def is_fault(self) -> bool:
+        return self.kind in ("different", "failed")
+
+
+def start_client(low_memory: bool) -> Client:
+    """A client of two workers of its own."""
+    limit = LOW_MEMORY_LIMIT if low_memory else "auto"
+    return Client(n_workers=2, threads_per_worker=1, memory_limit=limit, set_as_default=False)
+
+
+def count_rows(table: pa.Table) -> Counter[tuple[object, ...]]:
+    """The rows as a multiset in which NaN equals itself, with the columns in the order of their names."""
+    columns = [table[name].to_pylist() for name in sorted(table.column_names)]
+    cells = [[f"{cell + 0.0:.10g}" if isinstance(cell, float) else cell for cell in column] for column in columns]
+    return Counter(zip(*cells, strict=True))
+
+
+def create_tables(
+    client: Client, oracle: duckdb.DuckDBPyConnection, rng: random.Random, folder: Path, low_memory: bool
+) -> None:
+    """Gives Starling Parquet files with several row groups, and DuckDB the same rows without their statistics."""
+    for name in TABLES:
+        table = random_table(rng, LOW_MEMORY_ROWS if low_memory else rng.choice([0, 1, 8, 8, 20, 20, 20, 40, 40, 40]))
+        oracle.from_arrow(table).create(name)
+        (folder / name).mkdir()
+        file_rows = len(table) // rng.randint(1, 3) + 1
+        for start in range(0, max(1, len(table)), file_rows):
+            rows = table.slice(start, file_rows)
+            pq.write_table(rows, folder / name / f"{start}.parquet", file_rows // 3 + 1, write_page_index=True)
+        client.sql("SELECT 1", **{name: folder / name}).to_arrow()
+
+
+def choose_settings(client: Client, rng: random.Random, low_memory: bool) -> None:
+    """Lets small tables take the paths of large ones: partitioned joins and many batches."""
+    broadcast = rng.choice([0, 1_000_000])
+    settings = {
+        "optimizer.hash_join_single_partition_threshold": broadcast,
+        "optimizer.hash_join_single_partition_threshold_rows": broadcast,
+        "execution.batch_size": 8192 if low_memory else rng.choice([7, 8192]),
+        "execution.parquet.pushdown_filters": rng.choice(["false", "false", "true"]),
+    }
+    for name, value in settings.items():
+        client.sql(f"SET datafusion.{name} = {value}").to_arrow()
+
+
+def compare_seed(client: Client, seed: int, queries: int, low_memory: bool) -> Iterator[Outcome]:
+    """The outcomes of the first queries of a seed."""
+    rng = random.Random(seed)
+    with tempfile.TemporaryDirectory() as folder, duckdb.connect(config={"threads": 1}) as oracle:
+        create_tables(client, oracle, rng, Path(folder), low_memory)
+        choose_settings(client, rng, low_memory)
+        for index in range(queries):
+            query = QueryGenerator(rng, low_memory).query()
+            title = f"seed {seed}, query {index}: {query}"
+            expected = count_rows(oracle.sql(query).to_arrow_table())
+            try:
+                got = count_rows(client.sql(query).to_arrow())
+            except StarlingError as error:
+                is_exhausted = low_memory and "--memory-limit" in str(error)
+                yield Outcome("out of memory" if is_exhausted else "failed", f"{title}\n  {error}")
+                continue
+            missing, extra = (expected - got).most_common(3), (got - expected).most_common(3)
+            yield Outcome("same" if got == expected else "different", f"{title}\n  missing {missing}, extra {extra}")
+
+
+def main() -> int:
+    """Prints each query without DuckDB's answer, and the counts. Returns 1 if there was a fault."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--first-seed", type=int, default=0)
+    parser.add_argument("--seeds", type=int, default=200)
+    parser.add_argument("--queries", type=int, default=50, help="for each seed")
+    parser.add_argument("--low-memory", action="store_true", help=f"large tables, and workers with {LOW_MEMORY_LIMIT}")
+    options = parser.parse_args()
+    counts: Counter[str] = Counter()
+    has_fault = False
+    with start_client(options.low_memory) as client:
+        for seed in range(options.first_seed, options.first_seed + options.seeds):
+            for outcome in compare_seed(client, seed, options.queries, options.low_memory):
+                counts[outcome.kind] += 1
+                has_fault |= outcome.is_fault
+                if outcome.kind != "same":
+                    print(f"{outcome.kind}: {outcome.report}", flush=True)
+    print(f"{counts.total()} queries:", ", ".join(f"{count} {kind}" for kind, count in counts.most_common()))
+    return int(has_fault)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,214 @@
+"""Random tables, and random queries over them that have one right answer.
+
+Every table and derived table has the same columns: integers `id`, `k` and `n`, a float `x` and a string `s`.
+`k` is skewed. Floats are multiples of 1/4, so that their sums do not depend on the order.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import random
+from collections.abc import Callable
+
+import pyarrow as pa
+
+TABLES = ("a", "b", "c")
+COLUMNS = ("id", "k", "n", "x", "s")
+
+
+def random_table(rng: random.Random, rows: int) -> pa.Table:
+    """A table with a unique `id`. Each other column has its own share of NULLs, which may be none."""
+
+    def column(value: Callable[[], object], kind: pa.DataType) -> pa.Array:
+        nulls = rng.choice([0, 0.1, 0.1, 0.5])
+        return pa.array([None if rng.random() < nulls else value() for _ in range(rows)], kind)
+
+    keys = max(6, rows // 4)
+    special = rng.choice([[math.nan], [math.nan, math.inf]])
+    return pa.table(
+        {
+            "id": pa.array(sorted(rng.sample(range(2 * rows), rows)), pa.int64()),
+            "k": column(lambda: 1 if rng.random() < 0.4 else rng.randrange(keys), pa.int64()),
+            "n": column(lambda: rng.randrange(-2, 5), rng.choice([pa.int32(), pa.int64()])),
+            "x": column(lambda: rng.choice(special) if rng.random() < 0.15 else rng.randrange(-4, 9) / 4, pa.float64()),
+            "s": column(lambda: rng.choice(["", "a", "b", "é", f"a long text {rng.randrange(keys)}"]), pa.string()),
+        }
+    )
+
+
+class QueryGenerator:
+    """Makes one query. With `is_large` every join has `id` on one side, so that no result is quadratic."""
+
+    def __init__(self, rng: random.Random, is_large: bool) -> None:
+        self.rng = rng
+        self.is_large = is_large
+        self.aliases = itertools.count()
+
+    def query(self) -> str:
+        """The query's text."""
+        kinds = [self.filtered, self.join, self.using, self.set_operation, self.grouped, self.window, self.selected]
+        return self.rng.choice([*kinds, self.first_rows])(1 if self.is_large else 2)
+
+    def pick(self, *choices: str) -> str:
+        return self.rng.choice(choices)
+
+    def source(self, depth: int) -> tuple[str, str]:
+        """An item of FROM, and its alias."""
+        alias = f"{self.pick('t', 'u')}{next(self.aliases)}"
+        if depth <= 0 or self.rng.random() < 0.7:
+            return f"{self.pick(*TABLES)} {alias}", alias
+        kinds = [self.filtered, self.first_rows] + ([] if self.is_large else [self.join, self.set_of_rows])
+        return f"({self.rng.choice(kinds)(depth - 1)}) {alias}", alias
+
+    def operator(self) -> str:
+        return self.pick("=", "<>", "<", "<=", ">", ">=")
+
+    def integer(self, t: str) -> str:
+        plain = [f"{t}.k", f"{t}.n", f"{t}.id"]
+        return self.pick(*plain, *plain, f"{t}.k + {t}.n", f"nullif({t}.id, 2)", f"coalesce({t}.n, 0)")
+
+    def comparison(self, t: str) -> str:
+        negation = self.pick("", "NOT ")
+        return self.pick(
+            f"{self.integer(t)} {self.operator()} {self.rng.randrange(5)}",
+            f"{self.integer(t)} {self.operator()} {self.integer(t)}",
+            f"{t}.x {self.operator()} CAST('{self.pick('0', '1.5', '2', '9', 'NaN')}' AS DOUBLE)",
+            f"{t}.x {negation}BETWEEN -1 AND {self.rng.randrange(3)}",
+            f"{t}.s {self.operator()} 'a'",
+            f"{t}.{self.pick(*COLUMNS)} IS {negation}NULL",
+            f"({t}.k IS {negation}DISTINCT FROM {t}.n)",
+            f"{t}.n {negation}IN ({', '.join(self.rng.sample(['0', '1', '2', '3', 'NULL'], self.rng.randint(1, 4)))})",
+            f"CASE WHEN {t}.n <> 0 THEN 7 % {t}.n = 1 ELSE {self.pick('true', 'false', 'NULL')} END",
+        )
+
+    def condition(self, t: str, depth: int) -> str:
+        draw = self.rng.random()
+        if draw < 0.25:
+            return f"({self.condition(t, depth)} {self.pick('AND', 'OR')} {self.condition(t, depth - 1)})"
+        if draw < 0.37:
+            return self.pick("NOT ({})", "NOT ({})", "(({}) IS NULL)", "(({}) IS NOT TRUE)").format(
+                self.condition(t, depth)
+            )
+        return self.subquery(t, depth - 1) if depth > 0 and draw < 0.75 else self.comparison(t)
+
+    def equality(self, t: str, u: str) -> str:
+        if self.is_large:
+            return self.pick(f"{t}.id = {u}.k", f"{t}.k = {u}.id", f"{t}.id = {u}.id")
+        return self.pick(f"{t}.k = {u}.n", f"{t}.id = {u}.k", *(f"{t}.{name} = {u}.{name}" for name in COLUMNS))
+
+    def subquery(self, t: str, depth: int) -> str:
+        source, u = self.source(depth)
+        terms = [self.condition(u, depth)] if self.rng.random() < 0.6 else ["true"]
+        is_correlated = self.rng.random() < 0.5
+        terms += [self.equality(t, u)] * is_correlated
+        rows = f"FROM {source} WHERE {' AND '.join(terms)}"
+        aggregate = self.pick("count(*)", f"max({u}.k)", f"sum({u}.n)")
+        if self.rng.random() < 0.2:
+            return f"{self.integer(t)} {self.pick(self.operator(), self.operator(), 'IN')} (SELECT {aggregate} {rows})"
+        may_loop = is_correlated or not self.is_large
+        if may_loop and self.rng.random() < 0.2:
+            rows += f" AND {t}.n {self.operator()} {u}.k"
+        pairs = [(self.integer(t), self.integer(u))] * 3 + [(f"{t}.x", f"{u}.x"), (f"{t}.s", f"{u}.s"), ("2", f"{u}.n")]
+        value, item = self.rng.choice(pairs) if may_loop else (f"{t}.id", f"{u}.k")
+        tests = [f"{value} IN", f"{value} NOT IN"] * 2
+        tests += ["EXISTS", "NOT EXISTS", f"{value} {self.operator()} {self.pick('ANY', 'ALL')}"] * may_loop
+        return f"{self.pick(*tests)} (SELECT {self.pick('', '', 'DISTINCT ')}{item} {rows})"
+
+    def where(self, t: str, depth: int) -> str:
+        return f" WHERE {self.condition(t, depth)}" if self.rng.random() < 0.4 else ""
+
+    def order(self, *columns: str) -> str:
+        return ", ".join(f"{name} {self.pick('ASC', 'DESC')} NULLS {self.pick('FIRST', 'LAST')}" for name in columns)
+
+    def total_order(self) -> str:
+        return self.order(*self.rng.sample(COLUMNS, len(COLUMNS)))
+
+    def filtered(self, depth: int) -> str:
+        source, t = self.source(depth)
+        return f"SELECT * FROM {source} WHERE {self.condition(t, depth)}"
+
+    def selected(self, depth: int) -> str:
+        source, t = self.source(depth - 1)
+        return f"SELECT {t}.id, {self.condition(t, depth)} AS v FROM {source}"
+
+    def first_rows(self, depth: int) -> str:
+        source, t = self.source(depth)
+        limit = f"LIMIT {self.pick('1', '3', '20')} OFFSET {self.pick('0', '0', '2')}"
+        return f"SELECT * FROM {source}{self.where(t, depth)} ORDER BY {self.total_order()} {limit}"
+
+    def join_kind(self) -> str:
+        return self.pick("JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN")
+
+    def join(self, depth: int) -> str:
+        (left, t), (right, u) = self.source(depth), self.source(depth)
+        on = self.equality(t, u)
+        if not self.is_large and self.rng.random() < 0.25:
+            on = self.pick(f"({t}.k IS NOT DISTINCT FROM {u}.k)", f"{t}.id < {u}.n", f"({on} OR {t}.id = {u}.n)")
+        on += self.pick("", "", f" AND {self.comparison(self.pick(t, u))}", f" AND {t}.n {self.operator()} {u}.n")
+        columns = ", ".join(f"{self.pick(t, u)}.{name}" for name in COLUMNS)
+        return f"SELECT {columns} FROM {left} {self.join_kind()} {right} ON {on}{self.where(self.pick(t, u), depth)}"
+
+    def using(self, depth: int) -> str:
+        keys = ["id"] if self.is_large else self.rng.sample(COLUMNS, self.rng.randint(1, 2))
+        names, key, joins = ", ".join(keys), keys[0], ""
+        for _ in range(self.rng.randint(2, 3)):
+            source, t = self.source(0 if joins else depth - 1)
+            side, kind = f"(SELECT {names}, n AS n_{t} FROM {source}) {t}", self.join_kind()
+            joins += self.pick(f" {kind} {side} USING ({names})", f" NATURAL {kind} {side}") if joins else side
+        return self.pick(
+            f"SELECT * FROM {joins}",
+            f"SELECT {names}, {t}.{key} AS own FROM {joins} WHERE {key} IS {self.pick('', 'NOT ')}NULL",
+            f"SELECT {key}, count(*) AS v FROM {joins} GROUP BY {key}",
+        )
+
+    def set_operation(self, depth: int) -> str:
+        return self.set_of_rows(depth, ", ".join(self.rng.sample(COLUMNS, self.rng.randint(1, 3))))
+
+    def set_of_rows(self, depth: int, columns: str = "*") -> str:
+        query = ""
+        for _ in range(self.rng.randint(2, 3)):
+            source, t = self.source(depth - 1)
+            query += f" {self.pick('UNION', 'EXCEPT', 'INTERSECT')} {self.pick('', 'ALL ', 'ALL ')}" if query else ""
+            query += f"SELECT {columns} FROM {source}{self.where(t, depth - 1)}"
+        return query
+
+    def aggregate(self) -> str:
+        of_any = f"{self.pick('min', 'max', 'count')}({self.pick(*COLUMNS, 'x')})"
+        return self.pick(of_any, of_any, "count(*)", f"{self.pick('sum', 'avg')}({self.pick('k', 'n', 'x', 'k + 1')})")
+
+    def grouped(self, depth: int) -> str:
+        source, t = self.source(depth)
+        keys = self.rng.sample(COLUMNS, self.rng.randrange(3))
+        items = list(keys)
+        for index in range(self.rng.randint(1, 3)):
+            call = self.pick(
+                self.aggregate(), self.aggregate(), self.aggregate().replace("*", "s").replace("(", "(DISTINCT ")
+            )
+            items.append(f"{call}{self.pick('', '', '', f' FILTER (WHERE {self.comparison(t)})')} AS v{index}")
+        groups = self.pick(" GROUP BY {}", " GROUP BY {} HAVING count(*) > 1", " GROUP BY ROLLUP ({})") if keys else ""
+        return f"SELECT {', '.join(items)} FROM {source}{self.where(t, depth)}{groups.format(', '.join(keys))}"
+
+    def window_call(self) -> str:
+        partition = self.pick("", *(f"PARTITION BY {name} " for name in "knxs"))
+        start = self.pick("UNBOUNDED PRECEDING", "2 PRECEDING", "CURRENT ROW")
+        frame = f"BETWEEN {start} AND {self.pick('CURRENT ROW', '1 FOLLOWING', 'UNBOUNDED FOLLOWING')}"
+        by_row, by_peers = (
+            f"{partition}ORDER BY {self.total_order()}",
+            f"{partition}ORDER BY {self.order(self.pick('k', 'n'))}",
+        )
+        rank = self.pick("rank", "dense_rank", "cume_dist")
+        return self.pick(
+            f"{self.aggregate()} OVER ({partition})",
+            f"{self.aggregate()} OVER ({by_row} ROWS {frame})",
+            f"{self.aggregate()} OVER ({by_peers} {self.pick('RANGE', 'GROUPS')} {frame})",
+            f"{rank}() OVER ({partition}ORDER BY {self.order(self.pick(*COLUMNS))})",
+            f"{self.pick('row_number()', 'lag(x)', 'lead(s, 2)', 'ntile(3)')} OVER ({by_row})",
+            f"{self.pick('first_value(n)', 'last_value(x)', 'nth_value(s, 2)')} OVER ({by_row} ROWS {frame})",
+        )
+
+    def window(self, depth: int) -> str:
+        source, t = self.source(depth)
+        # Two windows may order equal rows differently, and only derived tables have equal rows.
+        calls = ", ".join(f"{self.window_call()} AS v{index}" for index in range(1 if source[0] == "(" else 2))
+        return f"SELECT id, {calls} FROM {source}{self.where(t, depth - 1)}"
