@@ -142,7 +142,7 @@ enum NodeCommand {
 }
 
 /// The log filter of a node unless `STARLING_LOG` sets another. openraft is off: several times a second it reports a
-/// voter that does not answer, which the quorum reports once.
+/// voter that does not answer, which the quorum reports once. delta_kernel logs the errors that it also returns.
 const LOG_OF_NODE: &str = "warn,delta_kernel=off,openraft=off,starling_runtime=info,starling_actors=info";
 
 impl NodeCommand {
@@ -150,7 +150,7 @@ impl NodeCommand {
         match self {
             // Messages of the nodes inside this process would stand between the rows.
             #[cfg(feature = "frame")]
-            NodeCommand::Sql(_) => "error,starling_collections=warn",
+            NodeCommand::Sql(_) => "error,delta_kernel=off,starling_collections=warn",
             // They would stand in the picture.
             #[cfg(feature = "dashboard")]
             NodeCommand::Top(_) => "off",
