@@ -46,11 +46,20 @@ fn is_multiset_operation(join: &Join) -> bool {
 }
 
 fn number_copies(side: Arc<LogicalPlan>, keys: Vec<Expr>, name: &str) -> Result<Arc<LogicalPlan>> {
-    // The join takes -0.0 for 0.0, and partitions do so only after an addition.
-    let keys = keys.into_iter().map(|key| {
+    let (mut columns, mut partition) = (output_columns(&side), Vec::new());
+    for (index, key) in keys.into_iter().enumerate() {
+        // The join takes -0.0 for 0.0, and partitions do so only after an addition.
         let data_type = key.get_type(side.schema())?;
-        Ok(if data_type.is_floating() { key + lit(ScalarValue::new_zero(&data_type)?) } else { key })
-    });
-    let number = row_number().partition_by(keys.collect::<Result<_>>()?).build()?.alias(name);
-    LogicalPlanBuilder::from(side).window([number])?.build().map(Arc::new)
+        let key = if data_type.is_floating() { key + lit(ScalarValue::new_zero(&data_type)?) } else { key };
+        if matches!(key, Expr::Column(_)) {
+            partition.push(key);
+        } else {
+            // A window can fail to see that its input is sorted by an expression.
+            let key_name = format!("{name}_key_{index}");
+            partition.push(col(&key_name));
+            columns.push(key.alias(key_name));
+        }
+    }
+    let number = row_number().partition_by(partition).build()?.alias(name);
+    LogicalPlanBuilder::from(side).project(columns)?.window([number])?.build().map(Arc::new)
 }

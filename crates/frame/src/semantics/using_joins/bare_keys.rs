@@ -40,8 +40,10 @@ impl VisitorMut for KeyMarker {
         ControlFlow::Continue(())
     }
 
-    fn post_visit_select(&mut self, _: &mut ast::Select) -> ControlFlow<()> {
-        self.scopes.pop();
+    fn post_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<()> {
+        if self.scopes.pop() == Some(true) {
+            unmark_output_names(select)?;
+        }
         ControlFlow::Continue(())
     }
 
@@ -67,11 +69,34 @@ impl VisitorMut for KeyMarker {
                     }
                 }
             }
+            // DataFusion plans a tuple only if it begins with a name or a constant.
             ast::Expr::Tuple(values) => values.iter_mut().take(1).for_each(unmark),
             _ => {}
         }
         ControlFlow::Continue(())
     }
+}
+
+/// In the clauses after `WHERE`, `id` means the `b.id` or the `... AS id` of the select list if that has one.
+fn unmark_output_names(select: &mut ast::Select) -> ControlFlow<()> {
+    let names = select.projection.iter().filter_map(|item| match item {
+        ast::SelectItem::ExprWithAlias { alias, .. } => Some(alias),
+        ast::SelectItem::UnnamedExpr(ast::Expr::CompoundIdentifier(parts)) => parts.last(),
+        _ => None,
+    });
+    let names: HashSet<String> = names.map(|name| name.value.to_lowercase()).collect();
+    let unmark_output = |expr: &mut ast::Expr| {
+        if let ast::Expr::BinaryOp { left, .. } = &*expr
+            && matches!(&**left, ast::Expr::Identifier(name) if names.contains(&name.value.to_lowercase()))
+        {
+            unmark(expr);
+        }
+        ControlFlow::<()>::Continue(())
+    };
+    ast::visit_expressions_mut(&mut select.group_by, unmark_output)?;
+    ast::visit_expressions_mut(&mut select.having, unmark_output)?;
+    ast::visit_expressions_mut(&mut select.qualify, unmark_output)?;
+    ast::visit_expressions_mut(&mut select.distinct, unmark_output)
 }
 
 fn is_mark(op: &BinaryOperator) -> bool {
