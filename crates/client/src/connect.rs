@@ -1,8 +1,11 @@
 //! Connects a client to the scheduler, over a mesh of its own or over that of the node whose tasks it serves.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use starling_core::directory::NodeInfo;
 use starling_core::ids::{JobId, NodeId, Term};
 use starling_core::wire::{FromClient, ToClient};
@@ -97,7 +100,7 @@ pub(super) async fn open(
     client.handle(early);
     let route = LeaderRoute { mesh: mesh.clone(), leaders: leaders.clone(), patience, runtime: Handle::current() };
     let job_link = JobLink { client: Arc::downgrade(&client), route: route.clone(), job, name, for_tasks };
-    let mut tasks = vec![spawn(job_link.keep(connected))];
+    let mut tasks = vec![spawn(lose_on_panic(Arc::downgrade(&client), job_link.keep(connected).boxed()))];
     let nodes = match hold {
         MeshHold::Own { events, nodes } => {
             tasks.push(spawn(listen(mesh.clone(), events, leaders.clone())));
@@ -107,6 +110,15 @@ pub(super) async fn open(
     };
     client.keep(Connection { tasks, nodes, route });
     Ok(client)
+}
+
+/// Fails all futures of the client if work on its link panics. Otherwise they would wait for ever.
+async fn lose_on_panic(client: Weak<JobClient>, work: BoxFuture<'static, ()>) {
+    if AssertUnwindSafe(work).catch_unwind().await.is_err()
+        && let Some(client) = client.upgrade()
+    {
+        client.lose("the client's link to it ended in a panic, which is a bug");
+    }
 }
 
 /// The error of a client that has found no scheduler. `error` is the error of its search, if there was one.
@@ -179,7 +191,8 @@ impl JobLink {
     async fn serve(&self, connected: SchedulerLink) -> Option<String> {
         let SchedulerLink { peer, term, tx, mut messages } = connected;
         let closing = tx.clone();
-        let sending = spawn(JobClient::send_queued(Weak::clone(&self.client), tx, term));
+        let sending = JobClient::send_queued(Weak::clone(&self.client), tx, term);
+        let sending = spawn(lose_on_panic(Weak::clone(&self.client), sending.boxed()));
         let reading = async {
             loop {
                 match messages.recv(peer).await {

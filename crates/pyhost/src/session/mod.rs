@@ -7,6 +7,7 @@ mod keeping;
 mod lineage;
 mod options;
 mod order;
+mod panics;
 mod query;
 mod questions;
 mod replies;
@@ -17,6 +18,7 @@ mod workers;
 
 use std::collections::HashMap;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
@@ -33,6 +35,7 @@ use tokio::task::AbortHandle;
 use self::keeping::Report;
 use self::lineage::{Budget, Lineage};
 use self::options::{Options, Request};
+use self::panics::catch_panic;
 use self::replies::{Ends, Failure, REPLIES_MAX, Reply, write_replies};
 pub(crate) use self::suspension::watch_for_suspensions;
 use crate::error::HostError;
@@ -118,7 +121,12 @@ impl Session {
         let (replies, written) = mpsc::channel(REPLIES_MAX);
         let ends = Arc::new(Ends::new(&replies));
         let heard = Arc::clone(&ends);
-        let write = move || write_replies(written, &heard, &outlet);
+        let write = move || {
+            if catch_unwind(AssertUnwindSafe(|| write_replies(written, &heard, &outlet))).is_err() {
+                // The client then fails all that it waits for.
+                lock(&outlet).close();
+            }
+        };
         std::thread::Builder::new().name("python-replies".to_owned()).spawn(write)?;
         Ok(Arc::new(Session {
             cluster: Mutex::new(cluster),
@@ -268,8 +276,9 @@ impl Session {
     fn watch_again(&self, number: u64, future: Future<PyValue>) {
         let replies = self.replies.clone();
         let watching = self.runtime.spawn(async move {
-            let reply = match future.wait().await.map(|()| future.at_hand()) {
-                Err(error) => Reply::Failed { number, failure: (&error).into() },
+            let ended = async { future.wait().await.map(|()| future.at_hand()).map_err(|error| Failure::from(&error)) };
+            let reply = match catch_panic(ended).await.flatten() {
+                Err(failure) => Reply::Failed { number, failure },
                 Ok(Some(value)) => Reply::Value { number, value },
                 Ok(None) => Reply::Ended { number },
             };
@@ -284,7 +293,7 @@ impl Session {
         let (future, replies) = (self.future(number), self.replies.clone());
         self.runtime.spawn(async move {
             let fetched = async { future?.shared().await.map_err(|error| Failure::from(&error)) };
-            let _ = replies.send(Reply::of(number, fetched.await)).await;
+            let _ = replies.send(Reply::of(number, catch_panic(fetched).await.flatten())).await;
         });
     }
 
@@ -306,7 +315,9 @@ impl Session {
         let (session, replies) = (Arc::clone(self), self.replies.clone());
         self.runtime.spawn(async move {
             let answer = tokio::select! {
-                answer = Arc::clone(&session).answer(number, &question) => answer,
+                answer = catch_panic(Box::pin(Arc::clone(&session).answer(number, &question))) => {
+                    answer.unwrap_or_else(|failure| json!({"error": failure.text}))
+                }
                 _ = withdrawn => json!({"ok": null}),
             };
             lock(&session.questions).remove(&number);
@@ -324,7 +335,7 @@ impl Session {
         let replies = self.replies.clone();
         let running = self.runtime.spawn(async move {
             // The client may have gone meanwhile.
-            let _ = replies.send(Reply::of(number, answering.await.map(Arc::new))).await;
+            let _ = replies.send(Reply::of(number, catch_panic(answering).await.flatten().map(Arc::new))).await;
         });
         self.keep(number, Output { state: OutputState::Answer, lineage: None, watch: Some(running.abort_handle()) });
     }
@@ -349,6 +360,19 @@ mod tests {
         let (own, its) = UnixStream::pair().unwrap();
         let outlet = Arc::new(Mutex::new(FrameWriter::new(own)));
         (Session::new(cluster.clone(), outlet, Handle::current(), Whereabouts::Apart).unwrap(), its)
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_panic_reaches_the_client_as_a_failure() {
+        let cluster = Cluster::local(1).await.unwrap();
+        let (session, its) = session(&cluster);
+        its.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
+        session.answer_with(7, async { panic!("out of order") });
+        let received = tokio::task::spawn_blocking(move || FrameReader::new(its).next().unwrap()).await.unwrap();
+        cluster.shutdown().await;
+        let Received::Frame(frame) = received else { panic!("no reply") };
+        assert_eq!((frame.kind, frame.number), (Kind::Failed, 7));
+        assert!(frame.body.ends_with(b"out of order"));
     }
 
     #[tokio::test(flavor = "multi_thread")]
