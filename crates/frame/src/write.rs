@@ -41,6 +41,7 @@ use starling_client::CurrentNode;
 use starling_macros::task;
 use url::Url;
 
+use super::json::{JsonRowsSink, as_json_sink};
 use super::node;
 use super::plan_methods::one_input;
 use super::write_partitions::{DirectoryStreams, sort_by_directory};
@@ -169,7 +170,7 @@ pub(super) fn config_of(sink: &dyn DataSink) -> Option<&FileSinkConfig> {
     if let Some(sink) = sink.downcast_ref::<CsvSink>() {
         return Some(sink.config());
     }
-    sink.downcast_ref::<JsonSink>().map(FileSink::config)
+    as_json_sink(sink).map(FileSink::config)
 }
 
 /// A copy of the sink with a changed configuration.
@@ -181,8 +182,8 @@ pub(super) fn with_config(sink: &dyn DataSink, change: impl FnOnce(&mut FileSink
         Arc::new(ParquetSink::new(config, sink.parquet_options().clone()))
     } else if let Some(sink) = sink.downcast_ref::<CsvSink>() {
         Arc::new(CsvSink::new(config, with_formats(sink.writer_options())))
-    } else if let Some(sink) = sink.downcast_ref::<JsonSink>() {
-        Arc::new(JsonSink::new(config, sink.writer_options().clone()))
+    } else if let Some(sink) = as_json_sink(sink) {
+        Arc::new(JsonRowsSink(JsonSink::new(config, sink.writer_options().clone())))
     } else {
         return Err(not_ours());
     })

@@ -13,6 +13,7 @@ use datafusion::arrow::error::ArrowError;
 use serde::{Deserialize, Serialize};
 
 use super::misfit::{JsonColumnError, JsonMisfit, LateMisfits, MisfitReason};
+use super::non_finite::is_non_finite;
 use super::other::ArrowColumn;
 use super::value::{JsonKind, JsonValue};
 use crate::csv::columns::{NoValue, TextColumn, TextColumnError, column as text_column};
@@ -182,6 +183,9 @@ impl ScalarColumn {
                     data_type => data_type.is_decimal() && !is_digits(&written),
                 };
                 if is_cut { Err(NoValue) } else { self.texts.push(written.as_bytes()) }
+            }
+            (JsonKind::Text, data_type) if data_type.is_floating() && is_non_finite(value) => {
+                self.texts.push(value.written().trim_matches('"').as_bytes())
             }
             (JsonKind::Text, _) if self.typed == TypeOrigin::Given => match value.text() {
                 Some(text) if !text.is_empty() => self.texts.push(text.as_bytes()),

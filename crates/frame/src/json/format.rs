@@ -1,4 +1,4 @@
-//! The JSON format for DataFusion, with its own writer and our reader.
+//! The JSON format for DataFusion, with our reader and writer.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,19 +8,22 @@ use async_trait::async_trait;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::Session;
 use datafusion::common::config::ConfigFileType;
-use datafusion::common::{GetExt, Statistics, plan_err};
+use datafusion::common::{GetExt, Statistics, not_impl_err, plan_err};
 use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
-use datafusion::datasource::file_format::json::{JsonFormat, JsonFormatFactory};
+use datafusion::datasource::file_format::json::{JsonFormat, JsonFormatFactory, JsonSink};
 use datafusion::datasource::file_format::{DEFAULT_SCHEMA_INFER_MAX_RECORD, FileFormat, FileFormatFactory};
 use datafusion::datasource::physical_plan::{FileScanConfig, FileScanConfigBuilder, FileSinkConfig, FileSource};
+use datafusion::datasource::sink::DataSinkExec;
 use datafusion::datasource::table_schema::TableSchema;
 use datafusion::error::Result;
+use datafusion::logical_expr::dml::InsertOp;
 use datafusion::physical_expr::LexRequirement;
 use datafusion::physical_plan::ExecutionPlan;
 use object_store::{ObjectMeta, ObjectStore};
 
 use super::columns::TypeOrigin;
 use super::records::RecordLayout;
+use super::sink::JsonRowsSink;
 use super::source::{JsonRows, JsonScanOptions};
 use super::{infer, layout};
 use crate::csv::OnBadRow;
@@ -33,7 +36,7 @@ const IS_ON_LINES: &str = "format.newline_delimited";
 /// The format of JSON tables.
 #[derive(Debug)]
 pub(crate) struct JsonTables {
-    /// DataFusion's format, which has the options and writes files.
+    /// DataFusion's format, which has the options.
     format: JsonFormat,
     /// The extension of written files.
     extension: String,
@@ -153,11 +156,15 @@ impl FileFormat for JsonTables {
     async fn create_writer_physical_plan(
         &self,
         input: Arc<dyn ExecutionPlan>,
-        state: &dyn Session,
+        _: &dyn Session,
         sink: FileSinkConfig,
         order: Option<LexRequirement>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        self.format.create_writer_physical_plan(input, state, sink, order).await
+        if sink.insert_op != InsertOp::Append {
+            return not_impl_err!("a JSON table cannot be overwritten: use COPY with OPTIONS (existing_files replace)");
+        }
+        let sink = JsonRowsSink(JsonSink::new(sink, self.format.options().try_into()?));
+        Ok(Arc::new(DataSinkExec::new(input, Arc::new(sink), order)))
     }
 
     fn file_source(&self, schema: TableSchema) -> Arc<dyn FileSource> {

@@ -15,11 +15,13 @@ mod format;
 mod infer;
 mod layout;
 mod misfit;
+mod non_finite;
 mod other;
 mod reader;
 mod records;
 mod repair;
 mod shape;
+mod sink;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -27,4 +29,6 @@ mod value;
 
 pub use error::JsonTableError;
 pub(super) use format::{JsonTables, JsonTablesFactory};
+pub use non_finite::json_writer;
+pub(super) use sink::{JsonRowsSink, as_json_sink};
 pub(super) use source::{JsonRows, JsonScanOptions};

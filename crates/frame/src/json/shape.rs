@@ -13,6 +13,7 @@ use std::collections::HashMap;
 use datafusion::arrow::datatypes::{DataType, Field, Fields};
 use serde::{Deserialize, Serialize};
 
+use super::non_finite::is_non_finite;
 use super::value::{JsonKind, JsonValue};
 
 /// The largest nesting of lists and objects. Deeper ones become text.
@@ -40,6 +41,8 @@ pub(super) enum JsonShape {
     Text,
     List(Box<JsonShape>),
     Object(ObjectShape),
+    /// Only the strings that stand for NaN and the infinities.
+    NonFinite,
 }
 
 impl JsonShape {
@@ -71,6 +74,7 @@ impl JsonShape {
             }
             (_, JsonKind::Boolean) => return self.widen(JsonShape::Boolean),
             (_, JsonKind::Number) => return self.widen(of_number(value.written())),
+            (_, JsonKind::Text) if is_non_finite(value) => return self.widen(JsonShape::NonFinite),
             (_, JsonKind::Text | JsonKind::List | JsonKind::Object) => {}
         }
         *self = JsonShape::Text;
@@ -88,6 +92,8 @@ impl JsonShape {
             (JsonShape::Integer | JsonShape::Long | JsonShape::Float, JsonShape::Short)
             | (JsonShape::Long, JsonShape::Integer) => {}
             (JsonShape::Integer, JsonShape::Long) => *self = JsonShape::Long,
+            (JsonShape::NonFinite, JsonShape::Short | JsonShape::Float)
+            | (JsonShape::Short | JsonShape::Float, JsonShape::NonFinite) => *self = JsonShape::Float,
             _ => *self = JsonShape::Text,
         }
     }
@@ -115,7 +121,8 @@ impl JsonShape {
     pub(super) fn data_type(&self, is_all: bool) -> DataType {
         match self {
             JsonShape::Nothing if is_all => DataType::Null,
-            JsonShape::Nothing | JsonShape::Text => DataType::Utf8,
+            JsonShape::NonFinite if is_all => DataType::Float64,
+            JsonShape::Nothing | JsonShape::NonFinite | JsonShape::Text => DataType::Utf8,
             JsonShape::Boolean => DataType::Boolean,
             JsonShape::Short | JsonShape::Integer => DataType::Int64,
             JsonShape::Long => DataType::Decimal128(38, 0),
@@ -224,6 +231,8 @@ mod tests {
         assert_eq!(type_of(&["1", "9223372036854775808"]), "Decimal128(38, 0)");
         assert_eq!(type_of(&["1", "2.75"]), "Float64");
         assert_eq!(type_of(&["1e3"]), "Float64");
+        assert_eq!(type_of(&["1", "\"NaN\"", "\"-Infinity\""]), "Float64");
+        assert_eq!(type_of(&["\"NaN\"", "\"Nan\""]), "Utf8");
         // Text keeps all digits.
         assert_eq!(type_of(&["9007199254740993", "0.5"]), "Utf8");
         assert_eq!(type_of(&["true", "false"]), "Boolean");
