@@ -149,7 +149,7 @@ pub(super) fn decode(bytes: &[u8], context: &TaskContext) -> Result<Arc<dyn Exec
     let length = u32::from_le_bytes(*length) as usize;
     let (values, plan) = rest.split_at_checked(length).ok_or_else(|| malformed("it is cut off"))?;
     if values.is_empty() {
-        return FrameCodec::default().plan(plan, context);
+        return FrameCodec::default().plan_with(plan, context, &PlanDecoder::for_task());
     }
     let mut indexed = Vec::new();
     for (field, value) in values::decode(values)? {
@@ -161,7 +161,7 @@ pub(super) fn decode(bytes: &[u8], context: &TaskContext) -> Result<Arc<dyn Exec
     for (index, value) in indexed {
         results.set(SubqueryIndex::new(index), value)?;
     }
-    FrameCodec { subqueries: Some(results), ..FrameCodec::default() }.plan(plan, context)
+    FrameCodec { subqueries: Some(results), ..FrameCodec::default() }.plan_with(plan, context, &PlanDecoder::for_task())
 }
 
 /// Encodes and decodes the plan nodes that DataFusion does not know.

@@ -35,7 +35,9 @@ use datafusion_proto::protobuf::{
 };
 use prost::Message;
 
+use super::chains::with_lazy_terms;
 use super::messages::{ExtensionNode, malformed};
+use super::value_size::with_checked_operands;
 use super::{deep, values};
 
 /// The number of levels of operators and expressions that are nested as messages. The levels below them are encoded as
@@ -195,6 +197,16 @@ impl PhysicalProtoConverterExtension for PlanEncoder {
 #[derive(Default)]
 pub(super) struct PlanDecoder {
     shared: RefCell<HashMap<u64, Arc<dyn PhysicalExpr>>>,
+    /// True if the plan is to run, and not to be compared. Its expressions then limit their memory.
+    is_for_task: bool,
+    /// True while the children of an expression are decoded.
+    is_in_expr: Cell<bool>,
+}
+
+impl PlanDecoder {
+    pub(super) fn for_task() -> PlanDecoder {
+        PlanDecoder { is_for_task: true, ..PlanDecoder::default() }
+    }
 }
 
 impl PhysicalProtoConverterExtension for PlanDecoder {
@@ -212,7 +224,10 @@ impl PhysicalProtoConverterExtension for PlanDecoder {
         schema: &Schema,
         context: &PhysicalPlanDecodeContext<'_>,
     ) -> Result<Arc<dyn PhysicalExpr>> {
-        let expr = deep::step(|| parse_physical_expr_with_converter(node, schema, context, self))?;
+        let is_child = self.is_in_expr.replace(true);
+        let expr = deep::step(|| parse_physical_expr_with_converter(node, schema, context, self));
+        self.is_in_expr.set(is_child);
+        let expr = if self.is_for_task { with_checked_operands(with_lazy_terms(expr?), !is_child)? } else { expr? };
         let Some(id) = node.expr_id else { return Ok(expr) };
         let known = self.shared.borrow().get(&id).cloned();
         let Some(known) = known else {

@@ -5,6 +5,7 @@
 //!  CoalescePartitionsExec  ends the stage below it; its reader takes all outputs
 //!  SortPreservingMergeExec ends the stage below it; it stays, and merges the outputs as streams
 //!  HashJoinExec            ends the stage of its left side, if scans of its right side are to know its keys
+//!  UnionExec               of very many small inputs ends a stage for each group of them
 //! ```
 //!
 //! The partitions of a persisted table are the outputs of a stage that has already run. A recursive query is not cut,
@@ -21,12 +22,16 @@ use datafusion::physical_plan::memory::LazyMemoryExec;
 use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
+use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitioning, replace_children_if_necessary};
 
 use super::exchange::{ExchangeRead, ExchangeSourceExec};
 use super::keys::{KeySetExec, WantedKey, wanted_keys, with_key_filter};
 use super::single::SinglePartitionExec;
 use super::stored::StoredExec;
+
+/// The largest number of small inputs that a union has in one stage.
+const UNION_INPUTS_MAX: usize = 128;
 
 /// The plan without a repartition at its root.
 pub(super) fn body(plan: &Arc<dyn ExecutionPlan>) -> &Arc<dyn ExecutionPlan> {
@@ -87,6 +92,9 @@ impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> Cutter<A> {
             Some(join) => self.cut_sides(join)?,
             None => plan.children().into_iter().map(|child| self.cut(child)).collect::<Result<Vec<_>>>()?,
         };
+        if plan.is::<UnionExec>() && children.len() > UNION_INPUTS_MAX && tasks_of(plan) == children.len() {
+            return self.cut_union(&children);
+        }
         let plan = replace_children_if_necessary(Arc::clone(plan), children)?;
         if let Some(single) = plan.downcast_ref::<SinglePartitionExec>() {
             return Ok(Arc::clone(single.input()));
@@ -120,6 +128,14 @@ impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> Cutter<A> {
             return replace_children_if_necessary(plan, vec![input]);
         }
         Ok(plan)
+    }
+
+    /// Makes stages of groups of a union's inputs, which have one partition each. A task decodes its whole stage, so that
+    /// one stage would take quadratic time. For larger inputs that costs less than storing their rows.
+    fn cut_union(&mut self, inputs: &[Arc<dyn ExecutionPlan>]) -> Result<Arc<dyn ExecutionPlan>> {
+        let groups =
+            inputs.chunks(inputs.len().isqrt() / 2).map(|group| self.apart(&UnionExec::try_new(group.to_vec())?));
+        UnionExec::try_new(groups.collect::<Result<_>>()?)
     }
 
     /// Cuts the sides of a join. The left one comes first, so that scans of the right one can read its keys.

@@ -1,22 +1,38 @@
-//! Gives recursion over deep plans and expressions enough stack. Generated queries have them: a sum of thousands of
-//! terms is a tree of thousands of levels.
+//! Gives recursion over deep plans and expressions enough stack. It refuses those that are too deep even after
+//! `chains` has flattened them.
 //!
 //! DataFusion recurses into such trees, and a client's threads may have small stacks. The recursion moves to a new
 //! stack if its thread's is short.
 
 use std::future::{Future, poll_fn};
-use std::ops::ControlFlow;
 use std::pin::pin;
 use std::task::Poll;
 
 use datafusion::common::config::Dialect;
+use datafusion::common::plan_err;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
-use datafusion::error::{DataFusionError, Result};
+use datafusion::error::Result;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{self, Visit, Visitor};
+use datafusion::sql::sqlparser::ast::{self, SetExpr};
 use datafusion::sql::sqlparser::dialect::dialect_from_str;
+use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+
+use super::syntax_tree::{Rewriter, visit};
+
+/// The deepest nesting of a statement's expressions, and of its operators.
+pub(super) const LEVELS_MAX: usize = 1_000;
+
+/// The largest number of operators in a plan. A view or CTE counts once for each use, so that a short statement can have
+/// very many.
+const OPERATORS_MAX: usize = 200_000;
+
+/// The largest number of operators and operands in one chain.
+const CHAIN_TOKENS_MAX: usize = 1_000_000;
+
+/// The stack that a token of a chain takes when a syntax tree is dropped before it is flattened.
+const TOKEN_BYTES: usize = 128;
 
 /// With less stack left than this, the next step into a plan or an expression gets a new one of `STEP_STACK_BYTES`.
 const STEP_BYTES: usize = 256 << 10;
@@ -41,12 +57,40 @@ pub(super) fn step<T>(run: impl FnOnce() -> T) -> T {
     stacker::maybe_grow(STEP_BYTES, STEP_STACK_BYTES, run)
 }
 
+/// Runs a task whose encoded plan has this size, on a stack that is large enough. Under `ulimit` that of a task's thread
+/// may be small.
+pub(super) fn task<T>(plan_bytes: usize, run: impl FnOnce() -> T) -> T {
+    const ENCODED_LEVEL_BYTES_MIN: usize = 4;
+    let bytes = (plan_bytes / ENCODED_LEVEL_BYTES_MIN).min(LEVELS_MAX) * LEVEL_BYTES;
+    stacker::maybe_grow(bytes, bytes + STEP_STACK_BYTES, run)
+}
+
 /// Polls a future that recurses into expressions of this many levels, and drops it, on a stack that is large enough.
 pub(super) async fn statement<F: Future>(levels: usize, future: F) -> F::Output {
     if levels <= LEVELS_SHALLOW {
         return future.await;
     }
-    let bytes = levels.saturating_mul(LEVEL_BYTES).min(STATEMENT_STACK_BYTES_MAX);
+    with_stack(levels.saturating_mul(LEVEL_BYTES).min(STATEMENT_STACK_BYTES_MAX), future).await
+}
+
+/// Polls a future that parses, checks and plans `sql`, on a stack that is large enough.
+pub(super) async fn statement_text<T>(
+    sql: &str,
+    dialect: &Dialect,
+    future: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    match levels_of_text(sql, dialect) {
+        tokens if tokens <= LEVELS_SHALLOW => future.await,
+        tokens if tokens <= CHAIN_TOKENS_MAX => {
+            with_stack(tokens.min(2 * LEVELS_MAX) * LEVEL_BYTES + tokens * TOKEN_BYTES, future).await
+        }
+        tokens => plan_err!(
+            "an expression has {tokens} operators and operands, and the limit is {CHAIN_TOKENS_MAX}: put its values into a table"
+        ),
+    }
+}
+
+async fn with_stack<F: Future>(bytes: usize, future: F) -> F::Output {
     let mut future = pin!(Some(future));
     poll_fn(|context| {
         stacker::maybe_grow(bytes, bytes + STEP_STACK_BYTES, || {
@@ -66,25 +110,53 @@ pub(super) fn levels_max() -> usize {
     stacker::remaining_stack().map_or(usize::MAX, |bytes| bytes / USERS_LEVEL_BYTES)
 }
 
-/// Fails if there are more than `most` levels.
-pub(super) fn limit(levels: usize, most: usize) -> Result<()> {
-    if levels <= most {
-        return Ok(());
-    }
-    let what = format!(
-        "an expression has {levels} levels, nested in each other, and the stack of this thread has room for {most}: ask on a thread with \
-         a larger stack, or write the expression in parts"
-    );
-    Err(DataFusionError::Plan(what))
+/// Fails if a parsed statement is too deep. `stack_levels` is the result of [`levels_max`] on the user's thread.
+pub(super) fn check_statement(statement: &mut Statement, stack_levels: usize) -> Result<()> {
+    let mut levels = Levels::default();
+    visit(statement, &mut levels)?;
+    check_expression(levels.most, stack_levels)
 }
 
-/// The largest number of expression levels in a parsed statement. Counting them is quick, planning very many is not.
-pub(super) fn levels_of_statement(statement: &Statement) -> usize {
-    let Statement::Statement(statement) = statement else { return 0 };
-    let mut levels = Levels::default();
-    // The visitor never breaks off.
-    let _ = statement.visit(&mut levels);
-    levels.most
+/// Fails if a plan, with the views in it, is too deep or too large.
+pub(super) fn check_plan(plan: &LogicalPlan, stack_levels: usize) -> Result<()> {
+    check_operators(plan, 1, &mut 0)?;
+    check_expression(levels(plan)?, stack_levels)
+}
+
+fn check_operators(plan: &LogicalPlan, level: usize, count: &mut usize) -> Result<TreeNodeRecursion> {
+    check_query(level)?;
+    *count += 1;
+    if *count > OPERATORS_MAX {
+        return plan_err!(
+            "the query has more than {OPERATORS_MAX} operators, with each view and CTE counted once for each use: store \
+             a part of it with CREATE TABLE AS or COPY"
+        );
+    }
+    plan.apply_subqueries(|subquery| step(|| check_operators(subquery, level + 1, count)))?;
+    plan.apply_children(|input| step(|| check_operators(input, level + 1, count)))
+}
+
+fn check_query(levels: usize) -> Result<()> {
+    if levels > LEVELS_MAX {
+        return plan_err!(
+            "the query nests joins, subqueries and set operations more than {LEVELS_MAX} levels deep: store a part of it \
+             with CREATE TABLE AS or COPY"
+        );
+    }
+    Ok(())
+}
+
+fn check_expression(levels: usize, stack_levels: usize) -> Result<()> {
+    if levels > LEVELS_MAX {
+        return plan_err!("an expression is nested more than {LEVELS_MAX} levels deep: write it in parts");
+    }
+    if levels > stack_levels {
+        return plan_err!(
+            "an expression has {levels} levels, nested in each other, and the stack of this thread has room for \
+             {stack_levels}: ask on a thread with a larger stack, or write the expression in parts"
+        );
+    }
+    Ok(())
 }
 
 #[derive(Default)]
@@ -93,19 +165,42 @@ struct Levels {
     most: usize,
 }
 
-impl Visitor for Levels {
-    type Break = ();
+impl Rewriter for Levels {
+    fn enter_query(&mut self, query: &mut ast::Query) -> Result<()> {
+        check_set_operations(&query.body)
+    }
 
-    fn pre_visit_expr(&mut self, _: &ast::Expr) -> ControlFlow<()> {
+    fn enter_select(&mut self, select: &mut ast::Select) -> Result<()> {
+        check_query(select.from.iter().map(|table| 1 + table.joins.len()).sum())
+    }
+
+    fn enter_expr(&mut self, _: &mut ast::Expr) -> Result<()> {
         self.now += 1;
         self.most = self.most.max(self.now);
-        ControlFlow::Continue(())
+        check_nesting(self.now)
     }
 
-    fn post_visit_expr(&mut self, _: &ast::Expr) -> ControlFlow<()> {
+    fn leave_expr(&mut self, _: &mut ast::Expr) -> Result<()> {
         self.now -= 1;
-        ControlFlow::Continue(())
+        Ok(())
     }
+}
+
+/// Fails if the set operations of a query are too deep.
+pub(super) fn check_set_operations(body: &SetExpr) -> Result<()> {
+    let mut pending = vec![(body, 1)];
+    while let Some((body, level)) = pending.pop() {
+        check_query(level)?;
+        if let SetExpr::SetOperation { left, right, .. } = body {
+            pending.extend([(&**left, level + 1), (&**right, level + 1)]);
+        }
+    }
+    Ok(())
+}
+
+/// Fails if an expression is too deep for any thread.
+pub(super) fn check_nesting(levels: usize) -> Result<()> {
+    check_expression(levels, usize::MAX)
 }
 
 /// The largest number of expression levels in a plan.
@@ -134,11 +229,14 @@ fn levels_of(expr: &Expr) -> Result<usize> {
 }
 
 /// An upper estimate of the expression levels in a statement, from its text: each operator and operand counts as a
-/// level, and a comma starts anew.
-pub(super) fn levels_of_text(sql: &str, dialect: &Dialect) -> usize {
+/// level, and a comma starts anew. Each query adds the levels of its operators.
+fn levels_of_text(sql: &str, dialect: &Dialect) -> usize {
     let tokens = dialect_from_str(dialect).map(|dialect| Tokenizer::new(&*dialect, sql).tokenize());
     // The parser fails for a text that has no tokens.
     let Some(Ok(tokens)) = tokens else { return 0 };
+    let keywords = [Keyword::SELECT, Keyword::VALUES, Keyword::JOIN];
+    let is_query = |token: &&Token| matches!(token, Token::Word(word) if keywords.contains(&word.keyword));
+    let query_levels = 4 * tokens.iter().filter(is_query).count();
     let (mut most, mut words) = (0, 0);
     // The largest count of words so far within the innermost open parenthesis.
     let mut inner = 0;
@@ -163,7 +261,7 @@ pub(super) fn levels_of_text(sql: &str, dialect: &Dialect) -> usize {
         inner = inner.max(words);
         most = most.max(words);
     }
-    most
+    most + query_levels
 }
 
 #[cfg(test)]

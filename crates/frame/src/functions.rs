@@ -10,14 +10,19 @@ use datafusion::execution::{FunctionRegistry, SessionState, SessionStateBuilder,
 use datafusion::logical_expr::ScalarUDF;
 use datafusion::prelude::SessionConfig;
 
+use super::chains::chain_function;
+use super::value_size::limit_functions;
+
 /// Functions that [`functions!`](crate::functions) links into the binary.
 pub struct LinkedFunctions(pub fn(&mut dyn FunctionRegistry) -> Result<()>);
 
 starling_runtime::task::inventory::collect!(LinkedFunctions);
 
-/// Registers all functions that are linked into the binary.
+/// Registers all functions that are linked into the binary: ours, and then those of users.
 pub(super) fn register_linked(registry: &mut dyn FunctionRegistry) -> Result<()> {
     super::semantics::register_aggregates(registry)?;
+    limit_functions(registry)?;
+    registry.register_udf(chain_function())?;
     starling_runtime::task::inventory::iter::<LinkedFunctions>().try_for_each(|linked| (linked.0)(registry))
 }
 

@@ -59,7 +59,7 @@ fn config_for(operators: Option<usize>) -> SessionConfig {
 }
 
 /// The memory in bytes for a node's operators; `None` if there is no limit.
-fn operators_bytes(memory: &MemoryConfig) -> Option<usize> {
+pub(super) fn operators_bytes(memory: &MemoryConfig) -> Option<usize> {
     (memory.limit > 0).then_some((memory.limit as f64 * OPERATORS_FRACTION) as usize)
 }
 

@@ -2,23 +2,22 @@
 
 use std::sync::Arc;
 
-use datafusion::error::DataFusionError;
 use datafusion::execution::SessionStateBuilder;
 use datafusion::prelude::{DataFrame, SessionConfig, SessionContext};
 use starling_client::Cluster;
 use tokio::sync::watch;
 
 use super::csv::CsvTableFactory;
-use super::deep;
 use super::files::{MeshFiles, runtime_env};
 use super::functions::register_linked;
 use super::json::JsonTablesFactory;
-use super::labels::titled;
 use super::mesh_exec::MeshSession;
 use super::planner;
+use super::planning::plan_text;
 use super::progress::QueryProgress;
 use super::semantics;
 use super::tables::StatementTables;
+use super::value_size::limit_folding;
 use starling_frame_common::FrameError;
 
 /// The largest size of a join's smaller side that is sent whole to every worker, if the size is known.
@@ -96,26 +95,14 @@ impl Frames {
     ///
     /// # Errors
     /// [`FrameError::Query`] if the query is no SQL, or names tables or columns that do not exist. Also if an
-    /// expression has so many terms that the frame would overflow the calling thread's stack.
+    /// expression is nested more than 1,000 levels deep, or too deeply for the calling thread's stack.
     pub async fn sql(&self, query: &str) -> Result<DataFrame, FrameError> {
-        let most = deep::levels_max();
-        let dialect = self.context().copied_config().options().sql_parser.dialect;
-        let levels = deep::levels_of_text(query, &dialect);
-        let planned = deep::statement(levels, async {
-            if levels > most {
-                let statement = self.context().state().sql_to_statement(query, &dialect)?;
-                deep::limit(deep::levels_of_statement(&statement), most)?;
-            }
-            let frame = semantics::sql(self.context(), query).await?;
-            deep::limit(deep::levels(frame.logical_plan())?, most)?;
-            Ok::<_, DataFusionError>(frame)
-        });
-        Ok(titled(planned.await?, query))
+        Ok(plan_text(self, query, None).await?)
     }
 }
 
 fn context(cluster: &Cluster, session: MeshSession) -> SessionContext {
-    let mut state = semantics::with_rules(SessionStateBuilder::new())
+    let mut state = semantics::with_rules(limit_folding(SessionStateBuilder::new()))
         .with_config(config(cluster).with_extension(Arc::new(session.clone())))
         .with_default_features()
         .with_runtime_env(Arc::clone(&session.runtime))

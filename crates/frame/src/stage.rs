@@ -18,6 +18,7 @@ use super::cancellation::{unless_cancelled, watched};
 use super::casts::with_named_casts;
 use super::codec;
 use super::cut::body;
+use super::deep;
 use super::exchange::TaskInputs;
 use super::files;
 use super::functions::node_context;
@@ -97,7 +98,7 @@ pub(super) fn stage(
     let inputs = inputs_of(call, wholes, parted)?;
     let run = |thrift| {
         let context = with_shared(|shared| shared.context(call, inputs.clone(), thrift))?;
-        run(plan, call, &context, thrift)
+        deep::task(plan.len(), || run(plan, call, &context, thrift))
     };
     let outcome = match run(Thrift::Usual) {
         Err(error) if is_exhausted(&error) => run(Thrift::Careful),

@@ -410,8 +410,9 @@ fn an_expression_too_deep_for_the_threads_stack_is_refused_with_the_limit() {
         runtime.block_on(async {
             let cluster = Cluster::local(1).await.unwrap();
             let frames = Frames::of(&cluster);
-            let sum = vec!["value"; 1_000].join(" + ");
-            let error = frames.sql(&format!("SELECT {sum} FROM generate_series(1, 3)")).await.unwrap_err().to_string();
+            let casts = "::BIGINT".repeat(999);
+            let error =
+                frames.sql(&format!("SELECT value{casts} FROM generate_series(1, 3)")).await.unwrap_err().to_string();
             assert!(error.contains("1000 levels") && error.contains("has room for"), "{error}");
             cluster.shutdown().await;
         });

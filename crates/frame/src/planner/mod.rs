@@ -43,6 +43,7 @@ use super::parquet_files::with_row_selections;
 use super::semantics::{InexactFloatBounds, NanSafePruning, NoFloatTopK, compute_shared_ctes};
 use super::single::SinglePartitionExec;
 use super::statement::Statement;
+use super::value_size::with_checked_projections;
 use super::write_exec::WriteExec;
 use super::write_partitions::name_nulls;
 use super::{deep, existing};
@@ -216,14 +217,14 @@ impl OntoMesh {
             return replace_children_if_necessary(Arc::clone(&plan), placed);
         }
         if !needs_workers(&plan) {
-            return Ok(plan);
+            return with_checked_projections(plan);
         }
         match MeshExec::try_new(&plan, &self.session, options, statement) {
             Ok(placed) => Ok(Arc::new(placed)),
             Err(error) => {
                 tracing::warn!("the query runs in the client: {}", reason(&error));
                 tracing::debug!(%error, "the plan of a query cannot be sent to workers");
-                with_row_selections(plan)
+                with_checked_projections(with_row_selections(plan)?)
             }
         }
     }

@@ -36,7 +36,6 @@ use datafusion::execution::{SessionState, SessionStateBuilder};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::optimizer::AnalyzerRule;
-use datafusion::prelude::{DataFrame, SessionContext};
 use datafusion::sql::parser::{CopyToSource, CopyToStatement, Statement};
 use datafusion::sql::sqlparser::ast::{VisitMut, VisitorMut};
 
@@ -52,13 +51,6 @@ pub(super) fn with_rules(mut session: SessionStateBuilder) -> SessionStateBuilde
     session
         .with_relation_planners(vec![Arc::new(table_sample::TableSamples)])
         .with_analyzer_rule(Arc::new(StandardSemantics))
-}
-
-/// [`SessionContext::sql`] with [`plan_statement`].
-pub(super) async fn sql(context: &SessionContext, query: &str) -> Result<DataFrame> {
-    let state = Box::new(context.state());
-    let statement = state.sql_to_statement(query, &state.config_options().sql_parser.dialect)?;
-    context.execute_logical_plan(plan_statement(&state, statement).await?).await
 }
 
 /// [`SessionState::statement_to_plan`] with the rules that need the statement.

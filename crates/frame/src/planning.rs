@@ -1,0 +1,54 @@
+//! The one way from the text of a statement to its frame, for programs, `node sql` and Python.
+//!
+//! ```text
+//!  parse -> flatten long chains (chains) -> check limits (deep, cte_copies) -> bind parameters -> logical plan
+//! ```
+
+use datafusion::error::Result;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::prelude::DataFrame;
+use datafusion::sql::parser::Statement;
+
+use super::labels::titled;
+use super::parameters::Parameters;
+use super::session::Frames;
+use super::{chains, cte_copies, deep, formulas, semantics};
+
+/// The frame of a statement. Statements such as `CREATE VIEW` take effect at once.
+pub(super) async fn plan_text(frames: &Frames, sql: &str, parameters: Option<&Parameters>) -> Result<DataFrame> {
+    let levels_max = deep::levels_max();
+    let state = Box::new(frames.context().state());
+    let dialect = state.config_options().sql_parser.dialect;
+    let planning = Box::pin(async {
+        let mut statement = state.sql_to_statement(sql, &dialect)?;
+        let is_flattened = chains::flatten(&mut statement)?;
+        deep::check_statement(&mut statement, levels_max)?;
+        cte_copies::check_statement(&mut statement)?;
+        let plan = match plan_statement(&state, statement, parameters).await {
+            // In `SELECT a + b + c ... GROUP BY a + b` only the original has the key as a subexpression.
+            Err(error) if is_flattened => {
+                let mut original = state.sql_to_statement(sql, &dialect)?;
+                deep::check_statement(&mut original, levels_max).map_err(|_| error)?;
+                plan_statement(&state, original, parameters).await?
+            }
+            planned => planned?,
+        };
+        deep::check_plan(&plan, levels_max)?;
+        frames.context().execute_logical_plan(plan).await
+    });
+    Ok(titled(deep::statement_text(sql, &dialect, planning).await?, sql))
+}
+
+/// The logical plan of a statement that is shallow enough for recursion.
+async fn plan_statement(
+    state: &SessionState,
+    mut statement: Statement,
+    parameters: Option<&Parameters>,
+) -> Result<LogicalPlan> {
+    // This comes after all other rewrites, so that none of them can turn a value into text or a name.
+    if let Some(parameters) = parameters {
+        parameters.bind(&mut statement)?;
+    }
+    formulas::apply_copy_option(semantics::plan_statement(state, statement).await?)
+}

@@ -1,0 +1,129 @@
+//! Walks and builds the syntax trees of parsed statements.
+
+use std::ops::ControlFlow;
+
+use datafusion::error::{DataFusionError, Result};
+use datafusion::sql::parser::{CopyToSource, Statement};
+use datafusion::sql::sqlparser::ast::{
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, ObjectName, Query,
+    Select, Value, VisitMut, VisitorMut,
+};
+
+/// A visitor that can fail. Behind `dyn`, the parser's large walk is compiled once for all of them.
+pub(super) trait Rewriter {
+    fn enter_query(&mut self, _: &mut Query) -> Result<()> {
+        Ok(())
+    }
+
+    fn leave_query(&mut self, _: &mut Query) -> Result<()> {
+        Ok(())
+    }
+
+    fn enter_relation(&mut self, _: &mut ObjectName) -> Result<()> {
+        Ok(())
+    }
+
+    fn enter_select(&mut self, _: &mut Select) -> Result<()> {
+        Ok(())
+    }
+
+    fn enter_expr(&mut self, _: &mut Expr) -> Result<()> {
+        Ok(())
+    }
+
+    fn leave_expr(&mut self, _: &mut Expr) -> Result<()> {
+        Ok(())
+    }
+}
+
+/// Visits the queries and expressions of a statement, also inside `EXPLAIN` and `COPY`.
+pub(super) fn visit(statement: &mut Statement, visitor: &mut dyn Rewriter) -> Result<()> {
+    let mut adapter = RewriterAdapter(visitor);
+    let flow = match statement {
+        Statement::Statement(statement) => statement.visit(&mut adapter),
+        Statement::Explain(explain) => return visit(&mut explain.statement, adapter.0),
+        Statement::CopyTo(copy) => match &mut copy.source {
+            CopyToSource::Query(query) => query.visit(&mut adapter),
+            CopyToSource::Relation(_) => return Ok(()),
+        },
+        Statement::CreateExternalTable(table) => match table.columns.visit(&mut adapter) {
+            ControlFlow::Continue(()) => table.order_exprs.visit(&mut adapter),
+            stopped => stopped,
+        },
+        Statement::Reset(_) => return Ok(()),
+    };
+    flow.break_value().map_or(Ok(()), Err)
+}
+
+/// True if `is_wanted` holds for the expression or a part of it.
+pub(super) fn contains(expr: &mut Expr, is_wanted: fn(&Expr) -> bool) -> bool {
+    let mut search = Search { is_wanted, is_found: false };
+    // A search never fails.
+    let _ = expr.visit(&mut RewriterAdapter(&mut search));
+    search.is_found
+}
+
+struct Search {
+    is_wanted: fn(&Expr) -> bool,
+    is_found: bool,
+}
+
+impl Rewriter for Search {
+    fn enter_expr(&mut self, expr: &mut Expr) -> Result<()> {
+        self.is_found |= (self.is_wanted)(expr);
+        Ok(())
+    }
+}
+
+struct RewriterAdapter<'a>(&'a mut dyn Rewriter);
+
+impl VisitorMut for RewriterAdapter<'_> {
+    type Break = DataFusionError;
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<DataFusionError> {
+        self.0.enter_query(query).map_or_else(ControlFlow::Break, ControlFlow::Continue)
+    }
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<DataFusionError> {
+        self.0.leave_query(query).map_or_else(ControlFlow::Break, ControlFlow::Continue)
+    }
+
+    fn pre_visit_relation(&mut self, relation: &mut ObjectName) -> ControlFlow<DataFusionError> {
+        self.0.enter_relation(relation).map_or_else(ControlFlow::Break, ControlFlow::Continue)
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<DataFusionError> {
+        self.0.enter_select(select).map_or_else(ControlFlow::Break, ControlFlow::Continue)
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<DataFusionError> {
+        self.0.enter_expr(expr).map_or_else(ControlFlow::Break, ControlFlow::Continue)
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<DataFusionError> {
+        self.0.leave_expr(expr).map_or_else(ControlFlow::Break, ControlFlow::Continue)
+    }
+}
+
+/// Moves an expression out of its tree.
+pub(super) fn take_expr(expr: &mut Expr) -> Expr {
+    std::mem::replace(expr, Expr::value(Value::Null))
+}
+
+pub(super) fn string_literal(text: &str) -> Expr {
+    Expr::value(Value::SingleQuotedString(text.to_owned()))
+}
+
+pub(super) fn function_call(name: &str, args: impl IntoIterator<Item = Expr>) -> Expr {
+    let args = args.into_iter().map(|arg| FunctionArg::Unnamed(FunctionArgExpr::Expr(arg))).collect();
+    Expr::Function(Function {
+        name: vec![Ident::new(name)].into(),
+        uses_odbc_syntax: false,
+        parameters: FunctionArguments::None,
+        args: FunctionArguments::List(FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() }),
+        filter: None,
+        null_treatment: None,
+        over: None,
+        within_group: Vec::new(),
+    })
+}
