@@ -18,6 +18,10 @@ _FRAMING_BYTES: Final = 64
 _FRAMES_MAX: Final = 64
 _OURS: Final = os.path.dirname(__file__) + os.sep
 """The folder of this package, whose places in tracebacks say nothing to users."""
+_CONTROL_ESCAPES: Final = {
+    code: f"\\u{code:04x}" for code in [*range(0x20), *range(0x7F, 0xA0)] if chr(code) not in "\n\t"
+}
+"""Errors quote data and the names of nodes, and a terminal would obey the control characters in a traceback."""
 
 
 class StarlingError(Exception):
@@ -96,6 +100,7 @@ def _pack(error: BaseException, room: int) -> bytes:
 
 def unpack(reason: int, text: str, pickled: bytes) -> BaseException:
     """The exception, as it was raised in the task."""
+    text = text.translate(_CONTROL_ESCAPES)
     if not pickled:
         return _BY_REASON.get(reason, StarlingError)(text)
     own, places, cause = pickle.loads(pickled)

@@ -51,6 +51,7 @@ mod ssh;
 mod status;
 mod submit;
 mod survival;
+mod terminal;
 #[cfg(feature = "dashboard")]
 mod top;
 #[cfg_attr(not(feature = "traces"), path = "no_traces.rs")]
@@ -150,7 +151,7 @@ impl NodeCommand {
         match self {
             // Messages of the nodes inside this process would stand between the rows.
             #[cfg(feature = "frame")]
-            NodeCommand::Sql(_) => "error,delta_kernel=off,starling_collections=warn",
+            NodeCommand::Sql(_) => "error,delta_kernel=off,openraft=off,starling_collections=warn",
             // They would stand in the picture.
             #[cfg(feature = "dashboard")]
             NodeCommand::Top(_) => "off",
@@ -407,13 +408,13 @@ fn eprint_line(text: std::fmt::Arguments<'_>) {
 
 /// Prints a line to standard output.
 fn print(text: std::fmt::Arguments<'_>) -> Result<(), CliError> {
-    use std::io::Write;
-    progress::aside(|| writeln!(std::io::stdout(), "{text}")).map_err(CliError::Print)
+    print_text(&format!("{text}\n"))
 }
 
 /// Prints text, which ends with a line break, to standard output.
 fn print_text(text: &str) -> Result<(), CliError> {
     use std::io::Write;
+    let text = terminal::escape_controls(text);
     progress::aside(|| std::io::stdout().write_all(text.as_bytes())).map_err(CliError::Print)
 }
 

@@ -8,10 +8,13 @@ use starling_actors::NodeLog;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
 use super::progress::{StderrAside, aside};
+use super::terminal::{EscapingWriter, escape_controls};
 
 /// The environment variable that chooses the form of the log: `text`, the default, or `json`.
 const FORMAT_ENV: &str = "STARLING_LOG_FORMAT";
@@ -90,10 +93,23 @@ pub(super) fn init(default: &str, given: Option<LogFormat>) {
             Ok(own) => filter.add_directive(own),
             Err(_) => filter,
         };
+        let log = log.with_writer(|| EscapingWriter::new(StderrAside));
         log.json().with_env_filter(filter).finish().with(KeepWarnings).try_init()
     } else {
+        let log = log.fmt_fields(EscapedFields);
         log.with_env_filter(filter).with_ansi(std::io::stderr().is_terminal()).finish().with(KeepWarnings).try_init()
     };
+}
+
+/// Writes the fields of an event without control characters. Further lines are indented, so that none passes for an event.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&escape_controls(&text).replace('\n', "\n    "))
+    }
 }
 
 /// Keeps the warnings and errors of the log for dashboards.
@@ -141,7 +157,7 @@ pub(super) fn say(text: std::fmt::Arguments<'_>) {
             NodeLog::keep(importance == Importance::Error, text);
         }
         // A closed terminal is no reason to stop a node.
-        let _ = aside(|| writeln!(std::io::stderr(), "{whole}"));
+        let _ = aside(|| writeln!(std::io::stderr(), "{}", escape_controls(&whole)));
         return;
     }
     match importance {

@@ -13,6 +13,7 @@ use starling_core::scheduler::TaskState;
 
 use super::CliError;
 use super::parse::parse_task;
+use super::terminal::EscapingWriter;
 
 /// The largest number of workers, jobs and failures in each list. The others are counted.
 const LISTED_MAX: usize = 50;
@@ -43,7 +44,7 @@ pub(super) fn replay(options: &ReplayOptions) -> Result<(), CliError> {
     let failed = |error| CliError::Record { file: options.file.clone(), error };
     let file = File::open(&options.file).map_err(|error| failed(error.into()))?;
     let reader = Reader::open(BufReader::new(file)).map_err(failed)?;
-    let mut out = io::BufWriter::new(io::stdout().lock());
+    let mut out = io::BufWriter::new(EscapingWriter::new(io::stdout().lock()));
     let end = match options.task {
         None => print_summary(reader, &mut out),
         Some(task) => print_task_history(reader, task, &mut out)?,

@@ -118,7 +118,9 @@ impl Completer for ShellHelper {
 
     fn complete(&self, line: &str, pos: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<Pair>)> {
         let (start, words) = candidates(&self.names, &line[..pos]);
-        Ok((start, words.into_iter().map(|word| Pair { display: word.clone(), replacement: word }).collect()))
+        // Names come from files, and the editor prints a completion as it is.
+        let words = words.into_iter().filter(|word| !word.contains(char::is_control));
+        Ok((start, words.map(|word| Pair { display: word.clone(), replacement: word }).collect()))
     }
 }
 

@@ -10,7 +10,8 @@ use datafusion::sql::parser::{DFParser, Statement as ParsedStatement};
 use datafusion::sql::sqlparser::ast::Statement as SqlStatement;
 use futures::StreamExt;
 use starling_actors::{Cluster, LocalOptions};
-use starling_frame::{FrameError, FrameExt, Frames, OnBadRow, TableError, TableFormat};
+use starling_frame::{FrameError, FrameExt, Frames, OnBadRow, TableError, TableFormat, escape_formulas};
+use starling_runtime::deep::on_deep_stack;
 
 use super::config::ConfigFile;
 use super::connection::ConnectionOptions;
@@ -86,6 +87,10 @@ pub(super) struct SqlOptions {
     #[arg(long, value_name = "FILE")]
     output_file: Option<PathBuf>,
 
+    /// Put ' before strings in CSV that a spreadsheet would take for formulas, such as =1+1.
+    #[arg(long)]
+    escape_formulas: bool,
+
     /// Show at most this number of rows of a table and count the others; 0 for all. The default is 100 in a shell, and
     /// all rows elsewhere.
     #[arg(long, value_name = "N")]
@@ -151,6 +156,8 @@ pub(super) enum SqlError {
     NoWorkers,
     #[error("parquet cannot go to standard output: give --output-file FILE.parquet")]
     ParquetToStandardOutput,
+    #[error("--escape-formulas is for CSV: give --output csv, or --output-file FILE.csv")]
+    FormulasWithoutCsv,
     #[error("--output-file needs statements: give a query, or --file QUERIES.sql")]
     ShellToFile,
     #[error("--output-file takes the rows of exactly one statement, and {0} of these statements return rows")]
@@ -176,6 +183,7 @@ impl SqlError {
             SqlError::TableArg(_)
             | SqlError::NoWorkers
             | SqlError::ParquetToStandardOutput
+            | SqlError::FormulasWithoutCsv
             | SqlError::ShellToFile
             | SqlError::OneFile(_)
             | SqlError::NoStatement(_) => true,
@@ -244,6 +252,9 @@ impl SqlOptions {
         if self.output() == RowFormat::Parquet && self.output_file.is_none() {
             return Err(SqlError::ParquetToStandardOutput);
         }
+        if self.escape_formulas && self.output() != RowFormat::Csv {
+            return Err(SqlError::FormulasWithoutCsv);
+        }
         let (text, from) = match (&self.query, &self.file) {
             (Some(query), _) => (query.clone(), "the query".to_owned()),
             (None, Some(path)) => {
@@ -279,7 +290,7 @@ impl SqlOptions {
 fn only_statement_with_rows(statements: &[StatementText]) -> Result<usize, SqlError> {
     let mut numbers = Vec::new();
     for (number, statement) in statements.iter().enumerate() {
-        match gives_rows(&statement.text) {
+        match on_deep_stack(statement.text.len() as u64, || gives_rows(&statement.text)) {
             Some(true) => numbers.push(number),
             Some(false) => {}
             // A statement that cannot be parsed fails when it is run. A `SET` before it may change the dialect.
@@ -315,6 +326,7 @@ struct SqlSession {
     cluster: Cluster,
     frames: Frames,
     output: RowFormat,
+    escape_formulas: bool,
     /// The value of `--limit-shown`.
     limit_shown: Option<usize>,
     is_interactive: bool,
@@ -342,6 +354,7 @@ impl SqlSession {
             frames: cluster.frames(),
             cluster,
             output: options.output(),
+            escape_formulas: options.escape_formulas,
             limit_shown: options.limit_shown,
             is_interactive: false,
             timing: options.timing,
@@ -408,7 +421,9 @@ impl SqlSession {
                 Err(error) => Err(self.problem(error.into(), statement).await),
             };
         }
-        let mut batches = match frame.execute_stream().await {
+        let frame =
+            if self.escape_formulas && self.output == RowFormat::Csv { escape_formulas(frame) } else { Ok(frame) };
+        let mut batches = match Box::pin(async { frame?.execute_stream().await }).await {
             Ok(batches) => batches,
             Err(error) => return Err(self.problem(error.into(), statement).await),
         };

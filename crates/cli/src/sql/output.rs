@@ -3,21 +3,27 @@
 //! Rows are written as they come. A file gets its name once all rows are in it.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, IsTerminal, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use clap::ValueEnum;
+use datafusion::arrow::array::{ArrayRef, StringViewArray};
 use datafusion::arrow::csv::{Writer as CsvWriter, WriterBuilder as CsvWriterBuilder};
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::arrow::error::ArrowError;
-use datafusion::arrow::json::writer::{LineDelimited, Writer as JsonWriter, WriterBuilder as JsonWriterBuilder};
+use datafusion::arrow::json::writer::{LineDelimited, Writer as JsonWriter};
 use datafusion::arrow::record_batch::RecordBatch;
+use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
 use datafusion::arrow::util::pretty::pretty_format_batches_with_options;
 use datafusion::parquet::arrow::ArrowWriter;
 use datafusion::parquet::basic::{Compression, ZstdLevel};
 use datafusion::parquet::errors::ParquetError;
 use datafusion::parquet::file::properties::WriterProperties;
+use starling_frame::json_writer;
 use starling_runtime::whole_file::NewFile;
+
+use crate::terminal::{EscapingWriter, escape_controls};
 
 /// The format of the rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -74,13 +80,19 @@ impl OutputError {
 
 /// The destination of rows.
 pub(super) enum RowTarget {
-    Standard(BufWriter<io::Stdout>),
+    Standard(BufWriter<Box<dyn Write + Send>>),
     File(OutputFile),
 }
 
 impl RowTarget {
+    /// Standard output. A pipe or a file there gets the exact bytes.
     pub(super) fn standard() -> RowTarget {
-        RowTarget::Standard(BufWriter::new(io::stdout()))
+        let out = io::stdout();
+        RowTarget::Standard(BufWriter::new(if out.is_terminal() {
+            Box::new(EscapingWriter::new(out))
+        } else {
+            Box::new(out)
+        }))
     }
 
     fn failure(&self, source: io::Error) -> OutputError {
@@ -173,7 +185,7 @@ impl RowWriter {
                 writer.write(&RecordBatch::new_empty(schema)).map_err(from_arrow_error)?;
                 FormatWriter::Csv(Box::new(writer))
             }
-            RowFormat::Json => FormatWriter::Json(JsonWriterBuilder::new().with_explicit_nulls(true).build(out)),
+            RowFormat::Json => FormatWriter::Json(json_writer().with_explicit_nulls(true).build(out)),
             RowFormat::Parquet => {
                 let compression = Compression::ZSTD(ZstdLevel::default());
                 let properties = WriterProperties::builder().set_compression(compression).build();
@@ -227,8 +239,22 @@ fn write_table(out: &mut RowTarget, schema: SchemaRef, batches: &[RecordBatch]) 
     let options = datafusion::common::format::DEFAULT_FORMAT_OPTIONS.with_null("NULL");
     let empty = [RecordBatch::new_empty(schema)];
     let batches = if batches.is_empty() { &empty } else { batches };
-    let table = pretty_format_batches_with_options(batches, &options).map_err(from_arrow_error)?;
+    let batches: Result<Vec<_>, _> = batches.iter().map(|batch| escape_cells(batch, &options)).collect();
+    let batches = batches.map_err(from_arrow_error)?;
+    let table = pretty_format_batches_with_options(&batches, &options).map_err(from_arrow_error)?;
     writeln!(out, "{table}").map_err(|error| out.failure(error))
+}
+
+/// The names and values as strings without control characters. This comes before the layout, which needs their widths.
+fn escape_cells(batch: &RecordBatch, options: &FormatOptions<'_>) -> Result<RecordBatch, ArrowError> {
+    let mut columns = Vec::new();
+    for (field, column) in batch.schema_ref().fields().iter().zip(batch.columns()) {
+        let formatter = ArrayFormatter::try_new(column, options)?;
+        let cell = |row| escape_controls(&formatter.value(row).to_string().replace("\r\n", "\n")).into_owned();
+        let cells: ArrayRef = Arc::new(StringViewArray::from_iter_values((0..column.len()).map(cell)));
+        columns.push((escape_controls(field.name()), cells));
+    }
+    RecordBatch::try_from_iter(columns)
 }
 
 fn from_arrow_error(error: ArrowError) -> OutputError {
@@ -240,8 +266,6 @@ fn from_arrow_error(error: ArrowError) -> OutputError {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use datafusion::arrow::array::{Int64Array, StringArray};
     use datafusion::arrow::datatypes::{DataType, Field, Schema};
 
