@@ -32,7 +32,7 @@ from starling.executor import ClientExecutor
 from starling.future import DoneAndNotDoneFutures, Future, as_completed, futures_of, wait
 from starling.local_cluster import LocalCluster
 from starling.lock import Lock, Semaphore
-from starling.query import Query
+from starling.query import Query, Table
 from starling.shared import Event, Queue, Variable
 
 __version__ = "0.1.0"
@@ -61,6 +61,7 @@ __all__ = [
     "Queue",
     "Semaphore",
     "StarlingError",
+    "Table",
     "TaskError",
     "TaskTimeout",
     "Variable",

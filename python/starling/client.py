@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from starling._client import dask_config, everywhere, gathering, versions
 from starling._client.companion import Companion
+from starling._client.parameters import Parameters
 from starling._client.session import CANCELLED, ERROR, FINISHED, Failure, Question, Session
 from starling._protocol import call_format, serialization, wire
 from starling.datasets import Datasets
@@ -27,7 +28,7 @@ from starling.future import Future, deadline, futures_of, seconds, wait_for
 from starling.local_cluster import _WITHOUT_EFFECT
 from starling.local_cluster import LOCAL_DIRECTORY as LOCAL_DIRECTORY
 from starling.local_cluster import LocalCluster as LocalCluster
-from starling.query import Files, Query
+from starling.query import Files, Query, Table
 
 if TYPE_CHECKING:
     from starling.executor import ClientExecutor
@@ -373,13 +374,30 @@ class Client:
         failed = [future._task for future in futures_of(futures) if future.status in (ERROR, CANCELLED)]
         self._session.retry(failed)
 
-    def sql(self, query: str, /, **tables: Files) -> Query:
-        """Runs a SQL query over files. Each further argument names a table, and gives its files: a path, a glob, a URL
-        or a list of these. Later queries of this client can use the table, too.
+    def sql(self, query: str, parameters: Parameters | None = None, /, **tables: Files | Table) -> Query:
+        """Starts a SQL query over files, and returns the :class:`Query` that gives its rows.
 
-        >>> client.sql("SELECT count(*) FROM posts", posts="posts*.csv").to_pandas()      # doctest: +SKIP
+        Parameters
+        ----------
+        query
+            One statement.
+        parameters
+            A list of values for the placeholders `?` or `$1`, `$2`, ..., or a dict for `$name`. A value is never read
+            as SQL.
+        **tables
+            The files of each table: a path, a glob, a URL, a list of these, or a :class:`Table` with options. Later
+            queries of this client can use the table, too.
+
+        Raises
+        ------
+        TypeError, ValueError
+            A parameter has no type in SQL, or a table has no paths. Errors of the query come with its rows.
+
+        Examples
+        --------
+        >>> client.sql("SELECT * FROM posts WHERE score > ?", [10], posts="posts*.csv").to_pandas()  # doctest: +SKIP
         """
-        return Query(self._session, query, tables)
+        return Query(self._session, query, tables, parameters)
 
     def get_executor(self, **options: Any) -> ClientExecutor:
         """An executor of `concurrent.futures` that runs its calls on the cluster, with options of :meth:`submit`."""

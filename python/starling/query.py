@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import datetime
 import json
+import numbers
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from starling._client.parameters import Parameters, encode_parameters
 from starling._client.session import Session
 from starling.future import deadline
 
@@ -19,16 +22,57 @@ Files: TypeAlias = "str | os.PathLike[str] | Iterable[str | os.PathLike[str]]"
 """A path, a glob or a URL, or several of them."""
 
 
+class Table:
+    """The files of a table with options for reading them, for :meth:`Client.sql`.
+
+    Parameters
+    ----------
+    files
+        A path, a glob or a URL, or a list of these.
+    **options
+        The options of `node sql --option`, and `format` for files whose names do not tell it. A value is a string,
+        number, boolean, date or datetime; a list for `nulls`; a dict for `types`. `None` leaves the default. The query
+        fails for an unknown option, and lists the known ones.
+
+    Raises
+    ------
+    TypeError
+        A value has another type.
+
+    Examples
+    --------
+    >>> Table("prices.txt", format="csv", has_header=False, nulls=["N/A", "-"])
+    Table('prices.txt', format='csv', has_header='false', nulls='N/A,-')
+    """
+
+    def __init__(self, files: Files, /, **options: object) -> None:
+        self.files = list(files) if isinstance(files, Iterator) else files
+        self.options = {name: _option_string(name, value) for name, value in options.items() if value is not None}
+
+    def __repr__(self) -> str:
+        options = "".join(f", {name}={value!r}" for name, value in self.options.items())
+        return f"Table({self.files!r}{options})"
+
+
 class Query:
     """The rows of a query, to come. The query runs already, and ends when this object is gone."""
 
-    def __init__(self, session: Session, sql: str, tables: Mapping[str, Files]) -> None:
+    def __init__(
+        self, session: Session, sql: str, tables: Mapping[str, Files | Table], parameters: Parameters | None = None
+    ) -> None:
         if not isinstance(sql, str):
             raise TypeError(f"the query is a text, and not a {type(sql).__qualname__}")
-        files = {name: _paths(name, given) for name, given in tables.items()}
+        request: dict[str, object] = {
+            "sql": sql,
+            "tables": {name: _paths(name, given) for name, given in tables.items()},
+        }
+        if options := {name: given.options for name, given in tables.items() if isinstance(given, Table)}:
+            request["options"] = options
+        if parameters is not None:
+            request["parameters"] = encode_parameters(parameters)
         self.sql = sql
         self._session = session
-        self._task = session.query(json.dumps({"sql": sql, "tables": files}).encode())
+        self._task = session.query(json.dumps(request).encode())
 
     def to_arrow(self, timeout: float | str | None = None) -> pyarrow.Table:
         """Waits for the rows, and returns them as a table of pyarrow."""
@@ -56,8 +100,27 @@ class Query:
         return f"<Query: {self._task.status}, {self.sql!r}>"
 
 
-def _paths(name: str, files: Files) -> list[str]:
+def _option_string(name: str, value: object) -> str:
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, (str, numbers.Real)):
+        return str(value)
+    if isinstance(value, datetime.date):
+        return value.isoformat()
+    if isinstance(value, Mapping):
+        return ",".join(f"{key}:{_option_string(name, item)}" for key, item in value.items())
+    if isinstance(value, (list, tuple)):
+        return ",".join(_option_string(name, item) for item in value)
+    raise TypeError(f"option {name} is a {type(value).__qualname__}: give a string, as for `node sql --option`")
+
+
+def _paths(name: str, table: Files | Table) -> list[str]:
+    files = table.files if isinstance(table, Table) else table
     given = [files] if isinstance(files, (str, os.PathLike)) else files
     if not isinstance(given, Iterable):
         raise TypeError(f"table {name} is a {type(files).__qualname__}: give the path of its files, or a list of paths")
-    return [os.fspath(path) for path in given]
+    paths = list(given)
+    is_named_values = name in ("params", "parameters") and isinstance(given, Mapping)
+    if is_named_values or not all(isinstance(path, (str, os.PathLike)) for path in paths):
+        raise TypeError(f"table {name} needs paths: give parameters without a keyword, as in sql(query, [1, 2])")
+    return [os.fspath(path) for path in paths]
