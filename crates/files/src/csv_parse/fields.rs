@@ -41,6 +41,22 @@ pub enum FoundRecord {
     Unclosed(usize),
 }
 
+impl FoundRecord {
+    /// Extends a record of `bytes` that ends in a carriage return over the rest of its line end, which would otherwise
+    /// look like an empty line.
+    #[inline]
+    pub fn with_line_end(self, bytes: &[u8], at_end: bool) -> FoundRecord {
+        let FoundRecord::Record { start, end, fields } = self else { return self };
+        match bytes[end - 1..] {
+            [b'\r', b'\n', ..] => FoundRecord::Record { start, end: end + 1, fields },
+            // Windows makes this of CRLF that is written in text mode.
+            [b'\r', b'\r', b'\n', ..] => FoundRecord::Record { start, end: end + 2, fields },
+            [b'\r'] | [b'\r', b'\r'] if !at_end => FoundRecord::More(start),
+            _ => self,
+        }
+    }
+}
+
 /// The closing quote of a field, as far as it was found.
 enum Closing {
     /// The quote is at this place, and the text before it has this form.
@@ -119,6 +135,24 @@ impl Splitter {
                 None => return FoundRecord::Record { start, end: at - 1, fields },
             }
         }
+    }
+
+    /// As [`record`](Splitter::record), for a file of one column. There an empty line is a record with an empty field.
+    /// `bytes` must not begin within a line end: see [`FoundRecord::with_line_end`].
+    #[inline]
+    pub fn record_or_empty_line(&self, bytes: &[u8], at_end: bool, spans: &mut [FieldSpan]) -> FoundRecord {
+        let mut start = 0;
+        while self.comment.is_some() && bytes.get(start) == self.comment.as_ref() {
+            let Some(end) = memchr(b'\n', &bytes[start..]) else { break };
+            start += end + 1;
+        }
+        let found = if matches!(bytes.get(start), Some(b'\n' | b'\r')) {
+            spans.fill(FieldSpan::default());
+            FoundRecord::Record { start, end: start + 1, fields: 1 }
+        } else {
+            self.record(bytes, at_end, spans)
+        };
+        found.with_line_end(bytes, at_end)
     }
 
     /// Skips empty lines and comments.

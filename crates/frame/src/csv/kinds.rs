@@ -1,13 +1,14 @@
 //! Infers the types of texts, and of columns with several types.
 //!
-//! The types are those that Arrow infers, with three exceptions. Digits with a leading zero are text, since the zero
+//! The types are those that Arrow infers, with four exceptions. Digits with a leading zero are text, since the zero
 //! would be lost. Times with an offset make a column with a time zone. Numbers may have a comma before their decimals,
-//! where commas do not separate fields.
+//! where commas do not separate fields. Numbers that a `Float64` would round are text.
 
 use datafusion::arrow::array::timezone::Tz;
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use serde::{Deserialize, Serialize};
 
+use super::digits::loses_digits;
 use starling_files::csv_parse::commas;
 
 /// The types that can be inferred.
@@ -24,6 +25,10 @@ pub(super) enum InferredType {
         has_offset: bool,
     },
     Utf8,
+    /// Integers of which a `Float64` would round some.
+    LongInt64,
+    /// Numbers that neither an `Int64` nor a `Float64` holds. They are read as text.
+    LongNumber,
 }
 
 impl InferredType {
@@ -31,7 +36,7 @@ impl InferredType {
         match self {
             InferredType::Null => DataType::Null,
             InferredType::Boolean => DataType::Boolean,
-            InferredType::Int64 => DataType::Int64,
+            InferredType::Int64 | InferredType::LongInt64 => DataType::Int64,
             InferredType::Float64 => DataType::Float64,
             InferredType::Date32 => DataType::Date32,
             InferredType::Timestamp { digits, has_offset } => {
@@ -43,7 +48,29 @@ impl InferredType {
                 };
                 DataType::Timestamp(unit, has_offset.then(|| "+00:00".into()))
             }
-            InferredType::Utf8 => DataType::Utf8,
+            InferredType::Utf8 | InferredType::LongNumber => DataType::Utf8,
+        }
+    }
+
+    pub(super) fn is_number(self) -> bool {
+        matches!(self, InferredType::Int64 | InferredType::Float64 | InferredType::LongInt64 | InferredType::LongNumber)
+    }
+
+    /// The type that keeps all digits of a text of this type.
+    pub(super) fn keeping_digits(self, text: &str) -> InferredType {
+        let is_integer = || {
+            let unsigned = text.strip_prefix('-').unwrap_or(text).as_bytes();
+            matches!(unsigned, [b'1'..=b'9', ..]) && digits(unsigned) == unsigned.len()
+        };
+        match self {
+            // Comparing the digits of each identifier would be slow.
+            InferredType::Int64 if text.len() > f64::DIGITS as usize => match text.parse::<i64>() {
+                Ok(integer) if integer as f64 as i128 != i128::from(integer) => InferredType::LongInt64,
+                _ => self,
+            },
+            InferredType::Float64 if loses_digits(text) => InferredType::LongNumber,
+            InferredType::Utf8 if is_integer() && loses_digits(text) => InferredType::LongNumber,
+            _ => self,
         }
     }
 
@@ -55,6 +82,10 @@ impl InferredType {
             (InferredType::Int64, InferredType::Float64) | (InferredType::Float64, InferredType::Int64) => {
                 InferredType::Float64
             }
+            (InferredType::Int64, InferredType::LongInt64) | (InferredType::LongInt64, InferredType::Int64) => {
+                InferredType::LongInt64
+            }
+            (one, other) if one.is_number() && other.is_number() => InferredType::LongNumber,
             (InferredType::Date32, time @ InferredType::Timestamp { has_offset: false, .. })
             | (time @ InferredType::Timestamp { has_offset: false, .. }, InferredType::Date32) => time,
             (

@@ -6,10 +6,12 @@
 //! A first pass (`cuts`) finds exact ends of records in parallel, as for bags, and checks if the quotes of a file are
 //! consistent. The ranges between them are distributed evenly to partitions (`part`). The second pass (`source`,
 //! `reader`) parses the ranges, and puts the wanted fields into Arrow columns (`columns`). Its answers equal those of
-//! DataFusion's own reader with `newlines_in_values`, or are errors with file and line.
+//! DataFusion's own reader with `newlines_in_values`, or are errors with file and line. But an empty line in a file of
+//! one column is a NULL, since databases write it so.
 
 pub(super) mod columns;
 mod cuts;
+mod digits;
 mod exec;
 mod factory;
 mod fault;
@@ -21,6 +23,7 @@ mod reader;
 mod seen;
 mod settings;
 mod source;
+mod stray_quotes;
 mod table;
 mod tasks;
 mod union;

@@ -4,6 +4,7 @@ use datafusion::common::utils::quote_identifier;
 
 use super::kinds::InferredType;
 use super::seen::{ColumnSample, Oddity};
+use super::stray_quotes::QuotedNewlines;
 use starling_files::csv_parse::{respelled, western_note};
 
 /// The first records of a file, as they are read.
@@ -20,6 +21,9 @@ pub(super) struct SampledFile<'a> {
     pub(super) are_names_spaced: bool,
     /// The line behind which all records are empty.
     pub(super) nothing_from: Option<u64>,
+    /// The line of the first quote that neither begins nor ends a field.
+    pub(super) stray_quote: Option<u64>,
+    pub(super) newlines: QuotedNewlines,
 }
 
 impl SampledFile<'_> {
@@ -27,7 +31,7 @@ impl SampledFile<'_> {
     pub(super) fn notes(&self) -> Vec<(String, String)> {
         let columns = self.names.iter().zip(self.seen);
         let of_columns = columns.filter_map(|(name, seen)| Some((name.clone(), self.text_column(name, seen)?)));
-        let of_file = [self.guessed_encoding(), self.single_column(), self.spaces(), self.empty_end()];
+        let of_file = [self.guessed_encoding(), self.single_column(), self.spaces(), self.quotes(), self.empty_end()];
         of_file.into_iter().flatten().map(|note| (String::new(), note)).chain(of_columns).collect()
     }
 
@@ -66,6 +70,21 @@ impl SampledFile<'_> {
             "texts of {path} begin with the space that stands behind each separator; take it away in the query, \
              such as ltrim({})",
             quote_identifier(name)
+        ))
+    }
+
+    /// A quote probably moves text into other fields or rows.
+    fn quotes(&self) -> Option<String> {
+        // Quotes after spaces have a warning of their own.
+        let stray = self.stray_quote.filter(|_| !self.seen.iter().any(ColumnSample::has_late_quotes));
+        let (line, problem) = match (self.newlines, stray) {
+            (QuotedNewlines::JoinRows(line), _) => (line, "a quote joins lines that look like rows into one field"),
+            (_, line) => (line?, "a stray quote, so fields may be shifted or lose their quotes"),
+        };
+        Some(format!(
+            "{}, line {line}: {problem}; if the quote is text, put its field in quotes and write it twice, or name \
+             another character: option quote",
+            self.path
         ))
     }
 
@@ -124,6 +143,14 @@ impl SampledFile<'_> {
             self.path
         ))
     }
+}
+
+/// The warning about a column that is text so that its numbers keep their digits.
+pub(super) fn long_numbers_note(column: &str, path: &str) -> String {
+    format!(
+        "column {column} is text, since {path} has numbers with more digits than a double keeps; to compute with them, \
+         give it a type: option types={column} decimal(38,9) with as many decimals as it needs, or types={column} double"
+    )
 }
 
 /// The format of dates that are written like `text`, with the day first.

@@ -208,6 +208,11 @@ impl BatchReader {
 
     /// The next batch, as far as the buffer has the bytes for it.
     pub(super) fn next(&mut self) -> Result<BatchProgress, RowFault> {
+        if self.expected == 1 { self.next_batch::<true>() } else { self.next_batch::<false>() }
+    }
+
+    /// In a file of one column an empty line is a NULL. The constant keeps that check out of the loop of other files.
+    fn next_batch<const IS_ONE_COLUMN: bool>(&mut self) -> Result<BatchProgress, RowFault> {
         loop {
             let rows = self.row_offsets.len();
             if rows >= self.batch_size
@@ -222,7 +227,12 @@ impl BatchReader {
                 }
                 continue;
             }
-            let found = self.splitter.record(&self.buffer[self.start..self.end], self.at_end, &mut self.spans);
+            let bytes = &self.buffer[self.start..self.end];
+            let found = if IS_ONE_COLUMN {
+                self.splitter.record_or_empty_line(bytes, self.at_end, &mut self.spans)
+            } else {
+                self.splitter.record(bytes, self.at_end, &mut self.spans)
+            };
             match found {
                 FoundRecord::Record { start, end, mut fields } => {
                     let record = self.start + start;
@@ -290,28 +300,30 @@ impl BatchReader {
                 }
                 self.head = if self.has_header { HeadState::Header } else { HeadState::Passed };
             }
-            HeadState::Header => match self.splitter.record(bytes, self.at_end, &mut self.spans) {
-                FoundRecord::Record { end, .. } => {
-                    self.start += end;
-                    self.head = HeadState::Passed;
+            HeadState::Header => {
+                match self.splitter.record(bytes, self.at_end, &mut self.spans).with_line_end(bytes, self.at_end) {
+                    FoundRecord::Record { end, .. } => {
+                        self.start += end;
+                        self.head = HeadState::Passed;
+                    }
+                    FoundRecord::Nothing(nbytes) => {
+                        self.start += nbytes;
+                        self.head = HeadState::Passed;
+                    }
+                    FoundRecord::More(nbytes) => {
+                        self.start += nbytes;
+                        return Ok(false);
+                    }
+                    FoundRecord::Unclosed(at) => return Err(self.fault(self.start + at, RowFaultKind::Unclosed)),
                 }
-                FoundRecord::Nothing(nbytes) => {
-                    self.start += nbytes;
-                    self.head = HeadState::Passed;
-                }
-                FoundRecord::More(nbytes) => {
-                    self.start += nbytes;
-                    return Ok(false);
-                }
-                FoundRecord::Unclosed(at) => return Err(self.fault(self.start + at, RowFaultKind::Unclosed)),
-            },
+            }
             HeadState::Passed => {}
         }
         Ok(true)
     }
 
     /// Appends the row that `spans` describes.
-    #[inline]
+    #[inline(always)]
     fn append(&mut self, fields: usize) -> Result<(), RowFaultKind> {
         let short = fields < self.expected;
         if fields != self.expected && !(short && self.truncated_rows) {

@@ -116,6 +116,7 @@ impl ColumnSample {
             InferredType::Utf8 => self.see_text(text, written, line),
             _ => self.see_value(kind),
         }
+        let kind = kind.keeping_digits(text);
         self.kind = Some(self.kind.map_or(kind, |seen| seen.merge(kind)));
     }
 
@@ -161,19 +162,19 @@ impl ColumnSample {
     pub(super) fn kind(&self) -> InferredType {
         let nothing = if self.has_blanks { InferredType::Utf8 } else { InferredType::Null };
         let kind = self.kind.unwrap_or(nothing);
-        let is_number = matches!(kind, InferredType::Int64 | InferredType::Float64) || self.kind.is_none();
+        let is_number = kind.is_number() || self.kind.is_none();
         match (self.has_commas, self.has_either) {
             (false, false) => kind,
             // With a point and a comma one of them separates thousands, but it is unknown which.
             _ if self.point.is_some() || !is_number => InferredType::Utf8,
-            (true, _) => InferredType::Float64,
+            (true, _) => kind.merge(InferredType::Float64),
             (false, true) => InferredType::Utf8,
         }
     }
 
     /// True if the column is numeric, with a comma before decimals.
     pub(super) fn has_decimal_commas(&self) -> bool {
-        self.has_commas && self.kind() == InferredType::Float64
+        self.has_commas && self.kind().is_number()
     }
 
     /// True if the column proves that the file has commas before decimals.

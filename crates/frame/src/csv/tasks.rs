@@ -13,6 +13,7 @@ use super::kinds::InferredType;
 use super::notes;
 use super::options::{Compression, Format};
 use super::seen::{ColumnSample, Decimals, Numerals};
+use super::stray_quotes::{QuoteChecker, QuotedNewlines};
 use crate::decompress;
 use starling_bag::csv_files::{BlockScan, CsvError, FileStamp};
 use starling_files::csv_parse::{
@@ -127,7 +128,7 @@ fn look(
     // If lines end in two bytes, the reader counts the second one to the next line.
     let lines_before = lines_above + u64::from(ends_by_two);
 
-    let mut reader = dialect.records(text);
+    let mut reader = dialect.records(QuoteChecker::new(text, &dialect, lines_above + 1));
     let malformed = |error: csv::Error| match error.into_kind() {
         csv::ErrorKind::Io(source) => refused(source),
         other => refused(io::Error::other(format!("{other:?}"))),
@@ -159,6 +160,7 @@ fn look(
     let mut has_whole_letters = names.iter().any(|name| !name.is_ascii());
     // The first line of the empty records at the end, if there are any.
     let mut nothing_from = None;
+    let mut newlines = QuotedNewlines::Unseen;
     while has_record && count < records.saturating_add(late) {
         if count.is_multiple_of(1024) {
             stop_if_cancelled();
@@ -176,6 +178,7 @@ fn look(
             // A broken later record is an error when it is read.
             break;
         }
+        newlines.see(&record, dialect.marks.delimiter, line);
         has_whole_letters |= !record.as_slice().is_ascii();
         if !is_blank(record.as_slice()) {
             nothing_from = None;
@@ -212,6 +215,8 @@ fn look(
         has_given_delimiter: given.delimiter.is_some(),
         are_names_spaced,
         nothing_from: nothing_from.filter(|_| !has_record),
+        stray_quote: reader.into_inner().find_stray(),
+        newlines,
     };
     let notes = beginning.notes();
     let columns: Vec<(String, InferredType)> =

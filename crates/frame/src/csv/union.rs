@@ -8,6 +8,7 @@ use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use super::CsvTableError;
 
 use super::kinds::InferredType;
+use super::notes::long_numbers_note;
 use super::options::CsvReadOptions;
 use super::table::FoundCsvFile;
 use super::tasks::Sample;
@@ -140,6 +141,15 @@ fn inferred(
     if let Some((column, _)) = options.types.iter().find(|(column, _)| !places.contains_key(column.as_str())) {
         let known = table.into_iter().map(|(name, ..)| name).collect();
         return Err(CsvTableError::NoColumn { column: column.clone(), known });
+    }
+    for (name, _, first) in table.iter().filter(|(_, kind, _)| *kind == InferredType::LongNumber) {
+        if options.types.iter().all(|(column, _)| column != name) {
+            let is_cause = |(other, kind): &(String, InferredType)| {
+                other == name && matches!(kind, InferredType::LongInt64 | InferredType::LongNumber)
+            };
+            let cause = samples.iter().position(|sample| sample.columns.iter().any(is_cause)).unwrap_or(*first);
+            notes.extend(found.get(cause).map(|file| long_numbers_note(name, &file.place.name())));
+        }
     }
     let fields = table.iter().map(|(name, kind, _)| Field::new(name, data_type(name, *kind), true));
     Ok(Schema::new(fields.collect::<Vec<_>>()))

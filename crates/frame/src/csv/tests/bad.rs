@@ -171,8 +171,9 @@ async fn stray_quotes_make_one_range_and_a_warning_and_give_datafusions_answer()
         assert_eq!(plan.properties().partitioning.partition_count(), 1);
         assert_same(&rows(&context, plan).await.unwrap(), &expected, stray);
         let warnings = table.warnings();
-        assert!(warnings.len() == 1 && warnings[0].contains(&path), "{warnings:?}");
-        assert!(warnings[0].contains("is read in one piece, not in parallel"), "{warnings:?}");
+        assert!(warnings.len() == 2 && warnings.iter().all(|warning| warning.contains(&path)), "{warnings:?}");
+        assert!(warnings[0].contains("line 1002: a stray quote"), "{warnings:?}");
+        assert!(warnings[1].contains("is read in one piece, not in parallel"), "{warnings:?}");
     }
 }
 

@@ -23,6 +23,7 @@ mod remote;
 mod rows;
 mod saved;
 mod types;
+mod values;
 
 /// A folder of files, and a cluster that reads them.
 struct Bench {

@@ -68,7 +68,7 @@ async fn what_is_wrong_with_an_object_is_told_with_its_line() {
     let plan = table.scan(&context.state(), None, &[], None).await.unwrap();
     assert_eq!(plan.properties().partitioning.partition_count(), 1);
     assert_eq!(rows(&context, plan).await.unwrap().num_rows(), 501);
-    assert_eq!(table.warnings().len(), 1);
+    assert_eq!(table.warnings().len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]

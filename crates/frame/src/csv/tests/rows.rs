@@ -138,7 +138,7 @@ proptest! {
         piece in 1_usize..9,
     ) {
         let bytes = text.as_bytes();
-        let columns = oracle(bytes, 40).iter().map(Vec::len).max().unwrap_or(1);
+        let columns = 40;
         let expected = oracle(bytes, columns);
         let whole = read(&format(), bytes, 0, columns, 1024);
         match &whole {
@@ -162,7 +162,8 @@ proptest! {
         let mut reader =
             csv::ReaderBuilder::new().has_headers(false).flexible(true).escape(Some(b'\\')).from_reader(bytes);
         let records: Vec<csv::ByteRecord> = reader.byte_records().map(Result::unwrap).collect();
-        let columns = records.iter().map(csv::ByteRecord::len).max().unwrap_or(1);
+        // With one column an empty line would be a row, which the crate skips.
+        let columns = records.iter().map(csv::ByteRecord::len).fold(2, usize::max);
         let text = |record: &csv::ByteRecord, n| {
             Some(String::from_utf8(record.get(n)?.to_vec()).unwrap()).filter(|text| !text.is_empty())
         };
@@ -170,6 +171,17 @@ proptest! {
         match read(&format, bytes, 0, columns, piece) {
             Ok(rows) => prop_assert_eq!(rows, expected),
             Err(kind) => prop_assert!(matches!(kind, RowFaultKind::Unclosed), "{:?}", kind),
+        }
+    }
+}
+
+#[test]
+fn a_line_end_that_arrives_in_pieces_is_no_empty_line() {
+    let expected = [None, Some("a"), None, None, Some("b"), None].map(|text| vec![text.map(str::to_owned)]);
+    for end in ["\n", "\r", "\r\n", "\r\r\n"] {
+        let text = "\na\n\n\n\"b\"\n\n".replace('\n', end);
+        for size in 1..=text.len() {
+            assert_eq!(read_in_pieces(text.as_bytes(), size, 1 + size % 3, 1).1.unwrap(), expected, "{text:?}");
         }
     }
 }

@@ -31,7 +31,7 @@ const TEXTS: &[(&str, &str)] = &[
     ("empty lines", "\n\na,b\n\n1,x\n\r\n\n2,y\n\n"),
     ("a byte order mark", "\u{feff}a,b\n1,x\n"),
     ("a byte order mark before a quote", "\u{feff}\"a\",\"b\"\n\"1\",\"x\"\n"),
-    ("one column", "a\n1\n\n2\n\"\"\n3\n"),
+    ("one column", "a\n1\n2\n\"\"\n3\n"),
     ("one column of texts", "a\nx\n\"\"\n\"y\ny\"\n"),
     ("spaces are text", "a,b\n w,x \n2, y\n"),
     ("texts beyond ASCII", "ä,b\né,\"日本\n語\"\n"),

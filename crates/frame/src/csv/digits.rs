@@ -1,0 +1,65 @@
+//! Tells numbers that a `Float64` would round from those that were printed from one.
+
+/// The number of digits that are enough to print any `Float64`.
+const PRINTED_DIGITS_MAX: usize = 17;
+
+/// With more decimals than this, a number is a result of arithmetic rather than an amount.
+const AMOUNT_DECIMALS_MAX: usize = 6;
+
+/// True if a `Float64` does not keep all digits of a number, which may have a point or a comma before its decimals.
+pub(super) fn loses_digits(number: &str) -> bool {
+    if number.len() <= f64::DIGITS as usize {
+        return false;
+    }
+    let written = significant_part(number);
+    let count = digits_of(written).count();
+    let decimals = number.split_once(['.', ',']).map_or(0, |(_, decimals)| decimals.len());
+    // Printers of floats differ in the last digit, so it is not compared.
+    if count <= f64::DIGITS as usize || count <= PRINTED_DIGITS_MAX && decimals > AMOUNT_DECIMALS_MAX {
+        return false;
+    }
+    let Ok(float) = number.replace(',', ".").parse::<f64>() else { return false };
+    let is_same = |printed: String| digits_of(significant_part(&printed)).eq(digits_of(written));
+    // A float has fewer digits than this, and `format!` limits the precision.
+    let precision = (count - 1).min(800);
+    !is_same(format!("{float:.precision$e}")) && !is_same(format!("{float:e}"))
+}
+
+/// The mantissa from its first to its last digit that is not zero.
+fn significant_part(number: &str) -> &str {
+    let mantissa = number.split_once(['e', 'E']).map_or(number, |(mantissa, _)| mantissa);
+    mantissa.trim_matches(|letter| !matches!(letter, '1'..='9'))
+}
+
+fn digits_of(text: &str) -> impl Iterator<Item = u8> {
+    text.bytes().filter(u8::is_ascii_digit)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn long_identifiers_and_amounts_lose_digits() {
+        let very_long = "1".repeat(70_000);
+        for number in
+            ["9007199254740993", "-99999999999999.99", "12345678901234567,89", "1.000000000000000001", &very_long]
+        {
+            assert!(loses_digits(number), "{number}");
+        }
+        for number in ["9007199254740992", "0.100000000000000000", "0.00000000000000000012", "3.3333333333333333"] {
+            assert!(!loses_digits(number), "{number}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_printed_float_loses_none(float in prop_oneof![any::<f64>(), -1e3..1e3, 1e9..1e13, 1e13..1e18]) {
+            for number in [format!("{float}"), format!("{float:e}"), format!("{float:.18e}"), format!("{float:.6}")] {
+                prop_assert!(!loses_digits(&number), "{}", number);
+            }
+        }
+    }
+}
