@@ -10,9 +10,9 @@
 //! | `from_zarr` | paths on the workers, URLs | whole stored chunks |
 //! | `to_zarr` | paths of the client, URLs | any; they are cut anew where stored chunks need it |
 //!
-//! URLs begin with `http://`, `https://`, `s3://` or `hdfs://`, and need the feature `zarr`, or `object-store` of
-//! `starling-collections`. Nothing is written to `http://` and `https://`. The environment of each node has the keys
-//! and the server's name, as for [bags](starling_files::Paths).
+//! URLs begin with `http://`, `https://`, `s3://`, `gs://`, `az://`, `abfss://` or `hdfs://`, and need the feature
+//! `zarr`, or `object-store` of `starling-collections`. Nothing is written to `http://` and `https://`. The environment
+//! of each node has the keys and the server's name, as for [bags](starling_files::Paths).
 
 mod npy;
 #[cfg(test)]
@@ -22,9 +22,11 @@ mod writing;
 mod zarr;
 
 #[cfg(feature = "zarr")]
-pub use self::zarr::zarr_attributes;
+pub use self::zarr::{zarr_attributes, zarr_variable};
 #[cfg(feature = "zarr")]
-pub use crate::formats::zarr::options::{ZarrCompression, ZarrOptions, ZarrVersion};
+pub use crate::formats::zarr::options::{ZarrCompression, ZarrOptions, ZarrReadOptions, ZarrVersion};
+#[cfg(feature = "zarr")]
+pub use crate::formats::zarr::variable::ZarrVariable;
 
 use starling_kernels::Element;
 

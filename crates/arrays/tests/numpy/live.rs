@@ -28,12 +28,19 @@ use crate::expressions::Expression;
 use crate::growth::grown;
 use crate::stored::{StoredArray, StoredNearness};
 
-const PACKAGES: [&str; 2] = ["numpy==2.4.6", "zarr==3.1.6"];
+const PACKAGES: [&str; 3] = ["numpy==2.4.6", "xarray==2026.9.0", "zarr==3.1.6"];
 
 /// The number of random expressions.
 const EXPRESSIONS: u32 = 150;
 
-/// The path of a Python that has the packages.
+/// The path of a Python that has the packages; `None` if this machine cannot have it.
+pub(crate) fn python() -> Option<PathBuf> {
+    let packages = PACKAGES.join(", ");
+    environment()
+        .inspect_err(|error| eprintln!("skipped: there is no Python environment with {packages}: {error}"))
+        .ok()
+}
+
 fn environment() -> io::Result<PathBuf> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("numpy");
     fs::create_dir_all(&folder)?;
@@ -89,13 +96,7 @@ struct Answer {
 impl Numpy {
     /// Starts NumPy; `None` if this machine cannot have it.
     fn start() -> Option<Numpy> {
-        let python = match environment() {
-            Ok(python) => python,
-            Err(error) => {
-                eprintln!("skipped: there is no Python environment with {}: {error}", PACKAGES.join(" and "));
-                return None;
-            }
-        };
+        let python = python()?;
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/numpy/live.py");
         let mut command = Command::new(python);
         // The source directory stays as it is.

@@ -10,3 +10,5 @@ mod live;
 mod methods;
 mod recorded;
 mod stored;
+#[cfg(feature = "zarr")]
+mod xarray;

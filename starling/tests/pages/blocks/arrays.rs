@@ -57,6 +57,23 @@ mod stored {
     }
 }
 
+#[cfg(feature = "array-zarr")]
+mod xarray {
+    use starling::prelude::*;
+
+    async fn run(cluster: Cluster) -> Result<(), ArrayError> {
+        use starling::array::files::{ZarrOptions, ZarrReadOptions, zarr_variable};
+
+        let path = "gs://weather/2026.zarr/wind";
+        let wind = Array::<f64>::from_zarr_with(&cluster, path, ZarrReadOptions::default().mask_and_scale(true)).await?;
+        let variable = zarr_variable(&cluster, path).await?;
+        let options = ZarrOptions { attributes: variable.attributes, ..ZarrOptions::default() };
+        wind.nanmean(0).to_zarr_with_dimensions("/data/means.zarr/wind", &variable.dimensions[1..], options).await?;
+
+        Ok(())
+    }
+}
+
 #[cfg(feature = "array-linalg")]
 mod factors {
     use starling::prelude::*;

@@ -3,6 +3,8 @@
 //! The crate `zarrs` knows the codecs. Here it gets its files from the functions by which bags read theirs, on the
 //! thread of the task, so that it needs neither threads nor keys of its own.
 
+mod consolidated;
+mod decode;
 mod place;
 #[cfg(test)]
 mod tests;
@@ -17,13 +19,16 @@ use starling_files::plain::{absolute, is_url, shown_url};
 use starling_kernels::{Dims, Element};
 use starling_macros::task;
 
+use self::decode::Decoding;
 use super::typed;
 use crate::error::ArrayError;
 use crate::formats::FileSource;
 use crate::formats::errors::refused;
 use crate::formats::zarr::metadata;
+use crate::formats::zarr::options::ZarrReadOptions;
 use crate::formats::zarr::source::ZarrSource;
 use crate::formats::zarr::store::with_sources;
+use crate::formats::zarr::variable::ZarrVariable;
 use crate::grid::Grid;
 use crate::handle::{AnyArray, Array};
 use crate::node::NodeKind;
@@ -31,7 +36,8 @@ use crate::sizes::auto_grid_over;
 
 impl<T: Element> Array<T> {
     /// A Zarr array of version 2 or 3. Each task reads whole chunks, as many as make a block. Missing chunks have the
-    /// array's fill value.
+    /// array's fill value. The elements are the stored ones: [`from_zarr_with`](Array::from_zarr_with) decodes those that
+    /// xarray has masked or scaled.
     ///
     /// Each worker must have the array under this path, which starts from the client's working directory if it is
     /// relative. URLs are described at [`files`](crate::files). An array in a group is named by its path in the group,
@@ -52,6 +58,29 @@ impl<T: Element> Array<T> {
     pub async fn from_zarr(cluster: &Cluster, path: &str) -> Result<Array<T>, ArrayError> {
         typed(AnyArray::from_zarr(cluster, path).await?, path)
     }
+
+    /// As [`from_zarr`](Array::from_zarr), with options. `T` is the type after decoding.
+    ///
+    /// ```no_run
+    /// use starling_arrays::Array;
+    /// use starling_arrays::files::ZarrReadOptions;
+    ///
+    /// # async fn run(cluster: starling_actors::Cluster) -> Result<(), starling_arrays::ArrayError> {
+    /// let options = ZarrReadOptions::default().mask_and_scale(true);
+    /// let wind = Array::<f64>::from_zarr_with(&cluster, "/data/t.zarr/wind", options).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`from_zarr`](Array::from_zarr), and if an attribute that decoding needs is not a number.
+    pub async fn from_zarr_with(
+        cluster: &Cluster,
+        path: &str,
+        options: ZarrReadOptions,
+    ) -> Result<Array<T>, ArrayError> {
+        typed(AnyArray::from_zarr_with(cluster, path, options).await?, path)
+    }
 }
 
 impl AnyArray {
@@ -70,18 +99,47 @@ impl AnyArray {
     /// # Errors
     /// As [`Array::from_zarr`].
     pub async fn from_zarr(cluster: &Cluster, path: &str) -> Result<AnyArray, ArrayError> {
-        let (source, chunk) = match cluster.submit(open_array::task(root_of(path))).result().await? {
-            Opened::Array(source, chunk) => (*source, chunk),
-            Opened::Missing(path) => return Err(ArrayError::Missing { path }),
-            Opened::Unread(path, reason) => return Err(ArrayError::File { path, reason }),
-        };
+        AnyArray::from_zarr_with(cluster, path, ZarrReadOptions::default()).await
+    }
+
+    /// As [`Array::from_zarr_with`], with elements of any type.
+    ///
+    /// # Errors
+    /// As [`Array::from_zarr_with`].
+    pub async fn from_zarr_with(
+        cluster: &Cluster,
+        path: &str,
+        options: ZarrReadOptions,
+    ) -> Result<AnyArray, ArrayError> {
+        let (source, chunk, variable) = open_on_worker(cluster, path).await?;
         let (dtype, stored) = (source.dtype, Grid::regular(&source.shape, &chunk));
         let grid = auto_grid_over(&source.shape, dtype, &stored);
-        Ok(AnyArray::new(cluster, dtype, grid, NodeKind::File(Arc::new(FileSource::Zarr(source)))))
+        let array = AnyArray::new(cluster, dtype, grid, NodeKind::File(Arc::new(FileSource::Zarr(source))));
+        let decoding = Decoding::new(dtype, &variable.encoding);
+        if options.mask_and_scale == Some(true) {
+            return Ok(decoding.map_err(|reason| refused(path, reason))?.apply(&array));
+        }
+        if options.mask_and_scale.is_none() && decoding.as_ref().map_or(true, Decoding::changes_values) {
+            let (path, encoding) = (shown_url(path), Value::Object(variable.encoding));
+            tracing::warn!(
+                "{path} is read without its encoding {encoding}; call from_zarr_with with \
+                 ZarrReadOptions::default().mask_and_scale(true) to decode it, or with false for the stored values"
+            );
+        }
+        Ok(array)
     }
 }
 
+/// The names of a Zarr array's dimensions, its attributes and its encoding, as xarray sees them in either version.
+///
+/// # Errors
+/// As [`Array::from_zarr`].
+pub async fn zarr_variable(cluster: &Cluster, path: &str) -> Result<ZarrVariable, ArrayError> {
+    open_on_worker(cluster, path).await.map(|(.., variable)| variable)
+}
+
 /// The user's attributes of a Zarr array or group, under a path or URL as in [`from_zarr`](Array::from_zarr).
+/// Numbers that JSON lacks are the strings `"NaN"`, `"Infinity"` and `"-Infinity"`.
 ///
 /// ```no_run
 /// use starling_arrays::files::zarr_attributes;
@@ -100,6 +158,17 @@ pub async fn zarr_attributes(cluster: &Cluster, path: &str) -> Result<Map<String
     serde_json::from_str(&text).map_err(|error| refused(path, format!("the attributes are damaged: {error}")))
 }
 
+async fn open_on_worker(cluster: &Cluster, path: &str) -> Result<(ZarrSource, Dims, ZarrVariable), ArrayError> {
+    match cluster.submit(open_array::task(root_of(path))).result().await? {
+        Opened::Array(source, chunk, attributes) => {
+            let variable = source.variable(&attributes).map_err(|error| refused(path, error.to_string()))?;
+            Ok((*source, chunk, variable))
+        }
+        Opened::Missing(path) => Err(ArrayError::Missing { path }),
+        Opened::Unread(path, reason) => Err(ArrayError::File { path, reason }),
+    }
+}
+
 /// The path or URL of an array's folder, without a slash at the end.
 fn root_of(path: &str) -> String {
     let root = if is_url(path) { path.to_owned() } else { absolute(path) };
@@ -110,8 +179,8 @@ fn root_of(path: &str) -> String {
 /// from others.
 #[derive(Clone, Serialize, Deserialize)]
 enum Opened {
-    /// The array, and the shape of the parts that are read as a whole.
-    Array(Box<ZarrSource>, Dims),
+    /// The array, the shape of the parts that are read as a whole, and the attributes as JSON.
+    Array(Box<ZarrSource>, Dims, String),
     /// There is no array at this path or URL.
     Missing(String),
     /// This path or URL cannot be read as a part of an array, and the reason.
@@ -120,8 +189,10 @@ enum Opened {
 
 #[task(crate = starling_runtime, json = false)]
 fn open_array(root: &str) -> Opened {
-    match ZarrSource::open(root) {
-        Ok((source, chunk)) => Opened::Array(Box::new(source), chunk),
+    match ZarrSource::open(root).and_then(|array| Ok((array, metadata::attributes(root)?.unwrap_or_default()))) {
+        Ok(((source, chunk), attributes)) => {
+            Opened::Array(Box::new(source), chunk, Value::Object(attributes).to_string())
+        }
         Err(ArrayError::Missing { path }) => Opened::Missing(path),
         Err(ArrayError::File { path, reason }) => Opened::Unread(path, reason),
         Err(error) => Opened::Unread(shown_url(root), with_sources(&error)),
@@ -132,5 +203,5 @@ fn open_array(root: &str) -> Opened {
 #[task(crate = starling_runtime, json = false)]
 fn read_attributes(root: &str) -> Result<String, ArrayError> {
     let none = || refused(root, "there is neither a Zarr array nor a group: correct the path");
-    metadata::attributes(root)?.ok_or_else(none)
+    Ok(Value::Object(metadata::user_attributes(root)?.ok_or_else(none)?).to_string())
 }

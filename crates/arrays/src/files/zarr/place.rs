@@ -10,6 +10,7 @@ use starling_files::plain::is_url;
 use starling_runtime::whole_file::sync_directory;
 use tempfile::TempDir;
 
+use super::consolidated;
 use crate::error::ArrayError;
 use crate::formats::errors::refused;
 use crate::formats::zarr::metadata::{Described, Found, group_file, look};
@@ -110,7 +111,8 @@ pub(super) fn put_in_place(
     // Somebody else may have written to this place meanwhile.
     check(target, version, overwrite)?;
     write_groups(target, version)?;
-    replace(folder.path(), Path::new(target)).map_err(|error| refused(target, error.to_string()))
+    replace(folder.path(), Path::new(target)).map_err(|error| refused(target, error.to_string()))?;
+    consolidated::update(target, version)
 }
 
 fn replace(new: &Path, target: &Path) -> io::Result<()> {
@@ -133,7 +135,8 @@ fn replace(new: &Path, target: &Path) -> io::Result<()> {
 /// Makes the chunks in a store an array.
 pub(super) fn describe(target: &str, files: &[Described], version: ZarrVersion) -> Result<(), ArrayError> {
     write_groups(target, version)?;
-    write_files(target, files)
+    write_files(target, files)?;
+    consolidated::update(target, version)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::compute::chunk_of;
 use crate::error::ArrayError;
 use crate::files::samples::{numbers, part_of, spread};
 use crate::formats::FileSource;
-use crate::formats::zarr::options::{ZarrCompression, ZarrOptions, ZarrVersion};
+use crate::formats::zarr::options::{ZarrCompression, ZarrOptions, ZarrReadOptions, ZarrVersion};
 use crate::formats::zarr::source::ZarrSource;
 use crate::grid::{Grid, Span, Spans};
 use crate::handle::{AnyArray, Array};
@@ -227,4 +227,24 @@ async fn an_array_is_read_from_a_web_server() {
     assert_eq!(chunk_of(&with_gaps).await.unwrap(), Chunk::new::<i16>(&[4], vec![1, 2, 3, -7]).unwrap());
     let error = AnyArray::from_zarr(&cluster, &format!("{url}/none")).await.unwrap_err();
     assert!(matches!(error, ArrayError::Missing { .. }), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_default_fill_value_masks_nothing_and_wrong_metadata_is_named() {
+    let (cluster, folder) = (Cluster::local(1).await.unwrap(), tempfile::tempdir().unwrap());
+    let path = folder.path().to_str().unwrap();
+    let decode = || AnyArray::from_zarr_with(&cluster, path, ZarrReadOptions::default().mask_and_scale(true));
+    save_first_chunk(folder.path(), "|u1", json!(0), &[0, 1, 255]);
+    fs::write(folder.path().join(".zattrs"), r#"{"missing_value": [-1, 1.5, NaN]}"#).unwrap();
+    let array = decode().await.unwrap();
+    assert_eq!(array.compute_chunk().await.unwrap(), Chunk::new::<u8>(&[4], vec![0, 1, 255, 0]).unwrap());
+
+    let error = array.to_zarr_with_dimensions(path, &["x", "y"], ZarrOptions::default()).await.unwrap_err();
+    assert!(error.to_string().contains("give one name for each axis"), "{error}");
+    for name in ["scale_factor", "missing_value"] {
+        fs::write(folder.path().join(".zattrs"), json!({ name: "unknown" }).to_string()).unwrap();
+        let error = decode().await.unwrap_err().to_string();
+        assert!(error.contains(&format!("{name} is \"unknown\", which is not a number")), "{error}");
+        AnyArray::from_zarr(&cluster, path).await.unwrap();
+    }
 }

@@ -25,6 +25,7 @@ use crate::formats::zarr::metadata::{Described, array, array_files};
 use crate::formats::zarr::options::{ZarrOptions, ZarrVersion};
 use crate::formats::zarr::source::{on_this_thread, stored_array};
 use crate::formats::zarr::store::Store;
+use crate::formats::zarr::variable::implied_dimensions;
 use crate::grid::{Cuts, Grid, Spans};
 use crate::handle::AnyArray;
 use crate::node::rechunk::in_grid;
@@ -35,12 +36,13 @@ use crate::sizes::{auto_grid, auto_grid_over, auto_len};
 impl AnyArray {
     /// Writes the array as a Zarr array, which zarr-python and others read. Each task writes whole chunks.
     ///
-    /// `path` is a folder of the client's, or an `s3://` or `hdfs://` URL. If all workers see the folder, they write to
+    /// `path` is a folder of the client's, or a URL of an object store. If all workers see the folder, they write to
     /// it at the same time; otherwise the blocks go to the client, and it writes them. The folder gets its name once
     /// the array is whole. In a store the chunks become an array once all of them are there.
     ///
     /// If the name of a folder above ends in `.zarr`, as in `t.zarr/2026/wind`, it and those below it become groups. If
-    /// a group has consolidated metadata, these have to be made again.
+    /// a group has consolidated metadata, the array is entered there. xarray opens only groups. It gets names like
+    /// `dim_0_100` for the axes, unless you call [`to_zarr_with_dimensions`](AnyArray::to_zarr_with_dimensions).
     ///
     /// An existing array is replaced only if the options say so. In a store it is removed before the new one is
     /// written, and after that has been computed.
@@ -58,13 +60,34 @@ impl AnyArray {
     /// If something is at this place already, the chunks do not fit the array, or the array cannot be computed or
     /// written.
     pub async fn to_zarr(&self, path: &str, options: ZarrOptions) -> Result<(), ArrayError> {
+        let dimensions = implied_dimensions(&self.node()?.shape(), &options.attributes);
+        self.to_zarr_with_dimensions(path, &dimensions, options).await
+    }
+
+    /// As [`to_zarr`](AnyArray::to_zarr), with a name for each axis, which xarray shows as its dimension.
+    ///
+    /// # Errors
+    /// As [`to_zarr`](AnyArray::to_zarr), and if the number of names is not that of the axes.
+    pub async fn to_zarr_with_dimensions(
+        &self,
+        path: &str,
+        dimensions: &[impl AsRef<str>],
+        options: ZarrOptions,
+    ) -> Result<(), ArrayError> {
         let node = self.node()?;
+        let dimensions: Vec<String> = dimensions.iter().map(|name| name.as_ref().to_owned()).collect();
+        if dimensions.len() != self.ndim() {
+            let shape = node.shape();
+            let reason =
+                format!("dimensions {dimensions:?} do not fit the shape {shape:?}: give one name for each axis");
+            return Err(refused(path, reason));
+        }
         let target = root_of(path);
         let chunk = chunk_shape(node, options.chunks.as_deref()).map_err(|reason| refused(path, reason))?;
         let node = over_chunks(node, &chunk);
         let description = array(node.dtype, &node.shape(), &chunk, &options);
         let writer = ChunkWriter { root: target.clone(), metadata: description.to_string(), chunk };
-        let files = array_files(description, &options);
+        let files = array_files(description, node.dtype, &dimensions, &options);
         if is_url(&target) {
             self.to_store(&node, writer, files, &options).await
         } else {
@@ -113,6 +136,9 @@ impl AnyArray {
             }
             return Err(error);
         }
+        // Two workers would overwrite each other's changes of consolidated metadata.
+        let turn = cluster.extension(DescribeLock::default);
+        let _turn = turn.0.lock().await;
         Ok(cluster.submit(describe_store::task(target, files, options.version)).result().await?)
     }
 
@@ -128,6 +154,10 @@ impl AnyArray {
         .await
     }
 }
+
+/// Held while a worker writes the description of one of this client's arrays.
+#[derive(Default)]
+struct DescribeLock(tokio::sync::Mutex<()>);
 
 #[task(crate = starling_runtime, json = false)]
 fn check_store(target: &str, version: ZarrVersion, overwrite: bool) -> Result<bool, ArrayError> {
@@ -206,6 +236,10 @@ impl ChunkWriter {
         }
         let store = Arc::new(Store::new(&self.root));
         let array = stored_array(&store, &self.root, &self.metadata)?;
+        // Without a fill value the elements of a missing chunk are undefined.
+        let lacks_fill =
+            serde_json::from_str::<serde_json::Value>(&self.metadata).is_ok_and(|json| json["fill_value"].is_null());
+        let options = on_this_thread().with_store_empty_chunks(lacks_fill);
         let grid = Grid::regular(block.shape(), &self.chunk);
         for number in 0..grid.count() {
             let part = grid.spans(number);
@@ -215,7 +249,7 @@ impl ChunkWriter {
             let chunk = self.whole_chunk(block, &part).map_err(|error| refused(&self.root, error.to_string()))?;
             let bytes = chunk.to_bytes();
             array
-                .store_chunk_opt(&place, ArrayBytes::new_flen(&bytes[..]), &on_this_thread())
+                .store_chunk_opt(&place, ArrayBytes::new_flen(&bytes[..]), &options)
                 .map_err(|error| refused(&store.last(), error.to_string()))?;
         }
         Ok(())

@@ -7,9 +7,12 @@
 
 use serde_json::{Map, Value, json};
 use starling_files::blobs;
-use starling_kernels::{DType, Kind};
+use starling_kernels::{DType, Scalar};
 
+use super::fill_value::{FILL_VALUE, decode_float, parse_element, to_attribute, to_metadata};
+use super::json::{float_value, read_object};
 use super::options::{ZarrCompression, ZarrOptions, ZarrVersion};
+use super::variable::{DIMENSIONS, default_dimensions};
 use crate::error::ArrayError;
 use crate::formats::errors::refused;
 use crate::formats::npy::header::code;
@@ -26,7 +29,7 @@ pub(crate) enum Found {
 
 /// Looks into a folder.
 pub(crate) fn look(root: &str) -> Result<Found, ArrayError> {
-    if let Some(mut json) = object(&format!("{root}/zarr.json"))? {
+    if let Some(mut json) = read_object(&format!("{root}/zarr.json"))? {
         json.remove("attributes");
         return match json.get("node_type").and_then(Value::as_str) {
             Some("array") => Ok(Found::Array(Value::Object(json).to_string())),
@@ -34,30 +37,40 @@ pub(crate) fn look(root: &str) -> Result<Found, ArrayError> {
             _ => Err(refused(&format!("{root}/zarr.json"), "it describes neither an array nor a group")),
         };
     }
-    if let Some(json) = object(&format!("{root}/.zarray"))? {
+    if let Some(json) = read_object(&format!("{root}/.zarray"))? {
         return Ok(Found::Array(Value::Object(json).to_string()));
     }
     let is_group = blobs::size(&format!("{root}/.zgroup"))?.is_some();
     Ok(if is_group { Found::Group(ZarrVersion::V2) } else { Found::Nothing })
 }
 
-/// The attributes of an array or group, as JSON; `None` if there is neither.
-pub(crate) fn attributes(root: &str) -> Result<Option<String>, ArrayError> {
-    if let Some(mut json) = object(&format!("{root}/zarr.json"))? {
-        let attributes = json.remove("attributes").unwrap_or_else(|| json!({}));
-        return Ok(Some(attributes.to_string()));
+/// The attributes of an array or group; `None` if there is neither.
+pub(crate) fn attributes(root: &str) -> Result<Option<Map<String, Value>>, ArrayError> {
+    if let Some(mut json) = read_object(&format!("{root}/zarr.json"))? {
+        let Some(Value::Object(mut attributes)) = json.remove("attributes") else { return Ok(Some(Map::new())) };
+        if let Some(fill) = attributes.get_mut(FILL_VALUE)
+            && let Some(float) = fill.as_str().and_then(decode_float)
+        {
+            *fill = float_value(float);
+        }
+        return Ok(Some(attributes));
     }
-    if let Some(attributes) = object(&format!("{root}/.zattrs"))? {
-        return Ok(Some(Value::Object(attributes).to_string()));
+    if let Some(attributes) = read_object(&format!("{root}/.zattrs"))? {
+        return Ok(Some(attributes));
     }
-    Ok(if look(root)? == Found::Nothing { None } else { Some("{}".to_owned()) })
+    Ok((look(root)? != Found::Nothing).then(Map::new))
 }
 
-/// The object in a JSON file; `None` if there is no such file.
-fn object(name: &str) -> Result<Option<Map<String, Value>>, ArrayError> {
-    let Some(bytes) = blobs::read(name, None)? else { return Ok(None) };
-    let damaged = |error: serde_json::Error| refused(name, format!("the file is damaged: {error}; copy it again"));
-    serde_json::from_slice(&bytes).map(Some).map_err(damaged)
+/// As [`attributes`], without the names of dimensions that an array got by default.
+pub(crate) fn user_attributes(root: &str) -> Result<Option<Map<String, Value>>, ArrayError> {
+    let Some(mut attributes) = attributes(root)? else { return Ok(None) };
+    if let Some(names) = attributes.get(DIMENSIONS)
+        && let Some(shape) = read_object(&format!("{root}/.zarray"))?.and_then(|mut array| array.remove("shape"))
+        && serde_json::from_value(shape).is_ok_and(|shape: Vec<usize>| *names == json!(default_dimensions(&shape)))
+    {
+        attributes.remove(DIMENSIONS);
+    }
+    Ok(Some(attributes))
 }
 
 /// A new file that describes something: its name, and its text.
@@ -65,12 +78,7 @@ pub(crate) type Described = (String, String);
 
 /// The description of a new array, without its attributes.
 pub(crate) fn array(dtype: DType, shape: &[usize], chunk: &[usize], options: &ZarrOptions) -> Value {
-    let zero = match dtype.kind() {
-        Kind::Bool => json!(false),
-        Kind::Signed | Kind::Unsigned => json!(0),
-        Kind::Float => json!(0.0),
-        Kind::Complex => json!([0.0, 0.0]),
-    };
+    let missing = missing_element(dtype, options);
     match options.version {
         ZarrVersion::V3 => {
             let codec = |name: &str, configuration: Value| json!({ "name": name, "configuration": configuration });
@@ -89,7 +97,7 @@ pub(crate) fn array(dtype: DType, shape: &[usize], chunk: &[usize], options: &Za
                 "data_type": dtype.name(),
                 "chunk_grid": codec("regular", json!({ "chunk_shape": chunk })),
                 "chunk_key_encoding": codec("default", json!({ "separator": "/" })),
-                "fill_value": zero,
+                "fill_value": to_metadata(missing.unwrap_or(Scalar::new(false).cast(dtype))),
                 "codecs": codecs,
             })
         }
@@ -106,7 +114,7 @@ pub(crate) fn array(dtype: DType, shape: &[usize], chunk: &[usize], options: &Za
                 "chunks": chunk,
                 "dtype": format!("{order}{}", code(dtype)),
                 "compressor": compressor,
-                "fill_value": zero,
+                "fill_value": missing.map(to_metadata),
                 "order": "C",
                 "filters": null,
                 "dimension_separator": ".",
@@ -115,15 +123,37 @@ pub(crate) fn array(dtype: DType, shape: &[usize], chunk: &[usize], options: &Za
     }
 }
 
+/// The value that marks missing elements of a new array.
+fn missing_element(dtype: DType, options: &ZarrOptions) -> Option<Scalar> {
+    parse_element(options.attributes.get(FILL_VALUE)?, dtype)
+}
+
 /// The files of a new array with this description. The last one makes it an array.
-pub(crate) fn array_files(mut array: Value, options: &ZarrOptions) -> Vec<Described> {
-    let attributes = Value::Object(options.attributes.clone());
+pub(crate) fn array_files(
+    mut array: Value,
+    dtype: DType,
+    dimensions: &[String],
+    options: &ZarrOptions,
+) -> Vec<Described> {
+    let mut attributes = options.attributes.clone();
+    let missing = missing_element(dtype, options);
+    if missing.is_none()
+        && let Some(value) = attributes.remove(FILL_VALUE)
+    {
+        tracing::warn!("the attribute {FILL_VALUE} is not written, since {value} is not a value of {dtype}");
+    }
+    let mut attributes = Value::Object(attributes);
     match options.version {
         ZarrVersion::V3 => {
+            if let Some(missing) = missing {
+                attributes[FILL_VALUE] = to_attribute(missing);
+            }
+            array["dimension_names"] = json!(dimensions);
             array["attributes"] = attributes;
             vec![("zarr.json".to_owned(), format!("{array:#}"))]
         }
         ZarrVersion::V2 => {
+            attributes[DIMENSIONS] = json!(dimensions);
             vec![(".zattrs".to_owned(), format!("{attributes:#}")), (".zarray".to_owned(), format!("{array:#}"))]
         }
     }

@@ -1,6 +1,9 @@
 //! The format Zarr: descriptions in JSON, and a file for each chunk.
 
+pub(crate) mod fill_value;
+pub(crate) mod json;
 pub(crate) mod metadata;
 pub(crate) mod options;
 pub(crate) mod source;
 pub(crate) mod store;
+pub(crate) mod variable;

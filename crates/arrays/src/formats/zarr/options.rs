@@ -1,4 +1,4 @@
-//! The options of a new Zarr array.
+//! The options for reading and writing Zarr arrays.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -54,6 +54,27 @@ pub struct ZarrOptions {
     pub compression: ZarrCompression,
     /// True to replace an array that is at this place.
     pub overwrite: bool,
-    /// The user's attributes of the array.
+    /// The user's attributes of the array. `_FillValue` names the value of missing elements, and is stored as xarray
+    /// expects it. No attribute changes the elements that are written.
     pub attributes: Map<String, Value>,
+}
+
+/// Options of [`from_zarr_with`](crate::Array::from_zarr_with).
+#[derive(Clone, Debug, Default)]
+pub struct ZarrReadOptions {
+    pub(crate) mask_and_scale: Option<bool>,
+}
+
+impl ZarrReadOptions {
+    /// With `true`, elements are decoded as in xarray: those equal to `_FillValue` or `missing_value` become NaN, and
+    /// the others `element * scale_factor + add_offset`. With `false` they stay as they are stored. Without this call
+    /// they stay too, and a warning is logged if the array has such an encoding.
+    ///
+    /// Scaled elements are `f64`, but floats whose `_FillValue` is NaN keep their type. Integers that are only
+    /// masked are `f32` up to 16 bits, and `f64` above.
+    #[must_use]
+    pub fn mask_and_scale(mut self, decodes: bool) -> ZarrReadOptions {
+        self.mask_and_scale = Some(decodes);
+        self
+    }
 }

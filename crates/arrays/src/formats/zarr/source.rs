@@ -12,8 +12,10 @@ use starling_kernels::{Chunk, DType, Dims};
 use zarrs::array::{Array as StoredArray, ArrayBytes, ArrayMetadata, ArrayShardedExt, ArraySubset, CodecOptions};
 use zarrs::plugin::ExtensionName;
 
+use super::fill_value::with_complex_default;
 use super::metadata::{Found, look};
 use super::store::Store;
+use super::variable::ZarrVariable;
 use crate::error::ArrayError;
 use crate::formats::errors::{as_chunk, refused};
 use crate::grid::Spans;
@@ -40,7 +42,7 @@ pub(crate) fn stored_array(store: &Arc<Store>, root: &str, metadata: &str) -> Re
     let described = || {
         let metadata: Value = serde_json::from_str(metadata)?;
         Ok(if metadata["zarr_format"] == 2 {
-            ArrayMetadata::V2(serde_json::from_value(metadata)?)
+            ArrayMetadata::V2(serde_json::from_value(with_complex_default(metadata))?)
         } else {
             ArrayMetadata::V3(serde_json::from_value(metadata)?)
         })
@@ -81,6 +83,11 @@ impl ZarrSource {
             lengths.collect::<Option<_>>().ok_or_else(|| refused(root, "the array is too large for this machine"))?;
         let chunk = chunk_shape(&array, dtype, &shape);
         Ok((ZarrSource { root: root.to_owned(), metadata, dtype, shape }, chunk))
+    }
+
+    /// The array as a variable with these attributes, which are JSON.
+    pub(crate) fn variable(&self, attributes: &str) -> serde_json::Result<ZarrVariable> {
+        Ok(ZarrVariable::new(&serde_json::from_str(&self.metadata)?, &self.shape, serde_json::from_str(attributes)?))
     }
 
     /// The path or URL.

@@ -17,6 +17,9 @@ use zarrs::storage::{
     WritableStorageTraits,
 };
 
+use super::fill_value::with_complex_default;
+use super::json::quote_non_finite;
+
 /// Ranges of a file are read at once if no more bytes than this lie between them, or no more than are wanted.
 const GAP_BYTES_MAX: u64 = 256 << 10;
 
@@ -43,6 +46,12 @@ pub(crate) fn with_sources(error: &dyn Error) -> String {
 
 fn failed(error: ReadError) -> StorageError {
     StorageError::Other(with_sources(&error))
+}
+
+/// A JSON file in a form that `zarrs` accepts, unless it is damaged.
+fn normalize_metadata(text: &[u8]) -> Bytes {
+    let text = quote_non_finite(text, "");
+    serde_json::from_slice(&text).map_or(text.into(), |json| with_complex_default(json).to_string().into())
 }
 
 impl Store {
@@ -101,7 +110,9 @@ impl Store {
 
 impl ReadableStorageTraits for Store {
     fn get(&self, key: &StoreKey) -> Result<MaybeBytes, StorageError> {
-        self.read(&self.place(key), None)
+        let bytes = self.read(&self.place(key), None)?;
+        let is_json = matches!(key.as_str(), "zarr.json" | ".zarray" | ".zattrs");
+        Ok(bytes.map(|bytes| if is_json { normalize_metadata(&bytes) } else { bytes }))
     }
 
     fn get_partial_many<'a>(

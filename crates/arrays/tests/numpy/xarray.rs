@@ -1,0 +1,85 @@
+//! Shares Zarr stores with a real xarray, whose side is `datasets.py`.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::{Value, json};
+use starling_actors::Cluster;
+use starling_arrays::files::{ZarrOptions, ZarrReadOptions, ZarrVersion, zarr_attributes, zarr_variable};
+use starling_arrays::{AnyArray, Array, Chunk, DType};
+use tracing::instrument::WithSubscriber;
+
+use crate::context::{Context, seed};
+use crate::live::python;
+
+const VARIABLES: [&str; 10] =
+    ["plain", "masked", "packed", "scaled", "both", "short", "zero", "long", "missing", "unsigned"];
+
+fn run_xarray(python: &Path, step: &str, folder: &Path) {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/numpy/datasets.py");
+    let output = Command::new(python).arg("-B").arg(script).arg(step).arg(folder).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Opens an array, and returns it with the warnings.
+async fn open(cluster: &Cluster, path: &str, options: ZarrReadOptions) -> (AnyArray, String) {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let logger = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(log.reopen().unwrap());
+    let array = AnyArray::from_zarr_with(cluster, path, options).with_subscriber(logger.finish()).await.unwrap();
+    (array, fs::read_to_string(log.path()).unwrap())
+}
+
+/// Writes a variable into the groups `decoded` and `copied` of its store.
+async fn write_back(cluster: &Cluster, store: &str, name: &str, version: ZarrVersion) {
+    let path = format!("{store}/{name}");
+    let (_, warnings) = open(cluster, &path, ZarrReadOptions::default()).await;
+    assert_eq!(warnings.contains("mask_and_scale(true)"), name != "plain", "{path}: {warnings}");
+    for (group, decodes) in [("decoded", true), ("copied", false)] {
+        let (array, warnings) = open(cluster, &path, ZarrReadOptions::default().mask_and_scale(decodes)).await;
+        assert_eq!(warnings, "");
+        let mut variable = zarr_variable(cluster, &path).await.unwrap();
+        if !decodes {
+            variable.attributes.extend(variable.encoding);
+        }
+        let options = ZarrOptions {
+            version,
+            chunks: Some(vec![2, 3]),
+            attributes: variable.attributes,
+            ..ZarrOptions::default()
+        };
+        array.to_zarr_with_dimensions(&format!("{store}/{group}/{name}"), &variable.dimensions, options).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn xarray_and_starling_read_each_others_stores() {
+    let Some(python) = python() else { return };
+    let (cluster, folder) = (Cluster::local(2).await.unwrap(), tempfile::tempdir().unwrap());
+    let context = Context::new(&cluster, folder.path(), seed());
+    run_xarray(&python, "write", folder.path());
+    for version in [ZarrVersion::V2, ZarrVersion::V3] {
+        let root = format!("{}/{version:?}", folder.path().display());
+        let store = format!("{root}/theirs.zarr");
+        assert_eq!(
+            Value::Object(zarr_attributes(&cluster, &store).await.unwrap()),
+            json!({ "units": "°C", "range": ["-Infinity", "Infinity"], "unset": "NaN", "note": "a \"NaN\" \\", "word": "NaN" })
+        );
+        for name in VARIABLES {
+            write_back(&cluster, &store, name, version).await;
+        }
+
+        let options = ZarrOptions { version, overwrite: true, ..ZarrOptions::default() };
+        let plain = Array::<f64>::from_zarr(&cluster, &format!("{store}/plain")).await.unwrap();
+        plain.to_zarr_with_dimensions(&format!("{root}/shared/packed"), &["time", "x"], options.clone()).await.unwrap();
+
+        // These arrays have no names of dimensions, and different shapes in one group.
+        for (number, dtype) in DType::ALL.into_iter().enumerate() {
+            let shape = vec![number + 1; number % 3];
+            let zeros = Chunk::new::<u8>(&shape, vec![0; shape.iter().product()]).unwrap();
+            let zeros = context.given(&zeros).await.unwrap().astype(dtype);
+            zeros.to_zarr(&format!("{root}/zeros.zarr/{dtype}"), options.clone()).await.unwrap();
+        }
+    }
+    run_xarray(&python, "check", folder.path());
+}
