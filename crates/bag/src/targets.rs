@@ -334,7 +334,10 @@ mod tests {
             assert_eq!(first("hdfs://namenode:8020/out").unwrap(), "hdfs://namenode:8020/out/00000.txt");
             assert_eq!(first("s3://bucket/out/a*").unwrap(), "s3://bucket/out/a00000");
             let error = first("https://host/out").unwrap_err();
-            assert!(error.contains("files can be written to paths, s3:// and hdfs:// only"), "{error}");
+            assert!(
+                error.contains("files can be written to paths, s3://, gs://, az://, abfss:// and hdfs:// only"),
+                "{error}"
+            );
         } else {
             let error = first("hdfs://namenode:8020/out").unwrap_err();
             assert!(

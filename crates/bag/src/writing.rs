@@ -26,7 +26,7 @@ pub struct WriteOptions {
 
 impl Bag<String> {
     /// Writes the items as lines of text files, one file a partition. `path` is a directory, or has one `*` in its last
-    /// part, which the partition's number replaces. It may be an `s3://` or `hdfs://` URL with the feature
+    /// part, which the partition's number replaces. It may be a URL in S3, GCS, Azure or HDFS with the feature
     /// `object-store`. Missing directories are created. A newline in an item is written as it is.
     ///
     /// Files of the same names are replaced. Other files of an earlier run would be read together with the new ones. If

@@ -1,7 +1,7 @@
 //! Finds, reads and copies files, for bags and for tables.
 //!
 //! - [`input`] finds and opens files on disks and in stores, and unpacks them.
-//! - `stores` reaches `http://`, `https://`, `s3://` and `hdfs://`.
+//! - `stores` reaches `http://`, `https://`, `s3://`, `gs://`, `az://`, `abfss://` and `hdfs://`.
 //! - `csv_parse` detects the dialect of CSV files and finds their fields.
 //!
 //! The other modules handle files on the workers' disks. The client has only paths. [`list`] asks each worker for its

@@ -3,10 +3,10 @@
 /// One or several files: paths, patterns with `*`, `?`, `[..]` or `**`, and URLs.
 ///
 /// Each worker must have the files under these paths. A relative path starts from the client's working directory.
-/// `http://` and `https://` URLs name one file each. `s3://BUCKET/KEY` and `hdfs://NAMENODE:PORT/PATH` may be patterns.
-/// For them each node's environment names the server and the keys (`AWS_REGION`, `AWS_ACCESS_KEY_ID`,
-/// `AWS_SECRET_ACCESS_KEY`, `AWS_ENDPOINT_URL`, ...; `HADOOP_CONF_DIR` for a name service). URLs need the feature
-/// `object-store`.
+/// `http://` and `https://` URLs name one file each. `s3://BUCKET/KEY`, `gs://BUCKET/KEY`, `az://CONTAINER/PATH`,
+/// `abfss://CONTAINER@ACCOUNT.dfs.core.windows.net/PATH` and `hdfs://NAMENODE:PORT/PATH` may be patterns. For them each
+/// node's environment names the server and the keys (`AWS_*`, `GOOGLE_*`, `AZURE_*`; `HADOOP_CONF_DIR` for a name
+/// service). URLs need the feature `object-store`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Paths(#[doc(hidden)] pub Vec<String>);
 
@@ -70,12 +70,23 @@ pub fn is_url(name: &str) -> bool {
 /// The URL without its user and query, which may be secret.
 pub fn shown_url(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://").filter(|_| is_url(url)) else { return url.to_owned() };
-    // In the key of an S3 or HDFS object `?` and `#` have no special meaning.
+    // In the key of an object in a store `?` and `#` have no special meaning.
     let is_web = matches!(scheme, "http" | "https");
     let rest = if is_web { rest.split(['?', '#']).next().unwrap_or_default() } else { rest };
     let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    let host = host.rsplit_once('@').map_or(host, |(_, host)| host);
-    format!("{scheme}://{host}{path}")
+    format!("{scheme}://{}{path}", without_user(scheme, host))
+}
+
+/// The part of a URL's authority that identifies the store. Azure has the container in the place of a user, so it stays.
+pub fn without_user<'a>(scheme: &str, authority: &'a str) -> &'a str {
+    match authority.rsplit_once('@') {
+        Some((user, host)) if !is_azure(scheme) || user.contains([':', '@']) => host,
+        _ => authority,
+    }
+}
+
+pub(crate) fn is_azure(scheme: &str) -> bool {
+    matches!(scheme, "az" | "abfs" | "abfss")
 }
 
 #[cfg(test)]
@@ -87,6 +98,8 @@ mod tests {
         assert_eq!(shown_url("https://me:pass@host:1/a/b?sig=x#y"), "https://host:1/a/b");
         assert_eq!(shown_url("http://host?sig=x"), "http://host");
         assert_eq!(shown_url("s3://bucket/a?/b#1"), "s3://bucket/a?/b#1");
+        assert_eq!(shown_url("abfss://data@firm/a"), "abfss://data@firm/a");
+        assert_eq!(shown_url("abfss://data:key@firm/a"), "abfss://firm/a");
         assert_eq!(shown_url("/a/b?c#d"), "/a/b?c#d");
         assert!(!is_url("/a/b://c") && is_url("s3://b/c"));
     }

@@ -249,7 +249,9 @@ async fn files_to_replace(
         "file" => TargetStore::Client(Arc::new(LocalFileSystem::new())),
         // Web servers cannot list files.
         "http" | "https" => return Ok(None),
-        "s3" | "s3a" | "hdfs" if !is_clients => TargetStore::Workers(url.object_store().as_str().to_owned()),
+        scheme if starling_files::stores::is_writable(scheme) && !is_clients => {
+            TargetStore::Workers(url.object_store().as_str().to_owned())
+        }
         _ => TargetStore::Client(session.runtime_env().object_store(&url)?),
     };
     let mut old =

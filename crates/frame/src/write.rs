@@ -116,7 +116,7 @@ impl Target {
     /// True if workers can open the store themselves. Other stores exist only in the client's session.
     pub(super) fn is_workers(&self) -> bool {
         let scheme = self.store.split("://").next().unwrap_or_default();
-        self.is_local() || ["s3", "s3a", "hdfs", "http", "https"].contains(&scheme)
+        self.is_local() || starling_files::stores::is_writable(scheme) || ["http", "https"].contains(&scheme)
     }
 
     /// The path on the disk of the file with this name.

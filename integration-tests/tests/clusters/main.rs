@@ -7,6 +7,8 @@
 mod arrays;
 mod asking;
 mod client;
+#[cfg(all(feature = "array", feature = "frame"))]
+mod clouds;
 mod detached;
 mod disks;
 mod embedded;

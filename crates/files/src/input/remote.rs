@@ -14,7 +14,7 @@ use super::stores::{Located, locate, parts, wait};
 use crate::FILES_MAX;
 use crate::csv_parse::CsvError;
 use crate::paths::shown_url;
-use crate::stores::is_same_tag;
+use crate::stores::{is_same_tag, is_writable};
 
 /// The number of bytes in a request beyond those that are needed for sure.
 const TAIL_BYTES: u64 = 256 << 10;
@@ -36,7 +36,7 @@ pub struct RemoteStamp {
 }
 
 impl RemoteStamp {
-    /// The objects that a URL names. In URLs of S3 and HDFS `*`, `?`, `[..]` and `**` have the same meaning as in
+    /// The objects that a URL names. Except on web servers, `*`, `?`, `[..]` and `**` have the same meaning as in
     /// paths.
     pub(super) fn find(url: &str) -> Result<Vec<RemoteStamp>, ReadError> {
         let (scheme, host, path) = parts(url)?;
@@ -237,10 +237,10 @@ impl Read for RemoteRead {
 /// # Errors
 /// [`ReadError::BadUrl`].
 pub fn check_writable(url: &str) -> Result<(), ReadError> {
-    if ["s3://", "s3a://", "hdfs://"].iter().any(|begin| url.starts_with(begin)) {
+    if url.split_once("://").is_some_and(|(scheme, _)| is_writable(scheme)) {
         return Ok(());
     }
-    let problem = "files can be written to paths, s3:// and hdfs:// only".to_owned();
+    let problem = "files can be written to paths, s3://, gs://, az://, abfss:// and hdfs:// only".to_owned();
     Err(ReadError::BadUrl { url: shown_url(url), problem })
 }
 

@@ -10,7 +10,7 @@ use object_store::path::Path;
 use starling_runtime::executor::stop_if_cancelled;
 
 use super::error::ReadError;
-use crate::paths::shown_url;
+use crate::paths::{shown_url, without_user};
 use crate::stores::{AbortOnDrop, MakeError, Remote, environment, open, threads};
 
 /// The interval at which a thread that waits for a store checks if its task was cancelled.
@@ -52,7 +52,7 @@ fn bad(url: &str, problem: impl Into<String>) -> ReadError {
 pub(super) fn parts(url: &str) -> Result<(&str, &str, &str), ReadError> {
     let (scheme, rest) = url.split_once("://").ok_or_else(|| bad(url, "it has no scheme"))?;
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
-    if host.contains('@') {
+    if without_user(scheme, host) != host {
         return Err(bad(url, "it names a user, whom errors would show; leave the user out"));
     }
     if host.is_empty() || path.is_empty() {
@@ -141,7 +141,7 @@ mod tests {
         for (url, expected) in [
             ("hdfs:///logs/a.txt", "write it as hdfs://HOST/PATH"),
             ("hdfs://me@namenode/a.txt", "it names a user"),
-            ("gs://bucket/a.txt", "s3a:// and hdfs:// are known"),
+            ("ftp://host/a.txt", "abfss:// and hdfs:// are known"),
         ] {
             let error = locate(url).map(drop).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

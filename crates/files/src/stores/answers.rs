@@ -9,9 +9,6 @@ use object_store::HeaderMap;
 const TOLD_PAUSE_MAX: Duration = Duration::from_secs(300);
 const GUESSED_PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// The error code of S3 for a missing bucket.
-const NO_BUCKET: &str = "NoSuchBucket";
-
 /// The region for requests if none is configured.
 const DEFAULT_REGION: &str = "us-east-1";
 
@@ -25,6 +22,10 @@ pub(super) enum PermanentError {
     Region { actual: String, configured: Option<String> },
     #[error("there is no such bucket: correct its name, or AWS_ENDPOINT_URL, which names the server of the bucket")]
     Bucket,
+    #[error("there is no such bucket: correct its name, or create it")]
+    GcsBucket,
+    #[error("there is no such container: correct its name or that of the storage account, or create it")]
+    Container,
 }
 
 fn shown(configured: Option<&str>) -> String {
@@ -39,16 +40,11 @@ impl PermanentError {
         is_other
             .then(|| PermanentError::Region { actual: actual.to_owned(), configured: configured.map(str::to_owned) })
     }
-
-    /// Finds an error in the body of an S3 response with status 404.
-    pub(super) fn of_absence(body: &[u8]) -> Option<PermanentError> {
-        memchr::memmem::find(body, NO_BUCKET.as_bytes()).map(|_| PermanentError::Bucket)
-    }
 }
 
 /// The pause before a request to a busy server is sent again. Returns `None` if the server is not busy, or if the
 /// request was delayed for too long already. `put_off` is that delay.
-pub(super) fn pause(status: u16, headers: &HeaderMap, is_s3: bool, put_off: Duration) -> Option<Duration> {
+pub(super) fn pause(status: u16, headers: &HeaderMap, is_cloud: bool, put_off: Duration) -> Option<Duration> {
     if !matches!(status, 429 | 503) {
         return None;
     }
@@ -56,7 +52,7 @@ pub(super) fn pause(status: u16, headers: &HeaderMap, is_s3: bool, put_off: Dura
     let requested = requested.filter(|pause| !pause.is_zero());
     let (pause, max) = match requested {
         Some(pause) => (pause, TOLD_PAUSE_MAX),
-        None if status == 429 || is_s3 => {
+        None if status == 429 || is_cloud => {
             // Rejected requests return at different times.
             let spread = rand::random_range(0.5..1.0);
             ((put_off + Duration::from_millis(500)).mul_f64(spread), GUESSED_PAUSE_MAX)

@@ -93,6 +93,8 @@ pub(super) enum StoreProtocol {
         /// The configured region of the bucket.
         region: Option<String>,
     },
+    Gcs,
+    Azure,
 }
 
 /// Makes HTTP clients that use the threads.
@@ -236,7 +238,7 @@ impl ServerClient {
             };
             let mut answer = self.note_contact(answer)?;
             let status = answer.status().as_u16();
-            if let Some(pause) = pause(status, answer.headers(), self.is_s3(), put_off) {
+            if let Some(pause) = pause(status, answer.headers(), self.is_cloud(), put_off) {
                 tracing::info!(host = request.uri().host(), status, ?pause, "a server asks for fewer requests");
                 tokio::time::sleep(pause).await;
                 put_off += pause;
@@ -253,8 +255,8 @@ impl ServerClient {
         }
     }
 
-    fn is_s3(&self) -> bool {
-        matches!(self.protocol, StoreProtocol::S3 { .. })
+    fn is_cloud(&self) -> bool {
+        !matches!(self.protocol, StoreProtocol::Http)
     }
 
     /// Notes if there was a connection. If there never was one for [`UNREACHED_MAX`], the error becomes permanent.
@@ -284,10 +286,17 @@ impl ServerClient {
 
     /// Returns the response, or the permanent error that it shows.
     async fn without_permanent_error(&self, answer: HttpResponse) -> Result<HttpResponse, HttpError> {
-        let StoreProtocol::S3 { region } = &self.protocol else { return Ok(answer) };
+        let (code, missing) = match self.protocol {
+            StoreProtocol::Http => return Ok(answer),
+            StoreProtocol::S3 { .. } => ("NoSuchBucket", PermanentError::Bucket),
+            StoreProtocol::Gcs => ("NoSuchBucket", PermanentError::GcsBucket),
+            StoreProtocol::Azure => ("ContainerNotFound", PermanentError::Container),
+        };
         let permanent = |error| HttpError::new(HttpErrorKind::Unknown, error);
         let status = answer.status().as_u16();
-        if let Some(error) = PermanentError::of_head(status, answer.headers(), region.as_deref()) {
+        if let StoreProtocol::S3 { region } = &self.protocol
+            && let Some(error) = PermanentError::of_head(status, answer.headers(), region.as_deref())
+        {
             return Err(permanent(error));
         }
         if status != 404 {
@@ -295,8 +304,8 @@ impl ServerClient {
         }
         let (head, body) = answer.into_parts();
         let body = timeout(SILENCE_MAX, body.bytes()).await.map_err(|_| silent(SILENCE_MAX)).and_then(|body| body)?;
-        match PermanentError::of_absence(&body) {
-            Some(error) => Err(permanent(error)),
+        match memchr::memmem::find(&body, code.as_bytes()) {
+            Some(_) => Err(permanent(missing)),
             None => Ok(HttpResponse::from_parts(head, body.into())),
         }
     }

@@ -8,12 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hdfs_native_object_store::HdfsObjectStoreBuilder;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::http::HttpBuilder;
-use object_store::{Certificate, ClientOptions, ObjectStore, RetryConfig};
+use object_store::{ClientOptions, ObjectStore, RetryConfig};
 
+use super::azure::azure;
 use super::connection::{Connector, StoreProtocol, threads};
+use super::gcs::gcs;
 use super::ranges::{Ranged, StoreKind};
+use super::s3::s3;
+use crate::paths::is_azure;
 
 /// The number of retries if a server does not answer. The last one comes after about ten seconds.
 const RETRIES_MAX: usize = 7;
@@ -31,11 +34,23 @@ pub struct Remote {
     pub list_remedy: Arc<str>,
 }
 
+impl Remote {
+    /// Wraps the store of a cloud, whose errors all have one remedy.
+    pub(super) fn of_bucket(
+        store: impl ObjectStore,
+        kind: StoreKind,
+        name: &'static str,
+        remedy: &str,
+    ) -> Result<Remote, MakeError> {
+        Ok(Remote { store: remote(store, kind)?, name, remedy: remedy.into(), list_remedy: remedy.into() })
+    }
+}
+
 /// The reason why a store could not be made.
 #[derive(Debug, thiserror::Error)]
 pub enum MakeError {
     /// No store has URLs of this scheme.
-    #[error("only paths and URLs with http://, https://, s3://, s3a:// and hdfs:// are known")]
+    #[error("only paths and URLs with http://, https://, s3://, s3a://, gs://, az://, abfss:// and hdfs:// are known")]
     UnknownScheme,
     /// The URL lacks a host or bucket.
     #[error("{0}")]
@@ -53,16 +68,25 @@ pub enum MakeError {
 }
 
 /// Makes the store for URLs that begin with `scheme://host`, with these variables of the environment. Sends no request.
+/// For Azure, `host` includes the container before an `@`.
 pub fn open(scheme: &str, host: &str, environment: &[(String, String)]) -> Result<Remote, MakeError> {
     match scheme {
         "http" | "https" if host.is_empty() => Err(MakeError::NoHost("write it as http://HOST/PATH")),
         "http" | "https" => http(&format!("{scheme}://{host}")),
         "s3" | "s3a" if host.is_empty() => Err(MakeError::NoHost("write it as s3://BUCKET/PATH")),
         "s3" | "s3a" => s3(host, environment),
+        "gs" | "gcs" if host.is_empty() => Err(MakeError::NoHost("write it as gs://BUCKET/PATH")),
+        "gs" | "gcs" => gcs(host, environment),
+        _ if is_azure(scheme) => azure(scheme, host, environment),
         "hdfs" if host.is_empty() => Err(MakeError::NoHost("write it as hdfs://NAMENODE:PORT/PATH")),
         "hdfs" => hdfs(&format!("hdfs://{host}")),
         _ => Err(MakeError::UnknownScheme),
     }
+}
+
+/// True if [`open`] makes stores for this scheme in which files can be listed and written.
+pub fn is_writable(scheme: &str) -> bool {
+    matches!(scheme, "s3" | "s3a" | "gs" | "gcs" | "hdfs") || is_azure(scheme)
 }
 
 fn remote(store: impl ObjectStore, service: StoreKind) -> io::Result<Arc<Ranged>> {
@@ -71,6 +95,12 @@ fn remote(store: impl ObjectStore, service: StoreKind) -> io::Result<Arc<Ranged>
 
 fn retries(max_retries: usize) -> RetryConfig {
     RetryConfig { max_retries, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() }
+}
+
+/// Without credentials `object_store` asks for the machine's identity. On most machines nothing answers, so a few
+/// retries are enough.
+pub(super) fn bucket_retries(has_credentials: bool) -> RetryConfig {
+    retries(if has_credentials { RETRIES_MAX } else { 2 })
 }
 
 /// Makes the store of the web server at `base`, a URL without a path.
@@ -103,88 +133,6 @@ pub(super) fn http(base: &str) -> Result<Remote, MakeError> {
     })
 }
 
-/// Makes the store of a bucket in S3, or in another service with its protocol. `environment` holds the `AWS_...`
-/// variables.
-pub(super) fn s3(bucket: &str, environment: &[(String, String)]) -> Result<Remote, MakeError> {
-    let value = |name: &str| environment.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str());
-    let has = |name: &str| value(name).is_some();
-    let is_true = |name: &str| value(name).is_some_and(|value| value.eq_ignore_ascii_case("true") || value == "1");
-    let problem = |text: String| Err(MakeError::Environment(text));
-    let endpoint = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]
-        .into_iter()
-        .find_map(|name| Some((name, value(name)?)));
-    if let Some((name, endpoint)) = endpoint {
-        if endpoint.starts_with("http://") && !is_true("AWS_ALLOW_HTTP") {
-            return problem(format!(
-                "{name} is {endpoint}, which has no TLS: use https://, or set AWS_ALLOW_HTTP=true"
-            ));
-        }
-        if url::Url::parse(endpoint).ok().is_none_or(|url| !url.has_host()) {
-            return problem(format!(
-                "{name} is {endpoint:?}, which is not a URL: set it to one such as https://HOST:PORT"
-            ));
-        }
-    }
-    for (one, other) in [("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), ("AWS_SECRET_ACCESS_KEY", "AWS_ACCESS_KEY_ID")]
-    {
-        if has(one) && !has(other) {
-            return problem(format!("{one} is set, and {other} is not"));
-        }
-    }
-    let is_signed = has("AWS_ACCESS_KEY_ID")
-        || is_true("AWS_SKIP_SIGNATURE")
-        || environment
-            .iter()
-            .any(|(name, _)| name.starts_with("AWS_CONTAINER_") || name.starts_with("AWS_WEB_IDENTITY_"));
-
-    let mut options = ClientOptions::new().with_timeout_disabled();
-    if let Some(path) = value("AWS_CA_BUNDLE") {
-        let certificates = std::fs::read(path).map_err(|error| error.to_string()).and_then(|pem| {
-            let certificates = Certificate::from_pem_bundle(&pem).map_err(|error| error.to_string())?;
-            if certificates.is_empty() { Err("it has no certificates in PEM".to_owned()) } else { Ok(certificates) }
-        });
-        match certificates {
-            Ok(certificates) => {
-                options = certificates.into_iter().fold(options, ClientOptions::with_root_certificate);
-            }
-            Err(error) => return problem(format!("AWS_CA_BUNDLE is {path}, which cannot be read: {error}")),
-        }
-    }
-    let mut builder = AmazonS3Builder::new().with_client_options(options);
-    for (name, value) in environment {
-        // Other variables belong to other tools.
-        if let Ok(key) = name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>() {
-            builder = builder.with_config(key, value);
-        }
-    }
-    let region = value("AWS_REGION").or(value("AWS_DEFAULT_REGION")).map(str::to_owned);
-    let store = builder
-        .with_bucket_name(bucket)
-        .with_http_connector(Connector { threads: threads()?, protocol: StoreProtocol::S3 { region } })
-        // Without keys `object_store` asks for the machine's role. On most machines nothing answers, so a few retries
-        // are enough.
-        .with_retry(retries(if is_signed { RETRIES_MAX } else { 2 }))
-        .build()?;
-
-    let is_set = |name: &str| if has(name) { format!("{name} is set") } else { format!("{name} is not set") };
-    let endpoint = match endpoint {
-        Some((name, endpoint)) => format!("{name} is {endpoint}"),
-        None => "AWS_ENDPOINT_URL is not set, so the server is Amazon's".to_owned(),
-    };
-    let remedy: Arc<str> = format!(
-        "s3://{bucket} is reached by each node's own environment; here {endpoint}, {}, {}{}",
-        is_set("AWS_REGION"),
-        is_set("AWS_ACCESS_KEY_ID"),
-        if is_signed {
-            ""
-        } else {
-            ": set it and AWS_SECRET_ACCESS_KEY, or AWS_SKIP_SIGNATURE=true for a public bucket"
-        }
-    )
-    .into();
-    Ok(Remote { store: remote(store, StoreKind::Bucket)?, name: "S3", list_remedy: Arc::clone(&remedy), remedy })
-}
-
 /// Makes the store of a name node, or of a name service in the configuration under `HADOOP_CONF_DIR`.
 fn hdfs(namenode: &str) -> Result<Remote, MakeError> {
     let remedy: Arc<str> = format!(
@@ -195,12 +143,4 @@ fn hdfs(namenode: &str) -> Result<Remote, MakeError> {
     let store = HdfsObjectStoreBuilder::new().with_url(namenode).with_io_runtime(threads()?).build();
     let store = store.map_err(|source| MakeError::Hdfs { source, remedy: Arc::clone(&remedy) })?;
     Ok(Remote { store: remote(store, StoreKind::Hdfs)?, name: "HDFS", list_remedy: Arc::clone(&remedy), remedy })
-}
-
-/// The variables of the environment that stores need.
-pub fn environment() -> Vec<(String, String)> {
-    let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
-        Some((name.into_string().ok()?, value.into_string().ok()?))
-    };
-    std::env::vars_os().filter_map(text).filter(|(name, _)| name.starts_with("AWS_")).collect()
 }

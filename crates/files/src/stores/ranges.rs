@@ -28,7 +28,9 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::answers::PermanentError;
+use super::azure::hide_signature;
 use super::connection::{AbortOnDrop, RequestOutcome, UNKNOWN_SIZE};
+use super::growing_parts::GrowingParts;
 use super::upload::{self, GuardedUpload};
 
 /// The largest range of one request.
@@ -43,10 +45,18 @@ const TRIES: u32 = 4;
 pub(super) enum StoreKind {
     /// A web server. It may send only whole files, and cannot list them.
     Web,
-    /// S3, to which large files are written in parts.
+    /// S3 or GCS, to which large files are written in parts.
     Bucket,
+    /// Azure. It is like a bucket, but has no ranges that count from the end of a file.
+    Container,
     /// HDFS. Its client reads ranges piece by piece.
     Hdfs,
+}
+
+impl StoreKind {
+    fn is_cloud(self) -> bool {
+        matches!(self, StoreKind::Bucket | StoreKind::Container)
+    }
 }
 
 /// A remote store for files of any size.
@@ -77,7 +87,7 @@ impl Ranged {
     /// Finds the reason why a file is missing. The response to a `HEAD` request has no body, so it cannot say that the
     /// whole bucket is missing. The response to a listing can.
     async fn absence(&self, location: &Path, absent: Error) -> Error {
-        if self.service != StoreKind::Bucket {
+        if !self.service.is_cloud() {
             return absent;
         }
         match self.store.list(Some(location)).next().await {
@@ -114,7 +124,12 @@ impl ObjectStore for Ranged {
         let got = if options.head {
             self.head(location, options).await?
         } else {
-            let requested = options.range.take();
+            let mut requested = options.range.take();
+            if let (StoreKind::Container, Some(GetRange::Suffix(nbytes))) = (self.service, &requested) {
+                let meta = self.head(location, GetOptions { head: true, ..options.clone() }).await?.meta;
+                requested = (meta.size > *nbytes).then(|| GetRange::Offset(meta.size - nbytes));
+                options.if_match = meta.e_tag;
+            }
             RangeReader::open(&self.store, location, options, requested).await?.into_result(&self.threads)
         };
         match &weak {
@@ -124,7 +139,7 @@ impl ObjectStore for Ranged {
     }
 
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
-        if self.service != StoreKind::Bucket || options.mode != PutMode::Overwrite || !upload::is_large(&payload) {
+        if !self.service.is_cloud() || options.mode != PutMode::Overwrite || !upload::is_large(&payload) {
             return self.store.put_opts(location, payload, options).await;
         }
         let PutOptions { tags, attributes, extensions, .. } = options;
@@ -137,12 +152,15 @@ impl ObjectStore for Ranged {
         location: &Path,
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        let upload = self.store.put_multipart_opts(location, options).await?;
+        let mut upload = self.store.put_multipart_opts(location, options).await?;
+        if self.service.is_cloud() {
+            upload = Box::new(GrowingParts::new(upload));
+        }
         Ok(Box::new(GuardedUpload::new(upload, self.threads.clone())))
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        self.store.delete_stream(locations)
+        self.store.delete_stream(locations).map_err(hide_signature).boxed()
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
@@ -168,7 +186,8 @@ impl ObjectStore for Ranged {
 
 /// Returns true if two tags belong to the same version. An unknown tag matches any other.
 pub(crate) fn is_same_tag(one: Option<&str>, other: Option<&str>) -> bool {
-    let opaque = |tag: &'_ str| tag.trim_start_matches("W/").to_owned();
+    // Azure quotes a tag in a header, but not in a listing.
+    let opaque = |tag: &'_ str| tag.trim_start_matches("W/").trim_matches('"').to_owned();
     one.zip(other).is_none_or(|(one, other)| opaque(one) == opaque(other))
 }
 

@@ -8,8 +8,9 @@ use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{Error, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutPayload};
 
-use super::make::{http, s3};
+use super::make::http;
 use super::ranges::{RANGE_BYTES, Ranged};
+use super::s3::s3;
 use super::server::{KEY, Manner, Server, Tags, made};
 use super::{MakeError, open};
 
@@ -235,6 +236,31 @@ async fn a_large_file_is_written_in_parts_and_leaves_none_if_it_fails() {
         assert!(Instant::now() < deadline, "the upload is still there");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+}
+
+#[tokio::test]
+async fn a_file_may_be_written_in_more_pieces_than_a_store_accepts_parts() {
+    let server = Server::s3();
+    server.set_manner(Manner { refused_part: Some(10_001), ..Manner::default() });
+    let bytes = made(0, 16 * 12_000);
+    let upload = bucket(&server).put_multipart(&Path::from("long")).await.unwrap();
+    let mut writer = object_store::WriteMultipart::new_with_chunk_size(upload, 16);
+    for piece in bytes.chunks(16) {
+        writer.wait_for_capacity(8).await.unwrap();
+        writer.write(piece);
+    }
+    writer.finish().await.unwrap();
+    assert!(server.bytes("/bucket/long") == bytes);
+}
+
+#[tokio::test]
+async fn azure_gives_the_end_of_a_file() {
+    let server = Server::http();
+    server.put("/data/file", "some text");
+    let environment = [("AZURE_ENDPOINT", &*server.url), ("AZURE_ALLOW_HTTP", "true"), ("AZURE_STORAGE_KEY", "a2V5")];
+    let store = open("az", "data@firm", &environment.map(|(name, value)| (name.into(), value.into()))).unwrap().store;
+    assert_eq!(read(&store, "file", Some(GetRange::Suffix(4))).await.unwrap(), "text");
+    assert_eq!(read(&store, "file", Some(GetRange::Suffix(99))).await.unwrap(), "some text");
 }
 
 #[tokio::test]

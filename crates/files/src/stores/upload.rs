@@ -9,10 +9,10 @@ use object_store::{MultipartUpload, PutPayload, PutResult, Result, UploadPart};
 use tokio::runtime::Handle;
 use tokio::sync::RwLock;
 
+use super::growing_parts::UNCHANGED_PARTS;
+
 /// The smallest size of a part. S3 accepts only the last part below 5 MiB.
 const PART_BYTES: usize = 8 << 20;
-/// The largest number of parts that S3 accepts for a file.
-const PARTS_MAX: usize = 10_000;
 /// The number of parts that are sent at the same time.
 const PARTS_AT_ONCE: usize = 2;
 
@@ -23,7 +23,7 @@ pub(super) fn is_large(payload: &PutPayload) -> bool {
 
 /// Sends a file in parts. Aborts the upload after a failure, so that no part stays.
 pub(super) async fn in_parts(mut upload: Box<dyn MultipartUpload>, payload: PutPayload) -> Result<PutResult> {
-    let part_bytes = payload.content_length().div_ceil(PARTS_MAX).max(PART_BYTES);
+    let part_bytes = payload.content_length().div_ceil(UNCHANGED_PARTS).max(PART_BYTES);
     let parts: Vec<UploadPart> = cut(payload, part_bytes).into_iter().map(|part| upload.put_part(part)).collect();
     let sent = stream::iter(parts).buffer_unordered(PARTS_AT_ONCE).try_collect::<()>().await;
     let outcome = match sent {

@@ -7,8 +7,8 @@ use datafusion::error::DataFusionError;
 pub enum StoreError {
     /// The URL has an unknown scheme.
     #[error(
-        "{url} cannot be read: only paths and the URLs file://, http://, https://, s3://, s3a:// and hdfs:// are known; copy the \
-         file to one of these, or register a store for it on every node"
+        "{url} cannot be read: only paths and the URLs file://, http://, https://, s3://, s3a://, gs://, az://, \
+         abfss:// and hdfs:// are known; copy the file to one of these, or register a store for it on every node"
     )]
     UnknownScheme {
         /// The URL.

@@ -1,6 +1,6 @@
 //! The files of tables: their stores, the nodes that have them, and changes during a query.
 //!
-//! - [`registry`] has the stores of files on a node: `file://`, `http(s)://`, `s3://` and `hdfs://`. Each is made from
+//! - [`registry`] has the stores of files on a node: its disk, web servers, S3, GCS, Azure and HDFS. Each is made from
 //!   the node's environment when a URL first needs it.
 //! - [`MeshFiles`] takes the place of the client's own disk under `file://`. It looks for paths on the workers, since
 //!   they read the files, and knows the nodes that have a file ([`MeshFiles::placement_of`]).

@@ -8,11 +8,12 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::object_store::ObjectStoreRegistry;
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use object_store::ObjectStore;
-use url::{Position, Url};
+use url::Url;
 
 use super::error::StoreError;
 use super::explained::ExplainedStore;
 use super::local::LocalStore;
+use starling_files::paths::without_user;
 pub(super) use starling_files::stores::environment;
 use starling_files::stores::{self, MakeError, Remote};
 
@@ -25,8 +26,11 @@ use starling_files::stores::{self, MakeError, Remote};
 /// - `s3://BUCKET`, `s3a://BUCKET`: Amazon S3, or with `AWS_ENDPOINT_URL` any service with the same protocol. Further
 ///   variables are `AWS_REGION`, `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`,
 ///   `AWS_ALLOW_HTTP=true` for a service without TLS, `AWS_SKIP_SIGNATURE=true` for a public bucket, and
-///   `AWS_CA_BUNDLE` for the certificate of a private authority. Without keys the machine's own role is used. Profiles
-///   in files are not read.
+///   `AWS_CA_BUNDLE` for the certificate of a private authority. Without keys and without `AWS_PROFILE` the machine's
+///   own role is used.
+/// - `gs://BUCKET`: Google Cloud Storage, with `GOOGLE_APPLICATION_CREDENTIALS` or the machine's service account.
+/// - `az://CONTAINER`, `abfss://CONTAINER@ACCOUNT.dfs.core.windows.net`: Azure, with
+///   `AZURE_STORAGE_CONNECTION_STRING`, other `AZURE_*` variables, or the machine's managed identity.
 /// - `hdfs://NAMENODE:PORT`: Hadoop's file system. A name service needs `HADOOP_CONF_DIR`.
 ///
 /// A store that you register under a URL takes precedence.
@@ -75,7 +79,7 @@ impl Stores {
         };
         Err(match error {
             MakeError::UnknownScheme => StoreError::UnknownScheme { url: without_secrets(url) }.into(),
-            MakeError::NoHost(problem) => StoreError::BadUrl { url: url.to_string(), problem }.into(),
+            MakeError::NoHost(problem) => StoreError::BadUrl { url: without_secrets(url), problem }.into(),
             MakeError::Environment(problem) => StoreError::Environment { store: key_of(url), problem }.into(),
             MakeError::Store(source) => source.into(),
             MakeError::Hdfs { source, remedy } => {
@@ -87,7 +91,7 @@ impl Stores {
 }
 
 fn host_of(url: &Url) -> &str {
-    &url[Position::BeforeHost..Position::AfterPort]
+    without_user(url.scheme(), url.authority())
 }
 
 /// The part of a URL that identifies its store: all before the path, but without a user name.
@@ -114,6 +118,11 @@ impl ObjectStoreRegistry for Stores {
         let key = key_of(url);
         if let Some(store) = self.lock().get(&key) {
             return Ok(Arc::clone(store));
+        }
+        // A store that is registered for the host of an Azure account serves all its containers.
+        let host = url.host_str().filter(|host| key.contains('@') && host.contains('.'));
+        if let Some(store) = host.and_then(|host| self.lock().get(&format!("{}://{host}", url.scheme())).cloned()) {
+            return Ok(store);
         }
         // Two threads may make the same store at a time. The first one that is inserted stays.
         let made = self.make(url)?;

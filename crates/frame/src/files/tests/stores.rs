@@ -175,7 +175,7 @@ async fn s3_that_is_not_set_up_says_what_to_set() {
 async fn urls_of_other_kinds_and_incomplete_ones_are_refused() {
     let context = session(&[]);
     for (url, expected) in [
-        ("gs://bucket/t.csv", "only paths and the URLs file://"),
+        ("abfss://firm.example/t.csv", "write it as az://CONTAINER/PATH"),
         ("ftp://host/t.csv", "only paths and the URLs file://"),
     ] {
         let error = context.read_csv(url, Default::default()).await.unwrap_err().to_string();

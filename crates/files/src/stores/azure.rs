@@ -1,0 +1,171 @@
+//! Makes the store of a container in Azure Blob Storage or Data Lake Storage Gen2.
+//!
+//! ```text
+//! az://CONTAINER/PATH                                    the environment names the account
+//! abfss://CONTAINER@ACCOUNT.dfs.core.windows.net/PATH
+//! ```
+//!
+//! Each scheme of Azure may have either form. Requests go to the account's blob endpoint.
+
+use object_store::ClientOptions;
+use object_store::azure::MicrosoftAzureBuilder;
+
+use super::connection::{Connector, StoreProtocol, threads};
+use super::make::{MakeError, Remote, bucket_retries};
+use super::ranges::StoreKind;
+use super::variables::Variables;
+
+// The names of each setting.
+const ACCOUNT: &[&str] = &["AZURE_STORAGE_ACCOUNT_NAME", "AZURE_STORAGE_ACCOUNT"];
+const KEY: &[&str] =
+    &["AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_ACCESS_KEY", "AZURE_STORAGE_MASTER_KEY", "AZURE_STORAGE_KEY"];
+const SAS: &[&str] = &["AZURE_STORAGE_SAS_TOKEN", "AZURE_STORAGE_SAS_KEY"];
+const ENDPOINT: &[&str] = &["AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"];
+const CLIENT: &[&str] = &["AZURE_CLIENT_ID", "AZURE_STORAGE_CLIENT_ID"];
+const TENANT: &[&str] =
+    &["AZURE_TENANT_ID", "AZURE_STORAGE_TENANT_ID", "AZURE_AUTHORITY_ID", "AZURE_STORAGE_AUTHORITY_ID"];
+const CLIENT_PROOF: &[&str] = &["AZURE_FEDERATED_TOKEN_FILE", "AZURE_CLIENT_SECRET", "AZURE_STORAGE_CLIENT_SECRET"];
+const CONNECTION_STRING: &str = "AZURE_STORAGE_CONNECTION_STRING";
+
+/// The domains that a URL may name. With any other, a query could send the node's token to a host of its choice.
+const DOMAINS: [&str; 4] =
+    ["core.windows.net", "core.chinacloudapi.cn", "core.usgovcloudapi.net", "fabric.microsoft.com"];
+
+/// `authority` is the part of the URL between the scheme and the path.
+pub(super) fn azure(scheme: &str, authority: &str, environment: &[(String, String)]) -> Result<Remote, MakeError> {
+    let address = ContainerAddress::parse(authority).ok_or(MakeError::NoHost(
+        "write it as az://CONTAINER/PATH or abfss://CONTAINER@ACCOUNT.dfs.core.windows.net/PATH",
+    ))?;
+    let mut variables = Variables::new(environment);
+    let credentials = credentials_variable(&variables)?;
+    apply_connection_string(&mut variables)?;
+    let account = choose_account(address.account, &variables)?;
+    let endpoint = match variables.first_of(ENDPOINT) {
+        Some((name, endpoint)) => {
+            variables.check_endpoint(name, endpoint, "AZURE_ALLOW_HTTP")?;
+            endpoint.trim_end_matches('/').to_owned()
+        }
+        None => format!("https://{account}.blob.{}", address.domain),
+    };
+
+    let mut builder = MicrosoftAzureBuilder::new().with_client_options(ClientOptions::new().with_timeout_disabled());
+    if let Some(endpoint) = variables.get("IDENTITY_ENDPOINT") {
+        builder = builder.with_msi_endpoint(endpoint);
+    }
+    for (key, value) in variables.settings("AZURE_") {
+        builder = builder.with_config(key, value);
+    }
+    if let Some((_, key)) = variables.first_of(KEY) {
+        builder = builder.with_access_key(key);
+    }
+    let builder = builder
+        .with_account(account)
+        .with_container_name(address.container)
+        .with_endpoint(endpoint.clone())
+        .with_http_connector(Connector { threads: threads()?, protocol: StoreProtocol::Azure })
+        .with_retry(bucket_retries(credentials.is_some()));
+    let credentials = match credentials {
+        Some(name) => format!("access is by {name}"),
+        None => "the machine's managed identity is used: set AZURE_STORAGE_ACCOUNT_KEY or AZURE_STORAGE_SAS_TOKEN, or \
+                 AZURE_SKIP_SIGNATURE=true for a public container"
+            .to_owned(),
+    };
+    let store = builder.build().map_err(|error| MakeError::Environment(format!("{error}; {credentials}")))?;
+    let remedy = format!(
+        "{scheme}://{authority} is reached by each node's own environment; here the server is {endpoint}, and {credentials}"
+    );
+    Remote::of_bucket(store, StoreKind::Container, "Azure", &remedy)
+}
+
+/// Removes a shared access signature from the URL in an error. `object_store` does so except when it deletes files.
+pub(super) fn hide_signature(error: object_store::Error) -> object_store::Error {
+    let object_store::Error::Generic { store, source } = &error else { return error };
+    let text = source.to_string();
+    let Some((before, rest)) = text.split_once("&sig=") else { return error };
+    let after = rest.trim_start_matches(|letter| !matches!(letter, '&' | ' '));
+    hide_signature(object_store::Error::Generic { store, source: format!("{before}{after}").into() })
+}
+
+/// The parts of `CONTAINER`, `CONTAINER@ACCOUNT` or `CONTAINER@ACCOUNT.dfs.DOMAIN`.
+struct ContainerAddress<'a> {
+    container: &'a str,
+    account: Option<&'a str>,
+    domain: &'a str,
+}
+
+impl ContainerAddress<'_> {
+    fn parse(authority: &str) -> Option<ContainerAddress<'_>> {
+        let (container, host) = authority.split_once('@').map_or((authority, None), |(user, host)| (user, Some(host)));
+        let (account, domain) = match host.and_then(|host| host.split_once('.')) {
+            Some((account, rest)) => (Some(account), rest.strip_prefix("dfs.").or(rest.strip_prefix("blob."))?),
+            None => (host, DOMAINS[0]),
+        };
+        let is_valid = is_name(container.trim_start_matches('$')) && account.is_none_or(is_name);
+        (is_valid && DOMAINS.contains(&domain)).then_some(ContainerAddress { container, account, domain })
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
+}
+
+/// The variable that decides the access; `None` for the machine's managed identity.
+fn credentials_variable(variables: &Variables) -> Result<Option<&'static str>, MakeError> {
+    let flag = |name: &'static str| variables.is_true(name).then_some(name);
+    let names = [&["AZURE_STORAGE_TOKEN", CONNECTION_STRING], KEY, CLIENT_PROOF, SAS].concat();
+    let name = flag("AZURE_SKIP_SIGNATURE").or(variables.first_of(&names).map(|(name, _)| name));
+    // With half a service principal `object_store` would act as the machine.
+    if let Some(name) = name.filter(|name| CLIENT_PROOF.contains(name))
+        && let Some(missing) = [CLIENT, TENANT].into_iter().find(|names| variables.first_of(names).is_none())
+    {
+        return Err(MakeError::Environment(format!("{name} is set, and {} is not", missing[0])));
+    }
+    Ok(name.or(flag("AZURE_USE_AZURE_CLI")))
+}
+
+/// Replaces the account, its keys and its endpoint by those of the connection string, if there is one.
+fn apply_connection_string(variables: &mut Variables) -> Result<(), MakeError> {
+    let Some(text) = variables.get(CONNECTION_STRING).map(str::to_owned) else { return Ok(()) };
+    let field = |name: &str| {
+        let mut fields = text.split(';').filter_map(|field| field.trim().split_once('='));
+        fields.find(|(other, _)| other.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+    };
+    let account_of_endpoint = || Some(field("BlobEndpoint")?.split_once("://")?.1.split_once(".blob.")?.0);
+    let (key, sas) = (field("AccountKey"), field("SharedAccessSignature"));
+    let Some(account) = field("AccountName").or_else(account_of_endpoint).filter(|_| key.or(sas).is_some()) else {
+        return Err(MakeError::Environment(format!(
+            "{CONNECTION_STRING} is incomplete: it needs AccountName, and AccountKey or SharedAccessSignature"
+        )));
+    };
+    let usual = format!("https://{account}.blob.{}", field("EndpointSuffix").unwrap_or(DOMAINS[0]));
+    let endpoint =
+        field("BlobEndpoint").or(variables.first_of(ENDPOINT).map(|(_, url)| url)).map_or(usual, str::to_owned);
+    for (names, value) in
+        [(ACCOUNT, Some(account)), (KEY, key), (SAS, sas), (ENDPOINT, Some(&endpoint)), (CLIENT_PROOF, None)]
+    {
+        names.iter().for_each(|name| variables.set(name, value));
+    }
+    if field("DefaultEndpointsProtocol") == Some("http") {
+        variables.set("AZURE_ALLOW_HTTP", Some("true"));
+    }
+    Ok(())
+}
+
+fn choose_account<'a>(of_url: Option<&'a str>, variables: &'a Variables) -> Result<&'a str, MakeError> {
+    let is_for_one_account = variables.first_of(&[KEY, SAS, ENDPOINT].concat()).is_some();
+    let problem = match (of_url, variables.first_of(ACCOUNT)) {
+        (Some(account), Some((_, other))) if account != other && is_for_one_account => format!(
+            "the URL names the account {account}, but the key or endpoint is that of {other}: correct the URL, or use \
+             a service principal (AZURE_CLIENT_ID) for several accounts"
+        ),
+        (None, Some((name, account))) if !is_name(account) => {
+            format!("{name} is not the name of an account: use only the part before .blob.core.windows.net")
+        }
+        (Some(account), _) | (None, Some((_, account))) => return Ok(account),
+        (None, None) => format!(
+            "the storage account is unknown: set AZURE_STORAGE_ACCOUNT_NAME or {CONNECTION_STRING}, or write the URL as \
+             abfss://CONTAINER@ACCOUNT.dfs.core.windows.net/PATH"
+        ),
+    };
+    Err(MakeError::Environment(problem))
+}
