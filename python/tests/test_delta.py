@@ -136,3 +136,17 @@ def test_the_files_are_not_read_without_their_log(sql, tmp_path, part):
     for make in sql.open, sql.create:
         with pytest.raises(StarlingError, match=f"Delta Lake table {tmp_path}/t/,"):
             make(tmp_path / part)
+
+
+@pytest.mark.parametrize("name", ["table", "x.parquet", "env=prod"])
+def test_a_table_with_random_folders_is_neither_globbed_nor_written(sql, tmp_path, name):
+    write_deltalake(tmp_path / name, pa.table({"id": [1]}), configuration={"delta.columnMapping.mode": "name"})
+    with pytest.raises(StarlingError, match="Delta Lake table"):
+        sql.open(tmp_path / name / "**/*.parquet")
+    with pytest.raises(StarlingError, match="read-only"):
+        sql.rows(f"COPY (SELECT 2 AS id) TO '{tmp_path / name}/' STORED AS PARQUET OPTIONS (existing_files append)")
+
+
+def test_an_empty_partition_value_is_null(sql, tmp_path):
+    write_deltalake(tmp_path, pa.table({"id": [1, 2], "k": ["", "a"]}), partition_by="k")
+    assert sql.open(tmp_path).ids("k IS NULL") == [1]

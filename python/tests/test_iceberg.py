@@ -209,3 +209,25 @@ def test_what_cannot_be_read_is_refused_by_name(sql, create):
     shutil.copy(newest, newest.with_name(f"{newest.name[:5]}-rival.metadata.json"))
     with pytest.raises(StarlingError, match="option metadata_file"):
         sql.open(folder(table))
+
+
+def test_partition_columns_and_all_fields_of_a_struct_can_be_dropped(sql, create):
+    rows = pa.table({"id": [1], "k": [2], "s": [{"x": 3}]})
+    table = create(rows.schema, k="identity")
+    table.append(rows)
+    table.update_spec().remove_field("k").commit()
+    table.update_schema().delete_column("k").add_column(("s", "y"), LongType()).delete_column("s.x").commit()
+    table.append(pa.table({"id": [2], "s": [{"y": 4}]}))
+    assert sql.open(folder(table)).rows() == [{"id": 1, "s": {"y": None}}, {"id": 2, "s": {"y": 4}}]
+    assert sql.ids("id = 1") == [1]
+
+
+def test_deletes_in_a_promoted_partition_are_refused(sql, create):
+    rows = pa.table({"id": [1], "k": pa.array([2], pa.int32())})
+    table = create(rows.schema, k="identity")
+    table.append(rows)
+    table.update_schema().update_column("k", LongType()).commit()
+    assert sql.open(folder(table)).ids("k = 2") == [1]
+    commit_file(table, write_file(table, {"id": [1]}, [1]), DataFileContent.EQUALITY_DELETES, [2], equality_ids=[1])
+    with pytest.raises(StarlingError, match="partition column k has a promoted type"):
+        sql.open(folder(table))

@@ -42,6 +42,10 @@ def test_intervals_keep_their_months(sql, tmp_path):
         assert make(tmp_path).rows() == by_id(pa.table(rows))
         assert sql.ids("span > INTERVAL '1 year'") == [1]
         assert sql.files_read() == 1
+    with pytest.raises(StarlingError, match="cast span to TEXT"):
+        sql.rows(f"COPY (SELECT span FROM t) TO '{tmp_path}/b.parquet'")
+    sql.rows(f"COPY (SELECT span - INTERVAL '14 months' FROM t WHERE id = 1) TO '{tmp_path}/b.parquet'")
+    assert duckdb.sql(f"FROM '{tmp_path}/b.parquet'").fetchall() == [(datetime.timedelta(3, 4),)]
 
 
 def categories(words, index):

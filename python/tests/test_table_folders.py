@@ -102,6 +102,8 @@ def test_parquet_has_three_extensions(sql, tmp_path):
         write_id(tmp_path / name, number)
     assert sql.open(tmp_path).ids() == [0, 1, 2]
     assert sql.create(tmp_path).ids() == [0, 1, 2]
+    with pytest.raises(StarlingError, match="would not match"):
+        sql.create(tmp_path / "*.pq").rows("INSERT INTO t VALUES (3)")
 
 
 @pytest.mark.parametrize(("name", "advice"), [("a.xlsx", "save the sheet as CSV"), ("a.orc", "read_orc")])
@@ -118,6 +120,8 @@ def test_a_path_in_quotes_is_a_table(sql, tmp_path):
     assert sql.row(f"SELECT a.id, k FROM '{tmp_path}/One.csv' a JOIN '{tmp_path}/d' b ON a.id = b.id") == (1, 7)
     write_id(tmp_path / "Two.csv", 2)
     assert sql.row(f"SELECT (SELECT sum(id) FROM '{tmp_path}/*.csv')") == (3,)
+    assert sql.row(f"DESCRIBE '{tmp_path}/One.csv'")[0] == "id"
+    assert sql.row(f"COPY '{tmp_path}/One.csv' TO '{tmp_path}/one.json'") == (1,)
     assert not any("csv" in row["table_name"] for row in sql.rows("SHOW TABLES"))
     with pytest.raises(StarlingError, match="there is no file at"):
         sql.rows(f"SELECT * FROM '{tmp_path}/none.csv'")
@@ -150,7 +154,7 @@ def test_values_of_all_types_name_folders(sql, tmp_path):
 
 
 def test_each_folder_keeps_the_order_of_the_rows(sql, tmp_path):
-    rows = "SELECT value AS id, value % 3 AS k FROM range(30000) ORDER BY id DESC"
+    rows = "SELECT value AS id, value % 3 AS k FROM range(30000) ORDER BY 0 - value"
     sql.rows(f"COPY ({rows}) TO '{tmp_path}/' STORED AS PARQUET PARTITIONED BY (k)")
     for k in range(3):
         assert pq.read_table(tmp_path / f"k={k}")["id"].to_pylist() == list(range(k, 30000, 3))[::-1]

@@ -31,12 +31,13 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use starling_client::{Cluster, WeakCluster};
+use starling_lake::LakeFormat;
 use starling_macros::task;
 
 use super::mesh_exec::MeshSession;
 use super::node;
 use super::plan_methods::one_input;
-use super::tables::{FileKind, TableFormat, is_hidden};
+use super::tables::{FileKind, TableFormat, is_hidden, lake_around};
 use super::write::with_config;
 use starling_files::drafts::{ByNode, remove_all};
 use starling_files::{self, FilesError};
@@ -110,6 +111,8 @@ enum PlaceError {
          to another directory"
     )]
     Foreign { path: String },
+    #[error("{place} belongs to a table of {format}, which is read-only: write to another directory")]
+    Lake { place: String, format: LakeFormat },
 }
 
 /// Finds the existing files for a `COPY` that is about to run. Returns its plan without our option, and the files to
@@ -235,6 +238,13 @@ async fn files_to_replace(
     let extension = copy.file_type.get_ext();
     let (Some(format), false) = (TableFormat::of_extension(&extension), is_file) else { return Ok(None) };
     let Some(session_of) = session.config().get_extension::<MeshSession>() else { return Ok(None) };
+    let in_lake = |format| external(PlaceError::Lake { place: copy.output_url.clone(), format });
+    // The client may have no access to other stores. There the listing below shows a log.
+    if url.scheme() == "file"
+        && let Some(format) = lake_around(&session_of.files, &url).await
+    {
+        return Err(in_lake(format));
+    }
     if existing == ExistingFiles::Append {
         return Ok(None);
     }
@@ -242,8 +252,8 @@ async fn files_to_replace(
     let cluster = session_of.cluster.upgrade();
     let cluster = cluster.ok_or_else(|| DataFusionError::External(Box::new(FilesError::Closed)))?;
 
-    // The client writes Arrow's files, on its own machine. Tasks write the others.
-    let is_clients = format == TableFormat::Arrow;
+    // The client writes Arrow's files, and to stores of its own. Tasks write the others.
+    let is_clients = format == TableFormat::Arrow || session_of.files.is_registered(url.get_url());
     let is_local = url.scheme() == "file";
     let store = match url.scheme() {
         "file" => TargetStore::Client(Arc::new(LocalFileSystem::new())),
@@ -262,6 +272,9 @@ async fn files_to_replace(
     };
     if !is_local || is_clients {
         let listed = old.store.list(&cluster, url.prefix()).await?;
+        if let Some((format, _)) = listed.iter().find_map(LakeFormat::of_log_file) {
+            return Err(in_lake(format));
+        }
         old.objects = listed.into_iter().filter(is_in_the_way).collect();
     }
     if is_local {

@@ -56,8 +56,7 @@ fn is_null_unless_string(text: &str) -> bool {
 
 /// `Int64` if all values of the column are integers without leading zeros, and otherwise `Utf8`.
 pub(crate) fn infer_type(column: &str, paths: &[PartitionPath]) -> DataType {
-    let values = paths.iter().filter_map(|path| path.get(column).flatten());
-    let mut values = values.filter(|text| !is_null_unless_string(text)).peekable();
+    let mut values = paths.iter().filter_map(|path| path.get(column).flatten()).peekable();
     let is_integer = |text: &str| text.parse::<i64>().is_ok_and(|number| number.to_string() == text);
     if values.peek().is_some() && values.all(is_integer) { DataType::Int64 } else { DataType::Utf8 }
 }
@@ -176,8 +175,8 @@ mod tests {
             let paths: Vec<_> = values.iter().map(|value| PartitionPath::parse(&format!("k={value}/x"))).collect();
             infer_type("k", &paths)
         };
-        assert_eq!(type_of(&["9", NULL_NAME, "NULL", "-10"]), DataType::Int64);
+        assert_eq!(type_of(&["9", NULL_NAME, "-10"]), DataType::Int64);
         assert_eq!(type_of(&["09", "10"]), DataType::Utf8);
-        assert_eq!(type_of(&["NULL"]), DataType::Utf8);
+        assert_eq!(type_of(&["1", "NULL"]), DataType::Utf8);
     }
 }

@@ -41,10 +41,12 @@ use starling_client::CurrentNode;
 use starling_macros::task;
 use url::Url;
 
+use super::files::MeshFiles;
 use super::json::{JsonRowsSink, as_json_sink};
 use super::node;
+use super::parquet_files::with_writable_intervals;
 use super::plan_methods::one_input;
-use super::write_partitions::{DirectoryStreams, sort_by_directory};
+use super::write_partitions::DirectoryStreams;
 use starling_files::drafts::{Draft, RunningWrite, WriteError, Writes, draft_name, is_of};
 
 pub(super) fn external(error: WriteError) -> DataFusionError {
@@ -114,7 +116,10 @@ impl Target {
     }
 
     /// True if workers can open the store themselves. Other stores exist only in the client's session.
-    pub(super) fn is_workers(&self) -> bool {
+    pub(super) fn is_workers(&self, files: &MeshFiles) -> bool {
+        if Url::parse(&self.store).is_ok_and(|url| files.is_registered(&url)) {
+            return false;
+        }
         let scheme = self.store.split("://").next().unwrap_or_default();
         self.is_local() || starling_files::stores::is_writable(scheme) || ["http", "https"].contains(&scheme)
     }
@@ -254,7 +259,7 @@ impl WriteFilesExec {
         // The tasks do not need the list of existing files.
         let bare = with_config(sink.sink(), |config| config.file_group = FileGroup::default())?;
         let nothing = Arc::new(EmptyExec::new(sink.input().schema()));
-        WriteFilesExec::of(Arc::new(DataSinkExec::new(nothing, bare, None)), sort_by_directory(sink, input)?)
+        WriteFilesExec::of(Arc::new(DataSinkExec::new(nothing, bare, None)), input)
     }
 
     /// Makes the node from a [`DataSinkExec`] without rows. `None` as in [`try_new`](WriteFilesExec::try_new).
@@ -357,7 +362,7 @@ impl TaskFiles {
         let Some(config) = config_of(&*self.sink).filter(|config| !config.table_partition_cols.is_empty()) else {
             return self.write_file("", Arc::clone(self.sink.schema()), input).await;
         };
-        let (directories, mut written) = (DirectoryStreams::new(input, config)?, Vec::new());
+        let (directories, mut written) = (DirectoryStreams::new(input, config, Arc::clone(&self.context))?, Vec::new());
         while let Some((directory, rows)) = directories.next().await? {
             written.push(self.write_file(&directory, rows.schema(), rows).await?);
         }
@@ -378,6 +383,8 @@ impl TaskFiles {
         } else {
             (directory.to_owned() + &self.target.name(self.task.write, self.task.partition as usize), None)
         };
+        let (schema, rows) =
+            if self.sink.is::<ParquetSink>() { with_writable_intervals(schema, rows) } else { (schema, rows) };
         let file = self.target.url_of(&name)?;
         let sink = with_config(&*self.sink, |config| {
             config.table_paths = vec![file];

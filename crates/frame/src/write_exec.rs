@@ -51,7 +51,9 @@ impl WriteExec {
         statement: &Arc<Statement>,
     ) -> Result<Option<WriteExec>> {
         let Some(sink) = plan.downcast_ref::<DataSinkExec>() else { return Ok(None) };
-        let Some(target) = Target::of(sink.sink()).filter(Target::is_workers) else { return Ok(None) };
+        let Some(target) = Target::of(sink.sink()).filter(|target| target.is_workers(&session.files)) else {
+            return Ok(None);
+        };
         let input = match sink.input().downcast_ref::<CoalescePartitionsExec>() {
             Some(coalesce) if coalesce.fetch().is_none() && !target.is_file() => Arc::clone(coalesce.input()),
             _ => Arc::clone(sink.input()),

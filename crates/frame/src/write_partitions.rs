@@ -4,11 +4,12 @@
 //! does not grow with the number of directories. What only the client can write is split by DataFusion.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::fmt;
+use std::sync::{Arc, PoisonError};
 
-use datafusion::arrow::array::{Array, ArrayRef, RecordBatch, StringArray};
+use datafusion::arrow::array::{Array, ArrayRef, RecordBatch, StringArray, UInt64Array};
 use datafusion::arrow::compute::partition;
-use datafusion::arrow::datatypes::{DataType, Field, SchemaRef};
+use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::common::{ScalarValue, exec_err, plan_err};
@@ -16,15 +17,16 @@ use datafusion::datasource::physical_plan::FileSinkConfig;
 use datafusion::datasource::sink::DataSinkExec;
 use datafusion::datasource::source_as_provider;
 use datafusion::error::Result;
-use datafusion::execution::SendableRecordBatchStream;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::logical_expr::LogicalPlan;
-use datafusion::physical_expr::expressions::{Column, cast, col};
+use datafusion::physical_expr::expressions::{Column, cast};
 use datafusion::physical_expr::{LexOrdering, PhysicalExpr, PhysicalSortExpr};
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
 use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
-use futures::{TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::Mutex;
 
 use super::casts::map_array;
@@ -32,26 +34,66 @@ use super::partitions::{NULL_NAME, directory_name, format_value};
 use super::tables::FileTable;
 use super::write::config_of;
 
-/// Sorts each partition of a write's input by its directories, and within them as the sink requires.
-pub(super) fn sort_by_directory(sink: &DataSinkExec, input: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    let Some(config) = config_of(sink.sink()) else { return Ok(input) };
-    let (schema, mut keys) = (input.schema(), Vec::new());
-    for (name, _) in &config.table_partition_cols {
-        let mut key = col(name, &schema)?;
+/// Sorts rows by their directories. A last column with their numbers keeps their order within each.
+fn sort_by_directory(
+    rows: SendableRecordBatchStream,
+    keys: &[(String, usize)],
+    context: Arc<TaskContext>,
+) -> Result<SendableRecordBatchStream> {
+    let number = Arc::new(Field::new("row_number", DataType::UInt64, false));
+    let schema = Arc::new(Schema::new([&rows.schema().fields()[..], &[number]].concat()));
+    let mut order = Vec::new();
+    for index in keys.iter().map(|(_, index)| *index).chain([schema.fields().len() - 1]) {
+        let field = schema.field(index);
         // Values that share a directory must follow each other, but NaN is at both ends of the floats.
-        if key.data_type(&schema)?.is_floating() {
-            key = cast(key, &schema, DataType::Utf8)?;
-        } else if key.data_type(&schema)? == DataType::Date64 {
-            key = cast(key, &schema, DataType::Date32)?;
-        }
-        keys.push(PhysicalSortExpr::new_default(key));
+        let sorted_as = match field.data_type() {
+            data_type if data_type.is_floating() => DataType::Utf8,
+            DataType::Date64 => DataType::Date32,
+            data_type => data_type.clone(),
+        };
+        order.push(PhysicalSortExpr::new_default(cast(
+            Arc::new(Column::new(field.name(), index)),
+            &schema,
+            sorted_as,
+        )?));
     }
-    let Some(mut order) = LexOrdering::new(keys) else { return Ok(input) };
-    order.extend(sink.sort_order().iter().flatten().cloned().map(PhysicalSortExpr::from));
-    Ok(Arc::new(SortExec::new(order, input).with_preserve_partitioning(true)))
+    let Some(order) = LexOrdering::new(order) else { return Ok(rows) };
+    let numbered = Arc::new(NumberedRows { schema: Arc::clone(&schema), rows: std::sync::Mutex::new(Some(rows)) });
+    let input = StreamingTableExec::try_new(schema, vec![numbered], None, None, false, None)?;
+    SortExec::new(order, Arc::new(input)).execute(0, context)
 }
 
-/// Rows that are sorted by their directories, as one stream after the other.
+/// The input of that sort, which reads it once.
+struct NumberedRows {
+    schema: SchemaRef,
+    rows: std::sync::Mutex<Option<SendableRecordBatchStream>>,
+}
+
+impl fmt::Debug for NumberedRows {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("NumberedRows")
+    }
+}
+
+impl PartitionStream for NumberedRows {
+    fn schema(&self) -> &SchemaRef {
+        &self.schema
+    }
+
+    fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
+        let rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let (schema, mut next) = (Arc::clone(&self.schema), 0);
+        let numbered = stream::iter(rows).flatten().map(move |batch| {
+            let (_, mut columns, count) = batch?.into_parts();
+            columns.push(Arc::new(UInt64Array::from_iter_values(next..next + count as u64)));
+            next += count as u64;
+            Ok(RecordBatch::try_new(Arc::clone(&schema), columns)?)
+        });
+        Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), numbered))
+    }
+}
+
+/// The rows of a task, as one stream for each directory.
 pub(super) struct DirectoryStreams {
     /// The columns of the files.
     schema: SchemaRef,
@@ -70,7 +112,11 @@ struct Runs {
 }
 
 impl DirectoryStreams {
-    pub(super) fn new(input: SendableRecordBatchStream, config: &FileSinkConfig) -> Result<DirectoryStreams> {
+    pub(super) fn new(
+        input: SendableRecordBatchStream,
+        config: &FileSinkConfig,
+        context: Arc<TaskContext>,
+    ) -> Result<DirectoryStreams> {
         let all = config.output_schema();
         let keys = config.table_partition_cols.iter().map(|(name, _)| Ok((name.clone(), all.index_of(name)?)));
         let keys: Vec<(String, usize)> = keys.collect::<Result<_>>()?;
@@ -80,6 +126,7 @@ impl DirectoryStreams {
             return plan_err!("all columns are in PARTITIONED BY, so the files would have none: leave one out");
         }
         let schema = Arc::new(all.project(&stored)?);
+        let input = sort_by_directory(input, &keys, context)?;
         let runs = Runs { input, keys, stored, pending: VecDeque::new(), is_exhausted: false };
         Ok(DirectoryStreams { schema, runs: Arc::new(Mutex::new(runs)) })
     }

@@ -29,7 +29,7 @@ use starling_client::{Cluster, WeakCluster};
 use starling_core::ids::NodeId;
 
 use super::local::LocalStore;
-use super::registry::{Stores, environment};
+use super::registry::{RegisteredStores, Stores, environment};
 use starling_files::stamp::{modified, same_time};
 use starling_files::{self, FilesError, Listing, MeshFile, READ_BYTES_MAX};
 
@@ -57,6 +57,7 @@ struct MeshFilesState {
     paths: LocalFileSystem,
     require_everywhere: AtomicBool,
     known: Mutex<RememberedFiles>,
+    registered: RegisteredStores,
 }
 
 /// The files that the last listings and look-ups found.
@@ -96,6 +97,7 @@ impl MeshFiles {
             paths: LocalFileSystem::new(),
             require_everywhere: AtomicBool::new(false),
             known: Mutex::default(),
+            registered: RegisteredStores::default(),
         };
         MeshFiles { shared: Arc::new(shared) }
     }
@@ -103,7 +105,12 @@ impl MeshFiles {
     /// The stores for the client's session: those of [`registry`](super::registry()), but with the workers' disks under
     /// `file://`.
     pub fn registry(&self) -> Arc<dyn ObjectStoreRegistry> {
-        Arc::new(Stores::new(Arc::new(self.clone()), environment()))
+        Arc::new(Stores::new(Arc::new(self.clone()), environment()).reporting_to(self.shared.registered.clone()))
+    }
+
+    /// True if the program has given the session its own store for this URL, which workers do not have.
+    pub(crate) fn is_registered(&self, url: &url::Url) -> bool {
+        url.scheme() != "file" && self.shared.registered.contains(url)
     }
 
     /// Sets if it is an error that some workers lack a file. By default they lead to a warning, and tasks run only on

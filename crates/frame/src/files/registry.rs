@@ -1,7 +1,7 @@
 //! The stores of files on a node, as DataFusion looks them up. [`stores::open`] makes a store when a URL first needs
 //! it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use datafusion::error::{DataFusionError, Result};
@@ -49,6 +49,21 @@ pub(super) struct Stores {
     local: Arc<dyn ObjectStore>,
     environment: Vec<(String, String)>,
     stores: Mutex<HashMap<String, Arc<dyn ObjectStore>>>,
+    registered: RegisteredStores,
+}
+
+/// The keys of the stores that a program has registered. Clones share them.
+#[derive(Clone, Default)]
+pub(super) struct RegisteredStores(Arc<Mutex<HashSet<String>>>);
+
+impl RegisteredStores {
+    pub(super) fn contains(&self, url: &Url) -> bool {
+        self.lock().contains(&key_of(url))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashSet<String>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl std::fmt::Debug for Stores {
@@ -60,7 +75,11 @@ impl std::fmt::Debug for Stores {
 
 impl Stores {
     pub(super) fn new(local: Arc<dyn ObjectStore>, environment: Vec<(String, String)>) -> Stores {
-        Stores { local, environment, stores: Mutex::default() }
+        Stores { local, environment, stores: Mutex::default(), registered: RegisteredStores::default() }
+    }
+
+    pub(super) fn reporting_to(self, registered: RegisteredStores) -> Stores {
+        Stores { registered, ..self }
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Arc<dyn ObjectStore>>> {
@@ -105,12 +124,14 @@ fn without_secrets(url: &Url) -> String {
 
 impl ObjectStoreRegistry for Stores {
     fn register_store(&self, url: &Url, store: Arc<dyn ObjectStore>) -> Option<Arc<dyn ObjectStore>> {
+        self.registered.lock().insert(key_of(url));
         self.lock().insert(key_of(url), store)
     }
 
     fn deregister_store(&self, url: &Url) -> Result<Arc<dyn ObjectStore>> {
         let key = key_of(url);
         let none = || DataFusionError::Execution(format!("no store is registered for {key}"));
+        self.registered.lock().remove(&key);
         self.lock().remove(&key).ok_or_else(none)
     }
 

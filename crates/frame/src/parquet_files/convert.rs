@@ -1,5 +1,5 @@
-//! Converts the columns of a file for which DataFusion's cast is missing or wrong: the bytes of intervals, and maps,
-//! inside which it matches the fields of structs by position.
+//! Converts the columns of a file for which DataFusion's cast is missing or wrong: the bytes of intervals, structs
+//! that have none of their old fields, and maps, inside which it matches the fields of structs by position.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use datafusion::arrow::array::{
 use datafusion::arrow::compute::cast_with_options;
 use datafusion::arrow::datatypes::{DataType, FieldRef, IntervalMonthDayNano, IntervalUnit, Schema, SchemaRef};
 use datafusion::common::format::DEFAULT_CAST_OPTIONS;
+use datafusion::common::nested_struct::validate_data_type_compatibility;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::error::Result;
 use datafusion::physical_expr::PhysicalExpr;
@@ -42,9 +43,12 @@ impl PhysicalExprAdapterFactory for Conversions {
     fn create(&self, table: SchemaRef, file: SchemaRef) -> Result<Arc<dyn PhysicalExprAdapter>> {
         let (mut fields, mut converted) = (file.fields().to_vec(), HashMap::new());
         let is_ours = |part: &DataType| *part == INTERVAL || matches!(part, DataType::Map(..));
-        for wanted in table.fields().iter().filter(|field| has_part(field.data_type(), is_ours)) {
+        for wanted in table.fields().iter().filter(|field| field.data_type().is_nested() || is_ours(field.data_type()))
+        {
             if let Some((index, stored)) = file.fields().find(wanted.name())
                 && stored.data_type() != wanted.data_type()
+                && (has_part(wanted.data_type(), is_ours)
+                    || validate_data_type_compatibility(wanted.name(), stored.data_type(), wanted.data_type()).is_err())
             {
                 fields[index] = Arc::clone(wanted);
                 converted.insert(index, Arc::clone(wanted));

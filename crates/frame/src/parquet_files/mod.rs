@@ -9,6 +9,7 @@
 
 mod convert;
 mod footer;
+mod write_intervals;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use starling_lake::{ColumnMapping, DeletedRows};
 
 use self::convert::{Conversions, has_interval};
 use self::footer::FooterRewriter;
+pub(crate) use self::write_intervals::with_writable_intervals;
 use super::scan::config_of;
 
 /// What a table's log says about a file. It is an extension of the `PartitionedFile`.

@@ -48,7 +48,7 @@ fn narrow(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
     let DataType::Timestamp(TimeUnit::Nanosecond, zone) = outer.field.data_type() else { return None };
     let inner = match outer.expr.get_type(schema).ok()? {
         DataType::Timestamp(TimeUnit::Nanosecond, _) => narrow(&outer.expr, schema)?,
-        DataType::Timestamp(..) | DataType::Date32 | DataType::Date64 => (*outer.expr).clone(),
+        DataType::Timestamp(..) | DataType::Date32 | DataType::Date64 | DataType::Null => (*outer.expr).clone(),
         _ => {
             let fraction = outer.expr.as_literal()?.try_as_str()??.split_once('.').map_or("", |(_, fraction)| fraction);
             (fraction.bytes().take_while(u8::is_ascii_digit).count() <= 6).then(|| (*outer.expr).clone())?

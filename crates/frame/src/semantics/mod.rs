@@ -55,7 +55,7 @@ pub(super) fn with_rules(mut session: SessionStateBuilder) -> SessionStateBuilde
 
 /// [`SessionState::statement_to_plan`] with the rules that need the statement.
 pub(super) async fn plan_statement(state: &SessionState, mut statement: Statement) -> Result<LogicalPlan> {
-    let mut paths = QuotedPaths::default();
+    let mut paths = QuotedPaths::new(&statement);
     visit_statement(&mut statement, &mut paths);
     let with_files = paths.open(state).await?;
     let state = with_files.as_deref().unwrap_or(state);

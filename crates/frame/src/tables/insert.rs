@@ -39,6 +39,13 @@ impl Insertion<'_> {
                 "rows cannot be inserted into a table backed by a single file: name a directory, with a / at its end"
             );
         }
+        let names =
+            self.url.get_glob().as_ref().and_then(|glob| glob::Pattern::new(glob.as_str().rsplit('/').next()?).ok());
+        if let Some(names) = names.filter(|names| !names.matches(&format!("new.{}", self.extension))) {
+            return plan_err!(
+                "new files would not match the table's pattern {names}: insert into a table of the directory"
+            );
+        }
         let partitions = self.partition_columns.iter().map(|field| (field.name().clone(), field.data_type().clone()));
         let sink = FileSinkConfig {
             original_url: self.url.to_string(),

@@ -35,6 +35,7 @@ use self::found::ResolvedSource;
 pub(super) use self::insert::Insertion;
 pub(super) use self::kind::FileKind;
 use self::lake::LakeTable;
+pub(super) use self::lake::lake_around;
 pub(super) use self::listing::{is_hidden, list, relative_path};
 use self::options::{Settings, key_of};
 pub(super) use self::quoted_paths::QuotedPaths;

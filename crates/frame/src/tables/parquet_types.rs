@@ -15,7 +15,7 @@ use datafusion::parquet::file::metadata::ParquetMetaData;
 use object_store::{ObjectMeta, ObjectStore};
 
 /// Reads INT96 as microseconds, which is what Spark writes: nanoseconds hold only the years 1677 to 2262. The unit
-/// stays if an option sets it, or if all files with INT96 have an Arrow schema.
+/// stays if an option sets it, or if all files have INT96 and an Arrow schema.
 pub(super) async fn with_int96_unit(
     state: &dyn Session,
     store: &dyn ObjectStore,

@@ -9,7 +9,8 @@ use datafusion::catalog::{DynamicFileCatalog, TableProvider, UrlTableFactory};
 use datafusion::common::TableReference;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::SessionState;
-use datafusion::sql::sqlparser::ast::{Query, TableFactor, VisitorMut};
+use datafusion::sql::parser::{CopyToSource, CopyToStatement, Statement};
+use datafusion::sql::sqlparser::ast::{self, ObjectName, Query, TableFactor, VisitorMut};
 use starling_frame_common::FrameError;
 
 use super::error::into_query_error;
@@ -32,17 +33,37 @@ impl VisitorMut for QuotedPaths {
     }
 
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
-        if let TableFactor::Table { name, args: None, .. } = table
-            && let [name] = &name.0[..]
-            && let Some(name) = name.as_ident().filter(|name| name.quote_style == Some('\''))
-        {
-            self.paths.insert(name.value.clone());
+        if let TableFactor::Table { name, args: None, .. } = table {
+            self.add(name);
         }
         ControlFlow::Continue(())
     }
 }
 
 impl QuotedPaths {
+    /// Begins with the table of `DESCRIBE` or `COPY`, which is in no query.
+    pub(crate) fn new(statement: &Statement) -> QuotedPaths {
+        let mut paths = QuotedPaths::default();
+        match statement {
+            Statement::CopyTo(CopyToStatement { source: CopyToSource::Relation(name), .. }) => paths.add(name),
+            Statement::Statement(inner) => {
+                if let ast::Statement::ExplainTable { table_name, .. } = &**inner {
+                    paths.add(table_name);
+                }
+            }
+            _ => {}
+        }
+        paths
+    }
+
+    fn add(&mut self, name: &ObjectName) {
+        if let [name] = &name.0[..]
+            && let Some(name) = name.as_ident().filter(|name| name.quote_style == Some('\''))
+        {
+            self.paths.insert(name.value.clone());
+        }
+    }
+
     /// A copy of the state that has the files as tables; `None` if there are none. A table of the same name goes first.
     pub(crate) async fn open(self, state: &SessionState) -> Result<Option<Box<SessionState>>> {
         let cluster = state.config().get_extension::<MeshSession>().and_then(|session| session.cluster.upgrade());

@@ -66,6 +66,10 @@ pub(super) fn convert_filter(filter: &Filter, schema: &Schema) -> Option<Predica
     let inner = |filter| convert_filter(filter, schema);
     Some(match filter {
         Filter::Any => return None,
+        // An empty partition value is NULL, but not for the kernel's pruning.
+        Filter::IsNull(index) if *schema.field(*index).data_type() == DataType::Utf8 => {
+            Predicate::or(column(index).is_null(), Predicate::eq(column(index), Scalar::from("")))
+        }
         Filter::IsNull(index) => column(index).is_null(),
         Filter::IsNotNull(index) => column(index).is_not_null(),
         Filter::And(left, right) => inner(left).into_iter().chain(inner(right)).reduce(Predicate::and)?,

@@ -1,8 +1,9 @@
 //! Converts filters to the library's predicates.
 
 use iceberg::expr::{Predicate, Reference};
-use iceberg::spec::{Datum, PrimitiveType, Schema, TableMetadata};
+use iceberg::spec::{Datum, PrimitiveType, Schema, TableMetadata, Transform};
 
+use super::evolution::{is_promoted, partition_fields};
 use crate::{Comparison, Filter, Value};
 
 /// The schemas between which the columns of a filter are translated.
@@ -39,11 +40,14 @@ impl FilterColumns<'_> {
         })
     }
 
-    /// `None` also if the column's type was promoted: older manifests then have bounds of another type.
+    /// `None` also if the column's type was promoted: older manifests then have bounds of another type. The library
+    /// fails for truncated decimals.
     fn column(&self, index: usize) -> Option<(Reference, &PrimitiveType)> {
         let field = self.queried.as_struct().fields().get(index)?;
-        let mut versions = self.metadata.schemas_iter().filter_map(|schema| schema.field_by_id(field.id));
-        if versions.any(|version| version.field_type != field.field_type) {
+        let is_decimal = matches!(field.field_type.as_primitive_type()?, PrimitiveType::Decimal { .. });
+        let is_truncated = partition_fields(self.metadata)
+            .any(|by| by.source_id == field.id && matches!(by.transform, Transform::Truncate(_)));
+        if is_promoted(self.metadata, field.id) || is_decimal && is_truncated {
             return None;
         }
         Some((Reference::new(self.bound.name_by_field_id(field.id)?), field.field_type.as_primitive_type()?))
@@ -58,6 +62,8 @@ fn convert_value(value: &Value, primitive: &PrimitiveType) -> Option<Datum> {
         (Value::Integer(number), PrimitiveType::Int | PrimitiveType::Date) => {
             i32::try_from(*number).ok()?.to_le_bytes().to_vec()
         }
+        // The library computes the wrong day for some timestamps before 1970.
+        (Value::Integer(..0), _) if *primitive != PrimitiveType::Long => return None,
         (Value::Integer(number), _) => i64::try_from(*number).ok()?.to_le_bytes().to_vec(),
     };
     Datum::try_from_bytes(&bytes, primitive.clone()).ok()

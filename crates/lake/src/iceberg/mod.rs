@@ -1,6 +1,7 @@
 //! Apache Iceberg, through the crate `iceberg`. There is no catalog: the folder's newest metadata file is the table.
 
 mod deletes;
+mod evolution;
 mod filter;
 mod history;
 mod schema;
@@ -17,7 +18,7 @@ use futures::TryStreamExt;
 use iceberg::TableIdent;
 use iceberg::scan::FileScanTask;
 use iceberg::spec::{self, DataFileFormat, SnapshotRef, TableMetadata, Transform};
-use iceberg::table::StaticTable;
+use iceberg::table::{StaticTable, Table};
 
 use self::filter::FilterColumns;
 use self::storage::TableStorage;
@@ -28,7 +29,7 @@ const FILES_AT_ONCE: usize = 16;
 
 /// One snapshot of a table.
 pub(crate) struct IcebergSnapshot {
-    table: StaticTable,
+    table: Table,
     storage: TableStorage,
     /// `None` if nothing was written yet.
     snapshot: Option<SnapshotRef>,
@@ -47,7 +48,11 @@ impl IcebergSnapshot {
         let names = schema::stored_names(&metadata)?;
         let (fields, mapping) = schema::convert_fields(columns.as_struct(), names.as_ref())?;
         let name = TableIdent::from_strs(["folder", "table"])?;
-        let table = StaticTable::from_metadata(metadata, name, storage.file_io()).await?;
+        let metadata = evolution::with_dropped_sources(metadata)?;
+        let table = StaticTable::from_metadata(metadata, name, storage.file_io()).await?.into_table();
+        if let Some(snapshot) = &snapshot {
+            evolution::check_deletes(&table, snapshot).await?;
+        }
         Ok(IcebergSnapshot { table, storage, snapshot, columns, schema: Arc::new(Schema::new(fields)), mapping })
     }
 
@@ -95,8 +100,7 @@ impl Snapshot for IcebergSnapshot {
     async fn files(&self, filter: &Filter) -> Result<SnapshotFiles, LakeError> {
         let Some(snapshot) = &self.snapshot else { return Ok(SnapshotFiles::default()) };
         let metadata = self.table.metadata();
-        let columns =
-            FilterColumns { metadata: &metadata, queried: &self.columns, bound: &*snapshot.schema(&metadata)? };
+        let columns = FilterColumns { metadata, queried: &self.columns, bound: &*snapshot.schema(metadata)? };
         let mut scan = self.table.scan().snapshot_id(snapshot.snapshot_id()).with_concurrency_limit(FILES_AT_ONCE);
         if let Some(predicate) = columns.convert(filter) {
             scan = scan.with_filter(predicate);

@@ -26,20 +26,34 @@ pub(in crate::tables) async fn detect(state: &dyn Session, locations: &[String])
 
 /// Fails if a location is inside a table: a partition directory, `data/` of Iceberg, or a match of a glob there.
 pub(in crate::tables) async fn refuse_enclosing(store: &dyn ObjectStore, urls: &[ListingTableUrl]) -> Result<()> {
+    find_enclosing(store, urls).await.map_or(Ok(()), |(format, folder)| Err(part_of_lake(&urls[0], format, &folder)))
+}
+
+/// The format of the table that is at this location, or around it.
+pub(crate) async fn lake_around(store: &dyn ObjectStore, url: &ListingTableUrl) -> Option<LakeFormat> {
+    match LakeFormat::detect(store, url.prefix()).await {
+        None => Some(find_enclosing(store, std::slice::from_ref(url)).await?.0),
+        found => found,
+    }
+}
+
+async fn find_enclosing(store: &dyn ObjectStore, urls: &[ListingTableUrl]) -> Option<(LakeFormat, Path)> {
     let mut folders = BTreeSet::new();
-    for url in urls {
+    for (index, url) in urls.iter().enumerate() {
         let parts: Vec<_> = url.prefix().parts().collect();
-        let is_inner = |part: &str| part.contains('=') || FileKind::of(part).is_some();
+        // Delta Lake may spread files over folders with random names of two characters.
+        let is_inner = |part: &str| part.len() == 2 || part.contains('=') || FileKind::of(part).is_some();
         let outer = parts.iter().rposition(|part| !is_inner(part.as_ref())).map_or(0, |last| last + 1);
-        let is_candidate = |end: &usize| *end == outer || parts[*end].as_ref() == "data";
+        // The table's own folder may have such a name. One match of a glob is enough to find it.
+        let is_candidate = |end: &usize| *end == outer || index == 0 && *end > outer || parts[*end].as_ref() == "data";
         folders.extend((0..parts.len()).filter(is_candidate).map(|end| Path::from_iter(parts[..end].iter().cloned())));
     }
     for folder in folders {
         if let Some(format) = LakeFormat::detect(store, &folder).await {
-            return Err(part_of_lake(&urls[0], format, &folder));
+            return Some((format, folder));
         }
     }
-    Ok(())
+    None
 }
 
 /// The error for files of the table in `folder`, which is in the store of `url`.

@@ -23,6 +23,7 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use futures::StreamExt;
 use starling_lake::{AsOf, ColumnMapping, LakeError, LakeFormat, Snapshot, TableFolder};
 
+pub(crate) use self::detect::lake_around;
 pub(super) use self::detect::{detect, part_of_lake, refuse_enclosing};
 use super::error::into_query_error;
 use super::locations::{as_directory, shown, url_of};
