@@ -229,11 +229,11 @@ impl PhysicalExtensionCodec for FrameCodec {
                 let exprs = serialize_physical_exprs(&exprs, self, converter)?;
                 Ok::<_, DataFusionError>(ExpressionsNode { exprs })
             };
-            // Others are constant in each partition only, and the decoder would take them for the same in all.
             let is_same_in_all =
                 |constant: &ConstExpr| matches!(constant.across_partitions, AcrossPartitions::Uniform(_));
-            let constants = equivalence.constants().into_iter().filter(is_same_in_all);
-            let constants = constants.map(|constant| constant.expr).collect();
+            let (constants, partition_constants) = equivalence.constants().into_iter().partition(is_same_in_all);
+            let constant_exprs =
+                |constants: Vec<ConstExpr>| exprs(constants.into_iter().map(|constant| constant.expr).collect());
             encoded.exchange = Some(ExchangeNode {
                 exchange: source.exchange,
                 outputs: source.outputs,
@@ -241,7 +241,8 @@ impl PhysicalExtensionCodec for FrameCodec {
                 schema: Some(node.schema().as_ref().try_into()?),
                 partitioning: Some(serialize_partitioning(source.properties().output_partitioning(), self, converter)?),
                 orderings: equivalence.oeq_class().iter().map(sort_exprs).collect::<Result<_>>()?,
-                constants: Some(exprs(constants)?),
+                constants: Some(constant_exprs(constants)?),
+                partition_constants: Some(constant_exprs(partition_constants)?),
                 equal: equivalence
                     .eq_group()
                     .iter()
@@ -338,6 +339,10 @@ impl PhysicalExtensionCodec for FrameCodec {
             equivalence.add_constants(
                 constants.into_iter().map(|expr| ConstExpr::new(expr, AcrossPartitions::Uniform(None))),
             )?;
+        }
+        if let Some(constants) = &source.partition_constants {
+            let constants = exprs(constants)?.into_iter();
+            equivalence.add_constants(constants.map(|expr| ConstExpr::new(expr, AcrossPartitions::Heterogeneous)))?;
         }
         Ok(Arc::new(ExchangeSourceExec::new(
             source.exchange,

@@ -82,6 +82,9 @@ pub(super) struct ExchangeNode {
     /// Classes of expressions that equal each other.
     #[prost(message, repeated, tag = "8")]
     pub(super) equal: Vec<ExpressionsNode>,
+    /// Expressions that are constant within each partition. Sorts leave them out, and windows need to know why.
+    #[prost(message, optional, tag = "9")]
+    pub(super) partition_constants: Option<ExpressionsNode>,
 }
 
 #[derive(Clone, PartialEq, Message)]

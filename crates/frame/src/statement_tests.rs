@@ -79,9 +79,9 @@ async fn a_view_is_computed_once_for_a_frame_that_is_persisted() {
 async fn random_numbers_are_other_ones_in_each_place() {
     let cluster = Cluster::local(1).await.unwrap();
     let frames = session(&cluster).await;
-    let numbers = "WITH r AS NOT MATERIALIZED (SELECT k, random() AS n FROM t)";
+    let numbers = "(SELECT k, random() AS n FROM t)";
     let same =
-        answer(&frames, &format!("{numbers} SELECT count(*) FROM r a JOIN r b ON a.k = b.k AND a.n = b.n")).await;
+        answer(&frames, &format!("SELECT count(*) FROM {numbers} a JOIN {numbers} b ON a.k = b.k AND a.n = b.n")).await;
     assert_eq!(number(&same), 0);
 }
 

@@ -34,7 +34,7 @@ const MARK: &str = "__shared_cte_";
 /// Counts the definitions and uses of the names of a statement's CTEs.
 pub(super) struct CteUses {
     normalizer: IdentNormalizer,
-    /// Without those that are `NOT MATERIALIZED`.
+    /// Without those that are `NOT MATERIALIZED`, which PostgreSQL's dialect allows.
     definitions: HashMap<String, usize>,
     uses: HashMap<String, usize>,
 }
@@ -80,7 +80,7 @@ impl CteUses {
                 if !cte.input.all_out_ref_exprs().is_empty() {
                     return not_impl_err!(
                         "the CTE {} has a volatile function, refers to an outer query and is used more than once: \
-                         move it to the outer query, or write AS NOT MATERIALIZED if its uses may differ",
+                         move it to the outer query, or repeat its text if its uses may differ",
                         cte.alias
                     );
                 }
