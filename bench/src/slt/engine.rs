@@ -8,9 +8,9 @@ use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::{DataType, Schema};
 use datafusion::error::DataFusionError;
 use datafusion::physical_plan::collect;
-use datafusion::prelude::SessionContext;
+use datafusion::prelude::{DataFrame, SessionContext};
 use sqllogictest::{AsyncDB, ColumnType, DBOutput};
-use starling::frame::ExistingFiles;
+use starling::frame::{ExistingFiles, FrameError, Frames};
 
 use super::render;
 
@@ -95,18 +95,44 @@ pub(super) fn without_place(error: &str) -> String {
     format!("{before}{after}")
 }
 
-/// A session of DataFusion.
+/// Where statements run.
+#[derive(Clone)]
+pub(super) enum Session {
+    Plain(SessionContext),
+    Cluster(Frames),
+}
+
+impl Session {
+    fn context(&self) -> &SessionContext {
+        match self {
+            Session::Plain(context) => context,
+            Session::Cluster(frames) => frames.context(),
+        }
+    }
+
+    async fn sql(&self, sql: &str) -> Result<DataFrame, DataFusionError> {
+        match self {
+            Session::Plain(context) => context.sql(sql).await,
+            Session::Cluster(frames) => frames.sql(sql).await.map_err(|error| match error {
+                FrameError::Query(error) => error,
+                error => DataFusionError::External(Box::new(error)),
+            }),
+        }
+    }
+}
+
+/// A session, as the runner needs it.
 pub(super) struct Engine {
-    context: SessionContext,
+    session: Session,
     /// The path that is replaced by `WORKSPACE_ROOT`.
     root: Option<String>,
 }
 
 impl Engine {
-    pub(super) fn new(context: SessionContext, root: Option<String>) -> Engine {
+    pub(super) fn new(session: Session, root: Option<String>) -> Engine {
         // The files expect that `COPY` adds files to a directory, as in plain DataFusion.
-        context.state_ref().write().config_mut().set_extension(Arc::new(ExistingFiles::Append));
-        Engine { context, root }
+        session.context().state_ref().write().config_mut().set_extension(Arc::new(ExistingFiles::Append));
+        Engine { session, root }
     }
 }
 
@@ -116,9 +142,9 @@ impl AsyncDB for Engine {
     type ColumnType = ColumnKind;
 
     async fn run(&mut self, sql: &str) -> Result<DBOutput<ColumnKind>, EngineError> {
-        let (context, sql) = (self.context.clone(), sql.to_owned());
+        let (session, sql) = (self.session.clone(), sql.to_owned());
         // The query runs in a task of its own, so that a panic fails only its record.
-        let mut query = tokio::spawn(async move { execute(&context, &sql).await });
+        let mut query = tokio::spawn(async move { execute(&session, &sql).await });
         let answered = match tokio::time::timeout(PATIENCE, &mut query).await {
             Ok(joined) => joined.map_err(|_| EngineError::Panic)?,
             Err(_) => {
@@ -146,8 +172,8 @@ impl AsyncDB for Engine {
     }
 }
 
-async fn execute(context: &SessionContext, sql: &str) -> Result<(Arc<Schema>, Vec<RecordBatch>), DataFusionError> {
-    let frame = context.sql(sql).await?;
+async fn execute(session: &Session, sql: &str) -> Result<(Arc<Schema>, Vec<RecordBatch>), DataFusionError> {
+    let frame = session.sql(sql).await?;
     let task = Arc::new(frame.task_ctx());
     let plan = frame.create_physical_plan().await?;
     let schema = plan.schema();

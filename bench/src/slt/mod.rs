@@ -24,7 +24,7 @@ mod engine;
 mod explained;
 mod render;
 
-use engine::{ColumnKind, Engine};
+use engine::{ColumnKind, Engine, Session};
 use explained::ExplainedRecords;
 
 const BENCH: &str = "slt";
@@ -110,24 +110,24 @@ async fn run_file(file: &Path, cluster: Option<&Cluster>) -> anyhow::Result<Reco
     let Some(cluster) = cluster else {
         return Ok(RecordCounts::of_plain(&plain));
     };
-    let own = run_records(file, &records, Frames::fresh(cluster).context().clone()).await?;
+    let own = run_records(file, &records, Session::Cluster(Frames::fresh(cluster))).await?;
     let sqls: Vec<&str> = records.iter().map(sql_of).collect();
     Ok(RecordCounts::of(&sqls, &plain, &own, &ExplainedRecords::of(file)))
 }
 
-fn plain_datafusion() -> SessionContext {
-    SessionContext::new_with_config(SessionConfig::new().with_target_partitions(PARTITIONS))
+fn plain_datafusion() -> Session {
+    Session::Plain(SessionContext::new_with_config(SessionConfig::new().with_target_partitions(PARTITIONS)))
 }
 
 async fn run_records(
     file: &Path,
     records: &[Record<ColumnKind>],
-    context: SessionContext,
+    session: Session,
 ) -> anyhow::Result<Vec<RecordOutcome>> {
     make_scratch(file)?;
     let root = workspace_root()?;
     let mut runner = Runner::new(|| {
-        let engine = Engine::new(context.clone(), root.clone());
+        let engine = Engine::new(session.clone(), root.clone());
         async { Ok(engine) }
     });
     runner.add_label("Datafusion");
