@@ -2,29 +2,28 @@
 
 from __future__ import annotations
 
-import atexit
 import contextlib
 import functools
 import gc
 import itertools
-import json
-import math
 import os
 import threading
 import uuid
-import weakref
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
-from starling._client import dask_config, everywhere, gathering, versions
+from starling._client import event_loop, everywhere, gathering, open_clients, versions
+from starling._client.cluster_methods import ClusterMethods
 from starling._client.companion import Companion
+from starling._client.event_loop import awaitable
 from starling._client.parameters import Parameters
-from starling._client.session import CANCELLED, ERROR, FINISHED, Failure, Question, Session
+from starling._client.session import CANCELLED, ERROR, Failure, Session
+from starling._client.task_options import _options, _timeout_ms
+from starling._distributed.refused import REFUSED_METHODS
 from starling._protocol import call_format, serialization, wire
 from starling.datasets import Datasets
-from starling.errors import VersionMismatch
-from starling.future import Future, deadline, futures_of, seconds, wait_for
+from starling.future import Future, futures_of, seconds, wait_for
 from starling.local_cluster import _WITHOUT_EFFECT
 from starling.local_cluster import LOCAL_DIRECTORY as LOCAL_DIRECTORY
 from starling.local_cluster import LocalCluster as LocalCluster
@@ -33,20 +32,6 @@ from starling.query import Files, Query, Table
 if TYPE_CHECKING:
     from starling.executor import ClientExecutor
 
-_INSTEAD: Final = {
-    "register_worker_plugin": "give its `setup` to `client.register_worker_callbacks`",
-    "register_plugin": "give its `setup` to `client.register_worker_callbacks`",
-    "register_scheduler_plugin": "the scheduler runs no Python: use `starling replay` to look into it",
-    "run_on_scheduler": "the scheduler runs no Python: use `client.run`, or `client.scheduler_info()`",
-    "scheduler": "the scheduler takes no calls from Python: use `client.scheduler_info()`, or `starling status`",
-    "has_what": "use `client.who_has()`",
-    "get_task_stream": "use `with starling.performance_report():`",
-    "loop": "there is no event loop of tornado: futures can be awaited in any asyncio loop",
-    "upload_file": "start the workers where the module is installed, or import it in `__main__`",
-}
-"""Methods of Dask's client that this one does not have, with what does the work."""
-
-_PRIORITY_MAX: Final = 2**31 - 1
 _NO_DEFAULT: Final = object()
 _HELD_BYTES_MIN: Final = 1024
 """From this size on, the function of a `map` is sent once, and not with each call."""
@@ -56,7 +41,9 @@ _SHARED_BYTES_MIN: Final = 64 * 1024
 """From this size on, a keyword argument of a `map` is sent once."""
 
 
-class Client:
+class Client(
+    ClusterMethods,
+):
     """A connection to a cluster: to the one of the node at `address`, such as `10.12.0.10:8786`, to the one in
     `scheduler_file`, or without either to a new one on this machine, whose options are those of :class:`LocalCluster`.
 
@@ -68,7 +55,6 @@ class Client:
     6
     """
 
-    asynchronous = False
     dashboard_link = None
     """The address of the dashboard is that of a node, which this client does not know."""
 
@@ -76,9 +62,9 @@ class Client:
         """With `asynchronous=True`, a client whose methods and futures are awaited."""
         if not asynchronous:
             return super().__new__(cls)
-        from starling.asynchronous import AsyncClient
+        from starling.asynchronous import _async_variant
 
-        return super().__new__(AsyncClient)
+        return super().__new__(_async_variant(cls))  # type: ignore[arg-type]
 
     def __init__(
         self,
@@ -131,19 +117,23 @@ class Client:
 
     def _start(self, set_as_default: bool) -> None:
         self.id = f"Client-{uuid.uuid4()}"
-        with _clients_lock:
-            _clients.add(self)
-            if set_as_default:
-                _defaults.append(self)
-        _tell_dask()
+        open_clients.add(self, set_as_default)
 
     @classmethod
     def current(cls, allow_global: bool = True) -> Client:
-        """The client of :func:`default_client`.
-
-        `allow_global` is accepted for Dask's sake, and has no effect.
-        """
+        """The client of the enclosing :meth:`as_current`, or else, with `allow_global`, :func:`default_client`."""
+        if client := open_clients.current.get():
+            return client
+        if not allow_global:
+            raise ValueError("no client is current: call this inside of `with client.as_current():`")
         return default_client()
+
+    @contextlib.contextmanager
+    def as_current(self) -> Iterator[None]:
+        """Inside of the block, :meth:`current` and :func:`get_client` give this client on this thread or asyncio task,
+        and Dask computes with it."""
+        with open_clients.as_current(self):
+            yield
 
     # Submitting.
 
@@ -286,6 +276,7 @@ class Client:
         key = f"function-{function.name}"
         function.holder = self._session.submit(key, call, options, is_silent=True, is_listed=False)
 
+    @awaitable
     def scatter(
         self,
         data: Any,
@@ -302,7 +293,7 @@ class Client:
         Equal values share one future, unless `hash` is false. The futures of a dict have its keys, unless other futures
         have these already. If a value's workers are lost, the client sends it again.
 
-        `direct` and `asynchronous` are accepted for Dask's sake, and have no effect.
+        `direct` is accepted for Dask's sake, and has no effect.
         """
         options = _options(workers, None, None, 0, False, broadcast=broadcast)
         if isinstance(data, dict):
@@ -342,16 +333,19 @@ class Client:
 
         With `errors="skip"`, failed futures are left out of the outermost list, and become `None` elsewhere.
 
-        `direct` and `asynchronous` are accepted for Dask's sake, and have no effect.
+        `direct` is accepted for Dask's sake, and has no effect.
         """
         if errors not in ("raise", "skip"):
             raise ValueError(f"errors is {errors!r}: give 'raise' or 'skip'")
+        if self.asynchronous if asynchronous is None else asynchronous:
+            return gathering.gather_async(futures, skips=errors == "skip")
         gathered = gathering.gather(futures, skips=errors == "skip")
         if isinstance(gathered, Failure):
             # Raised here, so that the traceback is short.
             raise gathered.exception()
         return gathered
 
+    @awaitable
     def cancel(
         self,
         futures: Any,
@@ -362,15 +356,13 @@ class Client:
     ) -> None:
         """Cancels the tasks of futures or persisted collections, and all that need them. Does not wait.
 
-        `asynchronous`, `force`, `reason` and `msg` are accepted for Dask's sake, and have no effect.
+        `force`, `reason` and `msg` are accepted for Dask's sake, and have no effect.
         """
         self._session.cancel([future._task for future in futures_of(futures)])
 
+    @awaitable
     def retry(self, futures: Any, asynchronous: bool | None = None) -> None:
-        """Runs failed tasks again. Their futures are pending again when this returns.
-
-        `asynchronous` is accepted for Dask's sake, and has no effect.
-        """
+        """Runs failed tasks again. Their futures are pending again when this returns."""
         failed = [future._task for future in futures_of(futures) if future.status in (ERROR, CANCELLED)]
         self._session.retry(failed)
 
@@ -412,6 +404,7 @@ class Client:
         """The published data sets, as a dict."""
         return Datasets(self)
 
+    @awaitable
     def publish_dataset(self, *args: Any, name: str | None = None, override: bool = False, **named: Any) -> None:
         """Has the cluster keep values under names, also after this client has left: `publish_dataset(posts=frame)` or
         `publish_dataset(frame, name="posts")`. They may contain futures and persisted collections."""
@@ -422,14 +415,17 @@ class Client:
         for own, value in named.items():
             self.datasets.publish(own, value, override)
 
+    @awaitable
     def get_dataset(self, name: str, default: Any = _NO_DEFAULT) -> Any:
         """The value that was published under this name. Raises `KeyError` if there is none, and no `default`."""
         return self.datasets[name] if default is _NO_DEFAULT else self.datasets.get(name, default)
 
+    @awaitable
     def list_datasets(self) -> tuple[str, ...]:
         """The names of the published data sets, in alphabetical order."""
         return tuple(iter(self.datasets))
 
+    @awaitable
     def unpublish_dataset(self, name: str) -> None:
         """Withdraws a data set, if there is one of this name."""
         with contextlib.suppress(KeyError):
@@ -437,6 +433,7 @@ class Client:
 
     # Dask's collections.
 
+    @awaitable
     def get(self, dsk: Any, keys: Any, **options: Any) -> Any:
         """Computes the tasks `keys` of a Dask graph. Dask calls this for `scheduler=client`."""
         from starling import dask
@@ -456,35 +453,9 @@ class Client:
 
         return dask.persist(self, collections, optimize_graph, **options)
 
-    # The cluster.
+    # The processes of the workers.
 
-    def scheduler_info(self, n_workers: int = -1) -> dict[str, Any]:
-        """The cluster's `workers` by address, each with `name`, `host`, `nthreads`, `memory_limit`, `resources`, and
-        `python`: its version, such as `"3.11"`, or `None`."""
-        workers = self._session.ask("workers")
-        workers = workers if n_workers < 0 else workers[:n_workers]
-        return {"type": "Scheduler", "workers": {worker.pop("address"): worker for worker in workers}}
-
-    def nthreads(self, workers: Collection[str] | None = None) -> dict[str, int]:
-        """The number of tasks that each worker runs at a time, by its address."""
-        all_workers = self.scheduler_info()["workers"]
-        return {
-            address: worker["nthreads"] for address, worker in all_workers.items() if not workers or address in workers
-        }
-
-    ncores = nthreads
-
-    def wait_for_workers(self, n_workers: int, timeout: float | str | None = None) -> None:
-        """Waits until there are at least `n_workers` workers."""
-        if n_workers < 1:
-            raise ValueError(f"n_workers is {n_workers}: give at least 1")
-        question = Question(self._session, "wait_for_workers", {"count": n_workers})
-        try:
-            question.answer(deadline(timeout)())
-        except BaseException:
-            question.withdraw()
-            raise
-
+    @awaitable
     def run(
         self,
         function: Callable[..., Any],
@@ -524,6 +495,7 @@ class Client:
         tasks = everywhere.start(self._session, everywhere.pickle_call(function, args, kwargs), workers, sets_up=True)
         return everywhere.results(self._session, tasks, on_error) if wait else everywhere.keep(tasks)
 
+    @awaitable
     def run_once(
         self, function: Callable[..., Any], *args: Any, workers: Iterable[str] | None = None, **kwargs: Any
     ) -> dict[str, Any]:
@@ -531,6 +503,7 @@ class Client:
         call = everywhere.pickle_call(function, args, kwargs)
         return everywhere.results(self._session, everywhere.start(self._session, call, workers))
 
+    @awaitable
     def register_worker_callbacks(self, setup: Callable[..., Any]) -> dict[str, Any]:
         """As :meth:`run` for `setup()`, which also holds after a restart, and on workers that join later.
 
@@ -540,6 +513,7 @@ class Client:
         done = everywhere.set_up_for_good(self._session, everywhere.pickle_call(setup, (), {}))
         return {address: {"status": "OK"} for address in done}
 
+    @awaitable
     def restart(self, timeout: float | str | None = None, wait_for_workers: bool = True) -> Client:
         """Cancels all tasks of this client, drops their results, and gives all later tasks new processes. These import
         modules anew, and have nothing that tasks or :meth:`run` have set. Running tasks of other clients go on.
@@ -551,59 +525,15 @@ class Client:
             self.cluster._import_script()
         return self
 
-    def get_versions(self, check: bool = False, packages: Iterable[str] = ()) -> dict[str, Any]:
-        """The versions of Python, of the packages that matter for pickles, and of further `packages`: under `client`,
-        and under `workers` by address. With `check`, a difference raises `VersionMismatch`."""
-        names = (*versions.PACKAGES, *packages)
-        own, call = versions.here(names), everywhere.pickle_call(versions.here, (names,), {})
-        workers = everywhere.results(self._session, everywhere.start(self._session, call, None))
-        for address, its in workers.items() if check else ():
-            if difference := versions.differences(own, its):
-                raise VersionMismatch(versions.told(address, difference))
-        for address, its in self.scheduler_info()["workers"].items():
-            if its["python"] is not None and not versions.runs_here(its):
-                if check:
-                    raise VersionMismatch(versions.other_python(its))
-                workers[address] = {"python": its["python"]}
-        by_address = {address: {"packages": its} for address, its in workers.items()}
-        return {"client": {"packages": dict(own)}, "workers": by_address}
+    # The client itself.
 
-    def retire_workers(self, workers: Iterable[str] | None = None, close_workers: bool = True) -> None:
-        """Lets these workers leave, or all of them, once others hold their data."""
-        if not close_workers:
-            raise ValueError("a worker that retires always ends: leave out close_workers")
-        if named := list(self.scheduler_info()["workers"] if workers is None else workers):
-            self._session.ask("retire_workers", workers=named)
-
-    def who_has(self, futures: Any = None) -> dict[Any, tuple[str, ...]]:
-        """The addresses of the workers that hold each future's result, by its key. Without futures, it tells of all
-        that this client has."""
-        tasks = self._session.listed() if futures is None else {each.key: each._task for each in futures_of(futures)}
-        held = dict(
-            self._session.ask("who_has", tasks=[task.number for task in tasks.values() if task.status == FINISHED])
-        )
-        return {key: tuple(held.get(task.number, ())) for key, task in tasks.items()}
-
-    def replicate(self, futures: Any, n: int | None = None) -> None:
-        """Waits for the results of futures, and until `n` workers hold each of them, or all workers."""
-        if n is not None and n < 1:
-            raise ValueError(f"n is {n}: give at least 1")
-        self._session.ask("replicate", tasks=[future._task.number for future in futures_of(futures)], copies=n)
-
-    def rebalance(self) -> None:
-        """Moves results from full workers to empty ones."""
-        self._session.ask("rebalance")
-
+    @awaitable
     def close(self, timeout: float | str | None = None) -> None:
         """Leaves the cluster, and ends one that this client has started.
 
         `timeout` is accepted for Dask's sake, and has no effect.
         """
-        with _clients_lock:
-            _clients.discard(self)
-            if self in _defaults:
-                _defaults.remove(self)
-        _tell_dask()
+        open_clients.remove(self)
         if self._owned is not None:
             self._owned.close()
 
@@ -612,7 +542,7 @@ class Client:
     @property
     def status(self) -> str:
         """`running` or `closed`."""
-        return "closed" if self._session.is_over else "running"
+        return "running" if open_clients.is_open(self) else "closed"
 
     def __enter__(self) -> Client:
         return self
@@ -620,11 +550,12 @@ class Client:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        self.close()
+        with event_loop.blocking():
+            self.close()
 
     def __getattr__(self, name: str) -> Any:
-        if name in _INSTEAD:
-            raise AttributeError(f"there is no Client.{name}: {_INSTEAD[name]}")
+        if name in REFUSED_METHODS:
+            raise AttributeError(f"there is no Client.{name}: {REFUSED_METHODS[name]}")
         raise AttributeError(f"'Client' object has no attribute {name!r}")
 
     def __reduce__(self) -> Any:
@@ -633,7 +564,8 @@ class Client:
     def __repr__(self) -> str:
         if self._session.is_over:
             return "<Client: closed>"
-        threads = Client.nthreads(self)
+        with event_loop.blocking():
+            threads = self.nthreads()
         return f"<Client: {len(threads)} workers, {sum(threads.values())} threads>"
 
     def _repr_html_(self) -> str:
@@ -679,84 +611,19 @@ def _refuse_actors(are_asked_for: bool) -> None:
         raise ValueError("actors are not there in Python: keep the state in a task's result, and pass it on")
 
 
-def _timeout_ms(task_timeout: float | str | None) -> int | None:
-    limit = seconds(task_timeout)
-    if limit is not None and not 0 < limit < math.inf:
-        raise ValueError(f"task_timeout is {task_timeout!r}: give a time above 0, or None for no limit")
-    return None if limit is None else math.ceil(limit * 1000)
-
-
-def _options(
-    workers: str | Iterable[str] | None,
-    resources: Mapping[str, float] | None,
-    retries: int | None,
-    priority: int,
-    allow_other_workers: bool,
-    label: str = "",
-    **others: Any,
-) -> bytes:
-    """The options of a task for the cluster, in JSON; nothing if all have their defaults. The cluster counts tasks by
-    their labels."""
-    named = [workers] if isinstance(workers, str) else list(workers or ())
-    if named and not all(isinstance(worker, str) for worker in named):
-        raise TypeError(f"workers is {workers!r}: give names or addresses, which scheduler_info() lists")
-    if priority and priority != int(priority):
-        raise ValueError(f"priority is {priority!r}: give a whole number")
-    options = {
-        "workers": named,
-        "resources": dict(resources or {}),
-        "retries": retries and int(retries),
-        "priority": priority and int(priority),
-        "allow_other_workers": allow_other_workers,
-        **others,
-    }
-    given = {name: value for name, value in options.items() if value}
-    if not given:
-        return _label_only(label) if label else b""
-    return json.dumps({**given, "label": label}).encode()
-
-
-@functools.lru_cache
-def _label_only(label: str) -> bytes:
-    """The options of most tasks."""
-    return json.dumps({"label": label}).encode()
-
-
-_clients: weakref.WeakSet[Client] = weakref.WeakSet()
-_defaults: list[Client] = []
-"""The open clients that were made with `set_as_default`. A program need not keep them."""
-_clients_lock = threading.Lock()
-
-
-def _tell_dask() -> None:
-    """Makes the last default client Dask's scheduler. An asynchronous one cannot be that."""
-    with _clients_lock:
-        scheduler = next((client for client in reversed(_defaults) if not client.asynchronous), None)
-        has_clients = bool(_clients)
-    dask_config.want(scheduler, has_clients)
-
-
-def default_client() -> Client:
-    """The client that was made last and is open."""
-    with _clients_lock:
-        for client in reversed(_defaults):
-            if not client._session.is_over:
-                return client
+def default_client(c: Client | None = None) -> Client:
+    """The client `c`, or else the one that was made last and is open."""
+    if client := c or open_clients.default():
+        return client
     raise ValueError("there is no client: make one with starling.Client()")
 
 
 def get_client(address: str | None = None, timeout: float | None = None, resolve_address: bool = True) -> Client:
-    """In a task, a client of its cluster. Elsewhere :func:`default_client`.
+    """The client of the enclosing :meth:`Client.as_current`. Otherwise, in a task, a client of its cluster, and
+    elsewhere :func:`default_client`.
 
     `address`, `timeout` and `resolve_address` are accepted for Dask's sake, and have no effect.
     """
     from starling._worker import slot
 
-    return default_client() if slot._slot is None else slot._slot.client()
-
-
-@atexit.register
-def _close_all() -> None:
-    for client in list(_clients):
-        if client._owned is not None and not client._session._is_forked:
-            Client.close(client)
+    return open_clients.current.get() or (default_client() if slot._slot is None else slot._slot.client())

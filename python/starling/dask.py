@@ -16,8 +16,9 @@ from typing import Any, Final, NamedTuple
 
 from starling._client import dask_config, graph_order
 from starling._client.session import Session, Task, has_token, with_suffix
+from starling._client.task_options import _options, _timeout_ms
 from starling._protocol import call_format, serialization
-from starling.client import Client, _options, _timeout_ms
+from starling.client import Client
 from starling.errors import VersionMismatch
 from starling.future import Future
 
@@ -55,7 +56,7 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
     is_named = _has_named_layer(dsk)
     graph, keys, annotations = _lower(dsk, keys)
     futures = _map(keys, _submit(client, graph, flatten([keys]), annotations, options, not sync, is_named).__getitem__)
-    return Client.gather(client, futures) if sync else futures
+    return client.gather(futures, asynchronous=False) if sync else futures
 
 
 def compute(

@@ -37,7 +37,7 @@ class ClientExecutor(concurrent.futures.Executor):
     def _ended(self, future: Future, standard: concurrent.futures.Future[Any]) -> None:
         self._pending.discard(standard)
         if standard.cancelled():
-            Client.cancel(self._client, future)
+            self._client.cancel(future, asynchronous=False)
         future.release()
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:

@@ -14,6 +14,7 @@ from typing import Any
 import joblib
 from joblib._parallel_backends import AutoBatchingMixin, ParallelBackendBase
 
+from starling._client import event_loop
 from starling.client import Client, get_client
 from starling.future import Future
 
@@ -33,7 +34,8 @@ class StarlingBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         """The number of calls that run at the same time: the cluster decides that, unless there is to be only one."""
         if n_jobs == 0:
             raise ValueError("n_jobs is 0: give -1 for the whole cluster")
-        return 1 if n_jobs == 1 else max(1, sum(Client.nthreads(self._client).values()))
+        with event_loop.blocking():
+            return 1 if n_jobs == 1 else max(1, sum(self._client.nthreads().values()))
 
     def submit(self, func: Callable[[], Any], callback: Callable[[Future], Any] | None = None) -> Future:
         """Runs a batch of calls."""
@@ -53,7 +55,7 @@ class StarlingBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
         """Cancels the batches that have not ended."""
-        Client.cancel(self._client, list(self._futures))
+        self._client.cancel(list(self._futures), asynchronous=False)
         self._futures.clear()
 
 

@@ -14,7 +14,9 @@ from typing import Any
 import pytest
 
 from starling import Client
-from starling._distributed import _NAMES
+from starling._distributed import NAMES, resolve
+
+_NAMES = {name.partition(".")[2]: resolve(name) for name in NAMES if name.rpartition(".")[0] == "distributed"}
 
 # Tests that are left out, by the reason.
 LEFT_OUT = {

@@ -356,17 +356,6 @@ def test_a_fork_says_what_to_do(client: Client) -> None:
         assert "make a new Client here" in told.read()
 
 
-@pytest.mark.parametrize(("name", "advice"), [("run_on_scheduler", "client.run"), ("scheduler", "scheduler_info")])
-def test_a_method_that_is_not_there_names_another(client: Client, name: str, advice: str) -> None:
-    with pytest.raises(AttributeError, match=advice):
-        getattr(client, name)
-
-
-def test_a_class_that_is_not_there_names_a_method() -> None:
-    with pytest.raises(ImportError, match=r"no WorkerPlugin.*client\.register_worker_callbacks"):
-        from starling import WorkerPlugin  # noqa: F401
-
-
 def test_an_executor_gives_results_and_exceptions(client: Client) -> None:
     with client.get_executor() as executor:
         doubled, failed = executor.map(double, [1, 2]), executor.submit(divide, 1, 0)

@@ -25,7 +25,7 @@ _THRESHOLD_WANTED: Final = 16
 """Dask rechunks in several steps if one would cut more pieces than this for each block. Here the pieces are no tasks,
 while each step copies the whole array. A program's own threshold stays."""
 _HIDDEN: Final = "admin.traceback.shorten"
-_OWN_FRAMES: Final = r"starling[\\/](client|dask|_client[\\/]dask_config)\.py"
+_OWN_FRAMES: Final = r"starling[\\/](client|dask|_client[\\/](dask_config|event_loop))\.py"
 """Dask leaves the frames of these files out of the tracebacks of tasks, as it does with its own."""
 _PRE_SPAWN_ENVIRON: Final = "distributed.nanny.pre-spawn-environ"
 _ENVIRON: Final = "distributed.nanny.environ"
@@ -114,9 +114,9 @@ class _Scheduler:
     """What Dask uses for `scheduler="starling"`: the client of :func:`starling.get_client`."""
 
     def __call__(self, dsk: Any, keys: Any, **options: Any) -> Any:
-        from starling.client import Client, get_client
+        from starling.client import get_client
 
-        return Client.get(get_client(), dsk, keys, **options)
+        return get_client().get(dsk, keys, **{**options, "asynchronous": False})
 
     def persist(self, collections: Any, **options: Any) -> Any:
         from starling.client import get_client

@@ -7,7 +7,8 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from starling._client.session import PENDING, Fetch, Task
+from starling._client.event_loop import in_thread
+from starling._client.session import PENDING, Failure, Fetch, Task
 from starling.future import Future, called_back, collect
 
 _FETCHES_MAX: Final = 64
@@ -47,7 +48,16 @@ def gather(futures: Any, skips: bool) -> Any:
     return _replace(futures, results)
 
 
-async def until_ended(futures: Any, skips: bool) -> None:
+async def gather_async(futures: Any, skips: bool) -> Any:
+    """Awaits the results, and raises a failure. The wait for the tasks takes no thread."""
+    await _until_ended(futures, skips)
+    gathered = await in_thread(gather, futures, skips)
+    if isinstance(gathered, Failure):
+        raise gathered.exception()
+    return gathered
+
+
+async def _until_ended(futures: Any, skips: bool) -> None:
     """Waits until :func:`gather` has to wait for no task."""
     tasks = {task.number: task for task in tasks_of(futures)}
 

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from starling import errors
 from starling._client.session import Question, Session, Task
+from starling._client.task_options import _PRIORITY_MAX, _options
 from starling._protocol import call_format
 
 PACKAGES: Final = ("cloudpickle", "dask", "numpy", "pandas", "pyarrow")
@@ -69,7 +70,6 @@ def other_python(worker: Mapping[str, Any]) -> str:
 def watch(session: Session) -> None:
     """Compares each worker with this process, also those that join later, until the session ends. Warns once of each
     difference."""
-    from starling.client import _PRIORITY_MAX, _options
     from starling.future import call_when_done
 
     asked: dict[str, Task] = {}

@@ -15,7 +15,6 @@ import select
 import socket
 import struct
 import sys
-import tempfile
 import threading
 import traceback
 import types
@@ -28,36 +27,14 @@ from starling._protocol import call_format, oom, wire
 from starling._protocol.wire import Connection, Frame, Received, Value
 from starling._worker import lifeline, profiler
 from starling._worker.prefetch import Call, PrefetchBuffer
+from starling._worker.worker_info import Worker as Worker
 from starling.client import Client
-from starling.local_cluster import LOCAL_DIRECTORY
 
 _OF_NODE: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wire.RUN)
 """The kinds of the frames that are for a slot, and not for a client in it."""
 _OPEN_INPUTS_MAX: Final = 32
 """The number of a task's inputs that may keep a descriptor open until they are loaded."""
 _ENDS_PROGRAM: Final = (SystemExit, KeyboardInterrupt, GeneratorExit)
-
-
-class Worker:
-    """The worker that runs a task, as :func:`starling.get_worker` returns it: its `name`, `address` and `id`."""
-
-    def __init__(self, hello: dict[str, Any]) -> None:
-        self.name: str = hello.get("name", "")
-        self.address: str = hello.get("address", "")
-        self.id: str = hello.get("node", "")
-
-    @property
-    def local_directory(self) -> str:
-        """A folder that only this worker's tasks use. It is made when one of them first asks for it."""
-        above = os.environ.get(LOCAL_DIRECTORY) or tempfile.gettempdir()
-        folder = os.path.join(above, f"starling-worker-{self.address}")
-        os.makedirs(folder, mode=0o700, exist_ok=True)
-        if os.lstat(folder).st_uid != os.getuid():
-            raise PermissionError(f"{folder} belongs to another user: name a folder of your own in {LOCAL_DIRECTORY}")
-        return folder
-
-    def __repr__(self) -> str:
-        return f"<Worker {self.name!r}>"
 
 
 _called: dict[int, Callable[..., Any]] = {}

@@ -1,0 +1,61 @@
+"""What all groups of the client's methods share."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from starling._client import event_loop
+from starling._client.session import Session
+from starling.future import seconds
+
+if TYPE_CHECKING:
+    from starling.local_cluster import LocalCluster
+
+
+class ClientBase:
+    """A session with a cluster, and an event loop. :class:`starling.Client` unites the subclasses."""
+
+    id: str
+    cluster: LocalCluster | None
+    _session: Session
+    _is_async = False
+    """True for a client that was made with `asynchronous=True`."""
+
+    @property
+    def asynchronous(self) -> bool:
+        """True if calls are to be awaited here: for an asynchronous client, and on the thread of :attr:`loop`."""
+        thread = event_loop.this_thread
+        return (self._is_async or thread.runs_loop) and not thread.is_blocking
+
+    @property
+    def loop(self) -> Any:
+        """An event loop on another thread, with `add_callback` and `asyncio_loop`. It is Tornado's `IOLoop` if that
+        package is installed."""
+        return event_loop.shared_loop()
+
+    def sync(
+        self,
+        func: Callable[..., Any],
+        *args: Any,
+        asynchronous: bool | None = None,
+        callback_timeout: float | str | None = None,
+        **kwargs: Any,
+    ) -> Any:
+        """Runs a coroutine function on :attr:`loop`, where this client's calls are awaited, and returns its result.
+
+        Parameters
+        ----------
+        func, *args, **kwargs
+            The call.
+        asynchronous
+            True to return an awaitable at once. The default is :attr:`asynchronous`.
+        callback_timeout
+            The time after which the call is cancelled, and raises `TimeoutError`.
+        """
+        call = functools.partial(func, *args, **kwargs)
+        limited = functools.partial(event_loop.call_within, call, seconds(callback_timeout))
+        if self.asynchronous if asynchronous is None else asynchronous:
+            return call() if callback_timeout is None else limited()
+        return event_loop.run_on(self.loop, limited, self._session.wait_for)

@@ -1,0 +1,194 @@
+"""The event loop of `client.loop`, and the rule by which a call blocks or is awaited.
+
+Clients need no loop themselves. Libraries run their coroutines on this one, which starts on a thread of its own when
+it is first used, and serves all clients of the process. asyncio is imported late, since workers import this module.
+"""
+
+from __future__ import annotations
+
+import concurrent.futures
+import contextlib
+import contextvars
+import functools
+import inspect
+import os
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+
+if TYPE_CHECKING:
+    import asyncio
+
+_Method = TypeVar("_Method", bound=Callable[..., Any])
+
+_THREADS_MAX: Final = 64
+"""The number of awaited calls of one loop that run at a time. Further ones wait for their turn."""
+
+
+class _ThisThread(threading.local):
+    runs_loop = False
+    """True on the thread of :func:`shared_loop`."""
+    is_blocking = False
+    """True inside of :func:`blocking`."""
+    turns: tuple[asyncio.AbstractEventLoop, asyncio.Semaphore] | None = None
+    """The loop that has last called :func:`in_thread` here, and what bounds its threads."""
+
+
+this_thread: Final = _ThisThread()
+
+
+@contextlib.contextmanager
+def blocking() -> Iterator[None]:
+    """Inside of the block, the calls of all clients and futures on this thread wait, and are not awaited."""
+    before, this_thread.is_blocking = this_thread.is_blocking, True
+    try:
+        yield
+    finally:
+        this_thread.is_blocking = before
+
+
+def awaitable(method: _Method) -> _Method:
+    """Makes a blocking method return a coroutine if it is called with `asynchronous=True`, or if its object is
+    `asynchronous`. The method itself always runs inside of :func:`blocking`."""
+
+    @functools.wraps(method)
+    def call(self: Any, /, *args: Any, asynchronous: bool | None = None, **options: Any) -> Any:
+        if self.asynchronous if asynchronous is None else asynchronous:
+            return in_thread(method, self, *args, **options)
+        with blocking():
+            return method(self, *args, **options)
+
+    return cast(_Method, call)
+
+
+async def in_thread(function: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
+    """Awaits a blocking call. Unlike `asyncio.to_thread`, one that was given up does not keep the program alive."""
+    import asyncio
+
+    outcome: concurrent.futures.Future[Any] = concurrent.futures.Future()
+
+    def run() -> None:
+        if outcome.set_running_or_notify_cancel():
+            try:
+                with blocking():
+                    outcome.set_result((function(*args, **options), None))
+            except BaseException as error:
+                # As an exception of the future, asyncio would take a cancelled task for its own cancellation.
+                outcome.set_result((None, error))
+
+    loop = asyncio.get_running_loop()
+    if this_thread.turns is None or this_thread.turns[0] is not loop:
+        this_thread.turns = loop, asyncio.Semaphore(_THREADS_MAX)
+    async with this_thread.turns[1]:
+        threading.Thread(target=contextvars.copy_context().run, args=(run,), name="starling-call", daemon=True).start()
+        return _unpack(*await asyncio.wrap_future(outcome))
+
+
+def _unpack(result: Any, error: BaseException | None) -> Any:
+    if error is not None:
+        raise error
+    return result
+
+
+async def call_within(call: Callable[[], Any], timeout: float | None) -> Any:
+    """Calls a function, and awaits what it returns if that can be awaited."""
+    import asyncio
+
+    result = call()
+    if not inspect.isawaitable(result):
+        return result
+    try:
+        return await asyncio.wait_for(result, timeout)
+    except asyncio.TimeoutError as error:
+        # Before Python 3.11, asyncio has a class of its own.
+        raise TimeoutError(str(error) or f"the call has not returned after {timeout} s") from error
+
+
+def run_on(
+    loop: Any,
+    call: Callable[[], Awaitable[Any]],
+    wait: Callable[[threading.Event], object] = threading.Event.wait,
+) -> Any:
+    """Runs a coroutine on the loop of another thread, and waits for it by `wait`. Ctrl-C cancels it."""
+    import asyncio
+
+    if asyncio._get_running_loop() is loop.asyncio_loop:
+        raise RuntimeError("the event loop would wait for itself: await the call")
+
+    async def run() -> tuple[Any, BaseException | None]:
+        try:
+            return await call(), None
+        except (Exception, SystemExit, KeyboardInterrupt) as error:
+            # The last two would end the loop.
+            return None, error
+
+    outcome, ended = asyncio.run_coroutine_threadsafe(run(), loop.asyncio_loop), threading.Event()
+    outcome.add_done_callback(lambda _: ended.set())
+    try:
+        wait(ended)
+        return _unpack(*outcome.result())
+    finally:
+        outcome.cancel()
+
+
+class PlainLoop:
+    """What `client.loop` is where Tornado is not installed: the part of its `IOLoop` that schedules calls."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.asyncio_loop = loop
+        # asyncio keeps only weak references to its tasks.
+        self._tasks: set[asyncio.Task[Any]] = set()
+
+    def add_callback(self, callback: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
+        """Runs a function or coroutine function on the loop. Any thread may call this."""
+        self.asyncio_loop.call_soon_threadsafe(self._start, functools.partial(callback, *args, **kwargs))
+
+    def _start(self, call: Callable[[], Any]) -> None:
+        task = self.asyncio_loop.create_task(call_within(call, None))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+
+def running_loop() -> Any:
+    """The loop that runs on this thread, as Tornado's `IOLoop` or else as a :class:`PlainLoop`."""
+    import asyncio
+
+    try:
+        from tornado.ioloop import IOLoop
+    except ImportError:
+        return PlainLoop(asyncio.get_running_loop())
+    return IOLoop.current()
+
+
+_shared: concurrent.futures.Future[Any] | None = None
+_shared_lock = threading.Lock()
+
+
+def shared_loop() -> Any:
+    """The loop of the clients that are not asynchronous."""
+    global _shared
+    import asyncio
+
+    with _shared_lock:
+        if _shared is None:
+            _shared = concurrent.futures.Future()
+            arguments = (asyncio.new_event_loop(), _shared)
+            threading.Thread(target=_serve, args=arguments, name="starling-loop", daemon=True).start()
+    return _shared.result()
+
+
+def _serve(loop: asyncio.AbstractEventLoop, started: concurrent.futures.Future[Any]) -> None:
+    this_thread.runs_loop = True
+    loop.call_soon(lambda: started.set_result(running_loop()))
+    # A library may stop what it takes for the loop of its own client.
+    while True:
+        with contextlib.suppress(SystemExit, KeyboardInterrupt):
+            loop.run_forever()
+
+
+def _after_fork() -> None:
+    global _shared, _shared_lock
+    _shared, _shared_lock, this_thread.runs_loop = None, threading.Lock(), False
+
+
+os.register_at_fork(after_in_child=_after_fork)

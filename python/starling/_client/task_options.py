@@ -1,0 +1,56 @@
+"""The options of a task, checked and encoded for the cluster."""
+
+from __future__ import annotations
+
+import functools
+import json
+import math
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from starling.future import seconds
+
+_PRIORITY_MAX: Final = 2**31 - 1
+
+
+def _timeout_ms(task_timeout: float | str | None) -> int | None:
+    limit = seconds(task_timeout)
+    if limit is not None and not 0 < limit < math.inf:
+        raise ValueError(f"task_timeout is {task_timeout!r}: give a time above 0, or None for no limit")
+    return None if limit is None else math.ceil(limit * 1000)
+
+
+def _options(
+    workers: str | Iterable[str] | None,
+    resources: Mapping[str, float] | None,
+    retries: int | None,
+    priority: int,
+    allow_other_workers: bool,
+    label: str = "",
+    **others: Any,
+) -> bytes:
+    """The options of a task for the cluster, in JSON; nothing if all have their defaults. The cluster counts tasks by
+    their labels."""
+    named = [workers] if isinstance(workers, str) else list(workers or ())
+    if named and not all(isinstance(worker, str) for worker in named):
+        raise TypeError(f"workers is {workers!r}: give names or addresses, which scheduler_info() lists")
+    if priority and priority != int(priority):
+        raise ValueError(f"priority is {priority!r}: give a whole number")
+    options = {
+        "workers": named,
+        "resources": dict(resources or {}),
+        "retries": retries and int(retries),
+        "priority": priority and int(priority),
+        "allow_other_workers": allow_other_workers,
+        **others,
+    }
+    given = {name: value for name, value in options.items() if value}
+    if not given:
+        return _label_only(label) if label else b""
+    return json.dumps({**given, "label": label}).encode()
+
+
+@functools.lru_cache
+def _label_only(label: str) -> bytes:
+    """The options of most tasks."""
+    return json.dumps({"label": label}).encode()

@@ -1,0 +1,124 @@
+"""Starling under the name `distributed`, for programs and libraries that import Dask's client by that name.
+
+The stand-in consists of empty modules, which look each name up in `names.py` when it is first used. `refused.py` has
+the advice for the names that are left out on purpose.
+"""
+
+from __future__ import annotations
+
+import functools
+import importlib
+import opcode
+import sys
+import types
+from importlib.machinery import ModuleSpec
+from typing import Any, Final, NoReturn
+
+from starling._distributed.names import NAMES
+from starling._distributed.refused import REFUSED
+from starling._protocol.call_format import StandIn
+
+_PACKAGES: Final = {name.partition(".")[0] for name in NAMES}
+
+
+def as_distributed() -> None:
+    """After this, `import distributed` and `dask.distributed` give Starling's client, so that libraries find it there.
+    The same holds in the tasks that this program submits afterwards.
+
+    Raises
+    ------
+    ImportError
+        The real `distributed` is imported already.
+    """
+    present = sys.modules.get("distributed")
+    if present is not None and not getattr(present, "__starling__", False):
+        raise ImportError(
+            "distributed is imported already: call starling.as_distributed() before that, "
+            "or start the program by `python -m starling`"
+        )
+    # From now on, no task switches this off.
+    StandIn.is_used, StandIn.switch = True, None
+    if present is None:
+        _install()
+
+
+_set_aside: dict[str, types.ModuleType] = {}
+"""In a slot: the modules of the package that the last task did not want, of the real one and the stand-in."""
+
+
+def switch(is_wanted: bool) -> None:
+    """In a slot, which may run the tasks of several clients: has `distributed` name the stand-in, or the real one."""
+    names = [name for name in list(sys.modules) if name.partition(".")[0] in _PACKAGES or name == "dask.distributed"]
+    present = {name: sys.modules.pop(name) for name in names}
+    sys.modules.update(_set_aside)
+    _set_aside.clear()
+    _set_aside.update(present)
+    if (dask := sys.modules.get("dask")) is not None:
+        dask.__dict__.pop("distributed", None)
+        if "dask.distributed" in sys.modules:
+            dask.__dict__["distributed"] = sys.modules["dask.distributed"]
+    StandIn.is_used = is_wanted
+    if is_wanted and "distributed" not in sys.modules:
+        _install()
+
+
+def _install() -> None:
+    modules: dict[str, types.ModuleType] = {}
+    for name in (*NAMES, *REFUSED):
+        parent, _, member = name.rpartition(".")
+        module = _add_module(modules, parent)
+        if name in NAMES and not member.startswith("_"):
+            module.__all__.append(member)
+    sys.modules.update(modules)
+
+
+def _add_module(modules: dict[str, types.ModuleType], name: str) -> types.ModuleType:
+    """The module of this name, which is added with its parents if it is new."""
+    if name not in modules:
+        module = modules[name] = types.ModuleType(name, "A part of Starling under the name that Dask gives it.")
+        vars(module).update(
+            __all__=[],
+            __dir__=lambda: {*vars(module), *module.__all__},
+            __getattr__=functools.partial(_load_member, module),
+            __path__=[],
+            __spec__=ModuleSpec(name, None, is_package=True),
+            __starling__=True,
+        )
+        parent, _, member = name.rpartition(".")
+        # `distributed.worker_client` is a module for imports, and a function as an attribute.
+        if parent and name not in NAMES:
+            setattr(_add_module(modules, parent), member, module)
+    return modules[name]
+
+
+def _load_member(module: types.ModuleType, member: str) -> Any:
+    name = f"{module.__name__}.{member}"
+    if name not in NAMES:
+        missing(module.__name__, member)
+    return vars(module).setdefault(member, resolve(name))
+
+
+def resolve(name: str) -> Any:
+    """The object that a dotted name of the stand-in means."""
+    source, _, member = NAMES[name].partition(":")
+    module = importlib.import_module(source)
+    return getattr(module, member) if member else module
+
+
+def missing(module: str, member: str) -> NoReturn:
+    """Raises the error for a name that a module does not have, with advice if there is some."""
+    advice = REFUSED.get(f"{module}.{member}") or REFUSED.get(f"distributed.{member}")
+    if advice is None and not member.startswith("__"):
+        advice = REFUSED.get(f"{module}.*")
+    if advice is None:
+        raise AttributeError(f"module {module!r} has no attribute {member!r}")
+    # `hasattr` needs an `AttributeError`, whose text `from ... import` would replace.
+    raise (ImportError if _is_import_statement() else AttributeError)(f"Starling has no {member}: {advice}")
+
+
+def _is_import_statement() -> bool:
+    """True if the code that asks a module for a name is a `from ... import`."""
+    frame = sys._getframe()
+    while frame.f_back and frame.f_globals.get("__name__") in (__name__, "dask.distributed"):
+        frame = frame.f_back
+    return frame.f_code.co_code[frame.f_lasti] == opcode.opmap["IMPORT_FROM"]
