@@ -32,6 +32,7 @@ from starling.executor import ClientExecutor
 from starling.future import DoneAndNotDoneFutures, Future, as_completed, futures_of, wait
 from starling.local_cluster import LocalCluster
 from starling.lock import Lock, Semaphore
+from starling.multi_lock import MultiLock
 from starling.query import Query, Table
 from starling.shared import Event, Queue, Variable
 
@@ -56,6 +57,7 @@ __all__ = [
     "KilledWorker",
     "LocalCluster",
     "Lock",
+    "MultiLock",
     "ProcessEnded",
     "Query",
     "Queue",

@@ -1,9 +1,10 @@
 //! The client that the tasks and actors of a node share, and [`Cluster::current`], which gives it to a task.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use futures::future::BoxFuture;
 use starling_core::ids::NodeId;
+use starling_core::wire::WorkerInfo;
 use starling_remote::{Actors, TaskHost};
 use starling_runtime::executor::{TaskContext, current_task};
 use starling_runtime::mesh::{Mesh, MeshError};
@@ -32,6 +33,8 @@ pub struct NodeClient {
     client: Mutex<Option<Arc<JobClient>>>,
     /// Values that the node's tasks share.
     slots: Slots,
+    /// Set before the node registers as a worker.
+    worker_info: OnceLock<WorkerInfo>,
 }
 
 #[doc(hidden)]
@@ -46,7 +49,12 @@ impl NodeClient {
         runtime: Handle,
     ) -> NodeClient {
         let (client, slots) = (Mutex::default(), Slots::default());
-        NodeClient { mesh, leaders, actors, name, runtime, memory, store, client, slots }
+        NodeClient { mesh, leaders, actors, name, runtime, memory, store, client, slots, worker_info: OnceLock::new() }
+    }
+
+    /// Lets the node's tasks see how their worker describes itself.
+    pub fn set_worker_info(&self, info: &WorkerInfo) {
+        self.worker_info.get_or_init(|| info.clone());
     }
 
     /// Returns the client, and connects first if necessary. This blocks, so only the executor's threads may call it.
@@ -143,6 +151,18 @@ impl CurrentNode {
     #[doc(hidden)]
     pub fn name(&self) -> &str {
         &self.0.name
+    }
+
+    /// The description of the node's worker. `None` if the node runs no tasks.
+    #[doc(hidden)]
+    pub fn worker_info(&self) -> Option<&WorkerInfo> {
+        self.0.worker_info.get()
+    }
+
+    /// The node's handle on the mesh.
+    #[doc(hidden)]
+    pub fn mesh(&self) -> &Mesh {
+        &self.0.mesh
     }
 
     /// The node's memory limit, and its thresholds.

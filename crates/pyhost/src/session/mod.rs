@@ -3,6 +3,7 @@
 //! One thread hands over the client's frames in their order ([`Session::handle`]), and never waits for the cluster. Work
 //! that takes time runs on the async runtime, and one more thread writes the replies.
 
+mod inspection;
 mod keeping;
 mod lineage;
 mod options;
@@ -192,13 +193,13 @@ impl Session {
     }
 
     fn submit(&self, frame: Frame) -> Result<(), HostError> {
-        let Request { options, inputs, value } = Request::read(frame.body, frame.descriptor)?;
+        let Request { options, inputs, value } = Request::read(frame.body, frame.descriptor)?.resolve_workers(self);
         self.submit_call(frame.number, value, options, &inputs, frame.flags & SILENT != 0);
         Ok(())
     }
 
     fn submit_all(&self, frame: Frame) -> Result<(), HostError> {
-        let request = Request::read(frame.body, frame.descriptor)?;
+        let request = Request::read(frame.body, frame.descriptor)?.resolve_workers(self);
         for (number, value) in request.calls()? {
             self.submit_call(number, value, request.options.clone(), &request.inputs, false);
         }
