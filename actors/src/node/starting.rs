@@ -209,7 +209,6 @@ impl Node {
                 leaders: leaders.clone(),
                 join: config.join.clone(),
             };
-            node_client.set_worker_info(&worker.info);
             let first = worker.register(SCHEDULER_TIMEOUT).await?;
             if first.is_none() && config.role == NodeRole::Worker {
                 // `joined` is set, since a worker has an address to join.
@@ -377,6 +376,8 @@ fn spawn_worker(
     })?;
     // It is set before any task can be assigned, since registration follows.
     let _ = inbox_slot.set(inbox.clone());
+    let pins = inbox.clone();
+    node_client.on_pin_change(move |change| pins.push(worker_actor::WorkerInput::Pin(change)));
     Ok(inbox)
 }
 

@@ -10,7 +10,7 @@ use starling_core::fixed::{FixedMap, FixedSet};
 use starling_core::ids::{Attempt, NodeId, TaskId, Time, WorkerId};
 use starling_core::registry::Holding;
 use starling_core::wire::{FromWorker, ToWorker, WorkerStatus};
-use starling_core::worker::{Effect, Event, Execution, Outcome, TICK_US, Worker};
+use starling_core::worker::{Effect, Event, Execution, Outcome, PinChange, TICK_US, Worker};
 use starling_runtime::deep::on_deep_stack;
 use starling_runtime::executor::Executor;
 use starling_runtime::inbox::Inbox;
@@ -47,6 +47,8 @@ pub(crate) enum WorkerInput {
     FromScheduler(Vec<ToWorker>),
     /// An event of the machine, such as the end of an execution or a fetch.
     Event(Event),
+    /// An output begins or ceases to stand for state on this node.
+    Pin(PinChange),
     /// A peer has a value for the store, and waits for the answer. An error gives the reason why the worker refuses it.
     Put { task: TaskId, value: Admitted, answer: SyncSender<Result<(), String>> },
     /// A peer asks whether this worker holds the output of this attempt, and will not replace it. It waits for the
@@ -384,6 +386,7 @@ impl NodeActor for WorkerActor {
             }
             WorkerInput::Event(Event::Status(status)) => self.on_status(status),
             WorkerInput::Event(event) => self.event(event),
+            WorkerInput::Pin(change) => self.machine.change_pin(change, &mut self.effects),
             WorkerInput::Put { task, value, answer } => {
                 // An error means that the peer waits no longer.
                 let _ = answer.send(self.put(task, value));

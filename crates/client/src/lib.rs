@@ -16,6 +16,7 @@ mod job;
 mod locked;
 mod node_client;
 mod node_error;
+mod pinning;
 mod python_answerer;
 mod query_answerer;
 mod report;
@@ -33,6 +34,8 @@ pub use node_client::CurrentNode;
 #[doc(hidden)]
 pub use node_client::NodeClient;
 pub use node_error::{DataError, NodeError};
+#[doc(hidden)]
+pub use pinning::OutputPin;
 #[doc(hidden)]
 pub use python_answerer::PythonAnswerer;
 #[doc(hidden)]

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use futures::future::BoxFuture;
 use starling_core::ids::NodeId;
-use starling_core::wire::WorkerInfo;
+use starling_core::worker::PinChange;
 use starling_remote::{Actors, TaskHost};
 use starling_runtime::executor::{TaskContext, current_task};
 use starling_runtime::mesh::{Mesh, MeshError};
@@ -16,6 +16,7 @@ use super::cluster::Cluster;
 use super::cluster_error::ClusterError;
 use super::connect::{MeshHold, PATIENCE, open};
 use super::job::JobClient;
+use super::pinning::PinListener;
 use starling_link::Leaders;
 use starling_link::background::spawn_on;
 
@@ -33,8 +34,8 @@ pub struct NodeClient {
     client: Mutex<Option<Arc<JobClient>>>,
     /// Values that the node's tasks share.
     slots: Slots,
-    /// Set before the node registers as a worker.
-    worker_info: OnceLock<WorkerInfo>,
+    /// Set if the node is a worker.
+    pub(crate) pin_listener: OnceLock<PinListener>,
 }
 
 #[doc(hidden)]
@@ -49,12 +50,12 @@ impl NodeClient {
         runtime: Handle,
     ) -> NodeClient {
         let (client, slots) = (Mutex::default(), Slots::default());
-        NodeClient { mesh, leaders, actors, name, runtime, memory, store, client, slots, worker_info: OnceLock::new() }
+        NodeClient { mesh, leaders, actors, name, runtime, memory, store, client, slots, pin_listener: OnceLock::new() }
     }
 
-    /// Lets the node's tasks see how their worker describes itself.
-    pub fn set_worker_info(&self, info: &WorkerInfo) {
-        self.worker_info.get_or_init(|| info.clone());
+    /// Sets the function that hears of the pins of the node's tasks. It must not block.
+    pub fn on_pin_change(&self, listener: impl Fn(PinChange) + Send + Sync + 'static) {
+        self.pin_listener.get_or_init(|| Arc::new(listener));
     }
 
     /// Returns the client, and connects first if necessary. This blocks, so only the executor's threads may call it.
@@ -153,16 +154,10 @@ impl CurrentNode {
         &self.0.name
     }
 
-    /// The description of the node's worker. `None` if the node runs no tasks.
+    /// The node's remote actors.
     #[doc(hidden)]
-    pub fn worker_info(&self) -> Option<&WorkerInfo> {
-        self.0.worker_info.get()
-    }
-
-    /// The node's handle on the mesh.
-    #[doc(hidden)]
-    pub fn mesh(&self) -> &Mesh {
-        &self.0.mesh
+    pub fn actors(&self) -> &Actors {
+        &self.0.actors
     }
 
     /// The node's memory limit, and its thresholds.

@@ -713,6 +713,28 @@ pub enum FromWorker {
         /// The number of occupied threads.
         slots: u32,
     },
+    /// An output stands for state on this worker. Sent before the task's end, and again after each inventory.
+    Pinned {
+        /// The task whose output it is.
+        task: TaskId,
+        /// The workers on which the output is of use.
+        kind: PinKind,
+    },
+    /// The state of a pinned output is gone, and the worker drops the output.
+    Unpinned {
+        /// The task whose output it is.
+        task: TaskId,
+    },
+}
+
+/// The workers on which a [pinned](FromWorker::Pinned) output is of use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum PinKind {
+    /// Only its own, so its dependents run there.
+    Local,
+    /// All, as with the address of an actor.
+    Handle,
 }
 
 /// The state of a worker's memory and threads.

@@ -198,7 +198,7 @@ impl Cluster {
         let futures: Vec<&Future<T>> = futures.into_iter().collect();
         self.check_ours(futures.iter().copied())?;
         let tasks: Vec<TaskId> = futures.iter().map(|future| future.task()).collect();
-        self.client.keep_tasks(KeptName::DataSet(name.into()), &tasks).await
+        self.client.keep_tasks(KeptName::DataSet(name.into()), &tasks, false).await
     }
 
     /// Futures of the outputs of a data set, in the order in which they were published. They behave as those of
@@ -232,6 +232,20 @@ impl Cluster {
         let name = name.into();
         let was_there = self.client.forget(KeptName::DataSet(name.clone())).await?;
         if was_there { Ok(()) } else { Err(ClientError::NoSuchDataSet(name)) }
+    }
+
+    /// As [`Cluster::publish`], also for tasks that have failed.
+    #[doc(hidden)]
+    pub async fn publish_outcomes<T>(&self, name: String, futures: &[Future<T>]) -> Result<(), ClientError> {
+        self.check_ours(futures)?;
+        let tasks: Vec<TaskId> = futures.iter().map(Future::task).collect();
+        self.client.keep_tasks(KeptName::DataSet(name), &tasks, true).await
+    }
+
+    /// True if this client has submitted the future's task, and so can publish it.
+    #[doc(hidden)]
+    pub fn owns<T>(&self, future: &Future<T>) -> bool {
+        self.check_ours([future]).is_ok()
     }
 
     fn watch<T>(&self, tasks: &[TaskId]) -> Result<Vec<Future<T>>, ClientError> {

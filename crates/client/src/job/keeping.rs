@@ -93,13 +93,21 @@ impl JobClient {
     }
 
     /// Has tasks of this client's job kept under a name.
-    pub(crate) async fn keep_tasks(&self, name: KeptName, tasks: &[TaskId]) -> Result<(), ClientError> {
+    pub(crate) async fn keep_tasks(
+        &self,
+        name: KeptName,
+        tasks: &[TaskId],
+        keeps_failures: bool,
+    ) -> Result<(), ClientError> {
         for task in tasks {
             if task.index >= UNSENT_FROM {
                 return Err(self.unsent_failure_of(*task).unwrap_or(ClientError::ForeignFuture(*task)));
             }
             // The scheduler can keep only tasks that it knows.
-            self.accepted(*task).await?;
+            match self.accepted(*task).await {
+                Err(ClientError::Failed(_)) if keeps_failures => {}
+                accepted => accepted?,
+            }
         }
         let wanted = tasks.iter().map(|task| task.index).collect();
         let problem = self.done(|token| FromClient::Keep { token, name, job: self.job, wanted }).await?;

@@ -361,6 +361,8 @@ impl Event {
                 | FromWorker::Replica { task: named, .. }
                 | FromWorker::StealAnswer { task: named, .. }
                 | FromWorker::Suspended { task: named, .. }
+                | FromWorker::Pinned { task: named, .. }
+                | FromWorker::Unpinned { task: named }
                 | FromWorker::Resumed { task: named, .. }
                 | FromWorker::NotAcquired { task: named } => *named == task,
                 FromWorker::Inventory(inventory) => {
@@ -463,6 +465,8 @@ fn describe_from_worker(message: &FromWorker) -> String {
         FromWorker::Status(status) if status.paused => "its memory is short".to_owned(),
         FromWorker::Status(_) => "its memory and threads".to_owned(),
         FromWorker::Leaving => "it wants to leave".to_owned(),
+        FromWorker::Pinned { task, .. } => format!("has pinned {task}"),
+        FromWorker::Unpinned { task } => format!("has unpinned {task}"),
         FromWorker::Stopping { slots } => {
             format!("cancelled tasks have not let go of {}", counted(*slots as usize, "thread"))
         }

@@ -69,9 +69,13 @@ impl Board {
         if unfinished == 0 || record.inputs.len() > INPUTS_MAX || !self.runs_freely_at(record.class, slot) {
             return None;
         }
+        if self.pinned_worker(task).is_some_and(|pinned| pinned != slot) {
+            return None;
+        }
         let mut bytes_elsewhere = 0_u64;
         for (input, share) in record.shares() {
-            match &job.get(input)?.state {
+            let input = job.get(input)?;
+            match &input.state {
                 StateData::Memory { nbytes, holders } if !holders.contains(&slot) => {
                     bytes_elsewhere = bytes_elsewhere.saturating_add(share(*nbytes));
                 }
@@ -80,7 +84,7 @@ impl Board {
                     worker,
                     phase: ProcessingPhase::Sent | ProcessingPhase::Begun | ProcessingPhase::Ahead { .. },
                     ..
-                } if *worker == slot => {}
+                } if *worker == slot && !input.has_lost_pin => {}
                 _ => return None,
             }
         }

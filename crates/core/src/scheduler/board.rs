@@ -7,6 +7,7 @@ use crate::ids::{Attempt, TaskId, Time};
 use super::Config;
 use super::classes::{ClassId, Classes};
 use super::kinds::Kinds;
+use super::pins::Pins;
 use super::place::PlacementScratch;
 use super::pool::{PoolSlot, WorkerPool};
 use super::queue::ReadyQueue;
@@ -26,6 +27,7 @@ pub(super) struct Board {
     pub(super) attempts: AttemptNumbers,
     pub(super) pool: WorkerPool,
     pub(super) classes: Classes,
+    pub(super) pins: Pins,
     /// All and only the tasks in state queued at the roots.
     pub(super) roots: ReadyQueue,
     /// All and only the tasks in state no-worker.
@@ -72,6 +74,7 @@ impl Board {
             attempts: AttemptNumbers::default(),
             pool: WorkerPool::new(config.saturation_us.max(1)),
             classes: Classes::default(),
+            pins: Pins::default(),
             roots: ReadyQueue::default(),
             parked: ReadyQueue::default(),
             due: DueWork::default(),

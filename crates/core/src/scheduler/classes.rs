@@ -52,6 +52,11 @@ impl Class {
         self.eligible().binary_search(&slot).is_ok()
     }
 
+    /// True if the requirements do not forbid this worker, even if they prefer others.
+    pub(super) fn allows(&self, slot: PoolSlot) -> bool {
+        self.is_eligible(slot) || (self.requirements.allow_other_workers && self.others.binary_search(&slot).is_ok())
+    }
+
     fn is_open_to(&self, workers: usize) -> bool {
         self.others.len() == workers && self.requirements.are_only_capabilities()
     }

@@ -249,7 +249,7 @@ impl Board {
             assert_eq!(worker.occupancy_us, sums.occupancy_us.get(&slot).copied().unwrap_or(0), "{id:?}: occupancy");
             assert_eq!(worker.phases(), sums.phases.get(&slot).copied().unwrap_or_default(), "{id:?}: phases");
             assert_eq!(*worker.used(), sums.used.get(&slot).cloned().unwrap_or_default(), "{id:?}: resources");
-            for (name, used) in worker.used() {
+            for (name, used) in worker.used().iter().filter(|_| !self.pins.may_overbook) {
                 assert!(worker.info.resources.get(name).is_some_and(|total| total >= used), "{id:?}: too much {name}");
             }
             let (outputs, nbytes) = sums.held.get(&slot).copied().unwrap_or_default();

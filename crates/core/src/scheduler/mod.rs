@@ -60,6 +60,7 @@ mod kinds;
 mod labels;
 mod listing;
 mod moves;
+mod pins;
 mod place;
 mod pool;
 mod progress;

@@ -164,6 +164,9 @@ impl Scheduler {
         tried: SmallVec<[PoolSlot; 2]>,
         effects: &mut Effects,
     ) -> bool {
+        if self.board.pin_of(task).is_some() {
+            return false;
+        }
         let Some(record) = self.board.jobs.get(task) else { return false };
         let StateData::Memory { nbytes, holders } = &record.state else { return false };
         let Some(worker) = self.board.pool.get(to).map(|worker| worker.id) else { return false };
@@ -295,11 +298,15 @@ impl Scheduler {
         }
     }
 
-    /// The worker with the least data that has no copy, is not about to leave and was not tried.
+    /// The worker with the least data that has no copy, is not about to leave and was not tried. A pinned output has
+    /// none.
     pub(super) fn target(&self, task: TaskId, tried: &[PoolSlot]) -> Option<PoolSlot> {
         let Some(StateData::Memory { holders, .. }) = self.board.jobs.get(task).map(|record| &record.state) else {
             return None;
         };
+        if self.board.pin_of(task).is_some() {
+            return None;
+        }
         let moves = self.moves.by_task.get(&task);
         let is_coming = |slot: PoolSlot| moves.is_some_and(|moves| moves.iter().any(|copy| copy.to == slot));
         self.board
@@ -487,6 +494,10 @@ impl Scheduler {
         let Some(StateData::Memory { holders, .. }) = self.board.jobs.get(task).map(|record| &record.state) else {
             return;
         };
+        // It is computed again once the worker has left.
+        if self.board.pin_of(task).is_some_and(|(holder, _)| holder == from) {
+            return;
+        }
         let is_kept_by = |slot: &PoolSlot| {
             let stays = self.board.pool.get(*slot).is_some_and(|worker| !worker.is_retiring);
             *slot != from && (stays || self.moves.retiring.contains_key(slot))
@@ -540,7 +551,8 @@ impl Scheduler {
             return;
         }
         let is_done = |slot: &PoolSlot| {
-            let is_empty = |worker: &PoolWorker| worker.processing.is_empty() && worker.held_live == 0;
+            let is_empty =
+                |worker: &PoolWorker| worker.processing.is_empty() && worker.held_live == self.board.pinned_at(*slot);
             // A copy on its way to the worker may be dropped at its source as soon as it has arrived.
             self.board.pool.get(*slot).is_some_and(is_empty) && !self.moves.incoming.contains_key(slot)
         };

@@ -348,9 +348,12 @@ impl Board {
         self.take_from(victim)
     }
 
-    /// Sends a task to a worker under a new attempt. The caller has removed it from its queue.
+    /// Sends a task to a worker under a new attempt, or to the worker of its pinned input. The caller has removed it
+    /// from its queue.
     pub(super) fn assign(&mut self, task: TaskId, slot: PoolSlot, effects: &mut Effects) {
-        self.send(task, slot, 0, effects);
+        let pinned = self.pinned_worker(task).filter(|pinned| *pinned != slot);
+        self.pins.may_overbook |= pinned.is_some();
+        self.send(task, pinned.unwrap_or(slot), 0, effects);
     }
 
     /// Sends a task to a worker under a new attempt. The worker still computes `unfinished` of its inputs.

@@ -149,6 +149,8 @@ pub(super) struct SchedulerTask {
     pub(super) announced: bool,
     /// True if a dependent has so few inputs that it may be sent ahead of them.
     pub(super) has_followers: bool,
+    /// True if an earlier output was [pinned](super::pins). Workers may still have copies, which are of no use.
+    pub(super) has_lost_pin: bool,
     /// The number of names under which the output is kept without a client.
     pub(super) kept_names: u8,
     /// The number of workers that shall hold the output.
@@ -183,6 +185,7 @@ impl SchedulerTask {
             wanted: options.wanted,
             announced: false,
             has_followers: false,
+            has_lost_pin: false,
             kept_names: 0,
             replicas: options.replicas,
         }

@@ -126,8 +126,11 @@ impl Board {
     }
 
     /// True if `to` may run a task that is assigned elsewhere. Tasks that use resources stay, because the resources are
-    /// taken where the task is.
+    /// taken where the task is. So do those with a pinned input.
     fn may_move(&self, task: TaskId, to: PoolSlot) -> bool {
+        if self.pinned_worker(task).is_some() {
+            return false;
+        }
         let class_id = self.jobs.get(task).map_or(ClassId::ANY, |record| record.class);
         match self.classes.get(class_id) {
             None => true,

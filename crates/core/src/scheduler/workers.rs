@@ -90,6 +90,7 @@ impl Scheduler {
             }
         }
         self.orphans.drop_at(slot);
+        self.board.drop_pins(slot);
         self.end_moves_of(slot, effects);
         let mut lost = Vec::new();
         for task in gone.held() {
@@ -134,6 +135,8 @@ impl Scheduler {
             FromWorker::Resumed { task, attempt } => self.on_resumed(slot, task, attempt),
             FromWorker::NotAcquired { task } => self.on_not_acquired(slot, task, effects),
             FromWorker::Status(status) => self.on_status(slot, status, effects),
+            FromWorker::Pinned { task, kind } => self.on_pinned(slot, task, kind),
+            FromWorker::Unpinned { task } => self.on_unpinned(slot, task, effects),
             FromWorker::Leaving => self.on_leaving(slot, effects),
             FromWorker::Stopping { slots } => {
                 self.board.pool.set_stopping(slot, slots);
@@ -192,6 +195,10 @@ impl Scheduler {
                 self.free_unexpected(slot, task, effects);
             }
             return;
+        }
+        if run_us == 0 && self.board.is_stale_copy(slot, task) {
+            self.board.take_back(task, effects);
+            return self.board.tell_to_free(slot, task, effects);
         }
         if run_us > 0 {
             self.stream.record((task, attempt), slot, run_us, nbytes, TaskOutcome::Finished, &self.board);
@@ -312,13 +319,14 @@ impl Scheduler {
 
     fn on_replica(&mut self, slot: PoolSlot, task: TaskId, attempt: Attempt, frees_heard: u32, effects: &mut Effects) {
         let is_taken_away = self.board.pool.get_mut(slot).is_some_and(|worker| worker.is_taken_away(task, frees_heard));
+        let is_pinned = self.board.pin_of(task).is_some();
         let Some(record) = self.board.jobs.get_mut(task) else { return self.free_unexpected(slot, task, effects) };
         let is_other = record.attempt != attempt;
         if let StateData::Memory { nbytes, holders } = &mut record.state {
             if !holders.contains(&slot) {
-                // The worker is about to drop the copy, or has the output of another attempt. So it does not have what
-                // it was asked for.
-                if is_taken_away || is_other {
+                // The worker is about to drop the copy, has the output of another attempt, or may not keep it. So it
+                // does not have what it was asked for.
+                if is_taken_away || is_other || is_pinned {
                     if !is_taken_away {
                         self.board.tell_to_free(slot, task, effects);
                     }

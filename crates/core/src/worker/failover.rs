@@ -47,6 +47,7 @@ impl Worker {
         self.frees_heard = 0;
         self.expect_lists();
         effects.extend(self.inventory().into_iter().map(|piece| Effect::ToScheduler(FromWorker::Inventory(piece))));
+        self.report_pins(effects);
         self.status.forget_report();
         self.tell_status(effects);
         if self.wants_to_leave {

@@ -47,7 +47,7 @@
 //! - `orders`: the scheduler's messages; `inputs`: the store and the missing inputs; `fetch`: the requests to other
 //!   workers; `seek`: the registry, both for other nodes and for inputs that the named holders do not have; `run`: the
 //!   running tasks; `limits`: time, resources and memory; `failover`: the loss of the scheduler, and the report to the
-//!   next one.
+//!   next one; `pins`: outputs that stand for state on this worker.
 //! - `invariants`: the conditions that hold between events.
 
 mod failover;
@@ -56,6 +56,7 @@ mod inputs;
 mod invariants;
 mod limits;
 mod orders;
+mod pins;
 mod run;
 mod seek;
 
@@ -74,12 +75,13 @@ use crate::fixed::FixedMap;
 use crate::ids::{Attempt, KindId, NodeId, TaskId, Time, WorkerId};
 use crate::registry::Holding;
 use crate::spec::{PartOf, Requirements, Resources};
-use crate::wire::{FromWorker, Priority, ToWorker, WorkerStatus};
+use crate::wire::{FromWorker, PinKind, Priority, ToWorker, WorkerStatus};
 
 use self::failover::leave_unsaid;
 use self::fetch::{FetchBatch, PeerWorker};
 use self::inputs::{MissingInput, StoredOutput, ValueInfo};
 use self::limits::{ResourcesInUse, StatusReports};
+pub use self::pins::PinChange;
 pub use self::run::HANDED_OUT_PER_THREAD_MAX;
 use self::run::{HandOutBudget, RunningTask};
 use self::seek::Search;
@@ -353,6 +355,8 @@ pub struct Worker {
     assignments: FixedMap<TaskId, AssignedTask>,
     /// The outputs and parts of outputs in the store.
     memory: FixedMap<TaskId, StoredOutput>,
+    /// The outputs that stand for state here, each with the attempt that has made it.
+    pins: BTreeMap<TaskId, (Attempt, PinKind)>,
     /// The missing inputs of assignments, and outputs that are being fetched.
     missing: FixedMap<TaskId, MissingInput>,
     ready: BinaryHeap<Reverse<(Priority, TaskId, u64)>>,
@@ -408,6 +412,7 @@ impl Worker {
             searches: BTreeMap::new(),
             assignments: FixedMap::default(),
             memory: FixedMap::default(),
+            pins: BTreeMap::new(),
             missing: FixedMap::default(),
             ready: BinaryHeap::new(),
             held_back: Vec::new(),

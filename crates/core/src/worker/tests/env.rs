@@ -368,6 +368,8 @@ fn describe_message(message: &FromWorker) -> String {
         FromWorker::NotAcquired { task } => format!("not acquired {}", show(task)),
         FromWorker::Status(status) => format!("status paused={}", status.paused),
         FromWorker::Leaving => "leaving".into(),
+        FromWorker::Pinned { task, .. } => format!("pinned {}", task.index),
+        FromWorker::Unpinned { task } => format!("unpinned {}", task.index),
         FromWorker::Stopping { slots } => format!("stopping {slots}"),
     }
 }

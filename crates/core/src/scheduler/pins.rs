@@ -1,0 +1,93 @@
+//! Pinned outputs: those that stand for state on their worker, such as an object in a Python process.
+//!
+//! That worker is the only holder. The output is neither copied nor moved, and is computed again when the worker leaves
+//! or the state is lost. Workers report their pins to each scheduler, so that the ledger need not have them.
+
+use std::collections::BTreeMap;
+
+use crate::ids::TaskId;
+use crate::wire::PinKind;
+
+use super::board::Board;
+use super::pool::PoolSlot;
+use super::record::StateData;
+use super::{Effects, Scheduler};
+
+/// The pins that workers have reported. One counts only while its worker holds the output.
+#[derive(Debug, Default)]
+pub(super) struct Pins {
+    /// No worker has an empty map.
+    by_worker: BTreeMap<PoolSlot, BTreeMap<TaskId, PinKind>>,
+    /// True once a task was sent to its pinned input whatever resources were free there. The worker holds it back.
+    pub(super) may_overbook: bool,
+}
+
+impl Pins {
+    fn get(&self, slot: PoolSlot, task: TaskId) -> Option<PinKind> {
+        self.by_worker.get(&slot)?.get(&task).copied()
+    }
+}
+
+impl Scheduler {
+    pub(super) fn on_pinned(&mut self, slot: PoolSlot, task: TaskId, kind: PinKind) {
+        self.board.pins.by_worker.entry(slot).or_default().insert(task, kind);
+    }
+
+    /// Handles the end of a pin. If the output is still needed, it is lost.
+    pub(super) fn on_unpinned(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Effects) {
+        let is_lost = self.board.pin_of(task).is_some_and(|(holder, _)| holder == slot);
+        let Some(pins) = self.board.pins.by_worker.get_mut(&slot) else { return };
+        pins.remove(&task);
+        if pins.is_empty() {
+            self.board.pins.by_worker.remove(&slot);
+        }
+        self.board.note_unpinned(task);
+        if is_lost {
+            self.recover(&[task], effects);
+        }
+    }
+}
+
+impl Board {
+    /// The worker to which an output in memory is pinned.
+    pub(super) fn pin_of(&self, task: TaskId) -> Option<(PoolSlot, PinKind)> {
+        let StateData::Memory { holders, .. } = &self.jobs.get(task)?.state else { return None };
+        holders.iter().find_map(|slot| Some((*slot, self.pins.get(*slot, task)?)))
+    }
+
+    /// The number of outputs that are pinned to this worker, and lose their state if it leaves.
+    pub(super) fn pinned_at(&self, slot: PoolSlot) -> usize {
+        let tasks = self.pins.by_worker.get(&slot).into_iter().flat_map(BTreeMap::keys);
+        tasks.filter(|task| self.pin_of(**task).is_some_and(|(holder, _)| holder == slot)).count()
+    }
+
+    /// The worker on which a task has to run because of an input. `None` also if its requirements forbid that worker:
+    /// then it fails elsewhere, with a message from the code that has pinned the input.
+    pub(super) fn pinned_worker(&self, task: TaskId) -> Option<PoolSlot> {
+        if self.pins.by_worker.is_empty() {
+            return None;
+        }
+        let record = self.jobs.get(task)?;
+        let mut pins = record.inputs.iter().filter_map(|input| self.pin_of(TaskId::new(task.job, *input)));
+        let (slot, _) = pins.find(|(_, kind)| *kind == PinKind::Local)?;
+        self.classes.get(record.class).is_none_or(|class| class.allows(slot)).then_some(slot)
+    }
+
+    /// Forgets the pins of a worker that is gone.
+    pub(super) fn drop_pins(&mut self, slot: PoolSlot) {
+        for task in self.pins.by_worker.remove(&slot).unwrap_or_default().into_keys() {
+            self.note_unpinned(task);
+        }
+    }
+
+    fn note_unpinned(&mut self, task: TaskId) {
+        if let Some(record) = self.jobs.get_mut(task) {
+            record.has_lost_pin = true;
+        }
+    }
+
+    /// True if an output that this worker has found in its store stands for state that is gone.
+    pub(super) fn is_stale_copy(&self, slot: PoolSlot, task: TaskId) -> bool {
+        self.jobs.get(task).is_some_and(|record| record.has_lost_pin) && self.pins.get(slot, task).is_none()
+    }
+}
