@@ -14,6 +14,7 @@ from starling._client.notebook import performance_report, progress
 from starling._distributed import as_distributed
 from starling._worker.slot import Worker, get_worker
 from starling._worker.task_api import fire_and_forget, rejoin, secede, worker_client
+from starling.actor import Actor, ActorFuture, ActorRestartedWarning, BaseActorFuture
 from starling.asynchronous import AsyncClient
 from starling.client import Client, default_client, get_client
 from starling.datasets import Datasets
@@ -32,8 +33,8 @@ from starling.executor import ClientExecutor
 from starling.future import DoneAndNotDoneFutures, Future, as_completed, futures_of, wait
 from starling.local_cluster import LocalCluster
 from starling.lock import Lock, Semaphore
-from starling.multi_lock import MultiLock
 from starling.query import Query, Table
+from starling.scheduler import Scheduler
 from starling.shared import Event, Queue, Variable
 
 __version__ = "0.1.0"
@@ -45,7 +46,11 @@ if not TYPE_CHECKING:
     __getattr__ = functools.partial(_distributed.missing, __name__)
 
 __all__ = [
+    "Actor",
+    "ActorFuture",
+    "ActorRestartedWarning",
     "AsyncClient",
+    "BaseActorFuture",
     "Client",
     "ClientExecutor",
     "ClusterLost",
@@ -57,10 +62,10 @@ __all__ = [
     "KilledWorker",
     "LocalCluster",
     "Lock",
-    "MultiLock",
     "ProcessEnded",
     "Query",
     "Queue",
+    "Scheduler",
     "Semaphore",
     "StarlingError",
     "Table",

@@ -18,6 +18,7 @@ from starling._client import dask_config, graph_order
 from starling._client.session import Session, Task, has_token, with_suffix
 from starling._client.task_options import _options, _timeout_ms
 from starling._protocol import call_format, serialization
+from starling.actor import submit_actor
 from starling.client import Client
 from starling.errors import VersionMismatch
 from starling.future import Future
@@ -196,6 +197,7 @@ def _submit(
     # The client has to hear only of the end of these.
     told = {_end(culled, key) for key in wanted}
     splits = _splits(culled, told)
+    actors = _actor_keys(options.get("actors"), graph, told)
     values: dict[Any, Any] = dict(done)
     data: list[Any] = []
 
@@ -224,6 +226,9 @@ def _submit(
                 if task is None:
                     raise KeyError(f"the graph has no task {key!r}, and no future has this key")
                 values[key] = task
+            elif key in actors:
+                taken = {name: _argument(values[name]) for name in node.dependencies}
+                values[key] = submit_actor(client, node, (taken,), {}, options_of(key, None))._task
             elif isinstance(node, Alias):
                 values[key] = values[node.target]
             elif isinstance(node, DataNode) and key not in told:
@@ -249,6 +254,17 @@ def _submit(
     finally:
         # `send` refers to itself and to these. The cluster would keep all outputs until the garbage collector runs.
         values.clear()
+
+
+def _actor_keys(actors: Any, graph: Graph, wanted: set[Any]) -> set[Any]:
+    """The keys that the option `actors` names: by `True` the wanted ones, or else keys and collections."""
+    if actors is None or isinstance(actors, bool):
+        return wanted if actors else set()
+    given = actors if isinstance(actors, (list, tuple, set)) else [actors]
+    keys = set(flatten([each.__dask_keys__() if is_dask_collection(each) else each for each in given]))
+    if missing := keys - graph.keys():
+        raise KeyError(f"the graph has no task {missing.pop()!r} for an actor: give optimize_graph=False")
+    return {_end(graph, key) for key in keys}
 
 
 def _inputs_of(graph: Graph, key: Any) -> Collection[Any]:

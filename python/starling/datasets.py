@@ -9,16 +9,21 @@ from __future__ import annotations
 import sys
 import threading
 import uuid
-from collections.abc import Iterator, MutableMapping
+from collections.abc import Iterator, MutableMapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from starling._client.session import Task, has_token, with_suffix
+from starling._client.session import Session, Task, has_token, with_suffix
 from starling._protocol import serialization
+from starling._protocol.wire import Buffer
 from starling.future import Future
 
 if TYPE_CHECKING:
     from starling.client import Client
 
+ACTOR_PREFIX: Final = "starling.actor/"
+SHARE_PREFIX: Final = "starling.share/"
+_RESERVED: Final = (ACTOR_PREFIX, SHARE_PREFIX)
+"""The beginnings of the names of the data sets that keep named actors, and the futures in queues and variables."""
 _DURABLE: Final = b'{"durable": true}'
 
 
@@ -35,19 +40,14 @@ class Datasets(MutableMapping[str, Any]):
         """Publishes a value. With `override` it takes the place of another of this name."""
         if not isinstance(name, str):
             raise TypeError(f"the name of a data set is {name!r}: give a string")
-        numbers: dict[Task, int] = {}
-
-        def reduce_future(future: Future) -> tuple[Any, ...]:
-            if future._task._session is not self._session:
-                raise ValueError(f"{future.key} is a future of another client: publish it by that one")
-            return _future, (numbers.setdefault(future._task, len(numbers) + 1), future.key, future._task.is_named)
-
-        pieces = serialization.dumps_with_futures(value, reduce_future)
+        if name.startswith(_RESERVED):
+            raise ValueError(f"the name {name!r} is reserved: give one that does not begin with 'starling.'")
+        pieces, outputs = dump_with_futures(value, self._session, first=1)
         if name in self:
             if not override:
                 raise KeyError(f"the data set {name!r} exists already: give override=True, or another name")
             del self[name]
-        tasks = [self._session.scatter(f"dataset-{name}", pieces, _DURABLE, is_listed=False), *numbers]
+        tasks = [self._session.scatter(f"dataset-{name}", pieces, _DURABLE, is_listed=False), *outputs]
         self._session.ask("publish", name=name, tasks=[task.number for task in tasks])
 
     def __getitem__(self, name: str) -> Any:
@@ -56,17 +56,7 @@ class Datasets(MutableMapping[str, Any]):
         while (count := self._ask("data_set", name, tasks=[task.number for task in tasks])) != len(tasks):
             tasks = [self._session.new_task(f"dataset-{name}") for _ in range(count)]
         tasks[0].wait()
-        pieces = tasks[0].fetch().pieces(self._session)
-        _loading.client, _loading.tasks, _loading.suffix = self._client, tasks, None
-        try:
-            value = serialization.loads(pieces)
-        finally:
-            del _loading.client, _loading.tasks
-        if _loading.suffix is None or "dask" not in sys.modules:
-            return value
-        from starling.dask import follow_futures
-
-        return follow_futures(value)
+        return load_with_futures(tasks[0].fetch().pieces(self._session), tasks, self._client)
 
     def __delitem__(self, name: str) -> None:
         self._ask("unpublish", name)
@@ -87,7 +77,33 @@ class Datasets(MutableMapping[str, Any]):
         return len(self._names())
 
     def _names(self) -> list[str]:
-        return list(self._session.ask("data_sets"))
+        return [name for name in self._session.ask("data_sets") if not name.startswith(_RESERVED)]
+
+
+def dump_with_futures(value: Any, session: Session, first: int) -> tuple[list[Buffer], list[Task]]:
+    """Pickles a value with its futures as numbers from `first` on. Returns the pieces, and the futures' tasks."""
+    numbers: dict[Task, int] = {}
+
+    def reduce_future(future: Future) -> tuple[Any, ...]:
+        if future._task._session is not session:
+            raise ValueError(f"{future.key} is a future of another client: use that client")
+        return _future, (numbers.setdefault(future._task, first + len(numbers)), future.key, future._task.is_named)
+
+    return serialization.dumps_with_futures(value, reduce_future), list(numbers)
+
+
+def load_with_futures(pieces: Sequence[Buffer], tasks: list[Task], client: Client) -> Any:
+    """Undoes :func:`dump_with_futures`. `tasks` has the client's task for each number."""
+    _loading.client, _loading.tasks, _loading.suffix = client, tasks, None
+    try:
+        value = serialization.loads(pieces)
+    finally:
+        del _loading.client, _loading.tasks
+    if _loading.suffix is None or "dask" not in sys.modules:
+        return value
+    from starling.dask import follow_futures
+
+    return follow_futures(value)
 
 
 class _Loading(threading.local):

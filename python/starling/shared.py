@@ -5,14 +5,13 @@ Each has a name, and can be sent to tasks. Without a name it is a new one.
 
 from __future__ import annotations
 
-import base64
 import uuid
 from collections.abc import Callable
 from typing import Any, TypeVar
 
+from starling._client import event_loop, shared_values
 from starling._client.questions import ask
 from starling._client.session import Question
-from starling._protocol import serialization
 from starling.client import Client, get_client
 from starling.future import seconds
 
@@ -26,6 +25,12 @@ class _Shared:
         self.name = name or f"{type(self).__name__.lower()}-{uuid.uuid4().hex}"
         self._client = client
 
+    @property
+    def client(self) -> Client:
+        """The client that was given, or else the default one at the first use."""
+        self._client = self._client or get_client()
+        return self._client
+
     def _ask(
         self,
         request: str,
@@ -33,9 +38,8 @@ class _Shared:
         give_back: Callable[[Any], None] = lambda answer: None,
         **details: Any,
     ) -> _T:
-        self._client = self._client or get_client()
-        question = Question(self._client._session, "shared", {"request": {request: {"name": self.name, **details}}})
-        return ask(self._client, question, then, give_back)
+        question = Question(self.client._session, "shared", {"request": {request: {"name": self.name, **details}}})
+        return ask(self.client, question, then, give_back)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (self.name,)
@@ -47,16 +51,6 @@ class _Shared:
 def _milliseconds(timeout: float | str | None) -> int | None:
     limit = seconds(timeout)
     return None if limit is None else max(0, round(limit * 1000))
-
-
-def _dump(value: object) -> str:
-    """The value as a text, which the cluster keeps without Python."""
-    (head, *buffers) = serialization.dumps(value)
-    return " ".join(base64.b64encode(piece).decode() for piece in (head, *buffers))
-
-
-def _load(text: str) -> Any:
-    return serialization.loads([base64.b64decode(piece) for piece in text.split(" ")])
 
 
 def _nothing(answer: object) -> None:
@@ -95,25 +89,44 @@ class Event(_Shared):
 
 
 class Variable(_Shared):
-    """A value of at most 700 KB, which anybody can read and replace."""
+    """A value of at most 700 KB, which anybody can read and replace. It may be or contain futures, whose results the
+    cluster then keeps."""
 
     def set(self, value: Any) -> None:
         """Replaces the value."""
-        return self._ask("set_variable", _nothing, value=_dump(value))
+        return self._replace(shared_values.dump(value, self.client._session))
+
+    def _replace(self, text: str | None) -> None:
+        question = Question(self.client._session, "replace_variable", {"name": self.name, "value": text})
+        return ask(self.client, question, _nothing)
 
     def get(self, timeout: float | str | None = None) -> Any:
         """Waits until there is a value, and returns it. Raises `TimeoutError` after `timeout` seconds."""
-        load = _in_time(_load, f"the variable {self.name} has had no value for {timeout} s")
-        return self._ask("get_variable", load, wait_ms=_milliseconds(timeout))
+
+        def read(then: Callable[[str], Any]) -> Any:
+            late = f"the variable {self.name} has had no value for {timeout} s"
+            return self._ask("get_variable", _in_time(then, late), wait_ms=_milliseconds(timeout))
+
+        def load(text: str) -> Any:
+            try:
+                return shared_values.load(text, self.client)
+            except shared_values.Replaced:
+                with event_loop.blocking():
+                    newer = read(str)
+                if newer == text:
+                    raise
+            return load(newer)
+
+        return read(load)
 
     def delete(self) -> None:
         """Removes the value."""
-        return self._ask("delete_variable", _nothing)
+        return self._replace(None)
 
 
 class Queue(_Shared):
     """A queue of values of at most 700 KB each. Each value goes to one caller. With `maxsize`, :meth:`put` waits while
-    there are so many."""
+    there are so many. A value may be or contain futures, whose results the cluster then keeps."""
 
     def __init__(self, name: str | None = None, client: Client | None = None, maxsize: int = 0) -> None:
         super().__init__(name, client)
@@ -121,14 +134,26 @@ class Queue(_Shared):
 
     def put(self, value: Any, timeout: float | str | None = None) -> None:
         """Adds a value at the end. Raises `TimeoutError` if the queue was full for `timeout` seconds."""
-        check = _in_time(_nothing, f"the queue {self.name} has been full for {timeout} s")
-        return self._ask("put", check, value=_dump(value), maxsize=self.maxsize, wait_ms=_milliseconds(timeout))
+        wait_ms, text = _milliseconds(timeout), shared_values.dump(value, self.client._session)
+
+        def check(answer: Any) -> None:
+            if answer is None:
+                shared_values.unlink(text, self.client._session)
+                raise TimeoutError(f"the queue {self.name} has been full for {timeout} s")
+
+        return self._ask("put", check, value=text, maxsize=self.maxsize, wait_ms=wait_ms)
 
     def get(self, timeout: float | str | None = None) -> Any:
         """Waits for a value, and takes it out. Raises `TimeoutError` after `timeout` seconds. A value that comes while
         Ctrl-C ends the wait goes back to the end of the queue."""
-        load = _in_time(_load, f"the queue {self.name} has been empty for {timeout} s")
+        load = _in_time(self._load, f"the queue {self.name} has been empty for {timeout} s")
         return self._ask("get", load, self._give_back, wait_ms=_milliseconds(timeout))
+
+    def _load(self, text: str) -> Any:
+        try:
+            return shared_values.load(text, self.client)
+        finally:
+            shared_values.unlink(text, self.client._session)
 
     def _give_back(self, text: str) -> None:
         assert self._client is not None

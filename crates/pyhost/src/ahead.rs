@@ -16,6 +16,7 @@ use crate::frame::{Frame, Header, Kind, QUIET};
 use crate::prefetch::{Ticket, Tray, TrayFiles};
 use crate::process::Process;
 use crate::socket::{append, task_frames};
+use crate::state::results::Reference;
 use crate::task::arguments;
 use crate::value::PyValue;
 
@@ -171,6 +172,9 @@ impl TakesAhead for Ahead {
         // This is looked at once the task is here. A set-up call or a restart that came before it has taken effect then.
         let Some(process) = self.process.upgrade().filter(|process| process.takes_tasks_ahead()) else { return false };
         let Ok((call, inputs)) = arguments(args) else { return false };
+        if Reference::among(&inputs).is_some() {
+            return false;
+        }
         let number = process.number_task();
         let Some(mut message) = message(number, &call, &inputs) else { return false };
         let mut given = self.given();

@@ -53,6 +53,12 @@ pub enum HostError {
     /// The node is ending, and starts no process.
     #[error("the task's node has ended its Python processes")]
     Closed,
+    /// The process with an input that cannot be pickled has ended.
+    #[error("the process that held an input of the task has ended")]
+    InputLost,
+    /// An actor, or a result that cannot be pickled, cannot be kept on this worker.
+    #[error("{0}")]
+    State(String),
     /// The task was cancelled, or ran out of time.
     #[error("the task was cancelled")]
     Cancelled,
@@ -78,7 +84,7 @@ impl HostError {
     pub(crate) fn into_cause(self) -> FailureCause {
         match self {
             HostError::Cancelled => FailureCause::Cancelled,
-            HostError::Ended { .. } | HostError::OverLimit(_) | HostError::Closed => {
+            HostError::Ended { .. } | HostError::OverLimit(_) | HostError::Closed | HostError::InputLost => {
                 FailureCause::process_ended(self.to_string())
             }
             other => FailureCause::Error { message: other.to_string(), sources: Vec::new() },

@@ -66,10 +66,14 @@ pub(crate) enum Kind {
     Lifeline = 26,
     /// Asks for the order of a graph.
     Order = 27,
+    /// A call of an actor: from a client, and to the actor's process.
+    Invoke = 40,
+    /// Has a slot drop results that cannot be pickled.
+    Unpin = 41,
 }
 
 impl Kind {
-    const ALL: [Kind; 27] = [
+    const ALL: [Kind; 29] = [
         Kind::Hello,
         Kind::Submit,
         Kind::Scatter,
@@ -97,6 +101,8 @@ impl Kind {
         Kind::Inputs,
         Kind::Lifeline,
         Kind::Order,
+        Kind::Invoke,
+        Kind::Unpin,
     ];
 
     fn of(byte: u8) -> Option<Kind> {

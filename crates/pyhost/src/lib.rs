@@ -4,7 +4,6 @@
 //! client of the cluster and speaks for it ([`companion`]). Both ends speak the protocol that
 //! `docs/internals/python.md` describes. No interpreter is loaded into this process, and nothing here reads a pickle.
 
-mod address;
 mod ahead;
 pub mod companion;
 mod ending;
@@ -23,6 +22,7 @@ mod session;
 mod setup;
 mod slot;
 mod socket;
+mod state;
 mod task;
 mod value;
 mod worker;

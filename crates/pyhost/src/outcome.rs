@@ -1,6 +1,7 @@
 //! The end of a Python task, as its process tells it.
 
 use bytes::Bytes;
+use starling_core::failure::FailureCause;
 
 use crate::error::{HostError, reason};
 use crate::frame::{Frame, PARTS, take, take_u32};
@@ -26,6 +27,17 @@ impl Outcome {
         let value = PyValue::read(frame.body, frame.descriptor)?;
         let is_split = frame.flags & PARTS != 0;
         Ok(if is_split { Outcome::Split(value.into_parts()?) } else { Outcome::Returned(value) })
+    }
+
+    /// The result of a call that has no parts.
+    pub(crate) fn into_result(self) -> Result<PyValue, FailureCause> {
+        match self {
+            Outcome::Returned(value) => Ok(value),
+            Outcome::Raised { message, data } => Err(FailureCause::Raised { message, data }),
+            Outcome::Split(_) => {
+                Err(HostError::Protocol("parts of a result that has no users".to_owned()).into_cause())
+            }
+        }
     }
 
     /// Reads the body of a `Raised`.

@@ -218,9 +218,14 @@ impl PythonHost {
     }
 
     fn take_idle(&self, node: NodeId) -> Option<Slot> {
+        self.take_idle_if(|process| process.worker.node == node && !process.results.is_awaited())
+    }
+
+    /// Of the free processes that are wanted, the one that was used last.
+    pub(crate) fn take_idle_if(&self, is_wanted: impl Fn(&Process) -> bool) -> Option<Slot> {
         loop {
             let mut processes = self.processes();
-            let is_fit = |slot: &Slot| slot.process().worker.node == node && !slot.has_tasks_ahead();
+            let is_fit = |slot: &Slot| is_wanted(slot.process()) && !slot.has_tasks_ahead();
             let at = processes.idle.iter().rposition(is_fit)?;
             let slot = processes.idle.remove(at);
             drop(processes);
@@ -239,7 +244,7 @@ impl PythonHost {
     }
 
     /// Keeps the slot for a later task, unless its process has another one. If there are too many, the one that was used
-    /// longest ago goes.
+    /// longest ago goes, unless it holds results.
     pub(crate) fn put_back(&self, slot: Slot) {
         let worker = Arc::clone(&slot.process().worker);
         let mut processes = self.processes();
@@ -249,8 +254,10 @@ impl PythonHost {
             dropped = Some(slot);
         } else {
             processes.idle.push(slot);
+            let is_stateless = |slot: &Slot| slot.process().results.is_empty();
             if processes.idle.len() > self.idle_max
-                && let Some(at) = processes.idle.iter().position(|slot| !slot.has_tasks_ahead())
+                && processes.idle.iter().filter(|slot| is_stateless(slot)).count() > self.idle_max
+                && let Some(at) = processes.idle.iter().position(|slot| is_stateless(slot) && !slot.has_tasks_ahead())
             {
                 dropped = Some(processes.idle.remove(at));
             }

@@ -13,6 +13,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use crate::memory::ProcessMemory;
 use crate::profile::ProfileSocket;
 use crate::setup::SetUpProgress;
+use crate::state::results::HeldResults;
 use crate::worker::PythonWorker;
 use crate::{ending, lock};
 
@@ -39,6 +40,8 @@ pub(crate) struct Process {
     is_called: AtomicBool,
     pub(crate) setup: SetUpProgress,
     pub(crate) memory: ProcessMemory,
+    /// The results that cannot be pickled, and end with this process.
+    pub(crate) results: Arc<HeldResults>,
     profiles: Option<Mutex<ProfileSocket>>,
     lifeline: Mutex<Option<Lifeline>>,
 }
@@ -87,6 +90,7 @@ impl Process {
             is_called: AtomicBool::new(false),
             setup: SetUpProgress::default(),
             memory: ProcessMemory::default(),
+            results: Arc::default(),
             profiles: None,
             lifeline: Mutex::new(None),
         }
@@ -178,6 +182,9 @@ impl Process {
 
     /// True if the process may get tasks before their turn. Otherwise the pool has to see it between two tasks.
     pub(crate) fn takes_tasks_ahead(&self) -> bool {
+        if self.results.is_awaited() {
+            return false;
+        }
         let has_queue = self.worker.memory.as_ref().is_some_and(|memory| memory.has_queue());
         !self.is_retired() && !has_queue && self.worker.setup.is_seen(&self.setup)
     }

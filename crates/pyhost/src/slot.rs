@@ -36,6 +36,7 @@ use crate::router::Router;
 use crate::session::{Session, Whereabouts};
 use crate::setup::SetUpCall;
 use crate::socket::{FrameReader, FrameWriter, Received, task_frames};
+use crate::state::results::Reference;
 use crate::task::PYTHON;
 use crate::value::PyValue;
 use crate::worker::PythonWorker;
@@ -122,9 +123,8 @@ impl Slot {
         if files.is_empty() {
             return Ok(());
         }
-        let mut hello = crate::worker::describe_own(node);
-        hello["protocol"] = json!(PROTOCOL);
-        hello["node"] = json!(node.node().hex());
+        let id = node.node().hex();
+        let hello = json!({"protocol": PROTOCOL, "name": node.name(), "node": id, "address": id});
         let started = Instant::now();
         // A process that has ended already is noticed below.
         let _ = self.write(|writer| {
@@ -148,6 +148,10 @@ impl Slot {
 
     pub(crate) fn process(&self) -> &Arc<Process> {
         &self.process
+    }
+
+    pub(crate) fn outlet(&self) -> Outlet {
+        Arc::clone(&self.outlet)
     }
 
     /// True if a task may begin here: the process is there and stays, and all of its tasks wait for others.
@@ -213,7 +217,31 @@ impl Slot {
 
     pub(crate) fn run_call(&mut self, call: &SetUpCall) -> Result<Outcome, HostError> {
         let inputs: Vec<Arc<PyValue>> = call.inputs.iter().cloned().map(Arc::new).collect();
-        self.run(&call.call, &inputs, None)
+        let outcome = self.run(&call.call, &inputs, None)?;
+        if let Outcome::Returned(value) = &outcome
+            && let Some(reference) = Reference::of(value)
+        {
+            reference.release(self);
+        }
+        Ok(outcome)
+    }
+
+    /// Sends a call to the actor of this process, beside those that it has. The outcome is `None` if the process ends.
+    pub(crate) fn invoke(
+        &self,
+        call: &PyValue,
+    ) -> Result<impl Future<Output = Option<Result<Outcome, HostError>>> + use<>, HostError> {
+        let Incoming::Routed { router, .. } = &self.incoming else {
+            return Err(HostError::Protocol("an actor that is no client".to_owned()));
+        };
+        let (router, number) = (Arc::clone(router), self.process.number_task());
+        let mut frames = router.follow(number);
+        self.write(|writer| writer.frame(Kind::Invoke, number, &[], Some(call)))?;
+        Ok(async move {
+            let frame = frames.recv().await?;
+            router.forget(number);
+            Some(if frame.kind == Kind::Return { Outcome::returned(frame) } else { Outcome::raised(frame.body) })
+        })
     }
 
     /// Runs a call to its end. While it waits for others, `host` may run another task in the process. On an error the

@@ -14,6 +14,7 @@ use crate::error::HostError;
 use crate::outcome::Outcome;
 use crate::pool::{Need, PythonHost};
 use crate::slot::Slot;
+use crate::state::results::Reference;
 use crate::value::PyValue;
 
 /// Takes a call, which only Python understands, and the outputs that it refers to. For a task that takes parts of
@@ -42,6 +43,8 @@ inventory::submit! { Linked(&VALUE) }
 /// The largest number of times that a task runs again within one try.
 const RERUNS_MAX: usize = 8;
 
+type TaskResult = Result<Value, FailureCause>;
+
 /// The part of some outputs that a task takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TakenPart {
@@ -69,19 +72,33 @@ pub(crate) fn returning(value: PyValue) -> Call<PyValue> {
     Call::new(&VALUE).arg::<PyValue>(value).priority(i32::MAX)
 }
 
-fn run(args: &mut TaskArgs) -> Result<Value, FailureCause> {
-    let outcome = match run_given().map_err(HostError::into_cause)? {
-        ControlFlow::Break(outcome) => outcome,
+/// A call that returns the output of this future, without Python.
+pub(crate) fn copying(future: Future<PyValue>) -> Call<PyValue> {
+    Call::new(&VALUE).arg::<PyValue>(future)
+}
+
+fn run(args: &mut TaskArgs) -> TaskResult {
+    match run_given().map_err(HostError::into_cause)? {
+        ControlFlow::Break(result) => result,
         ControlFlow::Continue(need) => {
             let (call, inputs) = arguments(args)?;
             run_in_slot(&call, &inputs, need).map_err(HostError::into_cause)?
         }
-    };
-    match outcome {
-        Outcome::Returned(value) => Ok(Value::live(value)),
+    }
+}
+
+/// Turns the outcome of a task into its result, and gives its slot back.
+fn finish(outcome: Outcome, slot: Slot, host: &PythonHost) -> TaskResult {
+    let result = match outcome {
+        Outcome::Returned(value) => match Reference::of(&value) {
+            Some(reference) => reference.pin(value, &slot).map_err(HostError::into_cause),
+            None => Ok(Value::live(value)),
+        },
         Outcome::Split(parts) => Ok(Value::live(Parts::live(parts))),
         Outcome::Raised { message, data } => Err(FailureCause::Raised { message, data }),
-    }
+    };
+    host.after_task(slot);
+    result
 }
 
 /// The call of a task, and the inputs in the order in which the call numbers them.
@@ -110,35 +127,31 @@ fn parts(args: &mut TaskArgs) -> Result<Vec<Arc<PyValue>>, FailureCause> {
 
 /// The outcome of the current task if a process was given it before its turn. The task still has to run if none was, or
 /// if that process ended before it had begun the task, or with other tasks in it.
-fn run_given() -> Result<ControlFlow<Outcome, Need>, HostError> {
+fn run_given() -> Result<ControlFlow<TaskResult, Need>, HostError> {
     let host = PythonHost::get()?;
     let _place = host.enter()?;
     let given = current_task().and_then(|current| host.take_given(current.task, current.attempt));
     let Some((mut slot, number)) = given else { return Ok(ControlFlow::Continue(Need::Any)) };
     match slot.run_given(number, host) {
-        Ok(Some(outcome)) => {
-            host.after_task(slot);
-            Ok(ControlFlow::Break(outcome))
-        }
+        Ok(Some(outcome)) => Ok(ControlFlow::Break(finish(outcome, slot, host))),
         Ok(None) => Ok(ControlFlow::Continue(Need::Any)),
         Err(error) => need_after(error, &slot).map(ControlFlow::Continue),
     }
 }
 
-fn run_in_slot(call: &PyValue, inputs: &[Arc<PyValue>], mut need: Need) -> Result<Outcome, HostError> {
+fn run_in_slot(call: &PyValue, inputs: &[Arc<PyValue>], mut need: Need) -> Result<TaskResult, HostError> {
     let host = PythonHost::get()?;
     let node = CurrentNode::get().ok_or(HostError::NoPython)?;
     let _place = host.enter()?;
+    // If the input is on another worker, Python raises the error that says so.
+    let pinned = Reference::among(inputs).filter(|reference| reference.node == node.node());
     let mut reruns = 0;
     loop {
         // If a run fails or unwinds, its slot is dropped, which gives the task up.
-        let mut slot = host.take(&node, need)?;
+        let mut slot = pinned.map_or_else(|| host.take(&node, need), |reference| reference.take_process(host))?;
         match slot.set_up().and_then(|()| slot.run(call, inputs, Some(host).filter(|_| need != Need::Own))) {
-            Ok(outcome) => {
-                host.after_task(slot);
-                return Ok(outcome);
-            }
-            Err(error) if reruns < RERUNS_MAX => need = need_after(error, &slot)?,
+            Ok(outcome) => return Ok(finish(outcome, slot, host)),
+            Err(error) if reruns < RERUNS_MAX && pinned.is_none() => need = need_after(error, &slot)?,
             Err(error) => return Err(error),
         }
         reruns += 1;

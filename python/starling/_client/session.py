@@ -406,6 +406,11 @@ class Session:
         before = _SUBMIT.pack(len(encoded), len(inputs)) + encoded + self._numbers_of(inputs)
         return self.request(wire.RUN_ON, key, pieces, before)
 
+    def invoke(self, actor: str, pieces: Sequence[Buffer]) -> Task:
+        """Sends a call to the actor of this name, without waiting."""
+        options = json.dumps({"actor": actor}).encode()
+        return self.request(wire.INVOKE, f"the call of {actor}", pieces, _SUBMIT.pack(len(options), 0) + options)
+
     def query(self, query: bytes) -> Task:
         """Runs a query without waiting. Its value has one piece: the rows."""
         task = self.new_task("query")

@@ -23,14 +23,14 @@ from typing import Any, Final, NoReturn
 
 from starling import errors
 from starling._client.session import Session
-from starling._protocol import call_format, oom, wire
+from starling._protocol import call_format, oom, pinned_results, wire
 from starling._protocol.wire import Connection, Frame, Received, Value
 from starling._worker import lifeline, profiler
 from starling._worker.prefetch import Call, PrefetchBuffer
 from starling._worker.worker_info import Worker as Worker
 from starling.client import Client
 
-_OF_NODE: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wire.RUN)
+_OF_NODE: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wire.RUN, wire.INVOKE, wire.UNPIN)
 """The kinds of the frames that are for a slot, and not for a client in it."""
 _OPEN_INPUTS_MAX: Final = 32
 """The number of a task's inputs that may keep a descriptor open until they are loaded."""
@@ -64,6 +64,8 @@ class Slot:
         self._either = select.poll()
         self._profiles: socket.socket | None = None
         self.worker = Worker({})
+        self.invoke: Callable[[Frame], None] | None = None
+        """In the process of an actor: takes its calls."""
 
     def serve(self) -> None:
         """Runs tasks until the node ends the connection."""
@@ -117,6 +119,10 @@ class Slot:
             return frame.number, Value(frame.body, frame.descriptor), inputs
         elif frame.kind == wire.HELLO:
             self.worker = Worker(json.loads(frame.body))
+        elif frame.kind == wire.INVOKE and self.invoke is not None:
+            self.invoke(frame)
+        elif frame.kind == wire.UNPIN:
+            pinned_results.unpin(frame.body)
         elif frame.kind == wire.LIFELINE:
             lifeline.hold(frame.descriptor)
         elif frame.kind == wire.PROFILE:
@@ -149,10 +155,7 @@ class Slot:
         try:
             return _run(number, call, inputs, thread)
         except BaseException as error:
-            text, pickled = errors.pack(_for_client(error))
-            told = text.encode(errors="replace")[: 8 * 1024]
-            body = struct.pack("<I", len(told)) + told + pickled
-            return wire.HEADER.pack(len(body), wire.RAISED, 0, 0, number) + body, -1
+            return raised_frame(number, error), -1
         finally:
             del self._running[thread], _called[thread]
 
@@ -244,7 +247,18 @@ def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tu
     try:
         return call_format.result_frame(number, result)
     except TypeError as error:
-        raise TypeError(f"the result of {call_format.name_of(function)}: {error}") from error.__cause__
+        reason = f"the result of {call_format.name_of(function)}: {error}"
+        if isinstance(result, call_format.Parts):
+            raise TypeError(reason) from error.__cause__
+        return wire.value_frame(wire.RETURN, number, [pinned_results.pin(result, reason, get_worker().id)])
+
+
+def raised_frame(number: int, error: BaseException) -> bytes:
+    """The frame that tells of the exception of a task or call."""
+    text, pickled = errors.pack(_for_client(error))
+    told = text.encode(errors="replace")[: 8 * 1024]
+    body = struct.pack("<I", len(told)) + told + pickled
+    return wire.HEADER.pack(len(body), wire.RAISED, 0, 0, number) + body
 
 
 def _end_child(error: BaseException) -> NoReturn:

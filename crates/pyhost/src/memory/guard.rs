@@ -119,10 +119,10 @@ fn size(process: &Process) -> u64 {
 
 /// Retires the idle processes that have grown, and has the others measured after their task.
 fn replace_grown(memory: &WorkerMemory, processes: &[Arc<Process>], host: &PythonHost) {
-    for process in processes.iter().filter(|process| memory.has_grown(&process.memory, size(process))) {
+    for process in processes.iter().filter(|process| memory.has_grown(process, size(process))) {
         if !host.is_idle(process) {
             process.memory.is_suspect.store(true, Ordering::Relaxed);
-        } else if memory.has_grown(&process.memory, tree_bytes(process.id)) {
+        } else if memory.has_grown(process, tree_bytes(process.id)) {
             process.retire();
         }
     }
@@ -132,7 +132,8 @@ fn replace_grown(memory: &WorkerMemory, processes: &[Arc<Process>], host: &Pytho
 /// before comes last, or that task might never end.
 fn kill_one(memory: &WorkerMemory, processes: &[Arc<Process>], used: WorkerUse, host: &PythonHost) {
     let rank = |process: &&Arc<Process>| {
-        (host.is_idle(process), !process.memory.is_protected.load(Ordering::Relaxed), size(process))
+        let is_spare = host.is_idle(process) && process.results.is_empty();
+        (is_spare, !process.memory.is_protected.load(Ordering::Relaxed), size(process))
     };
     let Some(victim) = processes.iter().max_by_key(rank) else { return };
     let (nbytes, limit) = (size(victim), memory.worker.limit());
@@ -146,6 +147,7 @@ fn kill_one(memory: &WorkerMemory, processes: &[Arc<Process>], used: WorkerUse, 
         "a Python process is killed for its memory"
     );
     victim.memory.over_limit.get_or_init(|| OverLimit { nbytes, total: used.total, limit, is_crowded_out });
+    victim.results.set_over_limit();
     victim.retire();
     // If this fails, the process has ended.
     let _ = victim.end();

@@ -96,9 +96,9 @@ impl WorkerMemory {
     }
 
     /// True if a process of this size, which runs no task, should be replaced.
-    fn has_grown(&self, process: &ProcessMemory, nbytes: u64) -> bool {
-        let first_bytes = process.first_bytes.load(Ordering::Relaxed);
-        self.is_short() && first_bytes > 0 && nbytes > first_bytes / 100 * GROWN_PERCENT
+    fn has_grown(&self, process: &Process, nbytes: u64) -> bool {
+        let first_bytes = process.memory.first_bytes.load(Ordering::Relaxed);
+        self.is_short() && first_bytes > 0 && nbytes > first_bytes / 100 * GROWN_PERCENT && process.results.is_empty()
     }
 
     /// Retires a process whose task has ended, if it has grown. Most calls measure nothing.
@@ -110,7 +110,7 @@ impl WorkerMemory {
             let nbytes = tree_bytes(process.id).max(1);
             memory.first_bytes.store(nbytes, Ordering::Relaxed);
             self.usual_bytes.store(nbytes, Ordering::Relaxed);
-        } else if memory.is_suspect.swap(false, Ordering::Relaxed) && self.has_grown(memory, tree_bytes(process.id)) {
+        } else if memory.is_suspect.swap(false, Ordering::Relaxed) && self.has_grown(process, tree_bytes(process.id)) {
             tracing::info!(process = process.id, "a Python process has grown, and is replaced");
             process.retire();
         }

@@ -4,24 +4,30 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use starling_client::ResendableValue;
+use starling_client::coordination::LockGuard;
 
-/// A scattered value, or the lineages of several inputs.
+/// A scattered value, the lease of a [share](super::shared_futures), or the lineages of several inputs.
 #[derive(Default)]
 pub(super) struct Lineage {
     _value: Option<Arc<KeptValue>>,
+    _lease: Option<Box<LockGuard>>,
     inputs: Vec<Arc<Lineage>>,
 }
 
 impl Lineage {
     pub(super) fn of_value(value: Arc<KeptValue>) -> Arc<Lineage> {
-        Arc::new(Lineage { _value: Some(value), inputs: Vec::new() })
+        Arc::new(Lineage { _value: Some(value), _lease: None, inputs: Vec::new() })
+    }
+
+    pub(super) fn of_lease(lease: LockGuard) -> Arc<Lineage> {
+        Arc::new(Lineage { _value: None, _lease: Some(Box::new(lease)), inputs: Vec::new() })
     }
 
     /// The lineage of a task whose inputs have these. `None` if it comes from no value.
     pub(super) fn of_inputs(mut inputs: Vec<Arc<Lineage>>) -> Option<Arc<Lineage>> {
         inputs.sort_unstable_by_key(Arc::as_ptr);
         inputs.dedup_by_key(|input| Arc::as_ptr(input));
-        if inputs.len() > 1 { Some(Arc::new(Lineage { _value: None, inputs })) } else { inputs.pop() }
+        if inputs.len() > 1 { Some(Arc::new(Lineage { _value: None, _lease: None, inputs })) } else { inputs.pop() }
     }
 }
 

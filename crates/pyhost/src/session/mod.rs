@@ -3,7 +3,7 @@
 //! One thread hands over the client's frames in their order ([`Session::handle`]), and never waits for the cluster. Work
 //! that takes time runs on the async runtime, and one more thread writes the replies.
 
-mod inspection;
+mod actors;
 mod keeping;
 mod lineage;
 mod options;
@@ -14,6 +14,7 @@ mod questions;
 mod replies;
 mod scattering;
 mod shared;
+mod shared_futures;
 mod suspension;
 mod workers;
 
@@ -33,6 +34,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 
+use self::actors::ActorQueues;
 use self::keeping::Report;
 use self::lineage::{Budget, Lineage};
 use self::options::{Options, Request};
@@ -43,6 +45,7 @@ use crate::error::HostError;
 use crate::frame::{Frame, Kind, SILENT, numbers};
 use crate::interpreter::{requirements_of, version_in};
 use crate::slot::Outlet;
+use crate::state::actor;
 use crate::value::PyValue;
 use crate::{lock, task};
 
@@ -55,6 +58,9 @@ pub(crate) struct Session {
     budget: Arc<Budget>,
     /// The lineages of the data sets that the client has published, by their names.
     published: Mutex<HashMap<String, Option<Arc<Lineage>>>>,
+    /// The [shares](shared_futures) that the client has used, with the lineages of its own.
+    shares: Mutex<HashMap<String, Option<Arc<Lineage>>>>,
+    actors: ActorQueues,
     runtime: Handle,
     replies: mpsc::Sender<Reply>,
     ends: Arc<Ends>,
@@ -135,6 +141,8 @@ impl Session {
             requirements: OnceLock::new(),
             budget: whereabouts.budget(),
             published: Mutex::default(),
+            shares: Mutex::default(),
+            actors: ActorQueues::default(),
             runtime,
             replies,
             ends,
@@ -186,6 +194,7 @@ impl Session {
             Kind::Ask => self.ask(number, frame.body),
             Kind::Query => self.answer_with(number, query::rows(self.cluster(), frame.body)),
             Kind::RunOn => self.run_on(frame)?,
+            Kind::Invoke => self.invoke(frame)?,
             Kind::Order => self.order(frame)?,
             kind => return Err(HostError::Protocol(format!("a message {kind:?} from a client"))),
         }
@@ -193,13 +202,13 @@ impl Session {
     }
 
     fn submit(&self, frame: Frame) -> Result<(), HostError> {
-        let Request { options, inputs, value } = Request::read(frame.body, frame.descriptor)?.resolve_workers(self);
+        let Request { options, inputs, value } = Request::read(frame.body, frame.descriptor)?;
         self.submit_call(frame.number, value, options, &inputs, frame.flags & SILENT != 0);
         Ok(())
     }
 
     fn submit_all(&self, frame: Frame) -> Result<(), HostError> {
-        let request = Request::read(frame.body, frame.descriptor)?.resolve_workers(self);
+        let request = Request::read(frame.body, frame.descriptor)?;
         for (number, value) in request.calls()? {
             self.submit_call(number, value, request.options.clone(), &request.inputs, false);
         }
@@ -218,7 +227,10 @@ impl Session {
             Ok(request) => request,
             Err(failure) => return self.refuse(number, failure),
         };
-        let mut call = task::call(value, inputs, options.part());
+        let mut call = match options.actor.clone() {
+            Some(name) => actor::call(value, inputs, name),
+            None => task::call(value, inputs, options.part()),
+        };
         if let Some(requirements) = self.requirements.get() {
             call = call.requiring(Arc::clone(requirements));
         }

@@ -9,9 +9,7 @@ use serde::Deserialize;
 use starling_client::ScatterOptions;
 use starling_runtime::task::Call;
 
-use super::Session;
 use super::replies::Failure;
-use crate::address;
 use crate::error::HostError;
 use crate::frame::{numbers, take, take_u32};
 use crate::task::TakenPart;
@@ -31,16 +29,6 @@ impl Request {
         let options = Options::read(&take(&mut body, options)?);
         let inputs = numbers(&take(&mut body, inputs.saturating_mul(8))?)?;
         Ok(Request { options, inputs, value: PyValue::read(body, descriptor)? })
-    }
-
-    /// Replaces the addresses of workers by what the scheduler understands.
-    pub(super) fn resolve_workers(mut self, session: &Session) -> Request {
-        if let Ok(options) = &mut self.options
-            && !options.workers.is_empty()
-        {
-            options.workers = address::for_scheduler(&session.cluster(), &options.workers);
-        }
-        self
     }
 
     /// The calls of a `SubmitAll`, with their numbers.
@@ -65,6 +53,8 @@ pub(super) struct Options {
     /// The name of the function, or the beginning that a key shares with others.
     label: String,
     broadcast: bool,
+    /// The name of the actor that a task starts, or that a call is for.
+    pub(super) actor: Option<String>,
     /// True if a scattered value has to outlast the client and all workers.
     pub(super) durable: bool,
     /// True if all processes of the worker run this call, and not only one.

@@ -15,9 +15,7 @@ pub(super) enum SharedRequest {
     SetEvent { name: String },
     ClearEvent { name: String },
     AwaitEvent { name: String, wait_ms: Option<u64> },
-    SetVariable { name: String, value: String },
     GetVariable { name: String, wait_ms: Option<u64> },
-    DeleteVariable { name: String },
     Put { name: String, value: String, maxsize: u64, wait_ms: Option<u64> },
     Get { name: String, wait_ms: Option<u64> },
     Length { name: String },
@@ -37,12 +35,10 @@ impl SharedRequest {
             SharedRequest::AwaitEvent { name, wait_ms: Some(wait_ms) } => {
                 done(cluster.event(name).wait_timeout(Duration::from_millis(wait_ms)).await?)
             }
-            SharedRequest::SetVariable { name, value } => cluster.variable(name).set(&value).await?.into(),
             SharedRequest::GetVariable { name, wait_ms: None } => cluster.variable::<String>(name).get().await?.into(),
             SharedRequest::GetVariable { name, wait_ms: Some(wait_ms) } => {
                 cluster.variable::<String>(name).get_timeout(Duration::from_millis(wait_ms)).await?.into()
             }
-            SharedRequest::DeleteVariable { name } => cluster.variable::<String>(name).delete().await?.into(),
             SharedRequest::Put { name, value, maxsize, wait_ms: None } => {
                 cluster.queue(name, maxsize).put(&value).await?;
                 true.into()

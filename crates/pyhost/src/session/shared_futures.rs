@@ -1,0 +1,152 @@
+//! Futures in queues and variables.
+//!
+//! The futures of one value are a data set, a *share*, which the value names. The set [`REFERENCED`] has the shares that
+//! are in a queue or variable. A client that has taken the futures holds a lease of the share's semaphore, as long as
+//! it has an output that comes from them. Clients unpublish the shares that have neither.
+
+use std::collections::HashSet;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
+use serde_json::Value;
+use starling_client::coordination::{CoordinationError, SharedSet};
+use starling_client::{BoxError, Cluster};
+
+use super::lineage::Lineage;
+use super::{Output, OutputState, Session};
+use crate::value::PyValue;
+use crate::{lock, task};
+
+/// The beginning of the name of a share. A value with futures begins with that name and a space.
+const PREFIX: &str = "starling.share/";
+const REFERENCED: &str = "starling.shares";
+/// The shortest pause between two searches for shares that nobody needs.
+const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A request about the share of this name. Python's `_client/shared_futures.py` makes them.
+#[derive(Debug, PartialEq, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(super) enum ShareRequest {
+    /// Makes the share of these outputs.
+    Create { name: String, tasks: Vec<u64> },
+    /// Gives its outputs these numbers. The answer is false if no queue or variable has it any more.
+    Open { name: String, tasks: Vec<u64> },
+    /// Notes that no queue or variable has it any more.
+    Unlink { name: String },
+}
+
+impl Session {
+    pub(super) async fn share(self: &Arc<Session>, request: ShareRequest) -> Result<Value, BoxError> {
+        let cluster = self.cluster();
+        match request {
+            ShareRequest::Create { name, tasks } => {
+                let (futures, lineage) = self.inputs(&tasks).map_err(|failure| failure.text)?;
+                // A data set has only outputs of its client's job.
+                let own = futures.into_iter().map(|future| match cluster.owns(&future) {
+                    true => future,
+                    false => cluster.submit(task::copying(future)),
+                });
+                let own: Vec<_> = own.collect();
+                referenced(&cluster).insert(&name).await?;
+                cluster.publish_outcomes(name.clone(), &own).await?;
+                self.follow_share(name, lineage);
+            }
+            ShareRequest::Open { name, tasks } => {
+                let lease = cluster.semaphore(name.clone(), u32::MAX).acquire().await?;
+                if !referenced(&cluster).contains(&name).await? {
+                    return Ok(false.into());
+                }
+                let lineage = Some(Lineage::of_lease(lease));
+                for (number, future) in tasks.into_iter().zip(cluster.data_set::<PyValue>(name.clone()).await?) {
+                    let state = OutputState::Submitted(future.clone());
+                    self.keep(number, Output { state, lineage: lineage.clone(), watch: None });
+                    self.watch_again(number, future);
+                }
+                self.follow_share(name, None);
+            }
+            ShareRequest::Unlink { name } => {
+                referenced(&cluster).remove(&name).await?;
+                self.follow_share(name, None);
+            }
+        }
+        Ok(true.into())
+    }
+
+    /// Keeps the lineage of a share, and collects shares, until this one is gone.
+    fn follow_share(self: &Arc<Session>, name: String, lineage: Option<Arc<Lineage>>) {
+        let mut shares = lock(&self.shares);
+        if shares.is_empty() {
+            self.runtime.spawn(collect_while_followed(Arc::downgrade(self)));
+        }
+        shares.entry(name).or_insert(lineage);
+    }
+
+    /// Sets or deletes a variable, and unlinks the share of its old value.
+    pub(super) async fn replace_variable(
+        self: &Arc<Session>,
+        name: String,
+        value: Option<String>,
+    ) -> Result<(), CoordinationError> {
+        let cluster = self.cluster();
+        // Two writers that replace the same old value would leave one of their own shares linked.
+        let _guard = match value.as_deref().and_then(share_in) {
+            Some(_) => Some(cluster.lock(format!("{PREFIX}{:x}", crc32fast::hash(name.as_bytes()))).acquire().await?),
+            None => None,
+        };
+        let variable = cluster.variable::<String>(name);
+        // A program in Rust may have stored another type.
+        let old = variable.try_get().await.ok().flatten();
+        match &value {
+            Some(value) => variable.set(value).await?,
+            None => drop(variable.delete().await?),
+        }
+        if let Some(share) = old.as_deref().and_then(share_in) {
+            referenced(&cluster).remove(&share).await?;
+            self.follow_share(share, None);
+        }
+        Ok(())
+    }
+}
+
+fn share_in(value: &str) -> Option<String> {
+    value.starts_with(PREFIX).then(|| value.split(' ').next().unwrap_or_default().to_owned())
+}
+
+fn referenced(cluster: &Cluster) -> SharedSet<String> {
+    cluster.shared_set(REFERENCED)
+}
+
+async fn collect_while_followed(session: Weak<Session>) {
+    let mut pause = COLLECT_INTERVAL;
+    loop {
+        tokio::time::sleep(pause).await;
+        let Some(session) = session.upgrade() else { return };
+        let followed: Vec<String> = lock(&session.shares).keys().cloned().collect();
+        let began = Instant::now();
+        let left = collect(&session.cluster()).await;
+        pause = COLLECT_INTERVAL + 2 * began.elapsed();
+        let Ok(left) = left.inspect_err(|error| tracing::debug!(%error, "shares are collected later")) else {
+            continue;
+        };
+        let mut shares = lock(&session.shares);
+        followed.iter().filter(|name| !left.contains(*name)).for_each(|name| drop(shares.remove(name)));
+        if shares.is_empty() {
+            return;
+        }
+    }
+}
+
+/// Unpublishes the shares that nobody needs, unless another client is doing so. Returns those that were there before.
+async fn collect(cluster: &Cluster) -> Result<HashSet<String>, BoxError> {
+    // A share is referenced before it is published, and leased before it is unlinked. These reads go the other way.
+    let shares: HashSet<String> = cluster.data_sets().await?.into_iter().filter(|it| it.starts_with(PREFIX)).collect();
+    let Some(_guard) = cluster.lock(REFERENCED).try_acquire().await? else { return Ok(shares) };
+    let linked: HashSet<String> = referenced(cluster).values().await?.into_iter().collect();
+    for name in shares.difference(&linked) {
+        if cluster.semaphore(name.clone(), u32::MAX).held().await? == 0 {
+            cluster.unpublish(name.clone()).await?;
+        }
+    }
+    Ok(shares)
+}

@@ -1,0 +1,163 @@
+//! The task that starts a Python actor in a process of its own, and the thread that serves it afterwards.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use starling_client::CurrentNode;
+use starling_core::failure::FailureCause;
+use starling_core::wire::PinKind;
+use starling_remote::RegisterError;
+use starling_runtime::executor::{is_cancelled, preparing};
+use starling_runtime::task::{Call, Entries, Future, Linked, TaskArgs, TaskDef, inventory};
+use starling_runtime::value::Value;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+
+use super::mailbox::{Invocation, PythonActor, Reply};
+use super::{POLL_INTERVAL, PinnedOutput};
+use crate::error::HostError;
+use crate::outcome::Outcome;
+use crate::pool::{Need, PythonHost};
+use crate::slot::Slot;
+use crate::value::PyValue;
+
+/// Runs a call that makes an actor and returns its handle. The actor then holds the name.
+static ACTOR: TaskDef = TaskDef {
+    name: "starling::python_actor",
+    signature: "(call: PyValue, inputs: Vec<PyValue>, name: String) -> PyValue",
+    version: 0,
+    json: None,
+    entries: || Entries { call: Arc::new(run), items: None },
+};
+
+inventory::submit! { Linked(&ACTOR) }
+
+/// The number of calls that may wait to be written to the process. Then the mailbox takes no more.
+const CALLS_MAX: usize = 1024;
+/// The longest wait for a name. The directory frees those of a lost node after 5 s.
+const NAME_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The call that starts an actor of this name.
+pub(crate) fn call(call: PyValue, inputs: Vec<Future<PyValue>>, name: String) -> Call<PyValue> {
+    Call::new(&ACTOR).arg::<PyValue>(call).arg::<Vec<PyValue>>(inputs).arg::<String>(name)
+}
+
+fn run(args: &mut TaskArgs) -> Result<Value, FailureCause> {
+    let (call, inputs, name) = (args.shared::<PyValue>(0)?, args.list_shared(1)?, args.owned(2)?);
+    let (node, slot, outcome) = construct(&call, &inputs).map_err(HostError::into_cause)?;
+    HostedActor::start(node, slot, name, outcome.into_result()?).map_err(HostError::into_cause)
+}
+
+fn construct(call: &PyValue, inputs: &[Arc<PyValue>]) -> Result<(CurrentNode, Slot, Outcome), HostError> {
+    let node = CurrentNode::get().ok_or(HostError::NoPython)?;
+    let mut slot = PythonHost::get()?.take(&node, Need::Own)?;
+    // The pool no longer counts on this process.
+    slot.process().retire();
+    slot.set_up()?;
+    let outcome = slot.run(call, inputs, None)?;
+    slot.process().memory.expect(0);
+    Ok((node, slot, outcome))
+}
+
+/// An actor that holds its name. Dropping this frees the name, and ends the process in order.
+struct HostedActor {
+    node: CurrentNode,
+    name: String,
+    slot: Slot,
+    calls: mpsc::Receiver<Invocation>,
+    /// The calls that the process has. Each gives its reply back if the process ends first. That is dropped only after
+    /// the name is free, so that the caller's next call waits for the restart.
+    running: FuturesUnordered<BoxFuture<'static, Option<Reply>>>,
+}
+
+impl HostedActor {
+    /// Serves the actor in this process. Returns the output of its task.
+    fn start(node: CurrentNode, slot: Slot, name: String, handle: PyValue) -> Result<Value, HostError> {
+        let (mut pinned, output) = PinnedOutput::new(&node, PinKind::Handle, handle)?;
+        let calls = preparing(|| register(&node, &name))?;
+        let mut actor = HostedActor { node, name, slot, calls, running: FuturesUnordered::new() };
+        let runtime = Handle::current();
+        std::thread::Builder::new().name("python-actor".to_owned()).spawn(move || {
+            let _entered = runtime.enter();
+            let Err(unanswered) = actor.serve(&runtime, &mut pinned) else { return drop(actor) };
+            if PythonHost::get().is_ok_and(|host| !host.is_closed()) && !actor.calls.is_closed() {
+                tracing::warn!(actor = actor.name, "the process of a Python actor has ended, with the actor's state");
+            }
+            pinned.count_crash();
+            drop((actor, unanswered));
+            while !pinned.poll_ended(true) {
+                std::thread::sleep(POLL_INTERVAL);
+            }
+        })?;
+        Ok(output)
+    }
+
+    /// Passes calls on until the actor is released.
+    ///
+    /// # Errors
+    /// The process has ended, perhaps in the call with this reply, or the name is lost.
+    fn serve(&mut self, runtime: &Handle, pinned: &mut PinnedOutput) -> Result<(), Option<Reply>> {
+        let mut next_poll = Instant::now();
+        loop {
+            if Instant::now() >= next_poll {
+                next_poll = Instant::now() + POLL_INTERVAL;
+                if pinned.poll_ended(false) {
+                    return Ok(());
+                } else if !self.slot.process().is_alive() {
+                    return Err(None);
+                }
+            }
+            let next = runtime.block_on(async {
+                tokio::select! {
+                    Some(unanswered) = self.running.next() => unanswered.map_or(Ok(None), |reply| Err(Some(reply))),
+                    invocation = self.calls.recv() => invocation.map(Some).ok_or(None),
+                    () = tokio::time::sleep_until(next_poll.into()) => Ok(None),
+                }
+            });
+            if let Some((call, reply)) = next? {
+                self.invoke(&call, reply)?;
+            }
+        }
+    }
+
+    fn invoke(&mut self, call: &PyValue, reply: Reply) -> Result<(), Reply> {
+        let begun = self.slot.outside(&self.node, Slot::set_up).and_then(|()| self.slot.invoke(call));
+        let Ok(outcome) = begun else { return Err(reply) };
+        self.running.push(Box::pin(async move {
+            let Some(outcome) = outcome.await else { return Some(reply) };
+            // The caller may have gone.
+            let _ = reply.send(outcome.map_err(HostError::into_cause).and_then(Outcome::into_result));
+            None
+        }));
+        Ok(())
+    }
+}
+
+impl Drop for HostedActor {
+    fn drop(&mut self) {
+        // Otherwise the name was taken away, and may have another holder.
+        if !self.calls.is_closed() {
+            self.node.actors().unregister(&self.name);
+        }
+    }
+}
+
+/// Takes the name, as soon as an earlier holder has lost it. Returns the calls that are sent to it.
+fn register(node: &CurrentNode, name: &str) -> Result<mpsc::Receiver<Invocation>, HostError> {
+    let (sender, calls) = mpsc::channel(CALLS_MAX);
+    let address = PythonActor::start_with(sender).ok_or(HostError::Closed)?;
+    let deadline = Instant::now() + NAME_TIMEOUT;
+    loop {
+        match Handle::current().block_on(node.actors().register(name, address.clone())) {
+            Ok(_) => return Ok(calls),
+            Err(_) if is_cancelled() => return Err(HostError::Cancelled),
+            Err(RegisterError::NotKnown { .. }) => {}
+            Err(RegisterError::NameTaken { .. }) if Instant::now() < deadline => {}
+            Err(error) => return Err(HostError::State(error.to_string())),
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}

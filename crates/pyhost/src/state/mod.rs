@@ -1,0 +1,76 @@
+//! State in Python processes: results that cannot be pickled, and actors.
+//!
+//! Each is made by a task, whose output only stands for it and is pinned to the worker. The state lasts as long as the
+//! store has that output. If the state goes first, the pin ends, and the scheduler has the task run again.
+
+pub(crate) mod actor;
+pub(crate) mod mailbox;
+pub(crate) mod results;
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
+
+use starling_client::{CurrentNode, OutputPin};
+use starling_core::ids::TaskId;
+use starling_core::wire::PinKind;
+use starling_runtime::store::Store;
+use starling_runtime::value::Value;
+
+use crate::error::HostError;
+use crate::lock;
+use crate::value::PyValue;
+
+/// The interval at which pinned outputs and their processes are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The largest number of crashes within [`CRASH_WINDOW`] after which a worker makes the same state again.
+const CRASHES_MAX: usize = 5;
+const CRASH_WINDOW: Duration = Duration::from_secs(60);
+
+/// The output that stands for some state. Dropping this ends its pin.
+struct PinnedOutput {
+    pin: OutputPin,
+    /// Shared with the executor, and then with the store, which therefore does not spill it.
+    value: Arc<PyValue>,
+    store: Weak<Store>,
+    /// True if an earlier poll has found the output in the store.
+    was_stored: bool,
+    crashes: Arc<Crashes>,
+}
+
+/// The recent crashes of a worker's state, each with the task that had made it.
+#[derive(Default)]
+struct Crashes(Mutex<VecDeque<(Instant, TaskId)>>);
+
+impl PinnedOutput {
+    /// Pins the output of the current task, and returns it with the value that the task has to return.
+    fn new(node: &CurrentNode, kind: PinKind, value: PyValue) -> Result<(PinnedOutput, Value), HostError> {
+        let pin = OutputPin::of_current_task(kind).ok_or(HostError::NoPython)?;
+        let crashes = node.extension(Crashes::default);
+        let mut recent = lock(&crashes.0);
+        recent.retain(|(at, _)| at.elapsed() < CRASH_WINDOW);
+        if recent.iter().filter(|(_, task)| *task == pin.task()).count() > CRASHES_MAX {
+            return Err(HostError::State(format!(
+                "the process that holds this actor or result has ended more than {CRASHES_MAX} times in a minute: it \
+                 crashes, or needs a larger memory limit"
+            )));
+        }
+        drop(recent);
+        let (value, store) = (Arc::new(value), Arc::downgrade(node.store()));
+        let output = Value::Live(Arc::<PyValue>::clone(&value));
+        Ok((PinnedOutput { pin, value, store, was_stored: false, crashes }, output))
+    }
+
+    /// True if the pin has to end: the output was released, or its state `is_lost`. The loss waits until the worker
+    /// has reported the output, since the scheduler cannot lose it before.
+    fn poll_ended(&mut self, is_lost: bool) -> bool {
+        let is_under_way = !self.was_stored && Arc::strong_count(&self.value) > 1;
+        let is_stored = self.store.upgrade().is_some_and(|store| store.nbytes_of(self.pin.task()) > 0);
+        let was_stored = std::mem::replace(&mut self.was_stored, is_stored);
+        if is_stored { is_lost && was_stored } else { !is_under_way }
+    }
+
+    fn count_crash(&self) {
+        lock(&self.crashes.0).push_back((Instant::now(), self.pin.task()));
+    }
+}

@@ -1,0 +1,60 @@
+"""The way to the process that stands in for Dask's scheduler: a named actor, which starts when it is first needed."""
+
+from __future__ import annotations
+
+import urllib.parse
+from typing import TYPE_CHECKING, Any, Final
+
+from starling import errors
+from starling._client import event_loop, named_actors
+from starling._client.task_options import _PRIORITY_MAX, _options
+from starling.actor import Actor, ActorFuture
+from starling.scheduler import Scheduler, no_handler
+
+if TYPE_CHECKING:
+    from starling.client import Client
+
+_NAME: Final = "starling.scheduler"
+
+
+def ensure(client: Client) -> Actor:
+    """The handle of the process, which is started if there is none."""
+    while (found := find(client) or _start(client)) is None:
+        pass
+    # The old handle notices a restart.
+    client._scheduler_process = client._scheduler_process or found
+    return client._scheduler_process
+
+
+def find(client: Client) -> Actor | None:
+    """The handle of the process, if there is one."""
+    try:
+        return named_actors.find(client, _NAME)
+    except (errors.ClusterLost, errors.VersionMismatch):
+        raise
+    except (errors.StarlingError, errors.FutureCancelledError):
+        # The cluster has given it up, and the next one needs its name.
+        named_actors.stop(client, _NAME)
+        return None
+
+
+def _start(client: Client) -> Actor | None:
+    # Libraries open ports there, and tell workers the host of the scheduler's address.
+    with event_loop.blocking():
+        host = urllib.parse.urlsplit(client.scheduler_info().get("address", "")).hostname
+    options = _options(host, None, None, _PRIORITY_MAX, True, "scheduler")
+    return named_actors.start(client, _NAME, Scheduler, (), {}, options)
+
+
+def start_handler(client: Client, name: str, /, **kwargs: Any) -> ActorFuture[Any]:
+    """Calls `dask_scheduler.handlers[name]`, and does not wait for its result."""
+    client._scheduler_process = client._scheduler_process or find(client)
+    if client._scheduler_process is None:
+        raise no_handler(name)
+    call: ActorFuture[Any] = client._scheduler_process._handle(name, kwargs)
+    return call
+
+
+def call_handler(client: Client, name: str, /, **kwargs: Any) -> Any:
+    """The result of `dask_scheduler.handlers[name]`."""
+    return start_handler(client, name, **kwargs).result()

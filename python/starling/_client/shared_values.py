@@ -1,0 +1,57 @@
+"""The values of queues and variables as strings, which the cluster keeps without Python.
+
+A string has the pieces of a pickle in Base64, with spaces between them. If the value has futures, the name of their
+*share* and their number come first: `crates/pyhost/src/session/shared_futures.rs`.
+"""
+
+from __future__ import annotations
+
+import base64
+import uuid
+from typing import TYPE_CHECKING, Any
+
+from starling import datasets, errors
+from starling._client.session import Question, Session
+
+if TYPE_CHECKING:
+    from starling.client import Client
+
+
+class Replaced(errors.StarlingError):
+    """No queue or variable has the value any more, so its futures may be gone."""
+
+
+def dump(value: object, session: Session) -> str:
+    """Encodes a value. The cluster keeps its futures until :func:`unlink`."""
+    pieces, tasks = datasets.dump_with_futures(value, session, first=0)
+    text = " ".join(base64.b64encode(piece).decode() for piece in pieces)
+    if not tasks:
+        return text
+    name = datasets.SHARE_PREFIX + uuid.uuid4().hex
+    try:
+        _ask(session, "create", name=name, tasks=[task.number for task in tasks])
+    except BaseException:
+        unlink(name, session)
+        raise
+    return f"{name} {len(tasks)} {text}"
+
+
+def load(text: str, client: Client) -> Any:
+    """Decodes a value, with futures of this client."""
+    session, words, tasks = client._session, text.split(" "), []
+    if text.startswith(datasets.SHARE_PREFIX):
+        name, count, *words = words
+        tasks = [session.new_task(name) for _ in range(int(count))]
+        if not _ask(session, "open", name=name, tasks=[task.number for task in tasks]):
+            raise Replaced("the futures of this value were released: share them again")
+    return datasets.load_with_futures([base64.b64decode(word) for word in words], tasks, client)
+
+
+def unlink(text: str, session: Session) -> None:
+    """Tells the cluster that no queue or variable has this value any more."""
+    if text.startswith(datasets.SHARE_PREFIX):
+        _ask(session, "unlink", name=text.partition(" ")[0])
+
+
+def _ask(session: Session, request: str, **details: Any) -> Any:
+    return Question(session, "share", {"request": {request: details}}).answer(flags=None)

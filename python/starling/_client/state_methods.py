@@ -1,0 +1,89 @@
+"""The client's methods for state that outlasts it: named actors, and the process that stands in for the scheduler."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, cast
+
+from starling._client import named_actors, scheduler_process
+from starling._client.base import ClientBase
+from starling._client.event_loop import awaitable
+from starling._client.task_options import _options
+from starling._protocol import call_format
+from starling.actor import Actor
+
+if TYPE_CHECKING:
+    from starling.client import Client
+
+
+class StateMethods(ClientBase):
+    """A part of :class:`starling.Client`."""
+
+    _scheduler_process: Actor | None = None
+
+    @awaitable
+    def start_actor(
+        self,
+        name: str,
+        cls: Callable[..., Any],
+        /,
+        *args: Any,
+        workers: str | Iterable[str] | None = None,
+        resources: Mapping[str, float] | None = None,
+        allow_other_workers: bool = False,
+        **kwargs: Any,
+    ) -> Actor:
+        """Starts an actor that outlasts this client, and returns its handle once it is constructed.
+
+        Parameters
+        ----------
+        name
+            The name for :meth:`get_actor` and :meth:`stop_actor`, in the whole cluster.
+        cls, *args, **kwargs
+            The call of the constructor. A restart repeats it.
+        workers, resources, allow_other_workers
+            As for :meth:`submit`.
+
+        Raises
+        ------
+        KeyError
+            The name is taken.
+        Exception
+            That of the constructor. Then the name is free.
+        """
+        options = _options(workers, resources, None, 0, allow_other_workers, call_format.name_of(cls))
+        if actor := named_actors.start(cast("Client", self), name, cls, args, kwargs, options):
+            return actor
+        raise KeyError(f"the actor {name!r} exists already: use get_actor, or stop_actor first")
+
+    @awaitable
+    def get_actor(self, name: str) -> Actor:
+        """The handle of an actor of :meth:`start_actor`, once it runs. Raises `KeyError` if there is none."""
+        if actor := named_actors.find(cast("Client", self), name):
+            return actor
+        raise _no_actor(name)
+
+    @awaitable
+    def stop_actor(self, name: str) -> None:
+        """Ends an actor of :meth:`start_actor`, without waiting for its calls. Raises `KeyError` if there is none."""
+        if not named_actors.stop(cast("Client", self), name):
+            raise _no_actor(name)
+
+    @awaitable
+    def run_on_scheduler(self, function: Callable[..., Any], *args: Any, wait: bool = True, **kwargs: Any) -> Any:
+        """Runs a function in the cluster's one lasting Python process, and returns its result.
+
+        That process is on a worker. The first call starts it, and waits for a free slot.
+
+        Parameters
+        ----------
+        function, *args, **kwargs
+            The call, also of a coroutine function. A parameter named `dask_scheduler` gets the :class:`Scheduler`.
+        wait
+            False to return `None` once the process has the call.
+        """
+        return scheduler_process.ensure(cast("Client", self))._run(function, args, kwargs, wait).result()
+
+
+def _no_actor(name: str) -> KeyError:
+    return KeyError(f"no actor {name!r} was started by start_actor: `starling actors` lists the names")

@@ -1,0 +1,93 @@
+"""Runs the calls of the actor that this process hosts.
+
+One thread runs the constructor and then the plain methods, in order. Coroutines and reads of attributes run beside it,
+on the client's event loop.
+"""
+
+from __future__ import annotations
+
+import concurrent.futures
+import contextlib
+import functools
+import inspect
+import queue
+import sys
+import threading
+import uuid
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from starling import actor
+from starling._client import event_loop
+from starling._protocol import serialization, wire
+from starling._protocol.wire import Buffer, Connection, Frame, Value
+from starling._worker import slot
+
+
+class ActorHost:
+    """An actor's object, and the way of its calls."""
+
+    def __init__(self, name: str, make: Callable[[], Any], connection: Connection) -> None:
+        self._connection = connection
+        # The callers' windows bound this queue.
+        self._calls: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
+        made: concurrent.futures.Future[Any] = concurrent.futures.Future()
+        threading.Thread(target=self._serve, args=([make], made), name="starling-actor", daemon=True).start()
+        self._object = actor.hosted[name] = made.result()
+        kind = type(self._object)
+        members = {name: getattr(kind, name, None) for name in dir(kind) if not name.startswith("__")}
+        self._coroutines = {name for name, member in members.items() if inspect.iscoroutinefunction(member)}
+        methods = frozenset(name for name, member in members.items() if callable(member))
+        address = slot.get_worker().address
+        self.info = actor.ActorInfo(name, kind.__name__, methods, uuid.uuid4().hex, address, sys.version_info[:2])
+
+    def _serve(self, constructor: list[Callable[[], Any]], made: concurrent.futures.Future[Any]) -> None:
+        try:
+            # The thread would otherwise keep the constructor's arguments.
+            made.set_result(constructor.pop()())
+        except BaseException as error:
+            return made.set_exception(error)
+        while True:
+            self._calls.get()()
+
+    def take(self, frame: Frame) -> None:
+        """Begins an INVOKE, on the thread that reads. Its pieces are a name, and for a method its arguments."""
+        with self._reporting_errors(frame.number):
+            head, *arguments = Value(frame.body, frame.descriptor).pieces()
+            name = bytes(head).decode()
+            if not arguments or name in self._coroutines:
+                event_loop.shared_loop().add_callback(self._run_on_loop, frame.number, name, arguments)
+            else:
+                self._calls.put(functools.partial(self._run, frame.number, name, arguments))
+
+    def _run(self, number: int, name: str, arguments: list[Buffer]) -> None:
+        with self._reporting_errors(number):
+            self._answer(number, self._call(name, arguments))
+
+    async def _run_on_loop(self, number: int, name: str, arguments: list[Buffer]) -> None:
+        with self._reporting_errors(number):
+            self._answer(number, await self._call(name, arguments) if arguments else getattr(self._object, name))
+
+    def _call(self, name: str, arguments: list[Buffer]) -> Any:
+        args, kwargs = serialization.loads(arguments)
+        return getattr(self._object, name)(*args, **kwargs)
+
+    def _answer(self, number: int, result: Any) -> None:
+        pieces = serialization.dumps((self.info.incarnation, self.info.address, result))
+        self._connection.write(*wire.value_frame(wire.RETURN, number, pieces))
+
+    @contextlib.contextmanager
+    def _reporting_errors(self, number: int) -> Iterator[None]:
+        try:
+            yield
+        except BaseException as error:
+            self._connection.send(slot.raised_frame(number, error))
+
+
+def start(name: str, make: Callable[[], Any]) -> actor.ActorInfo:
+    """Makes this process that of an actor."""
+    assert slot._slot is not None
+    # A client has a thread that reads all the time, so that calls can overlap.
+    host = ActorHost(name, make, slot._slot.client()._session._connection)
+    slot._slot.invoke = host.take
+    return host.info

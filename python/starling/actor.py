@@ -1,0 +1,262 @@
+"""Handles of actors: objects that live in a process of their own on a worker, whose methods anybody can call."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import inspect
+import json
+import sys
+import threading
+import uuid
+import warnings
+import weakref
+from collections.abc import Callable, Generator
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
+
+from starling import errors
+from starling._client.session import PENDING, Task
+from starling._protocol import call_format, serialization, wire
+from starling.future import Future, called_back, deadline
+
+if TYPE_CHECKING:
+    from starling.client import Client
+
+_T = TypeVar("_T")
+
+_CALLS_MAX: Final = 4096
+"""The number of a process's unanswered calls of one actor. The next one waits."""
+_LABEL_MAX: Final = 48
+_KEEPS_SLOT_SECONDS: Final = 1.0
+"""The time for which a task keeps its slot while it waits for an actor, which may need that slot itself."""
+
+
+class ActorRestartedWarning(RuntimeWarning):
+    """An actor was constructed again, after its process or its worker had ended. Its earlier state is lost."""
+
+
+class ActorInfo(NamedTuple):
+    """What a handle knows of its actor. It needs no import of the actor's class."""
+
+    name: str
+    type_name: str
+    methods: frozenset[str]
+    incarnation: str
+    """Differs after each restart."""
+    address: str
+    python: tuple[int, int]
+
+
+class _Ownership(NamedTuple):
+    client: Client
+    arguments: list[Task]
+    """The actors that the constructor has got, which have to live as long."""
+
+
+_tasks: weakref.WeakValueDictionary[str, Task] = weakref.WeakValueDictionary()
+"""The tasks of the actors that this process has submitted, by the actors' names."""
+_owners: weakref.WeakKeyDictionary[Task, _Ownership] = weakref.WeakKeyDictionary()
+_windows: weakref.WeakValueDictionary[str, threading.Semaphore] = weakref.WeakValueDictionary()
+_unanswered: dict[Task, Actor] = {}
+"""The calls without an answer. Each keeps its actor alive."""
+hosted: dict[str, Any] = {}
+"""In the process of an actor: its object, by its name."""
+
+
+class Actor:
+    """The handle of an actor: the result of `client.submit(cls, actor=True)`.
+
+    A call of a method returns an :class:`ActorFuture` at once. Reading an attribute waits for its value. The handle can
+    be passed to tasks and to other actors.
+
+    Examples
+    --------
+    >>> numbers = client.submit(list, actor=True).result()      # doctest: +SKIP
+    >>> numbers.append(7)                                       # doctest: +SKIP
+    >>> numbers.pop().result()                                  # doctest: +SKIP
+    7
+    """
+
+    __slots__ = ("__weakref__", "_client", "_future", "_info", "_window")
+
+    def __init__(self, info: ActorInfo, source: object = None) -> None:
+        if info.python != sys.version_info[:2]:
+            version = ".".join(map(str, info.python))
+            raise errors.VersionMismatch(f"the actor {info.name} runs Python {version}: use it with that version")
+        # In a task, `source` is the actor's present handle. From a queue, variable or data set, it is a future.
+        self._info: ActorInfo = source._info if isinstance(source, Actor) else info
+        self._future = source if isinstance(source, Future) else None
+        if task := _tasks.get(info.name):
+            self._future = Future(task, _owners[task].client)
+        self._client = self._future.client if self._future else None
+        self._window = _windows.setdefault(info.name, threading.Semaphore(_CALLS_MAX))
+
+    @property
+    def key(self) -> Any:
+        """The key of the actor's future, or where there is none, the actor's name."""
+        return self._future.key if self._future else self._info.name
+
+    @property
+    def client(self) -> Client:
+        """The client that sends the calls."""
+        from starling.client import get_client
+
+        return self._client or get_client()
+
+    @property
+    def _address(self) -> str:
+        return self._info.address
+
+    def __getattr__(self, name: str) -> Any:
+        if name not in Actor.__slots__ and name in self._info.methods:
+            return functools.partial(self._call, name)
+        # Notebooks, NumPy and Dask look for such names on every object.
+        if name.startswith("_"):
+            raise AttributeError(f"a handle does not read the private attribute {name!r}: return it from a method")
+        if self._info.name in hosted:
+            return getattr(hosted[self._info.name], name)
+        value = self._send([name.encode()])
+        return value if self.client.asynchronous else value.result()
+
+    def _call(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
+        if self._info.name not in hosted:
+            return self._send([name.encode(), *serialization.dumps((args, kwargs))])
+        # The actor would wait for itself.
+        result = getattr(hosted[self._info.name], name)(*args, **kwargs)
+        return result if inspect.iscoroutine(result) else EagerActorFuture(result)
+
+    def _send(self, pieces: list[wire.Buffer]) -> ActorFuture[Any]:
+        if self._future is not None and self._future._task.failure is not None:
+            cause = self._future._task.failure.exception()
+            raise RuntimeError(f"the actor {self.key} is gone: submit it again") from cause
+        session = self.client._session
+        self._window.acquire()
+        try:
+            task = session.invoke(self._info.name, pieces)
+        except BaseException:
+            self._window.release()
+            raise
+        _unanswered[task] = self
+        task.when_done(lambda: _unanswered.pop(task)._window.release())
+        return ActorFuture(task, self)
+
+    def _note_incarnation(self, incarnation: str, address: str) -> None:
+        if incarnation != self._info.incarnation:
+            self._info = self._info._replace(incarnation=incarnation, address=address)
+            warnings.warn(f"the actor {self.key} was restarted, and has lost its state", ActorRestartedWarning, 4)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # As an input, the future keeps the actor alive for a task.
+        return Actor, (self._info, self._future if serialization.pickling.reduce_future else None)
+
+    def __dask_tokenize__(self) -> tuple[str, str]:
+        return "starling.Actor", self._info.name
+
+    def __dir__(self) -> list[str]:
+        return sorted({*dir(Actor), *self._info.methods})
+
+    def __repr__(self) -> str:
+        return f"<Actor: {self._info.type_name}, key={self.key}>"
+
+
+class BaseActorFuture(Generic[_T]):
+    """The result of a call of an actor's method, to come. It can be awaited."""
+
+    def result(self, timeout: float | str | None = None) -> _T:
+        """Waits for the result, and returns it.
+
+        Raises
+        ------
+        Exception
+            That of the method.
+        KilledWorker
+            The actor has ended before its answer. The call may have run, and is not repeated.
+        TimeoutError
+            There is no answer after `timeout` seconds. The call goes on.
+        """
+        raise NotImplementedError
+
+    def done(self) -> bool:
+        """True if the call has ended, well or not."""
+        raise NotImplementedError
+
+    def __repr__(self) -> str:
+        return "<ActorFuture>"
+
+
+class EagerActorFuture(BaseActorFuture[_T]):
+    """The result of a call that an actor has made by its own handle."""
+
+    def __init__(self, result: _T) -> None:
+        self._result = result
+
+    def result(self, timeout: float | str | None = None) -> _T:
+        return self._result
+
+    def done(self) -> bool:
+        return True
+
+    def __await__(self) -> Generator[Any, None, _T]:
+        yield from ()
+        return self._result
+
+
+class ActorFuture(BaseActorFuture[_T]):
+    """The result of a call that was sent to an actor. The call runs even if this object is dropped."""
+
+    def __init__(self, task: Task, actor: Actor) -> None:
+        self._task, self._actor = task, actor
+
+    def result(self, timeout: float | str | None = None) -> _T:
+        left = deadline(timeout)
+        limit = left()
+        with contextlib.suppress(TimeoutError):
+            self._task.wait(_KEEPS_SLOT_SECONDS if limit is None else min(limit, _KEEPS_SLOT_SECONDS), flags=None)
+        self._task.wait(left(), wire.NOT_FOR_TASKS)
+        return self._load()
+
+    def done(self) -> bool:
+        return self._task.status != PENDING
+
+    def __await__(self) -> Generator[Any, None, _T]:
+        yield from called_back(self._task.when_done).__await__()
+        return self._load()
+
+    def _load(self) -> _T:
+        result: _T
+        incarnation, address, result = self._task.fetch().load(self._task._session)
+        self._actor._note_incarnation(incarnation, address)
+        if isinstance(result, Actor):
+            result._client = result._client or self._actor._client
+        return result
+
+
+def submit_actor(
+    client: Client,
+    make: Callable[..., Any],
+    args: Any,
+    kwargs: Any,
+    options: bytes,
+    key: Any = None,
+    name: str | None = None,
+) -> Future:
+    """Submits the task that starts an actor. Without a `name`, its handles in this process keep that task."""
+    session, is_owned = client._session, name is None
+    if key is not None and (known := session.find(key)):
+        return Future(known, client)
+    name = name or f"{str(key or call_format.name_of(make))[:_LABEL_MAX]}-{uuid.uuid4().hex}"
+    call = call_format.pickle_call(call_format.pickle_function(_start), (name, make, args, kwargs), {})
+    options = json.dumps({**json.loads(options or b"{}"), "actor": name}).encode()
+    task = session.submit(name if key is None else key, call, options, is_listed=is_owned)
+    task.is_named = key is not None
+    if is_owned:
+        _owners[task] = _Ownership(client, [it for it in call[1] if isinstance(it, Task) and it in _owners])
+        _tasks[name] = task
+    return Future(task, client)
+
+
+def _start(name: str, make: Callable[..., Any], args: Any, kwargs: Any) -> Actor:
+    """The task of an actor."""
+    from starling._worker import actor_host
+
+    return Actor(actor_host.start(name, functools.partial(make, *args, **kwargs)))
