@@ -33,6 +33,7 @@ from starling.executor import ClientExecutor
 from starling.future import DoneAndNotDoneFutures, Future, as_completed, futures_of, wait
 from starling.local_cluster import LocalCluster
 from starling.lock import Lock, Semaphore
+from starling.multi_lock import MultiLock
 from starling.query import Query, Table
 from starling.scheduler import Scheduler
 from starling.shared import Event, Queue, Variable
@@ -62,6 +63,7 @@ __all__ = [
     "KilledWorker",
     "LocalCluster",
     "Lock",
+    "MultiLock",
     "ProcessEnded",
     "Query",
     "Queue",

@@ -7,21 +7,21 @@ import functools
 import gc
 import itertools
 import os
-import threading
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
-from starling._client import event_loop, everywhere, gathering, open_clients, versions
+from starling._client import addresses, connecting, event_loop, everywhere, gathering, open_clients
 from starling._client.cluster_methods import ClusterMethods
 from starling._client.companion import Companion
 from starling._client.event_loop import awaitable
 from starling._client.parameters import Parameters
+from starling._client.scheduler_proxy import SchedulerProxy
 from starling._client.session import CANCELLED, ERROR, Failure, Session
 from starling._client.state_methods import StateMethods
 from starling._client.task_options import _options, _timeout_ms
-from starling._distributed.refused import REFUSED_METHODS
+from starling._distributed.refused import REFUSED_METHODS, no_attribute
 from starling._protocol import call_format, serialization, wire
 from starling.actor import submit_actor
 from starling.datasets import Datasets
@@ -50,8 +50,13 @@ class Client(
     """A connection to a cluster: to the one of the node at `address`, such as `10.12.0.10:8786`, to the one in
     `scheduler_file`, or without either to a new one on this machine, whose options are those of :class:`LocalCluster`.
 
-    `loop` is accepted for Dask's sake, and has no effect. Neither have the options of Dask that :class:`LocalCluster`
-    lists, but for `name`, which names this client in a running cluster.
+    In a task, the address of a node of its own cluster needs no secret: the client uses the worker's connection.
+
+    `loop`, `security=None` or `True`, `serializers`, `deserializers`, `extensions` and `connection_limit` are accepted
+    for Dask's sake, and have no effect. Neither have the options of Dask that :class:`LocalCluster` lists, but for
+    `name`, which names this client in a running cluster.
+
+    Each method that waits for the cluster takes `asynchronous=True`, and then returns an awaitable.
 
     >>> client = Client(n_workers=2)                                         # doctest: +SKIP
     >>> client.submit(sum, client.map(abs, [-1, 2, -3])).result()            # doctest: +SKIP
@@ -86,6 +91,9 @@ class Client(
         self._owned: Companion | LocalCluster | None = None
         if address is not None and not isinstance(address, (str, LocalCluster)):
             raise TypeError(f"a {type(address).__qualname__} is no cluster of Starling: give the address of a node")
+        options = connecting.cluster_options(options)
+        if address is None and scheduler_file is None and options.keys() <= _WITHOUT_EFFECT:
+            address = connecting.configured_address()
         if address is not None and scheduler_file is not None:
             raise ValueError("both an address and a scheduler file are given: leave out one")
         if (running := address or scheduler_file) and (unknown := sorted(options.keys() - _WITHOUT_EFFECT)):
@@ -96,18 +104,12 @@ class Client(
         elif address is None and scheduler_file is None:
             self.cluster = self._owned = LocalCluster(timeout=timeout, **options)
             self._session = self.cluster._companion.session
+        elif address is not None and (own := _client_of_task_at(address)):
+            # That one is the default already, and tasks seldom close their clients.
+            self._session, set_as_default = own._session, False
         else:
-            if address is None:
-                arguments = ["--scheduler-file", str(scheduler_file)]
-            else:
-                arguments = ["--join", address.removeprefix("tcp://").removeprefix("tls://")]
-            arguments += ["--name", name] if name else []
-            arguments += ["--secret-file", secret_file] if secret_file else []
-            arguments += ["--insecure"] if insecure else []
-            self._owned = Companion(arguments, seconds(timeout), {})
+            self._owned = connecting.join(address, scheduler_file, name, secret_file, insecure, seconds(timeout))
             self._session = self._owned.session
-            watch = functools.partial(versions.watch, self._session)
-            threading.Thread(target=watch, name="starling-versions", daemon=True).start()
         self._start(set_as_default)
 
     @classmethod
@@ -116,6 +118,7 @@ class Client(
         client = cls.__new__(cls)
         client.cluster, client._owned, client._session = None, None, session
         client._start(False)
+        open_clients.of_slot = client
         return client
 
     def _start(self, set_as_default: bool) -> None:
@@ -332,6 +335,15 @@ class Client(
 
     # Results.
 
+    @property
+    def futures(self) -> dict[Any, Future]:
+        """A future of each task that this client has one of, by its key."""
+        return {key: Future(task, self, key) for key, task in self._session.listed().items()}
+
+    def futures_of(self, futures: Any) -> list[Future]:
+        """As :func:`starling.futures_of`."""
+        return futures_of(futures)
+
     def gather(
         self, futures: Any, errors: str = "raise", direct: bool | None = None, asynchronous: bool | None = None
     ) -> Any:
@@ -533,6 +545,11 @@ class Client(
 
     # The client itself.
 
+    @property
+    def scheduler(self) -> SchedulerProxy:
+        """The scheduler's `address`, and its handlers: `client.sync(client.scheduler.identity)`."""
+        return SchedulerProxy(self)
+
     @awaitable
     def close(self, timeout: float | str | None = None) -> None:
         """Leaves the cluster, and ends one that this client has started.
@@ -543,7 +560,12 @@ class Client(
         if self._owned is not None:
             self._owned.close()
 
-    shutdown = close
+    @awaitable
+    def shutdown(self) -> None:
+        """As :meth:`close`, and also ends the cluster object that this client was given. Other clusters go on."""
+        self.close()
+        if self.cluster is not None:
+            self.cluster.close()
 
     @property
     def status(self) -> str:
@@ -560,9 +582,7 @@ class Client(
             self.close()
 
     def __getattr__(self, name: str) -> Any:
-        if name in REFUSED_METHODS:
-            raise AttributeError(f"there is no Client.{name}: {REFUSED_METHODS[name]}")
-        raise AttributeError(f"'Client' object has no attribute {name!r}")
+        raise no_attribute("Client", name, REFUSED_METHODS)
 
     def __reduce__(self) -> Any:
         raise TypeError("a client cannot be sent to another process: call starling.get_client in the task")
@@ -612,6 +632,16 @@ def _with_worker(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> 
     return function(*args, **{"dask_worker": get_worker(), **kwargs})
 
 
+def _client_of_task_at(address: str) -> Client | None:
+    """In a task whose cluster has a node at this address: the client of the tasks."""
+    from starling._worker import slot
+
+    if slot._slot is None or slot._is_forked or slot.is_waiting_for_tasks():
+        return None
+    client = slot._slot.client()
+    return client if addresses.is_among(address, client._describe_scheduler()["endpoints"]) else None
+
+
 def default_client(c: Client | None = None) -> Client:
     """The client `c`, or else the one that was made last and is open."""
     if client := c or open_clients.default():
@@ -621,10 +651,11 @@ def default_client(c: Client | None = None) -> Client:
 
 def get_client(address: str | None = None, timeout: float | None = None, resolve_address: bool = True) -> Client:
     """The client of the enclosing :meth:`Client.as_current`. Otherwise, in a task, a client of its cluster, and
-    elsewhere :func:`default_client`.
+    elsewhere :func:`default_client`. If there is none, it connects to `address` within `timeout` seconds.
 
-    `address`, `timeout` and `resolve_address` are accepted for Dask's sake, and have no effect.
+    `resolve_address` is accepted for Dask's sake, and has no effect.
     """
     from starling._worker import slot
 
-    return open_clients.current.get() or (default_client() if slot._slot is None else slot._slot.client())
+    client = open_clients.current.get() or (open_clients.default() if slot._slot is None else slot._slot.client())
+    return Client(address, timeout=timeout or 60) if address and client is None else default_client(client)

@@ -11,12 +11,13 @@ import sys
 import threading
 import time
 import types
-from collections import deque
-from collections.abc import AsyncIterator, Callable, Collection, Generator, Iterable, Iterator
+from collections import Counter, deque
+from collections.abc import AsyncIterator, Callable, Collection, Generator, Hashable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling import errors
-from starling._client.session import CANCELLED, ERROR, PENDING, Released, Session, Task
+from starling._client import event_loop
+from starling._client.session import CANCELLED, ERROR, FINISHED, PENDING, Released, Session, Task
 from starling._protocol import serialization
 
 if TYPE_CHECKING:
@@ -34,12 +35,16 @@ _UNITS: Final = {
 class Future:
     """The result of a task, to come. It may be an argument of further tasks before it is there.
 
-    The cluster keeps the result as long as a future of it exists.
+    The cluster keeps the result as long as a future of it exists. `Future(key)` is another future of a task of which
+    the client has one.
     """
 
-    __slots__ = ("__weakref__", "_task", "client", "key")
+    # Libraries put attributes of their own on futures. The dict is made for the first one.
+    __slots__ = ("__dict__", "__weakref__", "_task", "client", "key")
 
-    def __init__(self, task: Task, client: Client, key: Any = None) -> None:
+    def __init__(self, task: Task | Hashable, client: Client | None = None, key: Any = None) -> None:
+        if client is None or not isinstance(task, Task):
+            task, client, key = _find_by_key(task, client)
         self.key = task.key if key is None else key
         self._task = task
         self.client = client
@@ -58,6 +63,16 @@ class Future:
     def status(self) -> str:
         """`pending`, `finished`, `error`, `cancelled` or `lost`."""
         return self._task.status
+
+    @property
+    def type(self) -> Any:
+        """The type of the result, or `None` while there is none. For a large result, a task finds it out."""
+        if self.status != FINISHED:
+            return None
+        if self._task._value is not None:
+            return type(self._load())
+        with event_loop.blocking():
+            return self.client.submit(type, self).result()
 
     def done(self) -> bool:
         """True if the task has ended, well or not."""
@@ -102,7 +117,7 @@ class Future:
             raise TimeoutError(f"{self.key} has not ended in time: it goes on, and can be awaited again") from None
         if self._task._value is not None or self._task.failure is not None:
             return answer(left())
-        return await asyncio.to_thread(answer, left())
+        return await event_loop.in_thread(answer, left())
 
     def exception(self, timeout: float | str | None = None) -> BaseException | None:
         """Waits until the task has ended, and returns its exception; `None` if it has a result."""
@@ -158,6 +173,15 @@ class Future:
 
     def __repr__(self) -> str:
         return f"<Future: {self.status}, key: {self.key}>"
+
+
+def _find_by_key(key: Any, client: Client | None) -> tuple[Task, Client, Any]:
+    from starling.client import get_client
+
+    client = client or get_client()
+    if (task := client._session.find(key)) is None:
+        raise KeyError(f"this client has no future with the key {key!r}: share futures by publish_dataset")
+    return task, client, key
 
 
 async def called_back(register: Callable[[Callable[[], None]], object]) -> None:
@@ -244,8 +268,11 @@ def deadline(timeout: float | str | None) -> Callable[[], float | None]:
     return lambda: max(0.0, end - time.monotonic())
 
 
-def futures_of(collections: Any) -> list[Future]:
-    """The futures in persisted collections of Dask, and in lists, tuples, sets and dicts, however nested."""
+def futures_of(collections: Any, client: Client | None = None) -> list[Future]:
+    """The futures in persisted collections of Dask, and in lists, tuples, sets and dicts, however nested.
+
+    `client` is accepted for Dask's sake, and has no effect.
+    """
     found: list[Future] = []
     collect(collections, found, in_graphs=True)
     return found
@@ -375,12 +402,14 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         *,
         timeout: float | str | None = None,
     ) -> None:
-        self._ended: queue.SimpleQueue[Future] = queue.SimpleQueue()
-        self._expected = 0
+        self.futures: Counter[Future] = Counter()
+        """The futures that have not ended, each with the number of times that it was added."""
+        self.queue: queue.SimpleQueue[Future] = queue.SimpleQueue()
+        """Those that have ended, and have not come yet."""
+        self.lock = threading.RLock()
+        """Is held while a future moves from one to the other. joblib takes it to empty both."""
         # What wakes those who await the next future.
         self._wakers: deque[Callable[[], None]] = deque()
-        # The caller may have kept no future of these.
-        self._pending: set[Task] = set()
         self._session: Session | None = None
         self._left = deadline(timeout)
         self._timeout = timeout
@@ -392,17 +421,23 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         """Adds a future to wait for."""
         if not isinstance(future, Future):
             raise TypeError(f"a {type(future).__qualname__} is no future: give what client.submit returns")
-        self._expected += 1
         self._session = future._task._session
-        task, pending, ended, wakers = future._task, self._pending, self._ended, self._wakers
+        pending, ended, lock, wakers = self.futures, self.queue, self.lock, self._wakers
+        # The caller may release its future meanwhile.
+        own = Future(future._task, future.client, future.key)
 
         def come() -> None:
-            pending.discard(task)
-            ended.put(future)
+            with lock:
+                count = pending.pop(own, 0)
+                if count > 1:
+                    pending[own] = count - 1
+                if count > 0:
+                    ended.put(future)
             _wake_all(wakers)
 
-        pending.add(task)
-        task.when_done(come)
+        with lock:
+            pending[own] += 1
+        own._task.when_done(come)
 
     def update(self, futures: Iterable[Future]) -> None:
         """Adds futures to wait for."""
@@ -411,43 +446,47 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
 
     def count(self) -> int:
         """The number of futures that have not come yet."""
-        return self._expected
+        with self.lock:
+            return self.futures.total() + self.queue.qsize()
 
     def is_empty(self) -> bool:
         """True if all futures have come."""
-        return self._expected == 0
+        with self.lock:
+            return not self.futures and self.queue.empty()
 
     def has_ready(self) -> bool:
         """True if a future has ended that has not come yet."""
-        return not self._ended.empty()
+        return not self.queue.empty()
 
     def clear(self) -> None:
         """Forgets all futures."""
-        self._ended, self._pending, self._expected = queue.SimpleQueue(), set(), 0
+        self.futures, self.queue = Counter(), queue.SimpleQueue()
+        _wake_all(self._wakers)
 
     def __iter__(self) -> Iterator[Any]:
         return self
 
     def __next__(self) -> Any:
-        if self._expected == 0:
+        if self.is_empty():
             raise StopIteration
         return self._result_of(self._get())
 
+    next = __next__
+
     def _get(self) -> Future:
         try:
-            future = self._ended.get_nowait()
+            future = self.queue.get_nowait()
         except queue.Empty:
             assert self._session is not None
             with self._session.waiting():
                 try:
-                    future = self._ended.get(timeout=self._left())
+                    future = self.queue.get(timeout=self._left())
                 except queue.Empty:
                     raise self._late() from None
-        self._expected -= 1
         return future
 
     def _late(self) -> TimeoutError:
-        return TimeoutError(f"after {self._timeout} s, {self._expected} futures have not come")
+        return TimeoutError(f"after {self._timeout} s, {self.count()} futures have not come")
 
     def _result_of(self, future: Future) -> Any:
         if not self.with_results:
@@ -462,14 +501,14 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
 
     def next_batch(self, block: bool = True) -> list[Any]:
         """All futures that have ended by now, and at least one if `block`."""
-        batch = [next(self)] if block and self._expected else []
-        while self._expected and self.has_ready():
+        batch = [next(self)] if block and not self.is_empty() else []
+        while self.has_ready():
             batch.append(next(self))
         return batch
 
     def batches(self) -> Iterator[list[Any]]:
         """The futures in lists of those that have ended at the same time."""
-        while self._expected:
+        while not self.is_empty():
             yield self.next_batch()
 
     def __aiter__(self) -> AsyncIterator[Any]:
@@ -478,16 +517,18 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
     async def __anext__(self) -> Any:
         import asyncio
 
-        while self._expected and not self.has_ready():
+        while not self.is_empty() and not self.has_ready():
             try:
                 await asyncio.wait_for(called_back(self._wake_for_next), self._left())
             except asyncio.TimeoutError:
                 raise self._late() from None
-        if self._expected == 0:
+        if self.is_empty():
             raise StopAsyncIteration
         future = self._get()
+        if not self.with_results or future._task._value is not None:
+            return self._result_of(future)
         try:
-            return await asyncio.to_thread(self._result_of, future) if self.with_results else future
+            return await event_loop.in_thread(self._result_of, future)
         except asyncio.CancelledError:
             self.add(future)
             raise

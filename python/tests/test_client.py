@@ -498,7 +498,7 @@ def test_run_gives_the_worker_to_a_function_that_asks_for_it(client: Client) -> 
 
 
 def test_run_need_not_be_waited_for(client: Client, tmp_path: Path) -> None:
-    client.run(lambda: (tmp_path / get_worker().address).touch(), wait=False)
+    client.run(lambda: (tmp_path / get_worker().id).touch(), wait=False)
     until(lambda: len(os.listdir(tmp_path)) == 2)
 
 

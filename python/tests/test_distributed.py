@@ -8,6 +8,13 @@ import sys
 import textwrap
 from pathlib import Path
 
+import pytest
+
+from starling import Client
+from starling._distributed import resolve
+from starling._distributed.names import NAMES
+from starling._distributed.refused import REFUSED, REFUSED_METHODS, REFUSED_OF_WORKER
+
 
 def output_of(program: str, tmp_path: Path) -> str:
     script = textwrap.dedent(program)
@@ -72,3 +79,71 @@ try: starling.as_distributed()
 except ImportError as error: print(error)
 """
     assert "before that" in output_of(program, tmp_path)
+
+
+def test_each_name_is_found_and_none_is_also_refused() -> None:
+    assert all(resolve(name) is not None for name in NAMES)
+    assert NAMES.keys() & REFUSED.keys() == REFUSED_METHODS.keys() & dir(Client) == set()
+
+
+def test_the_manual_lists_what_is_refused() -> None:
+    page = (Path(__file__).parents[2] / "docs" / "libraries.md").read_text()
+    names = [name.removeprefix("distributed.").removesuffix(".*") for name in REFUSED]
+    assert [name for name in (*names, *REFUSED_METHODS, *REFUSED_OF_WORKER) if f"{name}`" not in page] == []
+
+
+def test_a_missing_name_is_no_attribute_and_its_import_gives_advice(tmp_path: Path) -> None:
+    program = """
+import importlib.util, starling
+starling.as_distributed()
+import dask.distributed, distributed.worker_client
+assert importlib.util.find_spec("distributed") and callable(distributed.worker_client)
+for module in (starling, distributed, dask.distributed, distributed.nanny):
+    assert not hasattr(module, "Nanny") and not hasattr(module, "unheard_of")
+    try: exec(f"from {module.__name__} import Nanny")
+    except ImportError as error: print(error)
+"""
+    assert output_of(program, tmp_path).splitlines() == [f"Starling has no Nanny: {REFUSED['distributed.Nanny']}"] * 4
+
+
+def test_a_missing_method_names_another() -> None:
+    with pytest.raises(AttributeError, match=r"no Client\.profile: use `starling profile`"):
+        Client(asynchronous=True).profile()
+
+
+def run_by_starling(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parent.parent)}
+    command = [sys.executable, "-m", "starling", *arguments]
+    return subprocess.run(command, capture_output=True, text=True, cwd=folder, env=environment)
+
+
+SCRIPT = """
+import functools, sys
+from distributed import Client, get_worker
+
+@functools.cache
+def threads():
+    return get_worker().state.nthreads
+
+if __name__ == "__main__":
+    with Client(n_workers=1, threads_per_worker=1, dashboard_address=None) as client:
+        print(client.submit(threads).result(), *sys.argv[1:])
+    sys.exit(3)
+"""
+
+
+@pytest.mark.parametrize("start", [["job.py"], ["-m", "job"]])
+def test_a_script_runs_without_a_changed_line(tmp_path: Path, start: list[str]) -> None:
+    (tmp_path / "job.py").write_text(SCRIPT)
+    (tmp_path / "distributed.py").write_text("raise RuntimeError('the real one was imported')")
+    ended = run_by_starling(tmp_path, *start, "--help")
+    assert (ended.returncode, ended.stdout) == (3, "1 --help\n"), ended.stderr
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "text"),
+    [([], 2, "usage:"), (["status"], 2, "give a Python file"), (["-c", "1 / 0"], 1, 'last):\n  File "<string>"')],
+)
+def test_a_wrong_start_says_why(tmp_path: Path, arguments: list[str], code: int, text: str) -> None:
+    ended = run_by_starling(tmp_path, *arguments)
+    assert (ended.returncode, text in ended.stderr) == (code, True)

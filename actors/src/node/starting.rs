@@ -209,6 +209,7 @@ impl Node {
                 leaders: leaders.clone(),
                 join: config.join.clone(),
             };
+            node_client.set_worker_info(&worker.info);
             let first = worker.register(SCHEDULER_TIMEOUT).await?;
             if first.is_none() && config.role == NodeRole::Worker {
                 // `joined` is set, since a worker has an address to join.

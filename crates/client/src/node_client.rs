@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use futures::future::BoxFuture;
 use starling_core::ids::NodeId;
+use starling_core::wire::WorkerInfo;
 use starling_core::worker::PinChange;
 use starling_remote::{Actors, TaskHost};
 use starling_runtime::executor::{TaskContext, current_task};
@@ -36,6 +37,8 @@ pub struct NodeClient {
     slots: Slots,
     /// Set if the node is a worker.
     pub(crate) pin_listener: OnceLock<PinListener>,
+    /// Set before the node registers as a worker.
+    worker_info: OnceLock<WorkerInfo>,
 }
 
 #[doc(hidden)]
@@ -50,12 +53,18 @@ impl NodeClient {
         runtime: Handle,
     ) -> NodeClient {
         let (client, slots) = (Mutex::default(), Slots::default());
-        NodeClient { mesh, leaders, actors, name, runtime, memory, store, client, slots, pin_listener: OnceLock::new() }
+        let (pin_listener, worker_info) = (OnceLock::new(), OnceLock::new());
+        NodeClient { mesh, leaders, actors, name, runtime, memory, store, client, slots, pin_listener, worker_info }
     }
 
     /// Sets the function that hears of the pins of the node's tasks. It must not block.
     pub fn on_pin_change(&self, listener: impl Fn(PinChange) + Send + Sync + 'static) {
         self.pin_listener.get_or_init(|| Arc::new(listener));
+    }
+
+    /// Lets the node's tasks see how their worker describes itself.
+    pub fn set_worker_info(&self, info: &WorkerInfo) {
+        self.worker_info.get_or_init(|| info.clone());
     }
 
     /// Returns the client, and connects first if necessary. This blocks, so only the executor's threads may call it.
@@ -158,6 +167,18 @@ impl CurrentNode {
     #[doc(hidden)]
     pub fn actors(&self) -> &Actors {
         &self.0.actors
+    }
+
+    /// The description of the node's worker. `None` if the node runs no tasks.
+    #[doc(hidden)]
+    pub fn worker_info(&self) -> Option<&WorkerInfo> {
+        self.0.worker_info.get()
+    }
+
+    /// The node's handle on the mesh.
+    #[doc(hidden)]
+    pub fn mesh(&self) -> &Mesh {
+        &self.0.mesh
     }
 
     /// The node's memory limit, and its thresholds.

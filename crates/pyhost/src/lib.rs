@@ -4,6 +4,7 @@
 //! client of the cluster and speaks for it ([`companion`]). Both ends speak the protocol that
 //! `docs/internals/python.md` describes. No interpreter is loaded into this process, and nothing here reads a pickle.
 
+mod address;
 mod ahead;
 pub mod companion;
 mod ending;

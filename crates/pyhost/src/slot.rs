@@ -123,8 +123,9 @@ impl Slot {
         if files.is_empty() {
             return Ok(());
         }
-        let id = node.node().hex();
-        let hello = json!({"protocol": PROTOCOL, "name": node.name(), "node": id, "address": id});
+        let mut hello = crate::worker::describe_own(node);
+        hello["protocol"] = json!(PROTOCOL);
+        hello["node"] = json!(node.node().hex());
         let started = Instant::now();
         // A process that has ended already is noticed below.
         let _ = self.write(|writer| {

@@ -2,11 +2,16 @@
 
 use std::sync::Arc;
 
+use serde_json::{Value, json};
 use starling_client::CurrentNode;
 use starling_core::ids::NodeId;
+use starling_core::spec::Amount;
+use starling_core::wire::WorkerInfo;
 use starling_runtime::memory::TaskProcessMemory;
 use tokio::sync::Semaphore;
 
+use crate::address;
+use crate::interpreter::{python_of, version_of};
 use crate::memory::WorkerMemory;
 use crate::setup::SetUpList;
 
@@ -33,4 +38,28 @@ impl PythonWorker {
     pub(crate) fn of(node: &CurrentNode) -> Arc<PythonWorker> {
         node.extension(|| PythonWorker::new(node.node(), TaskProcessMemory::of(node.store(), node.memory())))
     }
+}
+
+/// A worker as Python sees it.
+pub(crate) fn describe(worker: &WorkerInfo, address: &str) -> Value {
+    let given = worker.resources.iter().filter(|resource| version_of(*resource).is_none());
+    let resources: serde_json::Map<String, Value> =
+        given.map(|(name, Amount(amount))| (name.clone(), json!(*amount as f64 / 1000.0))).collect();
+    json!({
+        "address": address,
+        "id": worker.node.hex(),
+        "name": worker.name,
+        "host": worker.host,
+        "nthreads": worker.nthreads,
+        "memory_limit": worker.memory_limit,
+        "resources": resources,
+        "python": python_of(&worker.resources),
+    })
+}
+
+/// The worker of this node as Python sees it. A node that runs no tasks has only a name and an address.
+pub(crate) fn describe_own(node: &CurrentNode) -> Value {
+    let (id, info) = (node.node(), node.worker_info());
+    let address = address::of_worker(id, info.map_or("", |info| &info.host), &address::addrs_of(node.mesh(), id));
+    info.map_or_else(|| json!({"name": node.name(), "address": address}), |info| describe(info, &address))
 }

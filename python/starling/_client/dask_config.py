@@ -11,12 +11,12 @@ import warnings
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
-from starling._client import file_locks, import_hooks
+from starling._client import file_locks, import_hooks, p2p
 
 if TYPE_CHECKING:
     from starling.client import Client
 
-_BY_TASKS: Final = {"dataframe.shuffle.method": "tasks", "array.rechunk.method": "tasks"}
+_BY_TASKS: Final = {p2p.SHUFFLE_METHOD: "tasks", p2p.RECHUNK_METHOD: "tasks"}
 """Without these, Dask shuffles through files of one machine, or with a plugin of its own scheduler. It chooses before
 it hands a graph to a client, so they hold for all clients."""
 _THRESHOLD: Final = "array.rechunk.threshold"
@@ -47,6 +47,7 @@ def want(scheduler: Client | _Scheduler | None, has_clients: bool) -> None:
         _wanted.update({**_BY_TASKS, _THRESHOLD: _THRESHOLD_WANTED} if has_clients else {})
         _wanted.update({} if scheduler is None else {"scheduler": scheduler})
     import_hooks.after_import("dask", _make)
+    p2p.replace(has_clients)
     if has_clients:
         file_locks.install()
 
@@ -125,4 +126,4 @@ class _Scheduler:
 
 
 TASKS_SCHEDULER: Final = _Scheduler()
-"""The scheduler of tasks that compute collections, where Dask would find its client in the real `distributed`."""
+"""The scheduler inside of `as_current`, and of tasks for which Dask would look into the real `distributed`."""

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from starling import errors
-from starling._client import versions
+from starling._client import addresses, versions
 from starling._client.session import Failure, Session, Task
 from starling._protocol import call_format
 from starling._protocol.call_format import PickledCall
@@ -29,13 +29,13 @@ def pickle_call(function: Callable[..., Any], args: Any, kwargs: Any) -> Pickled
 
 
 def start(session: Session, call: PickledCall, workers: Iterable[str] | None, **options: Any) -> dict[str, Task]:
-    """Starts a call on these workers, each given by its name, its host or the beginning of its address, or on all that
+    """Starts a call on these workers, each given by its name, its host or its address, or on all that
     can run it. Returns the tasks by these names, or by the addresses."""
     present = session.ask("workers")
     able = [worker["address"] for worker in present if versions.runs_here(worker)]
     tasks: dict[str, Task] = {}
     for name in able if workers is None else [workers] if isinstance(workers, str) else workers:
-        named = [it for it in present if it["address"].startswith(name) or name in (it["name"], it["host"])]
+        named = [it for it in present if addresses.is_named(it, name)]
         if address := next((it["address"] for it in named if versions.runs_here(it)), None):
             tasks[name] = session.run_on("run", call, {"workers": [address], **options})
         elif named:

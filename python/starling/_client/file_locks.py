@@ -6,7 +6,6 @@ so their functions that choose are wrapped. The wrappers change nothing while an
 
 from __future__ import annotations
 
-import functools
 import sys
 import types
 from collections.abc import Callable
@@ -45,28 +44,11 @@ def _lock(name: object = None) -> Any:
     return _FileLock.of(name)
 
 
-def _wrap(owner: Any, name: str, wrapper: Callable[..., Any]) -> None:
-    """Has `wrapper` called in place of a function, with that function as its first argument. Also in the modules of the
-    same package that have imported it. A function that this release of the package lacks is passed over."""
-    if (own := getattr(owner, name, None)) is None:
-        return
-
-    @functools.wraps(own)
-    def wrapped(*args: Any, **kwargs: Any) -> Any:
-        return wrapper(own, *args, **kwargs)
-
-    package = own.__module__.partition(".")[0] + "."
-    modules = [module for known, module in sys.modules.copy().items() if known.startswith(package)]
-    for holder in (owner, *modules):
-        if getattr(holder, "__dict__", {}).get(name) is own:
-            setattr(holder, name, wrapped)
-
-
 def _in_dask(utils: types.ModuleType) -> None:
     def lock(own: Callable[..., Any], collection: Any = None, scheduler: Any = None) -> Any:
         return _lock() if _is_ours(scheduler, collection) else own(collection, scheduler)
 
-    _wrap(utils, "get_scheduler_lock", lock)
+    import_hooks.wrap(utils, "get_scheduler_lock", lock)
 
 
 def _in_xarray(locks: types.ModuleType) -> None:
@@ -77,16 +59,16 @@ def _in_xarray(locks: types.ModuleType) -> None:
         return _lock if scheduler == "distributed" and _is_ours() else own(scheduler)
 
     # The second name is that of earlier releases.
-    _wrap(locks, "get_dask_scheduler", scheduler)
-    _wrap(locks, "_get_scheduler", scheduler)
-    _wrap(locks, "_get_lock_maker", lock_maker)
+    import_hooks.wrap(locks, "get_dask_scheduler", scheduler)
+    import_hooks.wrap(locks, "_get_scheduler", scheduler)
+    import_hooks.wrap(locks, "_get_lock_maker", lock_maker)
 
 
 def _in_xarray_writers(writers: types.ModuleType) -> None:
     def closes_after_each_write(own: Callable[..., Any], dataset: Any, engine: str) -> Any:
         return False if engine == "scipy" and _is_ours() else own(dataset, engine)
 
-    _wrap(writers, "_get_netcdf_autoclose", closes_after_each_write)
+    import_hooks.wrap(writers, "_get_netcdf_autoclose", closes_after_each_write)
 
 
 def _in_xarray_scipy(scipy: types.ModuleType) -> None:
@@ -96,4 +78,4 @@ def _in_xarray_scipy(scipy: types.ModuleType) -> None:
         target, values = own(*args, **kwargs)
         return target, values.compute() if hasattr(values, "__dask_graph__") and _is_ours() else values
 
-    _wrap(getattr(scipy, "ScipyDataStore", None), "prepare_variable", prepare_variable)
+    import_hooks.wrap(getattr(scipy, "ScipyDataStore", None), "prepare_variable", prepare_variable)

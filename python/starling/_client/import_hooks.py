@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import sys
 import types
 from collections.abc import Callable, Sequence
@@ -22,6 +23,23 @@ def after_import(name: str, hook: Hook) -> None:
         sys.meta_path.insert(0, _finder)
     if (module := sys.modules.get(name)) is not None:
         hook(module)
+
+
+def wrap(owner: Any, name: str, wrapper: Callable[..., Any]) -> None:
+    """Has `wrapper` called in place of a function, with that function as its first argument. Also in the modules of the
+    same package that have imported it. A function that this release of the package lacks is passed over."""
+    if (own := getattr(owner, name, None)) is None:
+        return
+
+    @functools.wraps(own)
+    def wrapped(*args: Any, **kwargs: Any) -> Any:
+        return wrapper(own, *args, **kwargs)
+
+    package = own.__module__.partition(".")[0] + "."
+    modules = [module for known, module in sys.modules.copy().items() if known.startswith(package)]
+    for holder in (owner, *modules):
+        if getattr(holder, "__dict__", {}).get(name) is own:
+            setattr(holder, name, wrapped)
 
 
 class _Finder:

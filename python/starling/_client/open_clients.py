@@ -18,10 +18,16 @@ if TYPE_CHECKING:
 current: Final[contextvars.ContextVar[Client | None]] = contextvars.ContextVar("current_client", default=None)
 """The client of the enclosing :func:`as_current`."""
 
-_lock = threading.Lock()
+_lock = threading.RLock()
 _clients: weakref.WeakSet[Client] = weakref.WeakSet()
 _defaults: list[Client] = []
 """The open clients that were made with `set_as_default`. A program need not keep them."""
+_current_blocks = 0
+"""The number of open blocks of :func:`as_current` on all threads."""
+_fallback: dask_config._Scheduler | None = None
+"""Dask's scheduler while there is no default client."""
+of_slot: Client | None = None
+"""The client of this process's tasks, once one has asked for it. It is never closed."""
 
 
 def add(client: Client, is_default: bool) -> None:
@@ -35,6 +41,8 @@ def add(client: Client, is_default: bool) -> None:
 
 def remove(client: Client) -> None:
     """Forgets a client that is closed."""
+    if client is of_slot:
+        return
     with _lock:
         _clients.discard(client)
         if client in _defaults:
@@ -48,27 +56,44 @@ def is_open(client: Client) -> bool:
 
 
 def default() -> Client | None:
-    """The default client that was made last and is open."""
+    """The default client that was made last and is open, or else that of the tasks."""
     with _lock:
-        return next(filter(is_open, reversed(_defaults)), None)
+        return next(filter(is_open, reversed(_defaults)), of_slot)
 
 
 @contextlib.contextmanager
 def as_current(client: Client) -> Iterator[None]:
     """Makes a client the current one of this context."""
     token = current.set(client)
+    _count_blocks(1)
     try:
         yield
     finally:
+        _count_blocks(-1)
         current.reset(token)
+
+
+def _count_blocks(count: int) -> None:
+    global _current_blocks
+    with _lock:
+        _current_blocks += count
+    _tell_dask()
+
+
+def serve_tasks(has_distributed: bool) -> None:
+    """In a slot: has Dask compute on the cluster. Without the real `distributed`, it finds the stand-in by itself."""
+    global _fallback
+    _fallback = dask_config.TASKS_SCHEDULER if has_distributed else None
+    dask_config.want(_fallback, has_clients=True)
 
 
 def _tell_dask() -> None:
     """Makes the last default client Dask's scheduler. An asynchronous one cannot be that."""
     with _lock:
-        scheduler = next((client for client in reversed(_defaults) if not client._is_async), None)
+        scheduler = next((client for client in reversed(_defaults) if not client._is_async), _fallback)
+        scheduler = dask_config.TASKS_SCHEDULER if _current_blocks else scheduler
         has_clients = bool(_clients)
-    dask_config.want(scheduler, has_clients)
+        dask_config.want(scheduler, has_clients)
 
 
 @atexit.register

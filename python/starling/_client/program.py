@@ -13,6 +13,8 @@ from typing import Final, NamedTuple
 
 import cloudpickle
 
+from starling._protocol.call_format import StandIn
+
 _PACKAGES: Final = "STARLING_PACKAGES"
 """The variable with the folders from which a process imports this package. The node's command reads it."""
 _DESCRIPTION: Final = "STARLING_PROGRAM_PART_"
@@ -31,6 +33,8 @@ class Program(NamedTuple):
     """The file of `__main__`, if importing it does not start the cluster again."""
     module: str | None
     """The name of that file, if it was run by `python -m`."""
+    uses_stand_in: bool
+    """True if it has called `as_distributed`."""
 
     @classmethod
     def of_this_process(cls, python_path: str = "") -> Program:
@@ -45,7 +49,7 @@ class Program(NamedTuple):
         elif main is not None:
             # Tasks may return objects of the script's classes.
             sys.modules.setdefault(MAIN_IN_TASKS, main)
-        return cls(path, list(map(str, sys.argv)), script and os.path.abspath(script), module)
+        return cls(path, list(map(str, sys.argv)), script and os.path.abspath(script), module, StandIn.is_used)
 
     def environment(self) -> dict[str, str]:
         """The variables that describe it to the processes of tasks."""

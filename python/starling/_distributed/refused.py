@@ -1,18 +1,64 @@
 """What `distributed` has and Starling lacks on purpose, each with what to use. `docs/libraries.md` lists the same."""
 
+from collections.abc import Mapping
 from typing import Final
 
+_NO_COMMS: Final = "nodes do not speak Dask's protocol: use a Client, and its `run` or `run_on_scheduler`"
+_NO_NANNY: Final = "each node watches its own Python processes: start `starling --join ADDRESS`, or use LocalCluster"
+_NO_SPECS: Final = "use LocalCluster, SSHCluster or SLURMCluster, or subclass starling.Cluster"
+_NO_TLS: Final = "connections are always encrypted: give nodes and clients the cluster's secret file"
+_PICKLES: Final = "all values are pickled: give the class a `__reduce_ex__`, or use `copyreg`"
+_PROFILE: Final = "use `starling profile`, or the dashboard"
+_RECORD: Final = "use `starling explain`, or start the scheduler with `--record` and use `starling replay`"
+_RECREATE: Final = "compute with `scheduler='sync'`, or call the function here"
+
 REFUSED: Final = {
-    "distributed.NannyPlugin": "give its `setup` to `client.register_worker_callbacks`",
-    "distributed.PipInstall": "install the packages where the workers run",
-    "distributed.SchedulerPlugin": "the scheduler runs no Python: use `starling replay` to look into it",
-    "distributed.SSHCluster": "start the nodes by `starling ssh`, and give `Client` the address",
-    "distributed.WorkerPlugin": "give its `setup` to `client.register_worker_callbacks`",
-    "distributed.get_task_stream": "use `with starling.performance_report():`",
+    "distributed.CondaInstall": "use PipInstall, or an InstallPlugin that calls conda",
+    "distributed.Nanny": _NO_NANNY,
+    "distributed.Reschedule": "raise any exception in a task with `retries=`",
+    "distributed.Security": _NO_TLS,
+    "distributed.SpecCluster": _NO_SPECS,
+    "distributed.SubprocessCluster": "use LocalCluster, whose tasks run in processes",
+    "distributed.connect": _NO_COMMS,
+    "distributed.get_task_metadata": "use `get_task_stream`",
+    "distributed.rpc": _NO_COMMS,
+    "distributed.widgets": "clients, clusters and futures show themselves in a notebook",
+    "distributed.comm.*": _NO_COMMS,
+    "distributed.comm.tcp.*": _NO_COMMS,
+    "distributed.core.*": _NO_COMMS,
+    "distributed.deploy.spec.*": _NO_SPECS,
+    "distributed.diagnostics.MemorySampler": "use the dashboard, or its `/metrics`",
+    "distributed.nanny.*": _NO_NANNY,
+    "distributed.protocol.*": _PICKLES,
+    "distributed.security.*": _NO_TLS,
+    "distributed.utils_test.*": "it runs Dask's scheduler in the test's process: use a fixture with a LocalCluster",
 }
 """By dotted name. A `*` stands for all names of a module that `names.py` does not have."""
 
 REFUSED_METHODS: Final = {
-    "upload_file": "start the workers where the module is installed, or import it in `__main__`",
+    "amm": "use `replicate` and `rebalance`",
+    "benchmark_hardware": "use `starling doctor` to check a cluster",
+    "call_stack": _PROFILE,
+    "dump_cluster_state": _RECORD,
+    "normalize_collection": "leave the call out, since `compute` and `persist` use the futures that exist",
+    "profile": _PROFILE,
+    "recreate_error_locally": _RECREATE,
+    "recreate_task_locally": _RECREATE,
+    "restart_workers": "use `restart` for new processes, or `retire_workers`",
+    "start": "a client connects when it is made or awaited",
+    "story": _RECORD,
 }
 """Attributes of Dask's client."""
+
+REFUSED_OF_WORKER: Final = {
+    "data": "the node holds the results: pass futures as arguments, or keep state in an actor",
+    "get_current_task": "pass the key as an argument",
+}
+"""Attributes of Dask's worker."""
+
+
+def no_attribute(owner: str, name: str, refused: Mapping[str, str]) -> AttributeError:
+    """The error for an attribute that a class does not have."""
+    if name in refused:
+        return AttributeError(f"Starling has no {owner}.{name}: {refused[name]}")
+    return AttributeError(f"{owner!r} object has no attribute {name!r}")

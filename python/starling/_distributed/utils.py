@@ -1,9 +1,116 @@
-"""The helpers that libraries take from `distributed.utils`."""
+"""The small helpers that libraries take from `distributed`, most of them from `distributed.utils`."""
 
+from __future__ import annotations
+
+import contextlib
+import enum
+import functools
 import importlib
-from typing import Any
+import inspect
+import logging
+import socket
+import threading
+import uuid
+from collections.abc import Callable, Iterator
+from types import TracebackType
+from typing import Any, Final
+
+from starling._client import event_loop
+from starling._worker import slot
+from starling.future import seconds
+
+
+class _ThreadState(threading.local):
+    """Tells a library on which kind of thread it runs. It may set attributes of its own."""
+
+    @property
+    def execution_state(self) -> dict[str, Any]:
+        """Exists only on the thread of a task."""
+        if threading.get_ident() not in slot._called:
+            raise AttributeError("no task runs on this thread, so it has no execution_state")
+        return {"worker": slot.get_worker()}
+
+    @property
+    def on_event_loop_thread(self) -> bool:
+        return event_loop.this_thread.runs_loop
+
+
+thread_state: Final = _ThreadState()
+
+
+class Status(str, enum.Enum):
+    """The states of clusters and workers. Each equals the string that their `status` has."""
+
+    created = "created"
+    starting = "starting"
+    running = "running"
+    paused = "paused"
+    closing = "closing"
+    closed = "closed"
+    failed = "failed"
+
+
+def log_errors(func: Callable[..., Any] | None = None, /, *, pdb: bool = False, unroll_stack: int = 0) -> Any:
+    """A context manager or decorator that logs an exception and lets it pass.
+
+    `pdb` and `unroll_stack` are accepted for Dask's sake, and have no effect.
+    """
+    return _ErrorLogger() if func is None else _ErrorLogger()(func)
+
+
+class _ErrorLogger:
+    def __init__(self, module: str | None = None) -> None:
+        self._module = module
+
+    def __enter__(self) -> None:
+        return None
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: TracebackType | None) -> None:
+        if isinstance(error, Exception) and traceback is not None:
+            module = self._module or traceback.tb_frame.f_globals.get("__name__")
+            logging.getLogger(module).error("%s", error, exc_info=error)
+
+    def __call__(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        logged = _ErrorLogger(getattr(function, "__module__", None))
+
+        def call(*args: Any, **kwargs: Any) -> Any:
+            with logged:
+                return function(*args, **kwargs)
+
+        async def call_async(*args: Any, **kwargs: Any) -> Any:
+            with logged:
+                return await function(*args, **kwargs)
+
+        return functools.wraps(function)(call_async if inspect.iscoroutinefunction(function) else call)
+
+
+def sync(
+    loop: Any, func: Callable[..., Any], *args: Any, callback_timeout: float | str | None = None, **kwargs: Any
+) -> Any:
+    """As `Client.sync`, on a given loop of another thread."""
+    call = functools.partial(func, *args, **kwargs)
+    return event_loop.run_on(loop, functools.partial(event_loop.call_within, call, seconds(callback_timeout)))
+
+
+@contextlib.contextmanager
+def span(*tags: str) -> Iterator[str]:
+    """Is accepted for Dask's sake, and has no effect: the dashboard groups tasks by their functions. Gives a new id."""
+    yield str(uuid.uuid4())
 
 
 def import_term(name: str) -> Any:
-    module, _, attribute = name.rpartition(".")
-    return getattr(importlib.import_module(module), attribute) if module else importlib.import_module(name)
+    """The module, or member of a module, with this dotted name."""
+    module, _, member = name.rpartition(".")
+    return getattr(importlib.import_module(module), member) if module else importlib.import_module(name)
+
+
+def has_keyword(func: Callable[..., Any], keyword: str) -> bool:
+    """True if the function has a parameter of this name."""
+    return keyword in inspect.signature(func).parameters
+
+
+def open_port(host: str = "") -> int:
+    """A TCP port that was free a moment ago."""
+    with socket.socket() as probe:
+        probe.bind((host, 0))
+        return int(probe.getsockname()[1])

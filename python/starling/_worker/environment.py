@@ -14,7 +14,7 @@ from typing import Any, cast
 import cloudpickle
 
 from starling import _distributed, local_cluster
-from starling._client import dask_config, import_hooks
+from starling._client import import_hooks, open_clients
 from starling._client.program import MAIN_IN_TASKS, Program
 from starling._protocol.call_format import StandIn
 
@@ -30,12 +30,15 @@ def prepare() -> None:
     has_real = "distributed" in sys.modules or importlib.util.find_spec("distributed") is not None
     if has_real:
         StandIn.switch = _distributed.switch
+        if program is not None and program.uses_stand_in:
+            # The script's own imports come before any task.
+            _distributed.switch(True)
     else:
         # Tasks may come from libraries that look for their client there.
         _distributed.as_distributed()
     if program is not None and program.script is not None:
         _import_script(program.script, program.module)
-    dask_config.want(dask_config.TASKS_SCHEDULER if has_real else None, has_clients=True)
+    open_clients.serve_tasks(has_real)
 
 
 def _import_script(script: str, name: str | None) -> None:

@@ -4,28 +4,80 @@ from __future__ import annotations
 
 import os
 import tempfile
-from typing import Any
+import types
+import weakref
+from typing import Any, ClassVar
 
+from starling._client import addresses, event_loop
+from starling._client.scheduler_proxy import SchedulerProxy
+from starling._distributed.refused import REFUSED_OF_WORKER, no_attribute
+from starling.client import Client, get_client
 from starling.local_cluster import LOCAL_DIRECTORY
 
 
 class Worker:
-    """The worker that runs a task, as :func:`starling.get_worker` returns it: its `name`, `address` and `id`."""
+    """The worker that runs a task, as :func:`starling.get_worker` returns it.
+
+    It has `name`, `address`, `id`, `nthreads`, `total_resources` and `memory_limit`, the last three also where Dask has
+    them: in `state` and `memory_manager`. Each process of the worker has an object of its own.
+    """
+
+    _instances: ClassVar[weakref.WeakSet[Worker]] = weakref.WeakSet()
+    """Not empty in a process for tasks. fsspec and others look here to see where they run."""
+    status = "running"
 
     def __init__(self, hello: dict[str, Any]) -> None:
+        if not isinstance(hello, dict):
+            raise TypeError("a worker is no Python object: start `starling --join ADDRESS`, or use LocalCluster")
         self.name: str = hello.get("name", "")
         self.address: str = hello.get("address", "")
         self.id: str = hello.get("node", "")
+        self.nthreads: int = hello.get("nthreads", 1)
+        self.total_resources: dict[str, float] = hello.get("resources", {})
+        self.memory_limit: int | None = hello.get("memory_limit") or None
+        self.state = types.SimpleNamespace(
+            address=self.address, nthreads=self.nthreads, total_resources=self.total_resources
+        )
+        self.memory_manager = types.SimpleNamespace(memory_limit=self.memory_limit)
+        self._instances.add(self)
+
+    @property
+    def worker_address(self) -> str:
+        """The same as `address`."""
+        return self.address
+
+    @property
+    def ip(self) -> str:
+        """The host in `address`."""
+        return addresses.get_address_host(self.address)
+
+    @property
+    def client(self) -> Client:
+        """The client of :func:`starling.get_client`."""
+        return get_client()
+
+    @property
+    def scheduler(self) -> SchedulerProxy:
+        """That client's `scheduler`."""
+        return get_client().scheduler
+
+    @property
+    def loop(self) -> Any:
+        """The event loop of this process, as `Client.loop`."""
+        return event_loop.shared_loop()
 
     @property
     def local_directory(self) -> str:
         """A folder that only this worker's tasks use. It is made when one of them first asks for it."""
         above = os.environ.get(LOCAL_DIRECTORY) or tempfile.gettempdir()
-        folder = os.path.join(above, f"starling-worker-{self.address}")
+        folder = os.path.join(above, f"starling-worker-{self.id}")
         os.makedirs(folder, mode=0o700, exist_ok=True)
         if os.lstat(folder).st_uid != os.getuid():
             raise PermissionError(f"{folder} belongs to another user: name a folder of your own in {LOCAL_DIRECTORY}")
         return folder
+
+    def __getattr__(self, name: str) -> Any:
+        raise no_attribute("Worker", name, REFUSED_OF_WORKER)
 
     def __repr__(self) -> str:
         return f"<Worker {self.name!r}>"

@@ -467,6 +467,12 @@ impl Cluster {
         self.client.wait_for_workers(workers).await
     }
 
+    /// The node whose scheduler this client has last heard to lead.
+    #[doc(hidden)]
+    pub fn leader(&self) -> Option<NodeId> {
+        self.route()?.leaders.known().map(|(_, node)| node)
+    }
+
     /// The client's route to the leader. `None` before the client is connected.
     pub(crate) fn route(&self) -> Option<LeaderRoute> {
         self.client.route()

@@ -4,6 +4,7 @@
 //! that takes time runs on the async runtime, and one more thread writes the replies.
 
 mod actors;
+mod inspection;
 mod keeping;
 mod lineage;
 mod options;
@@ -202,13 +203,13 @@ impl Session {
     }
 
     fn submit(&self, frame: Frame) -> Result<(), HostError> {
-        let Request { options, inputs, value } = Request::read(frame.body, frame.descriptor)?;
+        let Request { options, inputs, value } = Request::read(frame.body, frame.descriptor)?.resolve_workers(self);
         self.submit_call(frame.number, value, options, &inputs, frame.flags & SILENT != 0);
         Ok(())
     }
 
     fn submit_all(&self, frame: Frame) -> Result<(), HostError> {
-        let request = Request::read(frame.body, frame.descriptor)?;
+        let request = Request::read(frame.body, frame.descriptor)?.resolve_workers(self);
         for (number, value) in request.calls()? {
             self.submit_call(number, value, request.options.clone(), &request.inputs, false);
         }

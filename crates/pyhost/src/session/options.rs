@@ -9,7 +9,9 @@ use serde::Deserialize;
 use starling_client::ScatterOptions;
 use starling_runtime::task::Call;
 
+use super::Session;
 use super::replies::Failure;
+use crate::address;
 use crate::error::HostError;
 use crate::frame::{numbers, take, take_u32};
 use crate::task::TakenPart;
@@ -29,6 +31,16 @@ impl Request {
         let options = Options::read(&take(&mut body, options)?);
         let inputs = numbers(&take(&mut body, inputs.saturating_mul(8))?)?;
         Ok(Request { options, inputs, value: PyValue::read(body, descriptor)? })
+    }
+
+    /// Replaces the addresses of workers by what the scheduler understands.
+    pub(super) fn resolve_workers(mut self, session: &Session) -> Request {
+        if let Ok(options) = &mut self.options
+            && !options.workers.is_empty()
+        {
+            options.workers = address::for_scheduler(&session.cluster(), &options.workers);
+        }
+        self
     }
 
     /// The calls of a `SubmitAll`, with their numbers.

@@ -6,17 +6,13 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use starling_core::fixed::FixedMap;
-use starling_core::spec::Amount;
-use starling_core::wire::WorkerInfo;
 use starling_runtime::task::Future;
 
 use super::Session;
 use super::shared::SharedRequest;
 use super::shared_futures::ShareRequest;
-use crate::interpreter::{python_of, version_of};
-use crate::lock;
 use crate::value::PyValue;
+use crate::{address, lock};
 
 /// A question. Python's `client.py` asks them. With `leases`, `Acquire` takes one of so many leases of a semaphore, and not
 /// a lock.
@@ -26,6 +22,11 @@ enum Question {
     Workers,
     WaitForWorkers { count: usize },
     WhoHas { tasks: Vec<u64> },
+    Nbytes { tasks: Vec<u64> },
+    Processing { tasks: Vec<u64> },
+    Scheduler,
+    GetMetadata { path: Vec<String> },
+    SetMetadata { path: Vec<String>, value: Value },
     Retry { tasks: Vec<u64> },
     Restart,
     StartProcesses,
@@ -62,19 +63,21 @@ impl Session {
         let cluster = self.cluster();
         let text = |error: starling_runtime::task::ClientError| error.to_string();
         match question {
-            Question::Workers => Ok(cluster.settled_workers().await.map_err(text)?.iter().map(described).collect()),
+            Question::Workers => self.describe_workers().await.map_err(text),
             Question::WaitForWorkers { count } => {
                 cluster.wait_for_workers(count).await.map_err(text)?;
                 Ok(Value::Null)
             }
-            Question::WhoHas { tasks } => {
-                let futures = self.futures(&tasks)?;
-                let holders = cluster.who_has(&futures).await.map_err(text)?;
-                let numbers: FixedMap<_, u64> = futures.iter().map(Future::task).zip(tasks).collect();
-                let held = holders.iter().filter_map(|(task, nodes, _)| {
-                    Some(json!([numbers.get(task)?, nodes.iter().map(|node| node.hex()).collect::<Vec<_>>()]))
-                });
-                Ok(held.collect())
+            Question::WhoHas { tasks } => self.who_has(&self.futures(&tasks)?, tasks).await.map_err(text),
+            Question::Nbytes { tasks } => self.nbytes(&self.futures(&tasks)?, tasks).await.map_err(text),
+            Question::Processing { tasks } => self.processing(&self.futures(&tasks)?, tasks).await.map_err(text),
+            Question::Scheduler => Ok(self.describe_scheduler().await),
+            Question::GetMetadata { path } => {
+                let value = cluster.metadata().get::<Value>(path).await.map_err(|error| error.to_string())?;
+                Ok(value.into_iter().collect())
+            }
+            Question::SetMetadata { path, value } => {
+                Ok(cluster.metadata().set(path, &value).await.map_err(|error| error.to_string())?.into())
             }
             Question::Retry { tasks } => {
                 let futures = self.futures(&tasks)?;
@@ -91,7 +94,7 @@ impl Session {
             Question::StartProcesses => Ok(self.start_processes().await?.into()),
             Question::Restart => Ok(self.restart().await?.into()),
             Question::RetireWorkers { workers } => {
-                cluster.retire_workers(workers).await.map_err(text)?;
+                cluster.retire_workers(address::for_scheduler(&cluster, &workers)).await.map_err(text)?;
                 Ok(Value::Null)
             }
             Question::Replicate { tasks, copies } => {
@@ -140,21 +143,6 @@ impl Session {
     fn futures(&self, numbers: &[u64]) -> Result<Vec<Future<PyValue>>, String> {
         self.inputs(numbers).map(|(futures, _)| futures).map_err(|failure| failure.text)
     }
-}
-
-fn described(worker: &WorkerInfo) -> Value {
-    let given = worker.resources.iter().filter(|resource| version_of(*resource).is_none());
-    let resources: serde_json::Map<String, Value> =
-        given.map(|(name, Amount(amount))| (name.clone(), json!(*amount as f64 / 1000.0))).collect();
-    json!({
-        "address": worker.node.hex(),
-        "name": worker.name,
-        "host": worker.host,
-        "nthreads": worker.nthreads,
-        "memory_limit": worker.memory_limit,
-        "resources": resources,
-        "python": python_of(&worker.resources),
-    })
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ impl Whereabouts {
 impl Session {
     pub(super) fn scatter(&self, frame: Frame) -> Result<(), HostError> {
         let number = frame.number;
-        let Request { options, value, .. } = Request::read(frame.body, frame.descriptor)?;
+        let Request { options, value, .. } = Request::read(frame.body, frame.descriptor)?.resolve_workers(self);
         let (cluster, replies) = (self.cluster(), self.replies.clone());
         if options.as_ref().is_ok_and(|options| options.durable) && value.nbytes() <= DURABLE_BYTES_MAX {
             let future = cluster.submit_heard(task::returning(value), Arc::<Ends>::clone(&self.ends), number);

@@ -24,7 +24,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(250);
 impl Session {
     /// Runs a call on the worker that its options name. Without one, it stores a lasting call for later workers.
     pub(super) fn run_on(&self, frame: Frame) -> Result<(), HostError> {
-        let options::Request { options, inputs, value } = options::Request::read(frame.body, frame.descriptor)?;
+        let options::Request { options, inputs, value } =
+            options::Request::read(frame.body, frame.descriptor)?.resolve_workers(self);
         let (cluster, inputs) = (self.cluster(), self.inputs(&inputs));
         self.answer_with(frame.number, async move { run_on(&cluster, options?, value, inputs?.0).await });
         Ok(())
@@ -73,7 +74,8 @@ async fn run_on(
         return Ok(PyValue::default());
     };
     let workers = cluster.settled_workers().await.map_err(|error| Failure::from(&error))?;
-    let worker = workers.iter().find(|worker| worker.node.hex() == *address).ok_or_else(|| has_left(address))?;
+    let worker =
+        workers.iter().find(|worker| worker.node.hex().starts_with(address)).ok_or_else(|| has_left(address))?;
     match ask(cluster, worker.node, &Request::Run { call, sets_up: options.sets_up }).await? {
         Some(Answer::Returned { value, is_dropped }) => {
             if is_dropped {

@@ -1,0 +1,160 @@
+//! The addresses by which Python knows nodes.
+//!
+//! A scheduler's is `tcp://HOST:PORT`, which a client can join. A worker's is `tcp://HOST:PORT/ID`, with the beginning
+//! of its node's id. Libraries take the host from it. The id alone decides which worker is meant, because workers behind
+//! different NATs may share a host and port, and so may a worker and the one that replaces it.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use starling_client::Cluster;
+use starling_core::ids::NodeId;
+use starling_runtime::mesh::{Mesh, Multiaddr, Protocol, parse_addr};
+
+use crate::lock;
+
+/// The number of hexadecimal digits of a node's id in an address.
+const ID_DIGITS: usize = 16;
+
+/// The longest wait for gossip about a node that the scheduler has named.
+const GOSSIP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The number of addresses above which a client forgets those of the nodes that have left.
+const KNOWN_MAX: usize = 10_000;
+
+/// The addresses that a client has given out. A worker keeps its own while gossip has lost it.
+#[derive(Default)]
+struct KnownAddresses(Mutex<HashMap<NodeId, String>>);
+
+/// The addresses of these workers. The map has all of them.
+pub(crate) async fn of_workers(cluster: &Cluster, mut nodes: Vec<NodeId>) -> HashMap<NodeId, String> {
+    nodes.sort_unstable();
+    nodes.dedup();
+    let known = cluster.extension(KnownAddresses::default);
+    let new: Vec<NodeId> = nodes.iter().copied().filter(|node| !lock(&known.0).contains_key(node)).collect();
+    await_gossip(cluster.mesh(), &new).await;
+
+    let members: HashMap<_, _> = cluster.mesh().members().into_iter().map(|it| (it.node, it.addrs)).collect();
+    let hosts: HashMap<_, _> = cluster.worker_infos().into_iter().map(|it| (it.node, it.host)).collect();
+    let mut known = lock(&known.0);
+    if known.len() > KNOWN_MAX {
+        known.retain(|node, _| members.contains_key(node));
+    }
+    let mut address_of = |node| {
+        let (addrs, host) = (members.get(&node), hosts.get(&node));
+        let address = of_worker(node, host.map_or("", String::as_str), addrs.map_or(&[], Vec::as_slice));
+        if addrs.is_some() && host.is_some() {
+            known.remove(&node);
+        }
+        known.entry(node).or_insert(address).clone()
+    };
+    nodes.into_iter().map(|node| (node, address_of(node))).collect()
+}
+
+/// The address of the scheduler that leads. `None` if it cannot be dialed.
+pub(crate) async fn of_scheduler(cluster: &Cluster) -> Option<String> {
+    let leader = cluster.leader()?;
+    await_gossip(cluster.mesh(), &[leader]).await;
+    preferred_endpoint(&addrs_of(cluster.mesh(), leader)).map(|endpoint| format!("tcp://{endpoint}"))
+}
+
+async fn await_gossip(mesh: &Mesh, nodes: &[NodeId]) {
+    let all_met = async {
+        for &node in nodes {
+            if !mesh.has_ended(node) {
+                mesh.met(move |member| member.node == node).await;
+            }
+        }
+    };
+    // A node without gossip counts as one that cannot be dialed.
+    let _ = tokio::time::timeout(GOSSIP_TIMEOUT, all_met).await;
+}
+
+/// The addresses that a node advertises.
+pub(crate) fn addrs_of(mesh: &Mesh, node: NodeId) -> Vec<Multiaddr> {
+    mesh.members().into_iter().find(|member| member.node == node).map(|member| member.addrs).unwrap_or_default()
+}
+
+/// The address of a worker. One that cannot be dialed has the name of its machine, and no port.
+pub(crate) fn of_worker(node: NodeId, host: &str, addrs: &[Multiaddr]) -> String {
+    format!("tcp://{}/{}", preferred_endpoint(addrs).as_deref().unwrap_or(host), &node.hex()[..ID_DIGITS])
+}
+
+/// The `HOST:PORT` that other machines most likely reach. All nodes choose the same.
+fn preferred_endpoint(addrs: &[Multiaddr]) -> Option<String> {
+    // The bridges of Docker and libvirt have the first address of their networks.
+    let rank = |addr: &&Multiaddr| match addr.iter().next() {
+        Some(Protocol::Ip4(ip)) => u8::from(ip.octets()[3] == 1),
+        Some(Protocol::Ip6(_)) => 2,
+        _ => 0,
+    };
+    addrs.iter().min_by_key(rank).and_then(endpoint)
+}
+
+/// An address as `HOST:PORT`.
+pub(crate) fn endpoint(addr: &Multiaddr) -> Option<String> {
+    let Protocol::Tcp(port) = addr.iter().nth(1)? else { return None };
+    match addr.iter().next()? {
+        Protocol::Ip4(ip) => Some(format!("{ip}:{port}")),
+        Protocol::Ip6(ip) => Some(format!("[{ip}]:{port}")),
+        Protocol::Dns(name) | Protocol::Dns4(name) | Protocol::Dns6(name) => Some(format!("{name}:{port}")),
+        _ => None,
+    }
+}
+
+/// The id in a worker's address. Any other name of a worker stays as it is.
+pub(crate) fn id_or_name(name: &str) -> &str {
+    let path = name.strip_prefix("tcp://").and_then(|rest| rest.split_once('/')).map(|(_, path)| path);
+    path.filter(|id| id.len() == ID_DIGITS).unwrap_or(name)
+}
+
+/// Names of workers as the scheduler understands them: addresses, `HOST:PORT` and IP addresses become the ids of the
+/// workers that are there now.
+pub(crate) fn for_scheduler(cluster: &Cluster, names: &[String]) -> Vec<String> {
+    let resolve = |name: &str| listening_at(cluster, name).unwrap_or_else(|| vec![name.to_owned()]);
+    names.iter().flat_map(|name| resolve(id_or_name(name))).collect()
+}
+
+/// The ids of the workers at an IP address or at `HOST:PORT`. `None` if there is none, or if a worker has this name.
+fn listening_at(cluster: &Cluster, name: &str) -> Option<Vec<String>> {
+    let location = name.strip_prefix("tcp://").unwrap_or(name);
+    let wanted = match location.parse::<IpAddr>() {
+        Ok(ip) => Multiaddr::from(ip),
+        Err(_) if location.contains(':') => parse_addr(location).ok()?,
+        Err(_) => return None,
+    };
+    let workers = cluster.worker_infos();
+    let mut members = cluster.mesh().members();
+    members
+        .retain(|member| member.addrs.iter().any(|addr| addr.iter().zip(wanted.iter()).all(|(its, ours)| its == ours)));
+    members.retain(|member| workers.iter().any(|worker| worker.node == member.node));
+    let is_meant = !members.is_empty() && workers.iter().all(|worker| worker.name != name);
+    is_meant.then(|| members.iter().map(|member| member.node.hex()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(listening: &[&str]) -> String {
+        let addrs: Vec<Multiaddr> = listening.iter().map(|text| parse_addr(text).unwrap()).collect();
+        of_worker(NodeId([0xab; 32]), "head", &addrs)
+    }
+
+    #[test]
+    fn an_address_names_the_host_that_others_reach() {
+        assert_eq!(address(&["172.17.0.1:7", "192.168.0.9:7", "[fd00::2]:7"]), "tcp://192.168.0.9:7/abababababababab");
+        assert_eq!(address(&["[fd00::2]:7"]), "tcp://[fd00::2]:7/abababababababab");
+        assert_eq!(address(&[]), "tcp://head/abababababababab");
+    }
+
+    #[test]
+    fn only_an_address_has_an_id() {
+        assert_eq!(id_or_name(&address(&["10.0.0.2:7"])), "abababababababab");
+        for name in ["rack/abababababababab", "tcp://10.0.0.2:7", "tcp://10.0.0.2:7/", "ab"] {
+            assert_eq!(id_or_name(name), name);
+        }
+    }
+}

@@ -1,0 +1,67 @@
+"""`python -m starling script.py`: runs a program for Dask on Starling, without a changed line."""
+
+from __future__ import annotations
+
+import os
+import runpy
+import sys
+import types
+from typing import Final
+
+from starling import as_distributed
+
+_USAGE: Final = """\
+usage: python -m starling (SCRIPT | -m MODULE | -c CODE) [ARGUMENT ...]
+
+Runs a program as `python` does. In the program and its tasks, `dask.distributed`, `distributed` and `dask_jobqueue`
+are Starling."""
+
+
+def main() -> None:
+    """Runs the program that the command line names."""
+    as_distributed()
+    match sys.argv[1:]:
+        case ["-h" | "--help", *_]:
+            print(_USAGE)
+        case ["-m", module, *arguments]:
+            sys.argv[1:] = arguments
+            runpy.run_module(module, run_name="__main__", alter_sys=True)
+        case ["-c", code, *arguments]:
+            sys.argv[:] = ["-c", *arguments]
+            _run_as_main(code, None)
+        case [script, *_] if not script.startswith("-"):
+            del sys.argv[0]
+            if not getattr(sys.flags, "safe_path", sys.flags.isolated):
+                sys.path[0] = os.path.dirname(os.path.realpath(script))
+            _run_as_main(_read_script(script), os.path.abspath(script))
+        case _:
+            print(_USAGE, file=sys.stderr)
+            sys.exit(2)
+
+
+def _read_script(script: str) -> bytes:
+    try:
+        with open(script, "rb") as file:
+            return file.read()
+    except OSError as error:
+        advice = "give a Python file; the cluster's commands are those of the program `starling`"
+        print(f"python -m starling: cannot read {script!r}: {error.strerror}: {advice}", file=sys.stderr)
+        sys.exit(2)
+
+
+def _run_as_main(source: str | bytes, path: str | None) -> None:
+    """Unlike with `runpy`, the code stays `__main__` for the threads and `atexit` handlers that outlast it."""
+    module = sys.modules["__main__"] = types.ModuleType("__main__")
+    if path is not None:
+        module.__file__ = path
+    try:
+        exec(compile(source, path or "<string>", "exec", dont_inherit=True), vars(module))
+    except Exception as error:
+        # The traceback begins with the program's own first frame.
+        own = error.__traceback__ and error.__traceback__.tb_next
+        sys.excepthook(type(error), error.with_traceback(own), own)
+        sys.exit(1)
+
+
+if __name__ == "__main__":
+    main()

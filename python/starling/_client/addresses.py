@@ -1,0 +1,128 @@
+"""The addresses of schedulers, `tcp://HOST:PORT`, and of workers, `tcp://HOST:PORT/ID`.
+
+`crates/pyhost/src/address.rs` makes them. Most functions here are also those of `distributed.comm`.
+"""
+
+from __future__ import annotations
+
+import re
+import socket
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, Final
+
+DEFAULT_PORT: Final = 8786
+
+_LOCATION: Final = r"(?:\[(?P<ipv6>[^]]+)\]|(?P<host>[^:/[\]]*))(?::(?P<port>\d+))?(?:/.*)?"
+
+
+def parse_address(addr: str, strict: bool = False) -> tuple[str, str]:
+    """The scheme of an address, and the rest. Without `strict`, a missing scheme is `tcp`."""
+    if not isinstance(addr, str):
+        raise TypeError(f"an address is a string, and not a {type(addr).__qualname__}")
+    scheme, _, location = addr.rpartition("://")
+    if strict and not scheme:
+        raise ValueError(f"{addr!r} has no scheme: write tcp://{location}")
+    return scheme or "tcp", location
+
+
+def unparse_address(scheme: str, loc: str) -> str:
+    """Undoes :func:`parse_address`."""
+    return f"{scheme}://{loc}"
+
+
+def normalize_address(addr: str) -> str:
+    """The address with its scheme."""
+    return unparse_address(*parse_address(addr))
+
+
+def parse_host_port(address: str | tuple[str, int], default_port: str | int | None = None) -> tuple[str, int]:
+    """The host and port of an address, with or without a scheme. Raises `ValueError` if there is no port."""
+    if isinstance(address, tuple):
+        return address
+    parts = re.fullmatch(_LOCATION, parse_address(address)[1])
+    if parts is None or (port := parts["port"] or default_port) is None:
+        raise ValueError(f"{address!r} is not a host with a port: write HOST:PORT, or [HOST]:PORT for IPv6")
+    return parts["ipv6"] or parts["host"], int(port)
+
+
+def unparse_host_port(host: str, port: int | None = None) -> str:
+    """Undoes :func:`parse_host_port`."""
+    host = f"[{host}]" if ":" in host and not host.startswith("[") else host
+    return host if port is None else f"{host}:{port}"
+
+
+def get_address_host_port(addr: str, strict: bool = False) -> tuple[str, int]:
+    """The host and port of an address. With `strict` it must have a scheme."""
+    return parse_host_port(parse_address(addr, strict)[1])
+
+
+def get_address_host(addr: str) -> str:
+    """The host of an address."""
+    return parse_host_port(addr, DEFAULT_PORT)[0]
+
+
+def resolve_address(addr: str) -> str:
+    """The address with an IP address in place of a host's name."""
+    (scheme, location), (host, port) = parse_address(addr), parse_host_port(addr)
+    return unparse_address(scheme, unparse_host_port(ensure_ip(host), port) + "".join(location.partition("/")[1:]))
+
+
+def get_local_address_for(addr: str) -> str:
+    """The address of this machine, without a port, from which it reaches another one."""
+    ip = ensure_ip(get_address_host(addr))
+    return unparse_address(parse_address(addr)[0], unparse_host_port(get_ip(ip)))
+
+
+def ensure_ip(hostname: str) -> str:
+    """An IP address of a host, of IPv4 if it has one."""
+    found = socket.getaddrinfo(hostname or "localhost", None, type=socket.SOCK_STREAM)
+    return str(min(found, key=lambda entry: entry[0] != socket.AF_INET)[4][0])
+
+
+def get_ip(host: str = "198.51.100.1", port: int = 80) -> str:
+    """The IP address from which this machine reaches a host, or that of loopback if it has no route there.
+
+    Only the routing table is read, and nothing is sent. The default is an address that is reserved for documentation,
+    so it gives the interface of the default route.
+    """
+    family, loopback = (socket.AF_INET6, "::1") if ":" in host else (socket.AF_INET, "127.0.0.1")
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect((host, port))
+            return str(probe.getsockname()[0])
+    except OSError:
+        return loopback
+
+
+def to_join(address: str) -> str:
+    """An address as the program's `--join` takes it."""
+    scheme, location = parse_address(address)
+    if scheme not in ("tcp", "tls"):
+        raise ValueError(f"Starling has no protocol {scheme!r}: give tcp://HOST:PORT, which is encrypted")
+    return location if location.startswith("/") else location.partition("/")[0]
+
+
+def is_among(address: str, endpoints: Collection[str]) -> bool:
+    """True if an address that a program has given leads to one of these `HOST:PORT`."""
+    try:
+        multiaddress = re.match(r"/\w+/([^/]+)/tcp/(\d+)", address)
+        host, port = multiaddress.groups() if multiaddress else parse_host_port(address, DEFAULT_PORT)
+        return any(unparse_host_port(form(host), int(port)) in endpoints for form in (str, ensure_ip))
+    except (OSError, ValueError):
+        return False
+
+
+def is_named(worker: Mapping[str, Any], name: str) -> bool:
+    """True if this is the worker's address, name, host, IP address, `HOST:PORT`, or the beginning of its id."""
+    location, _, short_id = parse_address(name)[1].partition("/")
+    if name in (worker["name"], worker["host"]) or worker["id"].startswith(name):
+        return True
+    if short_id:
+        return name.startswith("tcp://") and bool(worker["id"].startswith(short_id))
+    return location in (to_join(worker["address"]), get_address_host(worker["address"]))
+
+
+def select(workers: list[dict[str, Any]], names: str | Iterable[str] | None) -> list[dict[str, Any]]:
+    """The workers that have one of these names, or without names all."""
+    wanted = [names] if isinstance(names, str) else list(names or ())
+    return [worker for worker in workers if not wanted or any(is_named(worker, name) for name in wanted)]

@@ -1,0 +1,48 @@
+"""How the arguments of `Client` lead to a running cluster."""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from typing import Any, Final
+
+from starling._client import addresses, versions
+from starling._client.companion import Companion
+from starling._protocol.call_format import StandIn
+
+_WITHOUT_EFFECT: Final = {"connection_limit", "deserializers", "extensions", "security", "serializers"}
+"""Options of Dask's client that no result depends on. Connections are always encrypted."""
+
+
+def cluster_options(options: dict[str, Any]) -> dict[str, Any]:
+    """Those keyword arguments of a client that are for its cluster."""
+    if options.get("security") not in (None, False, True):
+        raise TypeError("Starling takes no certificates: leave out security, and give the cluster's secret_file")
+    return {name: value for name, value in options.items() if name not in _WITHOUT_EFFECT}
+
+
+def configured_address() -> str | None:
+    """Dask's setting `scheduler-address`. Without `as_distributed`, it is meant for Dask itself."""
+    if not StandIn.is_used:
+        return None
+    config = sys.modules.get("dask.config")
+    return (config.get("scheduler-address", None) if config else os.environ.get("DASK_SCHEDULER_ADDRESS")) or None
+
+
+def join(
+    address: str | None,
+    scheduler_file: str | os.PathLike[str] | None,
+    name: str | None,
+    secret_file: str | None,
+    insecure: bool,
+    timeout: float | None,
+) -> Companion:
+    """Starts a companion that joins the cluster at the address, or else that of the file."""
+    arguments = ["--scheduler-file", str(scheduler_file)] if address is None else ["--join", addresses.to_join(address)]
+    arguments += ["--name", name] if name else []
+    arguments += ["--secret-file", secret_file] if secret_file else []
+    arguments += ["--insecure"] if insecure else []
+    companion = Companion(arguments, timeout, {})
+    threading.Thread(target=versions.watch, args=(companion.session,), name="starling-versions", daemon=True).start()
+    return companion

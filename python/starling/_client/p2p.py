@@ -1,0 +1,64 @@
+"""Runs Dask's shuffles, joins and rechunks by tasks where a program asks for the method `p2p`.
+
+That method is a plugin of Dask's own scheduler. Here the tasks of a shuffle exchange their parts directly anyway. Dask
+chooses before a client sees the graph, so the functions that choose are wrapped.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import types
+from collections.abc import Callable
+from typing import Any, Final
+
+from starling._client import import_hooks
+
+SHUFFLE_METHOD: Final = "dataframe.shuffle.method"
+RECHUNK_METHOD: Final = "array.rechunk.method"
+
+_is_replaced = False
+
+
+def replace(is_wanted: bool) -> None:
+    """Begins or ends the replacement."""
+    global _is_replaced
+    _is_replaced = is_wanted
+    if is_wanted:
+        _install()
+
+
+@functools.cache
+def _install() -> None:
+    frames = "dask.dataframe.dask_expr"
+    _wrap(f"{frames}._shuffle", "Shuffle", "_lower", _lower_by_tasks, "method")
+    _wrap(f"{frames}._merge", "Merge", "_lower", _lower_by_tasks, "shuffle_method")
+    _wrap(f"{frames}._collection", "FrameBase", "shuffle", _call_with_tasks, "shuffle_method", SHUFFLE_METHOD)
+    _wrap("dask.array.rechunk", None, "rechunk", _call_with_tasks, "method", RECHUNK_METHOD)
+
+
+def _wrap(module: str, kind: str | None, function: str, wrapper: Callable[..., Any], *args: str) -> None:
+    def hook(imported: types.ModuleType) -> None:
+        owner = getattr(imported, kind, None) if kind else imported
+        import_hooks.wrap(owner, function, functools.partial(wrapper, *args))
+
+    import_hooks.after_import(module, hook)
+
+
+def _is_p2p(method: object, setting: str) -> bool:
+    import dask.config
+
+    return _is_replaced and bool((method or dask.config.get(setting, None)) == "p2p")
+
+
+def _lower_by_tasks(parameter: str, lower: Callable[[Any], Any], expression: Any) -> Any:
+    if _is_p2p(getattr(expression, parameter, None), SHUFFLE_METHOD):
+        expression = expression.substitute_parameters({parameter: "tasks"})
+    return lower(expression)
+
+
+def _call_with_tasks(parameter: str, setting: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    call = inspect.signature(function).bind(*args, **kwargs)
+    if _is_p2p(call.arguments.get(parameter), setting):
+        call.arguments[parameter] = "tasks"
+    return function(*call.args, **call.kwargs)

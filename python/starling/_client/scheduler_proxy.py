@@ -1,0 +1,57 @@
+"""`client.scheduler`: the calls by which libraries ask Dask's scheduler directly."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Coroutine, Iterable
+from typing import TYPE_CHECKING, Any, Final
+
+from starling._client.event_loop import in_thread
+from starling.future import Future
+
+if TYPE_CHECKING:
+    from starling.client import Client
+
+_OF_CLIENT: Final = {
+    "get_metadata": "get_metadata",
+    "has_what": "has_what",
+    "identity": "scheduler_info",
+    "nbytes": "nbytes",
+    "ncores": "nthreads",
+    "processing": "processing",
+    "retire_workers": "retire_workers",
+}
+"""Handlers of Dask's scheduler, with the client's method that has the same parameters and answer."""
+
+
+class SchedulerProxy:
+    """The scheduler's `address`, and a coroutine function for each handler. `client.run_on_scheduler` adds handlers."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    @property
+    def address(self) -> str:
+        """`tcp://HOST:PORT` of the scheduler that leads now."""
+        return self._client._describe_scheduler()["address"]  # type: ignore[no-any-return]
+
+    addr = address
+
+    async def who_has(self, keys: Iterable[Any] | None = None) -> dict[Any, list[str]]:
+        """The addresses of the workers that hold the results of these futures of the client, by their keys."""
+        client, wanted = self._client, list(self._client.futures if keys is None else keys)
+        futures = [Future(task, client, key) for key, task in client._session.find_all(wanted).items()]
+        held = await in_thread(client.who_has, futures)
+        return {key: list(held.get(key, ())) for key in wanted}
+
+    async def set_metadata(self, keys: list[str], value: Any) -> None:
+        """As the client's method."""
+        await in_thread(self._client.set_metadata, keys, value)
+
+    def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
+        if name in _OF_CLIENT:
+            return functools.partial(in_thread, getattr(self._client, _OF_CLIENT[name]))
+        raise AttributeError(name)
+
+    def __repr__(self) -> str:
+        return f"<Scheduler of {self._client.id}>"

@@ -1,0 +1,130 @@
+"""Several locks of the whole cluster, taken together."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from starling._client.questions import is_awaited
+from starling.client import Client, get_client
+from starling.future import deadline
+from starling.lock import Lock
+
+_RETRY_SECONDS: Final = (0.01, 0.1)
+"""The range of the pause between two searches for free locks. It is random so that rivals do not meet again."""
+
+
+class MultiLock:
+    """The locks of these names. Holders whose names overlap exclude each other, and never deadlock. The names are not
+    those of :class:`Lock`.
+
+    It can be sent to tasks.
+
+    Parameters
+    ----------
+    names
+        The names, in any order.
+    client
+        The default is that of :func:`starling.get_client`.
+    """
+
+    def __init__(self, names: Iterable[str] | None = None, client: Client | None = None) -> None:
+        self.names = [names] if isinstance(names, str) else list(names or ())
+        self._client = client
+        self._held: list[Any] | None = None
+
+    @property
+    def client(self) -> Client:
+        """The client through which the locks are held."""
+        self._client = self._client or get_client()
+        return self._client
+
+    def acquire(self, blocking: bool = True, timeout: float | str | None = None, num_locks: int | None = None) -> Any:
+        """Takes the locks, and returns true. If they are not free in time, it takes none and returns false.
+
+        Parameters
+        ----------
+        blocking
+            False not to wait.
+        timeout
+            The longest wait.
+        num_locks
+            Takes any so many of the locks. Such a caller polls, and has no place in their queues.
+        """
+        names = sorted(set(map(str, self.names)))
+        if not 0 <= (num_locks or 0) <= len(names):
+            raise ValueError(f"num_locks is {num_locks}: give a number from 1 to {len(names)}")
+        locks = [Lock(f"multi-lock/{name}", self.client) for name in names]
+        return self._run(self._acquire, locks, num_locks or len(locks), deadline(timeout if blocking else 0))
+
+    async def _acquire(self, locks: list[Any], count: int, left: Callable[[], float | None]) -> bool:
+        import asyncio
+
+        # All take their locks in the same order, and one who needs only some waits for none.
+        wait = left if count == len(locks) else lambda: 0.0
+        while not await _take(locks, count, wait):
+            if left() == 0:
+                return False
+            await asyncio.sleep(random.SystemRandom().uniform(*_RETRY_SECONDS))
+        self._held = locks
+        return True
+
+    def release(self) -> Any:
+        """Gives the locks back. Raises `ValueError` if they are not held."""
+        held, self._held = self._held, None
+        if held is None:
+            raise ValueError(f"the locks {self.names} are not held: acquire them first")
+        return self._run(_release, held)
+
+    def locked(self) -> bool:
+        """True if this object holds its locks."""
+        return self._held is not None
+
+    def _run(self, function: Callable[..., Any], *args: Any) -> Any:
+        return self.client.sync(function, *args, asynchronous=is_awaited(self.client))
+
+    def __enter__(self) -> MultiLock:
+        if is_awaited(self.client):
+            raise TypeError("the client of the locks is asynchronous: write `async with`")
+        self.acquire()
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.release()
+
+    async def __aenter__(self) -> MultiLock:
+        if not is_awaited(self.client):
+            raise TypeError("the client of the locks is not asynchronous: write `with`")
+        await self.acquire()
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await self.release()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return MultiLock, (self.names,)
+
+    def __repr__(self) -> str:
+        return f"<MultiLock: {self.names}>"
+
+
+async def _take(locks: list[Any], count: int, wait: Callable[[], float | None]) -> bool:
+    """Takes so many of the locks, or none."""
+    missing = count
+    try:
+        for index, lock in enumerate(locks):
+            if not 0 < missing <= len(locks) - index:
+                break
+            missing -= await lock.acquire(timeout=wait())
+        return missing == 0
+    finally:
+        if missing:
+            await _release(locks)
+
+
+async def _release(locks: list[Any]) -> None:
+    """Releases all that are held, even if one was lost or the caller is cancelled."""
+    import asyncio
+
+    await asyncio.shield(asyncio.gather(*(lock.release() for lock in locks if lock.locked())))

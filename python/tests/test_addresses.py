@@ -1,0 +1,88 @@
+"""The addresses of workers and of the scheduler, and what a client tells by them."""
+
+from __future__ import annotations
+
+import socket
+import sys
+import time
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlparse
+
+import pytest
+from nodes import Nodes
+from waiting import PATIENCE, until
+
+from starling import Client, get_client, get_worker, wait
+
+
+def own_address() -> str:
+    return get_worker().address
+
+
+def test_nodes_listen_at_their_addresses(client: Client) -> None:
+    info = client.scheduler_info()
+    urls = [urlparse(address) for address in (info["address"], *info["workers"])]
+    assert {(url.scheme, url.hostname) for url in urls} == {("tcp", "127.0.0.1")}
+    assert len({url.port for url in urls}) == 3
+    for url in urls:
+        socket.create_connection((url.hostname, url.port)).close()
+
+
+def test_each_form_names_the_same_worker(client: Client) -> None:
+    for address, worker in client.scheduler_info()["workers"].items():
+        endpoint = urlparse(address).netloc
+        for name in (address, endpoint, f"tcp://{endpoint}", worker["name"], worker["id"], worker["id"][:8]):
+            assert client.submit(own_address, workers=name, pure=False).result(PATIENCE) == address
+            assert client.run_once(own_address, workers=[name]) == {name: address}
+            assert list(client.who_has(client.scatter(name, workers=name)).values()) == [(address,)]
+            assert client.nthreads([name]) == {address: 1}
+    assert client.submit(own_address, workers="127.0.0.1").result(PATIENCE) in client.nthreads(["127.0.0.1"])
+
+
+def test_results_and_tasks_are_listed_by_address(client: Client) -> None:
+    first, second = client.nthreads()
+    held, busy = client.submit(bytes, 50_000, workers=first), client.submit(time.sleep, 600, workers=second)
+    wait(held)
+    assert client.has_what() == {first: (held.key,), second: ()}
+    assert client.sync(client.scheduler.who_has, keys=[held.key, "other"]) == {held.key: [first], "other": []}
+    assert 50_000 < client.nbytes(summary=False)[held.key] == client.nbytes()["bytes"] < 51_000
+    until(lambda: client.processing() == {first: (), second: (busy.key,)})
+    busy.cancel()
+
+
+def test_a_task_connects_by_address_without_the_secret(nodes: Nodes, tmp_path: Path) -> None:
+    def nested(address: str) -> Any:
+        with Client(address, security=None) as own:
+            answer = own.submit(abs, -1).result()
+        return answer, own.status, get_client().status
+
+    nodes.start_worker("first")
+    with nodes.client() as client:
+        address = client.scheduler.address
+        assert address == f"tcp://127.0.0.1:{nodes.address.rpartition('/')[2]}"
+        for form in (address, address.replace("tcp://127.0.0.1", "localhost"), nodes.address):
+            assert client.submit(nested, form).result(PATIENCE) == (1, "closed", "running")
+        client.write_scheduler_file(tmp_path / "written.json")
+    with Client(scheduler_file=tmp_path / "written.json", secret_file=str(nodes.secret)) as client:
+        (worker,) = client.nthreads()
+        nodes.start_worker("next")
+        client.wait_for_workers(2)
+        assert client.retire_workers([worker])[worker]["name"] == "first"
+
+
+def test_a_worker_without_a_port_has_the_name_of_its_machine(nodes: Nodes) -> None:
+    options = ["--no-listen", "--threads", "3", "--resources", "gpu=2", "--python", sys.executable]
+    nodes.start("hidden", ["--role", "worker", "--join", nodes.address, *options])
+    with nodes.client() as client:
+        worker = client.submit(get_worker).result(PATIENCE)
+        assert (worker.ip, urlparse(worker.address).port) == (socket.gethostname(), None)
+        assert (worker.state.nthreads, worker.state.total_resources) == (3, {"gpu": 2})
+        assert client.run_once(own_address) == {worker.address: worker.address}
+
+
+def test_another_protocol_and_certificates_are_refused() -> None:
+    with pytest.raises(ValueError, match="give tcp://"):
+        Client("ucx://127.0.0.1:0")
+    with pytest.raises(TypeError, match="secret_file"):
+        Client(security={"tls_ca_file": "ca.pem"})

@@ -1,0 +1,97 @@
+"""What libraries call on clients and futures, beyond the needs of most programs."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import os
+from typing import Any
+
+import dask
+import dask.array as da
+import dask.dataframe as dd
+import pandas as pd
+import pytest
+
+from starling import Client, Event, Future, as_completed, default_client, get_client, wait
+from starling._distributed import utils
+
+
+def test_a_client_is_current_in_its_block_and_thread(client: Client) -> None:
+    with Client(client.cluster) as default, concurrent.futures.ThreadPoolExecutor() as threads:
+        with client.as_current():
+            assert get_client() is Client.current(allow_global=False) is client
+            assert threads.submit(get_client).result() is default
+            assert client.futures_of(dask.delayed(os.getpid)().persist())[0].client is client
+        assert get_client() is dask.config.get("scheduler") is default
+        with pytest.raises(ValueError, match="as_current"):
+            Client.current(allow_global=False)
+
+
+def test_the_client_of_a_task_is_its_default(client: Client) -> None:
+    assert client.submit(lambda: get_client() is default_client()).result()
+
+
+def test_a_future_has_attributes_a_type_and_a_key(client: Client) -> None:
+    small, large, failed = futures = [client.submit(str), client.submit(bytes, 10**6), client.submit(divmod, 1, 0)]
+    wait(futures)
+    small.run_id = 7
+    assert (small.run_id, small.type, large.type, failed.type) == (7, str, bytes, None)
+    assert Future(large.key, client) == client.futures[large.key] == large
+    with pytest.raises(KeyError, match="publish_dataset"):
+        Future("unknown", client)
+
+
+def test_futures_that_were_taken_out_do_not_come(client: Client) -> None:
+    go = Event(client=client)
+    dropped, twice = client.submit(go.wait), client.submit(go.wait, None)
+    coming = as_completed([dropped, twice, twice])
+    with coming.lock:
+        del coming.futures[dropped]
+    assert coming.count() == 2
+    go.set()
+    wait(dropped)
+    assert list(coming) == [twice, twice]
+
+
+def test_metadata_is_nested(client: Client) -> None:
+    client.set_metadata(["run", "best"], None)
+    client.set_metadata(["run", "scores"], [1, 2.5])
+    assert client.get_metadata("run") == {"best": None, "scores": [1, 2.5]}
+    assert (client.get_metadata(["run", "best"], 0), client.get_metadata("other", 0)) == (None, 0)
+    with pytest.raises(KeyError):
+        client.get_metadata("other")
+
+
+@pytest.mark.parametrize(("method", "setting"), [("p2p", "tasks"), (None, "p2p")])
+def test_p2p_gives_the_right_answers(client: Client, method: str | None, setting: str) -> None:
+    rows = pd.DataFrame({"a": [3, 1, 2, 1] * 5, "b": range(20), "setting": setting})
+    frame, array = dd.from_pandas(rows, npartitions=4), da.arange(12, chunks=3)
+    with dask.config.set({"dataframe.shuffle.method": setting, "array.rechunk.method": setting}, scheduler=client):
+        assert frame.shuffle("a", shuffle_method=method).a.map_partitions(lambda it: it.nunique()).sum().compute() == 3
+        assert list(frame.set_index("a", shuffle_method=method).compute().index) == sorted(rows.a)
+        assert len(frame.merge(frame, on="a", shuffle_method=method, broadcast=False).compute()) == 150
+        sums = frame.groupby("a").b.sum(split_out=2, shuffle_method=method)
+        assert dict(sums.compute()) == dict(rows.groupby("a").b.sum())
+        assert list(array.rechunk(4, method=method).blocks[1].compute()) == [4, 5, 6, 7]
+
+
+def test_thread_state_tells_tasks_and_the_loop(client: Client) -> None:
+    def state() -> Any:
+        return hasattr(utils.thread_state, "execution_state"), utils.thread_state.on_event_loop_thread
+
+    assert [state(), client.submit(state).result(), client.sync(state)] == [
+        (False, False),
+        (True, False),
+        (False, True),
+    ]
+
+
+def test_errors_are_logged_and_raised(caplog: pytest.LogCaptureFixture) -> None:
+    @utils.log_errors
+    async def fail() -> None:
+        raise KeyError("lost")
+
+    with pytest.raises(KeyError), utils.log_errors():
+        asyncio.run(fail())
+    assert [(record.name, record.message) for record in caplog.records] == [(__name__, "'lost'")] * 2
