@@ -146,7 +146,7 @@ export interface Sample {
   memory: number;
   on_disk: number;
   process: number;
-  /** True if tasks were not recorded since the sample before. */
+  /** True if tasks since the sample before may be missing. */
   is_after_gap: boolean;
 }
 

@@ -56,11 +56,16 @@ export class Lanes {
     return bars;
   }
 
+  /** The end of the bar whose numbers begin at this index. */
+  endOf(at: number): number {
+    return this.numbers[at + 2]! + this.numbers[at + 3]!;
+  }
+
   private makeRoom(max: number) {
     const kept = Math.min(this.end / FIELDS, max);
     const room = Math.ceil(Math.min(2 * kept, 1.25 * max)) * FIELDS;
     const first = this.end - kept * FIELDS;
-    if (first > 0) this.droppedUntil = this.numbers[first - FIELDS + 2]! + this.numbers[first - FIELDS + 3]!;
+    if (first > 0) this.droppedUntil = this.endOf(first - FIELDS);
     const rest = this.numbers.subarray(first, this.end);
     if (room !== this.numbers.length) this.numbers = new Float64Array(room);
     this.numbers.set(rest);
@@ -70,6 +75,27 @@ export class Lanes {
 
 /** The bars of each worker that is there, or was a moment ago. */
 export const lanes = new Map<number, Lanes>();
+
+/** The begin of the first bar and the end of the last, in milliseconds since 1970. Undefined if there are no bars. */
+export function extent({ bars }: Overview): [number, number] | undefined {
+  const used = [...lanes.values()].filter(({ end }) => end > 0);
+  if (used.length === 0) return undefined;
+  const first = Math.min(...used.map(({ numbers }) => numbers[2]!));
+  const last = Math.max(...used.map((one) => one.endOf(one.end - FIELDS)));
+  return [bars.from_ms + first / 1_000, bars.from_ms + last / 1_000];
+}
+
+/** The begin of the first bar that ends after a time, both in milliseconds since 1970. Infinite if there is none. */
+export function firstBarAfter({ bars }: Overview, ms: number): number {
+  const after = (ms - bars.from_ms) * 1_000;
+  let first = Infinity;
+  for (const one of lanes.values()) {
+    let at = 0;
+    while (at < one.end && one.endOf(at) <= after) at += FIELDS;
+    if (at < one.end) first = Math.min(first, one.numbers[at + 2]!);
+  }
+  return bars.from_ms + first / 1_000;
+}
 
 /** Gives each worker of a new state of the cluster its lanes, which have no bars yet. A report has `moves`. */
 export function resetLanes(data: Overview, moves: Record<string, Move[]> = {}) {

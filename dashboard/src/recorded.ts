@@ -1,6 +1,7 @@
-// Tells of which times no tasks are known. A cluster records them only while somebody looks.
+// Tells of which times no tasks are known. While nobody looks, a cluster keeps only the last few thousand.
 
 import type { Overview } from "./api";
+import { firstBarAfter } from "./lanes";
 
 /** The time between two looks at the cluster. */
 const LOOK_MS = 500;
@@ -20,7 +21,8 @@ export function knownFrom({ at_ms, history, bars }: Overview): number {
 }
 
 /** The times whose tasks are not known, in their order: the one before `begin`, and those in which nobody looked or led. */
-export function unrecorded({ at_ms, history }: Overview, begin: number): Span[] {
+export function unrecorded(data: Overview, begin: number): Span[] {
+  const { at_ms, history } = data;
   const spans: Span[] = [[-Infinity, begin]];
   const add = (from: number, to: number) => {
     const last = spans.at(-1)!;
@@ -34,5 +36,6 @@ export function unrecorded({ at_ms, history }: Overview, begin: number): Span[] 
   }
   // Each look of a recording has a sample, so the time after the last one is that before somebody looked again.
   add(before, at_ms);
-  return spans;
+  // The look after a gap brings the last tasks of it. It ends with the first of these.
+  return spans.map(([from, to]) => [from, Math.min(to, firstBarAfter(data, from + LOOK_MS))]);
 }

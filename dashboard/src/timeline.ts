@@ -2,11 +2,14 @@
 
 import type { Overview } from "./api";
 import { bytes, colour, count, duration, shortName, things, time } from "./format";
-import { FIELDS, lanes } from "./lanes";
+import { extent, FIELDS, lanes } from "./lanes";
 import { model, workerIds } from "./model";
 import { type Span, unrecorded } from "./recorded";
 
-const ROW = 13;
+/** The rows share this part of the window's height, as `.timeline` in the style sheet, within these bounds for each. */
+const WINDOW_PART = 0.68;
+const ROW_MIN = 13;
+const ROW_MAX = 240;
 /** The room below the rows of a worker, with the strip that shows when it fetches and spills. */
 const GAP = 8;
 const STRIP = 5;
@@ -14,6 +17,9 @@ const AXIS = 20;
 /** The newest bars come up to this much late. */
 const DELAY_MS = 1_500;
 const SPAN_MIN_MS = 1;
+const SPAN_DEFAULT_MS = 30_000;
+/** The longest time that is shown unasked while tasks end. In a longer one, new tasks would be hard to see. */
+const FIT_LIVE_MAX_MS = 120_000;
 const SPAN_MAX_MS = 15 * 60_000;
 
 /** The rows of a worker. */
@@ -34,6 +40,11 @@ export class Timeline {
   /** The times of which no worker's tasks are known. */
   private gaps: Span[] = [];
   private height = 0;
+  private row = ROW_MIN;
+  /** The cluster's time when this was first shown. */
+  private openedAt = 0;
+  /** True until the user chooses a time, or a new task ends. Until then, the shown time is that of the earlier tasks. */
+  private isFitting = true;
   private data?: Overview;
   private receivedAt = 0;
   private frame = 0;
@@ -74,6 +85,7 @@ export class Timeline {
     canvas.addEventListener("pointermove", (event) => this.move(event), options);
     canvas.addEventListener("pointerdown", (event) => canvas.setPointerCapture(event.pointerId), options);
     canvas.addEventListener("keydown", (event) => this.key(event), options);
+    window.addEventListener("resize", () => this.arrange(), options);
     const observer = new ResizeObserver(([entry]) => {
       const { width, height } = entry!.contentRect;
       this.size = { width, height };
@@ -108,24 +120,56 @@ export class Timeline {
     if (isReport) this.spanMax = Math.max(SPAN_MAX_MS, 1.1 * (data.at_ms - data.bars.from_ms));
     this.gaps = isReport ? [] : unrecorded(data, model.knownFrom);
     const ids = workerIds(data.workers);
-    this.height = 0;
     const shown = ids.filter((id) => data.workers[id]!.name.toLowerCase().includes(this.wanted));
     this.groups = shown.map((id) => {
       const worker = data.workers[id]!;
       // With very many threads, the node sends one row for each worker.
       const used = lanes.get(Number(id))?.threads ?? 1;
       const threads = Math.min(Math.max(used, ids.length > 50 ? 1 : worker.threads), 256);
-      const group = { id: Number(id), name: worker.name, threads, top: this.height };
-      this.height += threads * ROW + GAP;
-      return group;
+      return { id: Number(id), name: worker.name, threads, top: 0 };
     });
-    this.spacer.style.height = `${this.height + AXIS}px`;
     if (isFirst) {
+      this.openedAt = data.at_ms;
       this.to = this.now();
-      this.from = this.to - 30_000;
+      this.from = this.to - SPAN_DEFAULT_MS;
     }
     if (isFirst && isReport) this.showAll();
+    if (this.isFitting) this.fitEarlierTasks(data);
+    this.arrange();
+  }
+
+  /** Shares the height among the rows. */
+  private arrange() {
+    const rows = this.groups.reduce((sum, { threads }) => sum + threads, 0);
+    // The box has a border.
+    const room = WINDOW_PART * window.innerHeight - 2 - AXIS - GAP * this.groups.length;
+    this.row = Math.max(ROW_MIN, Math.min(Math.floor(room / Math.max(rows, 1)), ROW_MAX));
+    this.height = 0;
+    for (const group of this.groups) {
+      group.top = this.height;
+      this.height += group.threads * this.row + GAP;
+    }
+    this.spacer.style.height = `${this.height + AXIS}px`;
     this.draw();
+  }
+
+  /** Shows the tasks from before the page was opened, however old they are. Time moves on once another one ends. */
+  private fitEarlierTasks(data: Overview) {
+    const bars = extent(data);
+    if (!bars) return;
+    const [first, last] = bars;
+    this.isFitting = last < this.openedAt;
+    if (this.isLive === this.isFitting) this.changed();
+    this.isLive = !this.isFitting;
+    if (this.isFitting) return this.showSpan(first, last);
+    this.to = this.now();
+    this.from = this.to - Math.max(SPAN_DEFAULT_MS, Math.min(this.openedAt - first, FIT_LIVE_MAX_MS));
+  }
+
+  /** Shows a time, or its end if it is too long. */
+  private showSpan(from: number, to: number) {
+    this.to = to;
+    this.from = to - Math.max(SPAN_MIN_MS, Math.min(to - from, this.spanMax));
   }
 
   /** The newest time that is complete. */
@@ -134,16 +178,18 @@ export class Timeline {
   }
 
   showAll() {
-    const begins = [...lanes.values()].filter(({ end }) => end > 0).map(({ numbers }) => numbers[2]!);
-    const first = Math.min(...begins) / 1_000 + (this.data?.bars.from_ms ?? 0);
-    this.isLive = false;
-    this.to = this.data?.at_ms ?? 0;
-    this.from = Number.isFinite(first) ? Math.max(first, this.to - this.spanMax) : this.to - 30_000;
+    const data = this.data;
+    if (!data) return;
+    const [first, last] = extent(data) ?? [data.at_ms - SPAN_DEFAULT_MS, data.at_ms];
+    this.isLive = this.isFitting = false;
+    this.showSpan(first, this.isReport ? data.at_ms : last);
     this.draw();
     this.changed();
   }
 
   setLive(isLive: boolean) {
+    if (this.isFitting && isLive) this.from = this.to - SPAN_DEFAULT_MS;
+    this.isFitting = false;
     if (this.isLive === isLive) return;
     this.isLive = isLive;
     this.changed();
@@ -153,6 +199,7 @@ export class Timeline {
   zoom(by: number, at = (this.from + this.to) / 2) {
     const span = (this.to - this.from) * by;
     if (span < SPAN_MIN_MS || span > this.spanMax) return;
+    this.isFitting = false;
     this.from = at - (at - this.from) * by;
     this.to = this.from + span;
     this.draw();
@@ -223,10 +270,10 @@ export class Timeline {
   /** Tells what is at a place of the canvas. */
   private describe(x: number, y: number): string {
     const top = y + this.scrolled - AXIS;
-    const group = this.groups.find((group) => top >= group.top && top < group.top + group.threads * ROW + GAP);
+    const group = this.groups.find((group) => top >= group.top && top < group.top + group.threads * this.row + GAP);
     const data = this.data;
     if (!group || !data || x < this.left() || y < AXIS) return "";
-    const thread = Math.floor((top - group.top) / ROW);
+    const thread = Math.floor((top - group.top) / this.row);
     if (thread >= group.threads) return describeMove(group, this.timeAt(x));
     const at = (this.timeAt(x) - data.bars.from_ms) * 1_000;
     const slack = ((this.to - this.from) / this.width()) * 1_000;
@@ -244,7 +291,7 @@ export class Timeline {
     const msOf = (us: number) => data.bars.from_ms + us / 1_000;
     const ms = this.timeAt(x);
     if (gaps.some(([from, to]) => ms > from && ms < to)) {
-      return `not recorded ${place}: tasks are recorded while somebody looks and a node leads, and the oldest are forgotten`;
+      return `not recorded ${place}: the leader keeps its last few thousand tasks while nobody looks, and this page forgets the oldest, too`;
     }
     const before = bars.findLast((bar) => bar[2] + bar[3] < at);
     const after = bars.find((bar) => bar[2] > at);
@@ -294,15 +341,15 @@ export class Timeline {
     const scroll = this.scrolled - AXIS;
     for (const group of this.groups) {
       const top = group.top - scroll;
-      if (top + group.threads * ROW < AXIS || top > height) continue;
+      if (top + group.threads * this.row < AXIS || top > height) continue;
       g.fillStyle = shade;
-      g.fillRect(this.left(), top, width, group.threads * ROW - 1);
-      for (const [from, to] of this.gapsOf(group.id, data)) g.clearRect(this.xOf(from), top, this.xOf(to) - this.xOf(from), group.threads * ROW);
+      g.fillRect(this.left(), top, width, group.threads * this.row - 1);
+      for (const [from, to] of this.gapsOf(group.id, data)) g.clearRect(this.xOf(from), top, this.xOf(to) - this.xOf(from), group.threads * this.row);
       this.drawBars(g, group, top, data);
-      this.drawMoves(g, group, top + group.threads * ROW);
+      this.drawMoves(g, group, top + group.threads * this.row);
       g.fillStyle = ink;
       group.label ??= fitted(g, group.name, this.left() - 8);
-      g.fillText(group.label, 2, Math.max(top + 10, Math.min(AXIS + 10, top + group.threads * ROW - 3)));
+      g.fillText(group.label, 2, Math.max(top + 10, Math.min(AXIS + 10, top + group.threads * this.row - 3)));
     }
     g.fillStyle = ink;
     this.nameGaps(g, (AXIS + Math.min(height, this.height - scroll)) / 2 + 4);
@@ -311,9 +358,9 @@ export class Timeline {
 
   /** Writes into each gap what it is, if there is room. */
   private nameGaps(g: CanvasRenderingContext2D, y: number) {
-    const text = "not recorded";
-    const { width } = g.measureText(text);
     for (const [from, to] of this.gaps) {
+      const text = from === -Infinity ? "no earlier tasks are known" : "not recorded";
+      const { width } = g.measureText(text);
       const [left, right] = [this.xOf(from), this.xOf(to)];
       if (right - left > width + 8) g.fillText(text, (left + right - width) / 2, y);
     }
@@ -339,11 +386,11 @@ export class Timeline {
       g.globalAlpha = isOther ? 0.15 : length > 0 ? Math.max(0.35, Math.min(1, numbers[at + 6]! / length)) : 1;
       this.colours[kind] ??= colour(kind, this.isDark);
       g.fillStyle = this.colours[kind];
-      g.fillRect(left, top + lane * ROW, right - left > 3 ? right - left - 0.5 : right - left, ROW - 1);
+      g.fillRect(left, top + lane * this.row, right - left > 3 ? right - left - 0.5 : right - left, this.row - 1);
       if (numbers[at + 7]! > 0 && !isOther) {
         g.globalAlpha = 1;
         g.fillStyle = this.isDark ? "#ff8a7a" : "#c62f1d";
-        g.fillRect(left, top + lane * ROW, Math.max(right - left, 3), 4);
+        g.fillRect(left, top + lane * this.row, Math.max(right - left, 3), 4);
       }
     }
     g.globalAlpha = 1;

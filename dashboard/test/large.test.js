@@ -9,6 +9,7 @@ const MINUTE = 60_000;
 
 test("twenty minutes take no more memory than ten", async (context) => {
   const { node, page } = await open(context, "large", { path: "tasks", speed: 0, workers: 10 });
+  await page.locator(".timeline canvas").waitFor();
   const inspector = await page.context().newCDPSession(page);
   await inspector.send("Performance.enable");
   await node.play(10 * MINUTE);

@@ -1,7 +1,9 @@
 // Tests of the page in a browser, with three real nodes: `./check --nodes`. They share the cluster, and the last one kills its leader.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { writeFile } from "node:fs/promises";
+import { createServer, request } from "node:http";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 
@@ -90,6 +92,27 @@ test("through a proxy, the page opens with the link of `node dashboard` only", a
   await page.getByRole("heading", { name: "asks for a token" }).waitFor();
   await page.goto((await cluster.answer("dashboard", "--port", new URL(node.url).port)).trim());
   await page.locator(".status.live").waitFor();
+});
+
+test("the page works under the path of a proxy, and its cookie stays there", async (context) => {
+  const [node] = cluster.nodes;
+  const prefix = "/user/ada/proxy/8787";
+  const proxy = createServer((asked, answer) => {
+    if (!asked.url.startsWith(`${prefix}/`)) return answer.writeHead(404).end();
+    const options = { method: asked.method, headers: { ...asked.headers, "x-forwarded-prefix": prefix } };
+    const passed = request(node.url + asked.url.slice(prefix.length), options, (got) => got.pipe(answer.writeHead(got.statusCode, got.headers)));
+    asked.pipe(passed).on("error", () => answer.destroy());
+    answer.on("close", () => passed.destroy());
+  });
+  await once(proxy.listen(0, "127.0.0.1"), "listening");
+  context.after(() => proxy.close().closeAllConnections());
+  const { page, errors } = await newPage(context);
+  const { hash } = new URL(await cluster.answer("dashboard"));
+  await page.goto(`http://127.0.0.1:${proxy.address().port}${prefix}/${hash}`);
+  await page.locator(".status.live").waitFor();
+  for (const path of PAGES) await show(page, path);
+  const paths = (await page.context().cookies()).map(({ path }) => path);
+  assert.deepEqual([errors, paths], [[], [`${prefix}/api`]]);
 });
 
 test("the page goes on with its bars when the leader is killed", async (context) => {

@@ -75,6 +75,16 @@ for (const [what, is_after_gap, hint] of [["in which nobody looked is not shown 
   });
 }
 
+test("a few rows use the height of the page", async (context) => {
+  const { page } = await stillTasks(context, 4);
+  const box = page.locator(".timeline");
+  for (const height of [900, 1_400, 800]) {
+    await page.setViewportSize({ width: 1_280, height });
+    const fits = () => box.evaluate((box) => box.clientHeight > 0.6 * innerHeight && box.scrollHeight <= box.clientHeight);
+    await until(`the rows fit into ${height} pixels`, fits);
+  }
+});
+
 test("a worker that is away for a moment keeps its bars", async (context) => {
   const { node, page } = await stillTasks(context);
   await node.play(10_000);

@@ -119,7 +119,10 @@ impl Access {
     pub(crate) fn cookie(&self, headers: &HeaderMap) -> Option<String> {
         let token = self.token.as_ref()?;
         self.given(headers).filter(|given| token.is(given))?;
-        Some(format!("{}={token}; Path=/; Max-Age=31536000; HttpOnly; SameSite=Strict", self.cookie))
+        // A proxy such as JupyterHub's has other people's servers under other paths, which must not get the token.
+        // Without a path, the cookie holds for the folder of the request as the browser sees it: `PREFIX/api`.
+        let path = if is_forwarded(headers) { "" } else { "; Path=/" };
+        Some(format!("{}={token}{path}; Max-Age=31536000; HttpOnly; SameSite=Strict", self.cookie))
     }
 
     /// Lets a wrong token wait for its refusal.
@@ -152,10 +155,14 @@ fn is_here(host: &str) -> bool {
 /// True if a program on this machine has sent the request for itself. A proxy sends requests for others, and a name that
 /// another site has pointed to this machine lets that site's pages send them.
 fn is_local(peer: IpAddr, headers: &HeaderMap) -> bool {
+    peer.to_canonical().is_loopback() && !is_forwarded(headers) && is_here(&host_of(headers))
+}
+
+/// True if a proxy has named itself.
+fn is_forwarded(headers: &HeaderMap) -> bool {
     let tells_proxy =
         |name: &str| matches!(name, "forwarded" | "via" | "x-real-ip") || name.starts_with("x-forwarded-");
-    let is_forwarded = headers.keys().any(|name| tells_proxy(name.as_str()));
-    peer.to_canonical().is_loopback() && !is_forwarded && is_here(&host_of(headers))
+    headers.keys().any(|name| tells_proxy(name.as_str()))
 }
 
 #[cfg(test)]

@@ -98,14 +98,14 @@ impl Source for PlayedCluster {
             nbytes: 0,
             outcome: TaskOutcome::Failed,
         };
-        // One task has ended since the recording began.
-        let is_new = since == 4;
+        // Five tasks have ended before anybody looked, of which the last is remembered.
+        let is_new = since <= 4;
         Ok(StreamPage {
             term: Term(3),
             now: Time(2_000),
-            first: if since == u64::MAX { 4 } else { since },
-            end: if since == u64::MAX { 4 } else { 5 },
-            forgotten: 0,
+            first: since.clamp(4, 5),
+            end: 5,
+            forgotten: 4_u64.saturating_sub(since),
             records: if is_new { vec![record] } else { Vec::new() },
             kinds: vec![(KindId(1), "count".to_owned())],
             workers: Vec::new(),
@@ -282,6 +282,15 @@ async fn a_failure_comes_with_its_task() {
     let update = next_message(&mut lines, "update").await;
     let event = update["events"].as_array().unwrap().iter().find(|event| event["level"] == "error").unwrap();
     assert_eq!((&event["text"], &event["task"]), (&Value::from("no such file"), &Value::from("7.12")));
+}
+
+#[tokio::test]
+async fn earlier_tasks_have_bars_and_do_not_count_for_the_rate() {
+    let dashboard = dashboard().await;
+    let mut lines = BufReader::new(request(dashboard.addr(), "/api/v1/stream").await);
+    let update = next_message(&mut lines, "update").await;
+    assert_eq!(update["bars"]["rows"].as_array().unwrap().len(), 1);
+    assert_eq!((update["bars"]["forgotten"].as_u64(), update["sample"]["rate"].as_f64()), (Some(0), Some(0.0)));
 }
 
 #[tokio::test]

@@ -20,7 +20,7 @@ pub struct Overview {
     pub workers: BTreeMap<u32, WorkerView>,
     /// The jobs by their ids.
     pub jobs: BTreeMap<u32, JobView>,
-    /// The functions that have run while somebody looked, by numbers that this node gave them.
+    /// The functions of the recorded tasks, by numbers that this node gave them.
     pub functions: BTreeMap<u32, FunctionView>,
     /// Earlier figures, oldest first.
     pub history: Vec<Sample>,
@@ -291,7 +291,7 @@ pub struct JobView {
     pub functions: BTreeMap<String, Counts>,
 }
 
-/// A function, with the tasks of it that have ended while somebody looked.
+/// A function, with its recorded tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct FunctionView {
     /// The function's name.
@@ -343,7 +343,7 @@ pub struct Sample {
     pub on_disk: u64,
     /// The memory of the workers' processes, as far as they answer.
     pub process: u64,
-    /// True if tasks were not recorded since the figures before: nobody looked, or nobody led.
+    /// True if tasks since the figures before may be missing: nobody looked for too long, or nobody led.
     pub is_after_gap: bool,
 }
 

@@ -72,9 +72,9 @@ export function TasksPage({ data }: { data: Overview }) {
       </p>
       <p class="hint" ref={hint} />
       {data.bars.forgotten > 0 && <p class="quiet">{count(data.bars.forgotten)} tasks are missing here, because too many ended at once. They count in the table.</p>}
-      <Card title="By function" note={isReport ? undefined : "tasks that ended while somebody looked"}>
+      <Card title="By function" note={isReport ? undefined : "tasks that ended while somebody looked, and the last few thousand before"}>
         {functions.length === 0 ? (
-          <p class="quiet">{isReport ? "No task ended." : "No task has ended since this page was opened."}</p>
+          <p class="quiet">{isReport ? "No task ended." : "No task has ended yet."}</p>
         ) : (
           <div class="scroll">
             <table>

@@ -68,12 +68,12 @@ async fn a_recording_tells_what_ran_in_it_and_the_report_shows_it() {
     let names: Vec<&str> = stream.workers.values().map(|worker| worker.name.as_str()).collect();
     assert_eq!(names, ["worker-0", "worker-1"]);
 
-    // These tasks run without a recording, so none of them is remembered.
+    // These tasks run without a recording, so only the last few thousand are remembered.
     cluster.gather(&cluster.map((0..10).map(|number| work::task(number % 5)))).await.unwrap();
     let page = cluster.task_stream(0).await.unwrap();
-    assert_eq!((page.end, page.records.len()), (0, 0));
+    assert_eq!((page.end - page.first, page.records.len()), (4_096, 4_096));
     cluster.submit(work::task(1_u64)).result().await.unwrap();
-    assert_eq!(cluster.task_stream(0).await.unwrap().records.len(), 1);
+    assert_eq!(cluster.task_stream(page.end).await.unwrap().records.len(), 1);
 
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("report.html");

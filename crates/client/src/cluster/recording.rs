@@ -17,7 +17,7 @@ pub struct TaskRecording {
 impl Cluster {
     /// Has the scheduler record where and when tasks run. The recording begins with the next submitted task, and ends
     /// when it is [finished](TaskRecording::finish) or dropped. The scheduler remembers the last 100,000 tasks of all
-    /// clients, and only while somebody records. Does not wait.
+    /// clients while somebody records, and otherwise the last 4,096. Does not wait.
     ///
     /// ```no_run
     /// # use starling_client::Cluster;
@@ -38,9 +38,9 @@ impl Cluster {
     }
 
     /// A page of the recorded tasks, from number `since` on, with at most 4,096 tasks. For the next page, pass the
-    /// page's `first` plus its number of records, until `end` is reached. The scheduler records tasks while a
-    /// [`TaskRecording`] is in progress. This call starts a recording, too, which ends when the client leaves or
-    /// finishes a [`TaskRecording`].
+    /// page's `first` plus its number of records, until `end` is reached. Number 0 gives the oldest task that the
+    /// scheduler [remembers](Cluster::record_tasks). This call starts a recording, too, which ends when the client
+    /// leaves or finishes a [`TaskRecording`].
     ///
     /// # Errors
     /// [`ClientError::SchedulerLost`] if no scheduler can be found.

@@ -40,6 +40,8 @@ struct KindStats {
 #[derive(Debug)]
 struct LabelStats {
     label: Label,
+    /// The label's id, which is a hash of its text and is needed for each task that ends.
+    id: KindId,
     /// The number of the label's function.
     function: u32,
     mean: MeanRunTime,
@@ -91,7 +93,7 @@ impl Kinds {
 
     /// The id under which tasks are counted: that of the label, or else of the function.
     pub(super) fn shown_id(&self, kind: u32) -> KindId {
-        self.label(kind).map_or_else(|| self.id(kind), Label::kind)
+        self.stats(kind).map_or_else(|| self.id(kind), |stats| stats.id)
     }
 
     /// The name under which tasks are counted.
@@ -163,7 +165,7 @@ impl Kinds {
             return self.hold(kind).then_some(kind);
         }
         let function = self.find(label.function).filter(|kind| !is_label(*kind) && label.is_valid())?;
-        let stats = LabelStats { label: label.clone(), function, mean: MeanRunTime::default(), holders: 1 };
+        let stats = LabelStats { label: label.clone(), id, function, mean: MeanRunTime::default(), holders: 1 };
         let kind = match self.free.pop() {
             Some(kind) => {
                 *self.label_mut(kind)? = stats;
@@ -188,7 +190,7 @@ impl Kinds {
         let Some(label) = self.label_mut(kind) else { return };
         label.holders -= 1;
         if label.holders == 0 {
-            let id = label.label.kind();
+            let id = label.id;
             self.index.remove(&id);
             self.free.push(kind);
         }

@@ -1,7 +1,8 @@
-//! The records of the task stream, which exist only while a client asks for them.
+//! The records of the task stream.
 //!
-//! The last [`RECORDS_MAX`] ended tasks are kept and numbered from 0. Clients are told how many older records are gone.
-//! While no client asks, a task costs only a check of an empty option.
+//! Ended tasks are numbered from 0. The last [`HISTORY_RECORDS`] are always kept, since people open the dashboard after
+//! they have started a job. While a client asks, the last [`RECORDS_MAX`] are. Clients are told how many older records
+//! are gone.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -15,7 +16,9 @@ use super::Effects;
 use super::board::Board;
 use super::pool::{PoolSlot, PoolWorker};
 
-/// The number of ended tasks that the scheduler remembers.
+/// The number of ended tasks that the scheduler remembers while no client asks.
+pub(super) const HISTORY_RECORDS: usize = 4_096;
+/// The number of ended tasks that the scheduler remembers while a client asks.
 pub const RECORDS_MAX: usize = 100_000;
 /// The largest number of records in one page.
 pub const PAGE_RECORDS_MAX: usize = 4_096;
@@ -25,18 +28,18 @@ const FAILURES_MAX: usize = 100;
 const FAILURE_BYTES_MAX: usize = 500;
 /// The number of workers that are remembered. The oldest are forgotten first.
 const WORKERS_MAX: usize = 10_000;
-/// The number of labels that are remembered beyond the end of their jobs.
-const LABELS_MAX: usize = 10_000;
+/// The number by which labels may outnumber records, before those without a record are forgotten.
+const SPARE_LABELS_MAX: usize = 1_000;
 
 /// The recorder of the task stream.
 #[derive(Debug, Default)]
 pub(super) struct StreamRecorder {
-    ring: Option<Box<StreamRing>>,
+    ring: StreamRing,
 }
 
 #[derive(Debug, Default)]
 struct StreamRing {
-    /// The clients that ask for the stream; never empty.
+    /// The clients that ask for the stream.
     clients: BTreeSet<ClientId>,
     /// The number of the first record in `records`.
     first: u64,
@@ -53,8 +56,12 @@ impl StreamRing {
         self.first + self.records.len() as u64
     }
 
+    fn records_max(&self) -> usize {
+        if self.clients.is_empty() { HISTORY_RECORDS } else { RECORDS_MAX }
+    }
+
     fn add(&mut self, record: TaskRecord, worker: &PoolWorker) {
-        if self.records.len() >= RECORDS_MAX {
+        if self.records.len() >= self.records_max() {
             self.records.pop_front();
             self.first += 1;
         }
@@ -69,8 +76,9 @@ impl StreamRing {
 
     fn add_label(&mut self, kind: KindId, label: &Label) {
         if !self.labels.contains_key(&kind) {
-            if self.labels.len() >= LABELS_MAX {
-                self.labels.pop_first();
+            if self.labels.len() >= self.records.len() + SPARE_LABELS_MAX {
+                let used: BTreeSet<_> = self.records.iter().map(|record| record.kind).collect();
+                self.labels.retain(|kind, _| used.contains(kind));
             }
             self.labels.insert(kind, label.text.clone());
         }
@@ -91,7 +99,7 @@ fn worker_of(worker: &PoolWorker) -> StreamWorker {
 }
 
 impl StreamRecorder {
-    /// Answers with a page of records from number `since` on, and records further tasks for this client.
+    /// Answers with a page of records from number `since` on, and keeps more records until this client ends.
     pub(super) fn on_request(
         &mut self,
         (client, token): (ClientId, u64),
@@ -100,7 +108,7 @@ impl StreamRecorder {
         board: &Board,
         effects: &mut Effects,
     ) {
-        let ring = self.ring.get_or_insert_default();
+        let ring = &mut self.ring;
         ring.clients.insert(client);
         let end = ring.end();
         // A request for records that do not exist yet begins with the next one.
@@ -131,12 +139,14 @@ impl StreamRecorder {
         effects.tell_client(client, ToClient::TaskStream { token, page: Box::new(page) });
     }
 
-    /// Ends the stream of one client. The records are dropped with the last one.
+    /// Ends the stream of one client. After the last one, only the history stays.
     pub(super) fn end(&mut self, client: ClientId) {
-        let Some(ring) = &mut self.ring else { return };
-        ring.clients.remove(&client);
-        if ring.clients.is_empty() {
-            self.ring = None;
+        let ring = &mut self.ring;
+        if ring.clients.remove(&client) && ring.clients.is_empty() {
+            let excess = ring.records.len().saturating_sub(HISTORY_RECORDS);
+            ring.records.drain(..excess);
+            ring.records.shrink_to(HISTORY_RECORDS);
+            ring.first += excess as u64;
         }
     }
 
@@ -150,7 +160,7 @@ impl StreamRecorder {
         outcome: TaskOutcome,
         board: &Board,
     ) {
-        let Some(ring) = &mut self.ring else { return };
+        let ring = &mut self.ring;
         let (Some(worker), Some(record)) = (board.pool.get(slot), board.jobs.get(task)) else { return };
         let kind = board.kinds.shown_id(record.kind);
         if let Some(label) = board.kinds.label(record.kind) {
@@ -164,8 +174,6 @@ impl StreamRecorder {
 
     /// Records the message of the task that was recorded last.
     pub(super) fn record_failure(&mut self, failure: &TaskFailure) {
-        if let Some(ring) = &mut self.ring {
-            ring.add_failure(failure);
-        }
+        self.ring.add_failure(failure);
     }
 }

@@ -75,7 +75,7 @@ struct Watched {
     functions: BTreeMap<u32, BTreeMap<String, Counts>>,
     /// The time of the next question for them.
     functions_due: Option<Instant>,
-    stream: Option<Stream>,
+    stream: Stream,
     numbers: WorkerNumbers,
     vitals: Vitals,
 }
@@ -123,7 +123,7 @@ impl Watcher {
     async fn keep_looking(&self) {
         loop {
             if self.messages.receiver_count() == 0 {
-                self.state.lock().await.stream = None;
+                self.state.lock().await.stream.pause();
                 self.viewers.notified().await;
             }
             let next = tokio::time::Instant::now() + TICK;
@@ -140,7 +140,7 @@ impl Watcher {
             Ok(Ok(ended)) => ended,
             // The next look begins another recording. The figures have the problem, too.
             Ok(Err(_)) | Err(_) => {
-                state.stream = None;
+                state.stream.pause();
                 Ended::gap()
             }
         };
@@ -148,7 +148,9 @@ impl Watcher {
         let time = told_at.replace(Instant::now()).map_or(TICK, |told_at| told_at.elapsed());
         let sample = sample(now, &ended, time);
         let from_ms = now.at_ms;
-        let rows = stream.as_mut().map_or_else(Vec::new, |stream| stream.lanes.take(from_ms * 1_000));
+        let mut rows = stream.lanes.take(from_ms * 1_000);
+        // Viewers rely on the order of the ends, and the first look may bring the bars of hours.
+        rows.sort_by_key(|bar| bar.2.saturating_add_unsigned(bar.3));
         let bars = Bars { from_ms, rows, forgotten: ended.forgotten };
         let mut events = events::between(told, now);
         events.extend(ended.failures);
@@ -231,15 +233,8 @@ impl Watcher {
             return Ok(Ended::gap());
         }
         let Watched { now, stream, numbers, .. } = state;
-        let is_new = stream.is_none();
-        let stream = match stream {
-            Some(stream) => stream,
-            None => stream.insert(Stream::begin(self.source()).await?),
-        };
         stream.lanes.set_workers(now.workers.iter().map(|(id, worker)| (*id, worker.threads)));
-        let mut ended = stream.read(self.source(), numbers, &mut now.functions).await?;
-        ended.is_after_gap |= is_new;
-        Ok(ended)
+        stream.read(self.source(), numbers, &mut now.functions).await
     }
 }
 

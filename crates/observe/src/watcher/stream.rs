@@ -1,4 +1,4 @@
-//! The scheduler's records of ended tasks, which exist while somebody looks.
+//! Reads the scheduler's records of ended tasks: first those from before somebody looked, then the new ones.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -16,11 +16,13 @@ use crate::source::{Source, SourceError};
 /// The number of functions that are told apart.
 const FUNCTIONS_MAX: usize = 10_000;
 
-/// A recording at the scheduler.
+/// A position in the scheduler's records. It outlasts the viewers, so that no task is counted twice.
+#[derive(Default)]
 pub(super) struct Stream {
-    /// Ends the recording when it is dropped.
-    _recording: Box<dyn Any + Send>,
-    term: Term,
+    /// Has the scheduler keep more records until it is dropped. `None` while nobody looks.
+    recording: Option<Box<dyn Any + Send>>,
+    /// `None` before the first page.
+    term: Option<Term>,
     /// The number of the next record.
     next: u64,
     /// The origin of the scheduler's clock, in microseconds since 1970.
@@ -37,7 +39,7 @@ pub(super) struct Ended {
     /// The number of tasks that the scheduler has forgotten before they were read.
     pub(super) forgotten: u64,
     pub(super) failures: Vec<EventView>,
-    /// True if others may have ended, which nobody has recorded.
+    /// True if others may have ended, of which there are no records.
     pub(super) is_after_gap: bool,
 }
 
@@ -49,18 +51,9 @@ impl Ended {
 }
 
 impl Stream {
-    /// Begins a recording with the next task that ends.
-    pub(super) async fn begin(source: &dyn Source) -> Result<Stream, SourceError> {
-        let recording = source.record().await?;
-        let page = source.stream(u64::MAX).await?;
-        Ok(Stream {
-            _recording: recording,
-            term: page.term,
-            next: page.end,
-            origin_us: origin_us(&page),
-            kinds: BTreeMap::new(),
-            lanes: Lanes::default(),
-        })
+    /// Ends the recording until the next read.
+    pub(super) fn pause(&mut self) {
+        self.recording = None;
     }
 
     /// Reads the tasks that have ended since the last call, and adds them to the functions.
@@ -70,17 +63,28 @@ impl Stream {
         numbers: &WorkerNumbers,
         functions: &mut BTreeMap<u32, FunctionView>,
     ) -> Result<Ended, SourceError> {
-        let mut ended = Ended::default();
+        let is_resuming = self.recording.is_none();
+        if is_resuming {
+            self.recording = Some(source.record().await?);
+        }
+        let mut ended = Ended { is_after_gap: self.term.is_none(), ..Ended::default() };
         loop {
             let page = source.stream(self.next).await?;
-            if page.term != self.term {
+            if self.term.replace(page.term).is_some_and(|term| term != page.term) {
                 // Another scheduler counts anew, by another clock. Its records wait for a look that knows its workers.
-                (self.term, self.next, self.origin_us) = (page.term, 0, origin_us(&page));
+                self.next = 0;
+                self.pause();
                 return Ok(Ended { is_after_gap: true, ..ended });
             }
             self.next = page.first + page.records.len() as u64;
-            ended.forgotten += page.forgotten;
-            ended.count += page.forgotten + page.records.len() as u64;
+            if is_resuming {
+                // These tasks may be hours old, so they do not count for the present rate.
+                self.origin_us = origin_us(&page);
+                ended.is_after_gap |= page.forgotten > 0;
+            } else {
+                ended.forgotten += page.forgotten;
+                ended.count += page.forgotten + page.records.len() as u64;
+            }
             let is_last = self.next >= page.end || page.records.is_empty();
             self.add(page, numbers, functions, &mut ended.failures);
             if is_last {
