@@ -7,7 +7,7 @@ use std::time::Duration;
 use starling_actors::{ConnectOptions, Node, NodeConfig, NodeRole, Stopped};
 use starling_runtime::mesh::Multiaddr;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::dashboard::DashboardPlan;
 use super::lifeline::Lifeline;
@@ -20,6 +20,9 @@ use super::{CliError, eprint_line};
 
 /// The longest time that a stopping worker waits for the scheduler to move its outputs and let it go.
 const RETIRE_PATIENCE: Duration = Duration::from_secs(60);
+
+/// The time between two checks for a leader.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The beginning of the line that names an address of a node. `node ssh` reads it, too.
 pub(super) const LISTENING: &str = "listening on ";
@@ -35,6 +38,14 @@ pub(super) enum SchedulerFileUse {
     Join(PathBuf),
 }
 
+/// The times after which a node ends by itself.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TimeLimits {
+    pub(super) lifetime: Option<Duration>,
+    /// The longest time without a leader, once the node has started.
+    pub(super) scheduler_timeout: Option<Duration>,
+}
+
 /// The reason why a running node ends.
 enum End {
     /// It has stopped by itself.
@@ -45,6 +56,8 @@ enum End {
     Old,
     /// Nobody is at the other end of its standard input.
     Alone,
+    /// It has had no scheduler for too long.
+    Leaderless,
 }
 
 /// The reason why a node has ended without an error.
@@ -56,17 +69,17 @@ pub(super) enum Ended {
     Wanted,
 }
 
-/// Runs a node until it stops, is interrupted, has reached the end of its lifetime, or loses its standard input if it
+/// Runs a node until it stops, is interrupted, has reached one of its time limits, or loses its standard input if it
 /// `is_attached` to that.
 pub(super) async fn serve_until_stopped(
     config: NodeConfig,
     scheduler_file: Option<SchedulerFileUse>,
     dashboard: DashboardPlan,
     is_attached: bool,
-    lifetime: Option<Duration>,
+    limits: TimeLimits,
 ) -> Result<Ended, CliError> {
     let mut lifetime = pin!(async {
-        match lifetime {
+        match limits.lifetime {
             Some(lifetime) => sleep(lifetime).await,
             None => std::future::pending().await,
         }
@@ -117,12 +130,13 @@ pub(super) async fn serve_until_stopped(
         signal = interrupts.next_signal() => End::Asked(signal),
         () = lifetime => End::Old,
         () = lifeline.ends() => End::Alone,
+        () = wait_until_leaderless(&node, limits.scheduler_timeout) => End::Leaderless,
     };
     manager.say_stopping();
     let is_old = matches!(end, End::Old);
     let mut asked = match end {
         End::Asked(signal) => Some(signal),
-        End::Stopped(_) | End::Old | End::Alone => None,
+        End::Stopped(_) | End::Old | End::Alone | End::Leaderless => None,
     };
     let hint = to_hasten(asked);
     let leaving = async {
@@ -132,6 +146,11 @@ pub(super) async fn serve_until_stopped(
             End::Old => {
                 eprint_line(format_args!("the lifetime of this node is over"));
                 leave(node, role, &manager, hint).await;
+            }
+            End::Leaderless => {
+                eprint_line(format_args!("there was no scheduler for the time of --scheduler-timeout: leaving"));
+                node.shutdown().await;
+                return Err(CliError::NoLeader);
             }
             // The whole cluster ends, so no other worker needs this one's outputs.
             End::Alone => {
@@ -146,6 +165,20 @@ pub(super) async fn serve_until_stopped(
         () = interrupts.hastened(&mut asked) => eprint_line(format_args!("stopping at once")),
     }
     Ok(if is_old && asked.is_none() { Ended::Old } else { Ended::Wanted })
+}
+
+/// Waits until the node has known no leader for this long. Without a timeout it never returns.
+async fn wait_until_leaderless(node: &Node, timeout: Option<Duration>) {
+    let Some(timeout) = timeout else { return std::future::pending().await };
+    let mut led_at = Instant::now();
+    while led_at.elapsed() < timeout {
+        sleep(LEADER_CHECK_INTERVAL).await;
+        // A worker remembers the last leader even when that one is gone.
+        let status = node.status();
+        if status.members.iter().any(|member| Some(member.node) == status.leader) {
+            led_at = Instant::now();
+        }
+    }
 }
 
 /// Starts the node, with the addresses of the scheduler file if it joins by one.

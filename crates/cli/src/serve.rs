@@ -15,7 +15,7 @@ use super::connection::{ConnectionOptions, Entry, secret};
 use super::dashboard::DashboardOptions;
 use super::memory::MemoryOptions;
 use super::parse::{parse_addrs, parse_record_limit, parse_resources};
-use super::running::{Ended, SchedulerFileUse, is_loopback, serve_until_stopped};
+use super::running::{Ended, SchedulerFileUse, TimeLimits, is_loopback, serve_until_stopped};
 use super::traces::TraceOptions;
 use super::{CliError, block_on, eprint_line};
 
@@ -114,8 +114,8 @@ pub(super) enum RoleOption {
     Worker,
 }
 
-/// Runs a node with these options until it stops, is interrupted, or has reached the end of its lifetime.
-pub(super) fn serve(options: &NodeOptions, lifetime: Option<Duration>) -> Result<Ended, CliError> {
+/// Runs a node with these options until it stops, is interrupted, or has reached one of its time limits.
+pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<Ended, CliError> {
     let file = ConfigFile::load(options.connection.config.as_deref())?;
     let mut config = node_config(options, &file)?;
     // A directory that was named may be on a volume that moves between machines. The default one belongs to this
@@ -130,7 +130,7 @@ pub(super) fn serve(options: &NodeOptions, lifetime: Option<Duration>) -> Result
     let traces = options.traces.plan(&file)?;
     block_on(async {
         let export = traces.start(&config.name);
-        let serving = serve_until_stopped(config, scheduler_file, dashboard, options.attached, lifetime);
+        let serving = serve_until_stopped(config, scheduler_file, dashboard, options.attached, limits);
         let served = Box::pin(serving).await;
         export.finish().await;
         served

@@ -17,7 +17,7 @@ use super::config::ConfigFile;
 use super::connection::ConnectionOptions;
 use super::log::LogFormat;
 use super::parse::parse_addrs;
-use super::running::Ended;
+use super::running::{Ended, TimeLimits};
 use super::serve::{self, NodeOptions, RoleOption};
 use super::status::ask_first;
 use super::{CliError, block_on, read_args};
@@ -36,7 +36,7 @@ pub(super) struct LaunchOptions {
     /// Run N workers, each in a process of its own, until all have ended. They are called NAME-1, NAME-2 and so on, and
     /// share the cores, unless --threads gives a number to each.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
-    #[arg(conflicts_with_all = ["listen", "data_dir", "attached"])]
+    #[arg(conflicts_with_all = ["data_dir", "attached"])]
     nworkers: Option<u32>,
 
     /// Listen on the addresses of this network interface, such as eth0 or ib0, in place of --listen.
@@ -59,6 +59,10 @@ pub(super) struct LaunchOptions {
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     death_timeout: Option<Duration>,
 
+    /// End when the cluster has had no scheduler for this time, such as 60s. The default is to wait for the next one.
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    scheduler_timeout: Option<Duration>,
+
     /// Write the number of this process to a file, which is removed at the end.
     #[arg(long, value_name = "FILE")]
     pid_file: Option<PathBuf>,
@@ -74,6 +78,8 @@ pub(super) struct LaunchOptions {
 pub(super) enum LaunchError {
     #[error("--interface and --listen both say where to listen: give one of them")]
     TwoPlaces,
+    #[error("the workers of --nworkers cannot share a port: give --listen the port 0")]
+    SharedPort,
     #[error("there is no interface {name} with an address: this machine has {known}")]
     NoInterface { name: String, known: String },
     #[error("the network interfaces could not be listed: {0}; give an address by --listen")]
@@ -93,7 +99,13 @@ pub(super) enum LaunchError {
 impl LaunchError {
     /// True for options that cannot work.
     pub(super) fn is_usage(&self) -> bool {
-        matches!(self, LaunchError::TwoPlaces | LaunchError::NoInterface { .. } | LaunchError::OtherArguments)
+        matches!(
+            self,
+            LaunchError::TwoPlaces
+                | LaunchError::SharedPort
+                | LaunchError::NoInterface { .. }
+                | LaunchError::OtherArguments
+        )
     }
 }
 
@@ -107,6 +119,10 @@ pub(super) fn launch(
 ) -> Result<(), CliError> {
     let _pid_file = options.pid_file.as_deref().map(PidFile::write).transpose()?;
     if let Some(count) = options.nworkers {
+        let listen: Vec<String> = given.get_many::<String>("listen").into_iter().flatten().cloned().collect();
+        if parse_addrs(&listen)?.iter().any(|addr| *addr != on_free_port(addr)) {
+            return Err(LaunchError::SharedPort.into());
+        }
         let own: Vec<OsString> = std::env::args_os().skip(1).collect();
         return workers::serve(Place::of(given)?.args_of_workers(count, &own)?);
     }
@@ -121,9 +137,10 @@ pub(super) fn launch(
         let stagger = options.lifetime_stagger.unwrap_or_default();
         lifetime::staggered(lifetime, stagger, rand::random())
     });
+    let limits = TimeLimits { lifetime, scheduler_timeout: options.scheduler_timeout };
     let ended = match &options.interface {
-        Some(name) => serve::serve(&on_interface(name, given, args)?, lifetime)?,
-        None => serve::serve(node, lifetime)?,
+        Some(name) => serve::serve(&on_interface(name, given, args)?, limits)?,
+        None => serve::serve(node, limits)?,
     };
     match ended {
         Ended::Old if options.lifetime_restart => Err(lifetime::restart().into()),
@@ -189,7 +206,7 @@ impl Place {
         let file = ConfigFile::load(connection.config.as_deref())?;
         let role = given.get_one::<RoleOption>("role").copied().or(file.role);
         let (threads, name) = (given.get_one::<u32>("threads").copied(), given.get_one::<String>("name").cloned());
-        let says_where = given.get_flag("no_listen") || given.contains_id("interface");
+        let says_where = given.get_flag("no_listen") || given.contains_id("interface") || given.contains_id("listen");
         let no_data_dir = given.get_flag("no_data_dir");
         Ok(Place { connection, file, role, threads, name, says_where, no_data_dir })
     }
