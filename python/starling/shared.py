@@ -6,11 +6,11 @@ Each has a name, and can be sent to tasks. Without a name it is a new one.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable
-from typing import Any, TypeVar
+from collections.abc import Callable, Generator
+from typing import Any, TypeVar, cast
 
 from starling._client import event_loop, shared_values
-from starling._client.questions import ask
+from starling._client.questions import ask, is_awaited
 from starling._client.session import Question
 from starling.client import Client, get_client
 from starling.future import seconds
@@ -40,6 +40,11 @@ class _Shared:
     ) -> _T:
         question = Question(self.client._session, "shared", {"request": {request: {"name": self.name, **details}}})
         return ask(self.client, question, then, give_back)
+
+    def __await__(self: _T) -> Generator[Any, None, _T]:
+        # Dask's are made by `await Queue()`.
+        yield from ()
+        return self
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (self.name,)
@@ -92,8 +97,8 @@ class Variable(_Shared):
     """A value of at most 700 KB, which anybody can read and replace. It may be or contain futures, whose results the
     cluster then keeps."""
 
-    def set(self, value: Any) -> None:
-        """Replaces the value."""
+    def set(self, value: Any, timeout: float | str | None = None) -> None:
+        """Replaces the value. `timeout` is accepted for Dask's sake, and has no effect."""
         return self._replace(shared_values.dump(value, self.client._session))
 
     def _replace(self, text: str | None) -> None:
@@ -143,11 +148,37 @@ class Queue(_Shared):
 
         return self._ask("put", check, value=text, maxsize=self.maxsize, wait_ms=wait_ms)
 
-    def get(self, timeout: float | str | None = None) -> Any:
+    def get(self, timeout: float | str | None = None, batch: bool | int = False) -> Any:
         """Waits for a value, and takes it out. Raises `TimeoutError` after `timeout` seconds. A value that comes while
-        Ctrl-C ends the wait goes back to the end of the queue."""
+        Ctrl-C ends the wait goes back to the end of the queue.
+
+        With `batch=True` it returns a list of the values that are there. With a number it waits for so many, without a
+        timeout.
+        """
+        if batch:
+            if batch is not True and timeout is not None:
+                raise NotImplementedError("a batch of a given size has no timeout: give batch=True, or no timeout")
+            return (
+                self._get_batch(batch)
+                if is_awaited(self.client)
+                else self.client.sync(self._get_batch, batch, asynchronous=False)
+            )
         load = _in_time(self._load, f"the queue {self.name} has been empty for {timeout} s")
         return self._ask("get", load, self._give_back, wait_ms=_milliseconds(timeout))
+
+    async def _get_batch(self, size: bool | int) -> list[Any]:
+        texts: list[str] = []
+        count, wait_ms = (await cast(Any, self.qsize()), 0) if size is True else (size, None)
+        try:
+            while len(texts) < count and (
+                text := await self._ask("get", lambda it: it, self._give_back, wait_ms=wait_ms)
+            ):
+                texts.append(text)
+        except BaseException:
+            for text in texts:
+                self._give_back(text)
+            raise
+        return list(map(self._load, texts))
 
     def _load(self, text: str) -> Any:
         try:
@@ -163,6 +194,9 @@ class Queue(_Shared):
     def qsize(self) -> int:
         """The number of values in the queue."""
         return self._ask("length", int)
+
+    def close(self) -> None:
+        """Accepted for Dask's sake, and has no effect: a queue exists as long as it has values."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Queue, (self.name, None, self.maxsize)

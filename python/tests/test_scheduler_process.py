@@ -32,4 +32,4 @@ def test_handlers_keep_their_state_for_tasks_and_across_a_restart(client: Client
     client.gather(client.map(lambda number: call_handler(get_client(), "add", number=number), range(10)))
     client.restart()
     assert client.run_on_scheduler(lambda dask_scheduler: len(dask_scheduler.workers)) == 2
-    assert call_handler(client, "total") == 45
+    assert client.sync(client.scheduler.total) == 45

@@ -52,3 +52,10 @@ def test_a_failed_future_brings_its_error_and_a_full_queue_keeps_nothing(client:
 
     assert client.submit(error_of_next).result(PATIENCE) is ZeroDivisionError
     until(lambda: shares(client) == 0)
+
+
+def test_a_batch_has_so_many_values_or_all(client: Client) -> None:
+    queue = Queue(client=client)
+    for value in (1, None, client.submit(abs, -3)):
+        queue.put(value)
+    assert [client.gather(queue.get(batch=size)) for size in (2, True, True)] == [[1, None], [3], []]

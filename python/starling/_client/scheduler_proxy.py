@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 from starling._client.event_loop import in_thread
+from starling._client.scheduler_process import start_handler
 from starling.future import Future
 
 if TYPE_CHECKING:
@@ -51,7 +52,13 @@ class SchedulerProxy:
     def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
         if name in _OF_CLIENT:
             return functools.partial(in_thread, getattr(self._client, _OF_CLIENT[name]))
-        raise AttributeError(name)
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return functools.partial(self._call_handler, name)
+
+    async def _call_handler(self, name: str, /, **kwargs: Any) -> Any:
+        # The first call waits for the cluster to find the process.
+        return await (await in_thread(start_handler, self._client, name, **kwargs))
 
     def __repr__(self) -> str:
         return f"<Scheduler of {self._client.id}>"

@@ -3,6 +3,9 @@
 from typing import Final
 
 NAMES: Final = {
+    "distributed.Actor": "starling:Actor",
+    "distributed.ActorFuture": "starling:ActorFuture",
+    "distributed.BaseActorFuture": "starling:BaseActorFuture",
     "distributed.CancelledError": "concurrent.futures:CancelledError",
     "distributed.Client": "starling:Client",
     "distributed.CompatibleExecutor": "starling:Client",
@@ -14,6 +17,7 @@ NAMES: Final = {
     "distributed.Lock": "starling:Lock",
     "distributed.MultiLock": "starling:MultiLock",
     "distributed.Queue": "starling:Queue",
+    "distributed.Scheduler": "starling:Scheduler",
     "distributed.Semaphore": "starling:Semaphore",
     "distributed.Status": "starling._distributed.utils:Status",
     "distributed.TimeoutError": "builtins:TimeoutError",
@@ -37,6 +41,10 @@ NAMES: Final = {
     "distributed.sync": "starling._distributed.utils:sync",
     "distributed.wait": "starling:wait",
     "distributed.worker_client": "starling:worker_client",
+    "distributed.actor.Actor": "starling.actor:Actor",
+    "distributed.actor.ActorFuture": "starling.actor:ActorFuture",
+    "distributed.actor.BaseActorFuture": "starling.actor:BaseActorFuture",
+    "distributed.actor.EagerActorFuture": "starling.actor:EagerActorFuture",
     "distributed.cfexecutor.ClientExecutor": "starling:ClientExecutor",
     "distributed.client.ALL_COMPLETED": "concurrent.futures:ALL_COMPLETED",
     "distributed.client.CancelledError": "concurrent.futures:CancelledError",
@@ -89,6 +97,7 @@ NAMES: Final = {
     "distributed.protocol.pickle.loads": "cloudpickle:loads",
     "distributed.queues.Queue": "starling:Queue",
     "distributed.scheduler.KilledWorker": "starling:KilledWorker",
+    "distributed.scheduler.Scheduler": "starling:Scheduler",
     "distributed.semaphore.Semaphore": "starling:Semaphore",
     "distributed.spans.span": "starling._distributed.utils:span",
     "distributed.threadpoolexecutor.rejoin": "starling:rejoin",
