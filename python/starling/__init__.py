@@ -11,7 +11,10 @@ from typing import TYPE_CHECKING
 
 from starling import _distributed, _pickle_names
 from starling._client.notebook import performance_report, progress
+from starling._client.task_stream import get_task_stream
 from starling._distributed import as_distributed
+from starling._worker.output import print as print
+from starling._worker.output import warn
 from starling._worker.slot import Worker, get_worker
 from starling._worker.task_api import fire_and_forget, rejoin, secede, worker_client
 from starling.actor import Actor, ActorFuture, ActorRestartedWarning, BaseActorFuture
@@ -34,6 +37,7 @@ from starling.future import DoneAndNotDoneFutures, Future, as_completed, futures
 from starling.local_cluster import LocalCluster
 from starling.lock import Lock, Semaphore
 from starling.multi_lock import MultiLock
+from starling.plugins import Environ, InstallPlugin, NannyPlugin, PipInstall, UploadDirectory, UploadFile, WorkerPlugin
 from starling.query import Query, Table
 from starling.scheduler import Scheduler
 from starling.shared import Event, Queue, Variable
@@ -57,13 +61,17 @@ __all__ = [
     "ClusterLost",
     "Datasets",
     "DoneAndNotDoneFutures",
+    "Environ",
     "Event",
     "Future",
     "FutureCancelledError",
+    "InstallPlugin",
     "KilledWorker",
     "LocalCluster",
     "Lock",
     "MultiLock",
+    "NannyPlugin",
+    "PipInstall",
     "ProcessEnded",
     "Query",
     "Queue",
@@ -73,21 +81,26 @@ __all__ = [
     "Table",
     "TaskError",
     "TaskTimeout",
+    "UploadDirectory",
+    "UploadFile",
     "Variable",
     "VersionMismatch",
     "VersionMismatchWarning",
     "Worker",
+    "WorkerPlugin",
     "as_completed",
     "as_distributed",
     "default_client",
     "fire_and_forget",
     "futures_of",
     "get_client",
+    "get_task_stream",
     "get_worker",
     "performance_report",
     "progress",
     "rejoin",
     "secede",
     "wait",
+    "warn",
     "worker_client",
 ]

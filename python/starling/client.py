@@ -16,6 +16,8 @@ from starling._client import addresses, connecting, event_loop, everywhere, gath
 from starling._client.cluster_methods import ClusterMethods
 from starling._client.companion import Companion
 from starling._client.event_loop import awaitable
+from starling._client.events import Subscriptions
+from starling._client.log_methods import LogMethods
 from starling._client.parameters import Parameters
 from starling._client.scheduler_proxy import SchedulerProxy
 from starling._client.session import CANCELLED, ERROR, Failure, Session
@@ -45,6 +47,7 @@ _SHARED_BYTES_MIN: Final = 64 * 1024
 
 class Client(
     ClusterMethods,
+    LogMethods,
     StateMethods,
 ):
     """A connection to a cluster: to the one of the node at `address`, such as `10.12.0.10:8786`, to the one in
@@ -111,6 +114,9 @@ class Client(
             self._owned = connecting.join(address, scheduler_file, name, secret_file, insecure, seconds(timeout))
             self._session = self._owned.session
         self._start(set_as_default)
+        # The client of a task would print on its worker.
+        if self._session.before_waiting is None:
+            self._subscriptions.add_defaults()
 
     @classmethod
     def _of_session(cls, session: Session) -> Client:
@@ -123,6 +129,7 @@ class Client(
 
     def _start(self, set_as_default: bool) -> None:
         self.id = f"Client-{uuid.uuid4()}"
+        self._subscriptions = Subscriptions(self._session)
         open_clients.add(self, set_as_default)
 
     @classmethod
@@ -522,16 +529,6 @@ class Client(
         return everywhere.results(self._session, everywhere.start(self._session, call, workers))
 
     @awaitable
-    def register_worker_callbacks(self, setup: Callable[..., Any]) -> dict[str, Any]:
-        """As :meth:`run` for `setup()`, which also holds after a restart, and on workers that join later.
-
-        The cluster keeps the pickles of all such functions, up to 1 MiB together. Returns `{"status": "OK"}` for each
-        worker, and raises the first exception of `setup`.
-        """
-        done = everywhere.set_up_for_good(self._session, everywhere.pickle_call(setup, (), {}))
-        return {address: {"status": "OK"} for address in done}
-
-    @awaitable
     def restart(self, timeout: float | str | None = None, wait_for_workers: bool = True) -> Client:
         """Cancels all tasks of this client, drops their results, and gives all later tasks new processes. These import
         modules anew, and have nothing that tasks or :meth:`run` have set. Running tasks of other clients go on.
@@ -557,6 +554,7 @@ class Client(
         `timeout` is accepted for Dask's sake, and has no effect.
         """
         open_clients.remove(self)
+        self._subscriptions.close()
         if self._owned is not None:
             self._owned.close()
 

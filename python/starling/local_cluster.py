@@ -8,13 +8,14 @@ import shutil
 import sys
 import tempfile
 import uuid
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from starling._client import dask_config
 from starling._client.companion import Companion
 from starling._client.program import Program
 from starling.future import seconds
+from starling.plugins._preload import Preload, Scripts
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -67,6 +68,8 @@ class LocalCluster:
         timeout: float | str | None = 60,
         local_directory: str | os.PathLike[str] | None = None,
         env: Mapping[str, str] | None = None,
+        preload: Scripts | None = None,
+        preload_argv: Iterable[Any] | None = None,
         **others: Any,
     ) -> None:
         if unknown := sorted(others.keys() - _WITHOUT_EFFECT):
@@ -91,7 +94,8 @@ class LocalCluster:
             arguments += ["--resources", ",".join(f"{name}={amount}" for name, amount in resources.items())]
         env = {name: str(value) for name, value in (env or {}).items()}
         self._program = Program.of_this_process(env.get("PYTHONPATH", ""))
-        environment = self._program.environment() | dask_config.for_tasks()
+        self._preload = Preload.of(preload, preload_argv)
+        environment = self._program.environment() | dask_config.for_tasks() | self._preload.environment()
         if local_directory is not None:
             os.makedirs(local_directory, exist_ok=True)
             environment["TMPDIR"] = os.path.abspath(local_directory)
@@ -103,7 +107,7 @@ class LocalCluster:
 
     def _import_script(self) -> None:
         """Has the processes run the script's top level now. It may clear a folder that tasks are about to fill."""
-        if self._program.script is not None:
+        if self._program.script is not None or self._preload.scripts:
             self._companion.session.ask("start_processes")
 
     def close(self, timeout: float | None = None) -> None:

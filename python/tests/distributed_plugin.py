@@ -30,10 +30,6 @@ LEFT_OUT = {
         "test_variable::test_future_erred_sync",
         "test_variable::test_sync",
     ),
-    "files are copied by `starling put`": (
-        "test_client::test_upload_file_exception_sync",
-        "test_client::test_upload_file_sync",
-    ),
     "there is no event loop of tornado": ("test_as_completed::test_as_completed_cancel_last",),
     "the scheduler runs no Python": (
         "test_client::test_computation_object_code_dask_compute",

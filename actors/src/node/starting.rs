@@ -208,6 +208,7 @@ impl Node {
                 mesh: mesh.clone(),
                 leaders: leaders.clone(),
                 join: config.join.clone(),
+                node_client: Arc::downgrade(&node_client),
             };
             node_client.set_worker_info(&worker.info);
             let first = worker.register(SCHEDULER_TIMEOUT).await?;

@@ -1,7 +1,7 @@
 //! Keeps a worker registered at the current leader.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use starling_core::ids::Term;
@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::worker_actor;
 use crate::node_config::Stopped;
-use starling_client::NodeError;
+use starling_client::{NodeClient, NodeError, RegistrationListener};
 use starling_link::{Hello, Leaders, LinkRefusal, MessageReceiver, Outbox, Welcome, join_any, next_messages};
 
 /// The longest time of one search for a scheduler, after one was lost.
@@ -38,6 +38,7 @@ pub(crate) struct WorkerLoop {
     pub(crate) inbox: Inbox<worker_actor::WorkerInput>,
     pub(crate) info: WorkerInfo,
     pub(crate) mesh: Mesh,
+    pub(crate) node_client: Weak<NodeClient>,
     pub(crate) leaders: Leaders,
     pub(crate) join: Vec<Multiaddr>,
     pub(crate) registered: watch::Sender<bool>,
@@ -63,6 +64,7 @@ impl WorkerLoop {
                     term = term.number(),
                     "registered at the scheduler"
                 );
+                RegistrationListener::notify(&self.node_client, self.info.nthreads as usize);
                 Ok(Some(RegisteredLink { link, term }))
             }
             Some((_, Welcome::Refused(refusal))) => Err(NodeError::Refused(refusal)),
@@ -188,6 +190,7 @@ mod tests {
             inbox: Inbox::new(1_000, || {}),
             info: WorkerInfo { node: near.node(), ..WorkerInfo::default() },
             mesh: near.clone(),
+            node_client: Weak::new(),
             leaders: Leaders::new(),
             join: Vec::new(),
             registered: watch::Sender::new(false),

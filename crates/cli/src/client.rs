@@ -6,7 +6,7 @@ use clap::Args;
 use starling_actors::{Cluster, LocalOptions};
 use starling_core::spec::Resources;
 use starling_pyhost::companion::Companion;
-use starling_pyhost::{HostError, Hosting, Interpreter, Workers};
+use starling_pyhost::{HostError, Hosting, Interpreter};
 use starling_runtime::store::MemoryConfig;
 
 use super::connection::ConnectionOptions;
@@ -98,7 +98,7 @@ async fn cluster(options: &ClientOptions) -> Result<(Cluster, Option<Hosting>), 
     });
     let hosting = interpreter.transpose()?.map(|interpreter| {
         interpreter.add_to(&mut local.resources);
-        starling_pyhost::host(interpreter, workers * local.nthreads as usize, Workers::OfLocalCluster)
+        starling_pyhost::host(interpreter, workers * local.nthreads as usize)
     });
     Ok((Cluster::local_with(local).await?, hosting))
 }

@@ -32,6 +32,7 @@ pub(super) struct ConfigFile {
     pub(super) spill_limit: Option<String>,
     pub(super) resources: Option<String>,
     pub(super) python: Option<PathBuf>,
+    pub(super) preload: Vec<String>,
     pub(super) allowed_failures: Option<u32>,
     pub(super) saturation_ms: Option<u64>,
     pub(super) tasks_max: Option<u64>,

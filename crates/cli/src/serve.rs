@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use starling_actors::{DataDir, NodeConfig, NodeRole, RecordConfig};
 use starling_core::spec::Resources;
-use starling_pyhost::{Hosting, Interpreter, Workers};
+use starling_pyhost::{Hosting, Interpreter};
 use starling_runtime::memory::SystemLimits;
 use starling_runtime::mesh::{Multiaddr, Protocol};
 
@@ -69,6 +69,11 @@ pub(super) struct NodeOptions {
     #[arg(long, value_name = "PATH")]
     python: Option<PathBuf>,
 
+    /// A Python file or module that each Python process runs at its start, followed by its `dask_setup(worker)`. May be
+    /// given several times.
+    #[arg(long, value_name = "SCRIPT")]
+    preload: Vec<String>,
+
     /// The number of workers that may be lost while they run a task before the task fails. The default is 3.
     #[arg(long, value_name = "N")]
     allowed_failures: Option<u32>,
@@ -124,7 +129,8 @@ pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<Ended, 
         config.data_dir = config.data_dir.map(DataDir::of_machine);
     }
     let python = python(options, &file, &config)?.filter(|_| config.role.runs_tasks());
-    let _hosting = python.and_then(|python| host_python(python, &mut config));
+    let preload = if options.preload.is_empty() { &file.preload } else { &options.preload };
+    let _hosting = python.and_then(|python| host_python(python, preload, &mut config));
     let scheduler_file = scheduler_file(options, &file, &config)?;
     let dashboard = options.dashboard.plan(&file, &config)?;
     let traces = options.traces.plan(&file)?;
@@ -138,11 +144,11 @@ pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<Ended, 
 }
 
 /// Lets the node run Python tasks, if this interpreter can. Otherwise it runs only other tasks.
-fn host_python(python: PathBuf, config: &mut NodeConfig) -> Option<Hosting> {
+fn host_python(python: PathBuf, preload: &[String], config: &mut NodeConfig) -> Option<Hosting> {
     let warn = |error: &_| eprint_line(format_args!("warning: this node runs no Python tasks: {error}"));
-    let interpreter = Interpreter::probe(python).inspect_err(warn).ok()?;
+    let interpreter = Interpreter::probe(python).inspect_err(warn).ok()?.with_preload(preload.to_vec());
     interpreter.add_to(&mut config.resources);
-    Some(starling_pyhost::host(interpreter, config.nthreads as usize, Workers::Joining))
+    Some(starling_pyhost::host(interpreter, config.nthreads as usize))
 }
 
 /// The use that the node makes of a scheduler file, if one is named.
@@ -297,7 +303,11 @@ impl NodeOptions {
     fn check_role(&self, role: NodeRole) -> Result<(), CliError> {
         let misplaced = match role {
             NodeRole::Scheduler => {
-                vec![(self.resources.is_some(), "--resources", "worker"), (self.python.is_some(), "--python", "worker")]
+                vec![
+                    (self.resources.is_some(), "--resources", "worker"),
+                    (self.python.is_some(), "--python", "worker"),
+                    (!self.preload.is_empty(), "--preload", "worker"),
+                ]
             }
             NodeRole::Auto | NodeRole::Joining | NodeRole::Service => Vec::new(),
             NodeRole::Worker => vec![

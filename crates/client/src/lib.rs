@@ -19,6 +19,7 @@ mod node_error;
 mod pinning;
 mod python_answerer;
 mod query_answerer;
+mod registration_listener;
 mod report;
 mod spawning;
 
@@ -40,6 +41,8 @@ pub use pinning::OutputPin;
 pub use python_answerer::PythonAnswerer;
 #[doc(hidden)]
 pub use query_answerer::QueryAnswerer;
+#[doc(hidden)]
+pub use registration_listener::RegistrationListener;
 pub use report::ReportError;
 pub use spawning::{ActorEnv, ActorsError, BoxError, RemoteActor, Snapshot, SpawnError, Spawning};
 #[doc(hidden)]

@@ -66,6 +66,8 @@ pub(crate) enum Kind {
     Lifeline = 26,
     /// Asks for the order of a graph.
     Order = 27,
+    /// Brings a slot the socket for events and log lines.
+    Events = 32,
     /// A call of an actor: from a client, and to the actor's process.
     Invoke = 40,
     /// Has a slot drop results that cannot be pickled.
@@ -73,7 +75,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    const ALL: [Kind; 29] = [
+    const ALL: [Kind; 30] = [
         Kind::Hello,
         Kind::Submit,
         Kind::Scatter,
@@ -101,6 +103,7 @@ impl Kind {
         Kind::Inputs,
         Kind::Lifeline,
         Kind::Order,
+        Kind::Events,
         Kind::Invoke,
         Kind::Unpin,
     ];

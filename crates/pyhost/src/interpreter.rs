@@ -35,6 +35,8 @@ pub struct Interpreter {
     pub(crate) path: PathBuf,
     /// Its version, such as `3.11.7`.
     pub(crate) version: String,
+    /// The scripts and modules that each process runs at its start.
+    preload: Vec<String>,
 }
 
 /// The interpreter beside this program, if a wheel has installed both.
@@ -47,7 +49,7 @@ pub fn beside_program() -> Option<PathBuf> {
 impl Interpreter {
     /// An interpreter of which the version is known, such as `3.11.7`.
     pub fn of_version(path: PathBuf, version: String) -> Interpreter {
-        Interpreter { path, version }
+        Interpreter { path, version, preload: Vec::new() }
     }
 
     /// Starts the interpreter once, and asks the package for the versions.
@@ -55,7 +57,7 @@ impl Interpreter {
     /// # Errors
     /// The interpreter cannot run tasks of this node.
     pub fn probe(path: PathBuf) -> Result<Interpreter, HostError> {
-        let interpreter = Interpreter { path, version: String::new() };
+        let interpreter = Interpreter::of_version(path, String::new());
         let mut command = interpreter.command();
         let started = command.arg("--describe").stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
         let mut child = started.map_err(|source| HostError::Start { python: interpreter.path.clone(), source })?;
@@ -74,6 +76,16 @@ impl Interpreter {
         Ok(Interpreter { version, ..interpreter })
     }
 
+    /// Has each process run these scripts or modules at its start.
+    #[must_use]
+    pub fn with_preload(self, preload: Vec<String>) -> Interpreter {
+        Interpreter { preload, ..self }
+    }
+
+    pub(crate) fn has_preload(&self) -> bool {
+        !self.preload.is_empty()
+    }
+
     /// Adds this interpreter to the resources of a worker, so that the worker gets the tasks of its version.
     pub fn add_to(&self, resources: &mut Resources) {
         resources.insert(capability_of(&self.version), Amount(0));
@@ -83,6 +95,9 @@ impl Interpreter {
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(&self.path);
         command.args(["-u", "-c", PROGRAM]);
+        if self.has_preload() {
+            command.env("STARLING_PRELOAD", serde_json::json!({"scripts": self.preload}).to_string());
+        }
         command.envs(ENVIRONMENT.into_iter().filter(|(name, _)| std::env::var_os(name).is_none_or(|it| it.is_empty())));
         command
     }

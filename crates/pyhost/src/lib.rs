@@ -9,10 +9,12 @@ mod ahead;
 pub mod companion;
 mod ending;
 mod error;
+mod events;
 mod frame;
 mod interpreter;
 mod memory;
 mod outcome;
+mod plugins;
 mod pool;
 mod prefetch;
 mod process;
@@ -36,7 +38,7 @@ use starling_actors as _;
 
 pub use error::HostError;
 pub use interpreter::{Interpreter, beside_program, python_of};
-pub use pool::{Hosting, Workers, host};
+pub use pool::{Hosting, host};
 
 /// Locks a mutex. None of this crate guards a state that a panic could leave half changed.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -10,6 +10,7 @@ use starling_runtime::executor::preparing;
 
 use crate::error::HostError;
 use crate::interpreter::Interpreter;
+use crate::plugins::sync::catch_up;
 use crate::process::Process;
 use crate::slot::Slot;
 use crate::worker::PythonWorker;
@@ -23,20 +24,11 @@ const RESERVED_MAX: usize = 8;
 
 static HOST: OnceLock<PythonHost> = OnceLock::new();
 
-/// The workers of this process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Workers {
-    /// They are the whole cluster, and begin with it.
-    OfLocalCluster,
-    /// They join a cluster, which may have lasting set-up calls.
-    Joining,
-}
-
 /// Lets the nodes of this process run Python tasks, by this interpreter, until the result is dropped. `slots` is the
 /// number of tasks that they run at the same time. Later calls have no effect.
-pub fn host(interpreter: Interpreter, slots: usize, workers: Workers) -> Hosting {
+pub fn host(interpreter: Interpreter, slots: usize) -> Hosting {
     let (processes, is_closed) = (Mutex::default(), AtomicBool::new(false));
-    if HOST.set(PythonHost { interpreter, workers, idle_max: slots.max(1), processes, is_closed }).is_err() {
+    if HOST.set(PythonHost { interpreter, idle_max: slots.max(1), processes, is_closed }).is_err() {
         tracing::warn!("this process runs Python already, and keeps its interpreter");
     } else if let Err(error) = std::thread::Builder::new().name("python-memory".to_owned()).spawn(guard_memory) {
         tracing::warn!(%error, "Python processes do not count toward the memory limit");
@@ -62,7 +54,6 @@ impl Drop for Hosting {
 /// The processes, and the settings for new ones.
 pub(crate) struct PythonHost {
     pub(crate) interpreter: Interpreter,
-    workers: Workers,
     /// The number of processes that are kept for later tasks.
     idle_max: usize,
     processes: Mutex<Processes>,
@@ -130,6 +121,7 @@ impl PythonHost {
     /// the same start.
     pub(crate) fn take(&self, node: &CurrentNode, need: Need) -> Result<Slot, HostError> {
         let worker = PythonWorker::of(node);
+        catch_up(self, node, &worker)?;
         let memory = worker.memory.as_ref().filter(|_| need != Need::AtOnce);
         let take_idle = || matches!(need, Need::Any | Need::AtOnce).then(|| self.take_idle(worker.node)).flatten();
         if !memory.is_some_and(|memory| memory.has_queue())
@@ -138,9 +130,6 @@ impl PythonHost {
             return Ok(slot);
         }
         preparing(|| {
-            if self.workers == Workers::Joining {
-                worker.setup.read_lasting(node)?;
-            }
             let mut slot = match memory {
                 None => self.spawn(&worker, 0)?,
                 Some(memory) => memory.in_turn(|| {
@@ -161,9 +150,7 @@ impl PythonHost {
     /// memory allows. The new ones have to be greeted.
     pub(crate) fn take_unprepared(&self, node: &CurrentNode, slots: usize) -> Result<Vec<Slot>, HostError> {
         let worker = PythonWorker::of(node);
-        if self.workers == Workers::Joining {
-            worker.setup.read_lasting(node)?;
-        }
+        catch_up(self, node, &worker)?;
         let mut present = self.of_node(worker.node);
         present.retain(|process| !process.is_retired());
         let room = worker.memory.as_ref().map_or(usize::MAX, |memory| memory.room_for_processes(&present));
@@ -281,6 +268,12 @@ impl PythonHost {
     pub(crate) fn drop_retired(&self) {
         let retired: Vec<Slot> = self.processes().idle.extract_if(.., |slot| is_done(slot)).collect();
         drop(retired);
+    }
+
+    /// Gives all later tasks of this worker new processes.
+    pub(crate) fn retire_all(&self, worker: &PythonWorker) {
+        self.of_node(worker.node).iter().for_each(|process| process.retire());
+        self.drop_retired();
     }
 
     /// Gives all later tasks of this worker new processes, without the set-up calls of `client.run`. Ends those calls

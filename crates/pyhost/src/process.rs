@@ -186,7 +186,7 @@ impl Process {
             return false;
         }
         let has_queue = self.worker.memory.as_ref().is_some_and(|memory| memory.has_queue());
-        !self.is_retired() && !has_queue && self.worker.setup.is_seen(&self.setup)
+        !self.is_retired() && !has_queue && self.worker.plugins.is_current() && self.worker.setup.is_seen(&self.setup)
     }
 
     /// False if the process has ended.

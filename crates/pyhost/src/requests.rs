@@ -11,7 +11,10 @@ use starling_core::failure::FailureCause;
 use starling_runtime::task::inventory;
 
 use crate::error::HostError;
+use crate::events::LogLine;
+use crate::lock;
 use crate::outcome::Outcome;
+use crate::plugins::sync::call_of;
 use crate::pool::{Need, PythonHost};
 use crate::setup::SetUpCall;
 use crate::slot::Slot;
@@ -32,6 +35,23 @@ pub(crate) enum Request {
     Prepare { slots: usize },
     /// Replaces all processes.
     Restart,
+    /// Replaces all processes after their present tasks, and keeps the set-up calls.
+    RetireProcesses,
+    /// Has the worker read the registry before its next task.
+    PluginsChanged,
+    /// Has any node keep the set-up call of a plugin, or drop it.
+    HoldPlugin { id: String, call: Option<PyValue> },
+    /// Asks any node for the set-up call of a plugin.
+    FetchPlugin { id: String },
+    /// Asks any node for its log.
+    Log,
+}
+
+impl Request {
+    pub(crate) fn encode(&self) -> Bytes {
+        // Every request can be encoded.
+        postcard::to_stdvec(self).unwrap_or_default().into()
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -42,8 +62,9 @@ pub(crate) enum Answer {
         is_dropped: bool,
     },
     Failed(FailureCause),
-    /// The processes are prepared or replaced, or the worker has the lasting call already.
+    /// There is no value to return.
     Done,
+    Log(Vec<LogLine>),
 }
 
 fn answer(node: CurrentNode, request: Bytes) -> BoxFuture<'static, Bytes> {
@@ -54,7 +75,7 @@ fn answer(node: CurrentNode, request: Bytes) -> BoxFuture<'static, Bytes> {
                 let worker = PythonWorker::of(&node);
                 let _permit = match request {
                     Request::Run { .. } => worker.calls.acquire().await.ok(),
-                    Request::Prepare { .. } | Request::Restart => None,
+                    _ => None,
                 };
                 let answered = tokio::task::spawn_blocking(move || carry_out(&node, request)).await;
                 let answer = answered.unwrap_or(Err(HostError::Closed));
@@ -68,19 +89,29 @@ fn answer(node: CurrentNode, request: Bytes) -> BoxFuture<'static, Bytes> {
 }
 
 fn carry_out(node: &CurrentNode, request: Request) -> Result<Answer, HostError> {
-    let (host, worker) = (PythonHost::get()?, PythonWorker::of(node));
+    let (host, worker) = (PythonHost::get(), PythonWorker::of(node));
     match request {
-        Request::Run { call, sets_up } => return run(host, node, call, sets_up),
-        Request::Prepare { slots } => prepare(host.take_unprepared(node, slots)?, host, node),
-        Request::Restart => host.restart(&worker),
+        Request::Run { call, sets_up } => return run(host?, node, call, sets_up),
+        Request::Prepare { slots } => prepare(host?, node, slots)?,
+        Request::Restart => host?.restart(&worker),
+        Request::RetireProcesses => host?.retire_all(&worker),
+        Request::PluginsChanged => worker.plugins.outdate(),
+        Request::HoldPlugin { id, call: Some(call) } => drop(lock(&worker.plugins.held).insert(id, call)),
+        Request::HoldPlugin { id, call: None } => drop(lock(&worker.plugins.held).remove(&id)),
+        Request::FetchPlugin { id } => {
+            if let Some(value) = call_of(&worker, &id) {
+                return Ok(Answer::Returned { value, is_dropped: false });
+            }
+        }
+        Request::Log => return Ok(Answer::Log(worker.log.lines())),
     }
     Ok(Answer::Done)
 }
 
-/// Prepares these processes side by side.
-fn prepare(slots: Vec<Slot>, host: &'static PythonHost, node: &CurrentNode) {
+/// Prepares the processes of so many slots side by side.
+pub(crate) fn prepare(host: &'static PythonHost, node: &CurrentNode, slots: usize) -> Result<(), HostError> {
     let (at_work, all_done) = mpsc::sync_channel::<()>(0);
-    for mut slot in slots {
+    for mut slot in host.take_unprepared(node, slots)? {
         let (node, at_work) = (node.clone(), at_work.clone());
         tokio::task::spawn_blocking(move || {
             // A process that fails here is dropped. A task that meets the same failure reports it.
@@ -97,16 +128,13 @@ fn prepare(slots: Vec<Slot>, host: &'static PythonHost, node: &CurrentNode) {
              calls of client.run, so give a call that only one process can make to client.run_once"
         );
     }
+    Ok(())
 }
 
 fn run(host: &PythonHost, node: &CurrentNode, call: SetUpCall, sets_up: bool) -> Result<Answer, HostError> {
     let worker = PythonWorker::of(node);
     let restarts = worker.setup.restarts();
     let mut slot = host.take(node, Need::AtOnce)?;
-    if call.lasting.as_ref().is_some_and(|id| worker.setup.has(id)) {
-        host.put_back(slot);
-        return Ok(Answer::Done);
-    }
     let answer = match slot.outside(node, |slot| slot.set_up().and_then(|()| slot.run_call(&call)))? {
         Outcome::Returned(value) => {
             // Another call has ended meanwhile, which this process would run after this one, and all others before.

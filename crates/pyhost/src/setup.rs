@@ -1,106 +1,96 @@
 //! The set-up calls of a worker, in order. Each process runs those that it has not seen before its next task.
 //!
-//! A call of `client.run` concerns the workers that are there, and holds until a restart. A *lasting* call also holds
-//! after a restart, and for workers that join later: the ledger has those, and a worker reads them before it starts its
-//! first process.
+//! A call of `client.run` concerns the workers that are there, and holds until a restart. That of a
+//! [plugin](crate::plugins) holds until the plugin is unregistered. Then the processes that have run it tear it down.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use starling_client::coordination::{CoordinationError, Variable};
-use starling_client::{Cluster, CurrentNode};
-use starling_runtime::executor::is_cancelled;
-use tokio::runtime::Handle;
 
-use crate::error::HostError;
 use crate::lock;
+use crate::plugins::Plugin;
 use crate::value::PyValue;
 
-/// The largest number of calls in the list. A new process runs them all.
+/// The largest number of calls of `client.run` in the list. A new process runs them all.
 pub(crate) const CALLS_MAX: usize = 1_000;
 /// The largest size of these calls together, in bytes.
 pub(crate) const BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The largest number of equal calls in the list. A program that makes more is watching or tidying its workers.
 const EQUAL_MAX: usize = 16;
-/// The name of the variable with the lasting calls, and of the lock under which it is changed.
-const LASTING: &str = "starling.python.setup";
-/// The longest time for one try to read that variable, and the pause after one that has failed.
-const READ_TIMEOUT: Duration = Duration::from_secs(15);
-const READ_PAUSE: Duration = Duration::from_millis(250);
 
 /// A call with its inputs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SetUpCall {
     pub(crate) call: PyValue,
     pub(crate) inputs: Vec<PyValue>,
-    /// The id of a lasting call, which its client has chosen.
-    pub(crate) lasting: Option<String>,
 }
 
 impl SetUpCall {
+    fn of(call: PyValue) -> Arc<SetUpCall> {
+        Arc::new(SetUpCall { call, inputs: Vec::new() })
+    }
+
     fn nbytes(&self) -> usize {
         self.call.nbytes() + self.inputs.iter().map(PyValue::nbytes).sum::<usize>()
     }
-
-    /// Stores a lasting call for the workers that join later.
-    pub(crate) async fn store(self, cluster: &Cluster) -> Result<(), CoordinationError> {
-        let guard = cluster.lock(LASTING).acquire().await?;
-        let mut calls = lasting(cluster).try_get().await?.unwrap_or_default();
-        calls.push(self);
-        lasting(cluster).set(&calls).await?;
-        guard.release().await.map(drop)
-    }
 }
 
-fn lasting(cluster: &Cluster) -> Variable<Vec<SetUpCall>> {
-    cluster.variable(LASTING)
+struct Listed {
+    /// The version of the list that has added the call.
+    number: u64,
+    call: Arc<SetUpCall>,
+    /// `None` for a call of `client.run`.
+    plugin: Option<Plugin>,
 }
 
 /// The calls of a worker.
 #[derive(Default)]
 pub(crate) struct SetUpList {
-    /// The calls with their numbers, which rise.
-    calls: Mutex<Vec<(u64, Arc<SetUpCall>)>>,
-    /// The number of the last call that was added.
-    last: AtomicU64,
-    /// The number of restarts, which changes under the lock of the calls.
+    calls: Mutex<Vec<Listed>>,
+    /// Rises whenever processes get something to run. Like `restarts`, it changes under the lock of the calls.
+    version: AtomicU64,
     restarts: AtomicU64,
-    /// True once the list has the lasting calls of the ledger.
-    has_lasting: AtomicBool,
 }
 
 /// The part of the list that a process has run.
 #[derive(Default)]
 pub(crate) struct SetUpProgress {
-    /// It has run all calls up to this number.
+    /// The last version of which it has run all calls.
     seen: AtomicU64,
-    /// The number of a later call that it has run as the first process.
-    first_to_run: AtomicU64,
+    /// The numbers of the calls that it has run, those of plugins with their teardown calls.
+    done: Mutex<BTreeMap<u64, Option<PyValue>>>,
 }
 
 impl SetUpList {
     /// True if the process has run all calls.
     pub(crate) fn is_seen(&self, progress: &SetUpProgress) -> bool {
-        progress.seen.load(Ordering::Acquire) == self.last.load(Ordering::Acquire)
+        progress.seen.load(Ordering::Acquire) == self.version.load(Ordering::Acquire)
     }
 
-    /// Takes the next call that the process has to run.
+    /// Takes the next call that the process has to run. Teardowns come first.
     pub(crate) fn next_for(&self, progress: &SetUpProgress) -> Option<Arc<SetUpCall>> {
         if self.is_seen(progress) {
             return None;
         }
-        let calls = lock(&self.calls);
-        let (seen, ran) = (progress.seen.load(Ordering::Acquire), progress.first_to_run.load(Ordering::Acquire));
-        let next = calls.iter().find(|(number, _)| *number > seen && *number != ran);
-        progress.seen.store(next.map_or(self.last.load(Ordering::Acquire), |(number, _)| *number), Ordering::Release);
-        next.map(|(_, call)| Arc::clone(call))
+        let (calls, mut done) = (lock(&self.calls), lock(&progress.done));
+        let mut numbers: Vec<u64> = calls.iter().map(|listed| listed.number).collect();
+        numbers.sort_unstable();
+        let teardown = done.extract_if(.., |number, _| numbers.binary_search(number).is_err()).find_map(|it| it.1);
+        if let Some(teardown) = teardown {
+            return Some(SetUpCall::of(teardown));
+        }
+        let Some(next) = calls.iter().find(|listed| !done.contains_key(&listed.number)) else {
+            progress.seen.store(self.version.load(Ordering::Acquire), Ordering::Release);
+            return None;
+        };
+        done.insert(next.number, next.plugin.as_ref().map(|plugin| plugin.teardown.clone()));
+        Some(Arc::clone(&next.call))
     }
 
-    /// True if the list has the lasting call with this id.
-    pub(crate) fn has(&self, id: &str) -> bool {
-        lock(&self.calls).iter().any(|(_, call)| call.lasting.as_deref() == Some(id))
+    fn next_version(&self) -> u64 {
+        self.version.fetch_add(1, Ordering::AcqRel) + 1
     }
 
     pub(crate) fn restarts(&self) -> u64 {
@@ -111,66 +101,69 @@ impl SetUpList {
     /// make room. Returns false if there is none.
     pub(crate) fn push(&self, call: SetUpCall, progress: &SetUpProgress, restarts: u64) -> bool {
         let mut calls = lock(&self.calls);
-        if call.lasting.is_none() && restarts != self.restarts() {
+        if restarts != self.restarts() {
             return true;
         }
-        let equal: Vec<usize> = (0..calls.len()).filter(|at| *calls[*at].1 == call).collect();
+        let equal: Vec<usize> = (0..calls.len()).filter(|at| *calls[*at].call == call).collect();
         if equal.len() >= EQUAL_MAX {
             calls.remove(equal[0]);
         }
-        let is_full = |calls: &[(u64, Arc<SetUpCall>)]| {
-            calls.len() >= CALLS_MAX || calls.iter().map(|it| it.1.nbytes()).sum::<usize>() + call.nbytes() > BYTES_MAX
+        let is_full = |calls: &[Listed]| {
+            let sizes = calls.iter().filter(|listed| listed.plugin.is_none()).map(|listed| listed.call.nbytes());
+            sizes.clone().count() >= CALLS_MAX || sizes.sum::<usize>() + call.nbytes() > BYTES_MAX
         };
-        while call.lasting.is_none() && is_full(&calls) {
+        while is_full(&calls) {
             let is_repeated =
-                |at: &usize| *calls[*at].1 == call || calls[at + 1..].iter().any(|it| it.1 == calls[*at].1);
+                |at: &usize| *calls[*at].call == call || calls[at + 1..].iter().any(|it| it.call == calls[*at].call);
             let Some(at) = (0..calls.len()).find(is_repeated) else { return false };
             calls.remove(at);
         }
-        let number = self.last.fetch_add(1, Ordering::AcqRel) + 1;
-        progress.first_to_run.store(number, Ordering::Release);
-        calls.push((number, Arc::new(call)));
+        let number = self.next_version();
+        lock(&progress.done).insert(number, None);
+        calls.push(Listed { number, call: Arc::new(call), plugin: None });
         true
     }
 
-    /// Removes all calls but the lasting ones.
+    /// Removes the calls of `client.run`.
     pub(crate) fn restart(&self) {
         let mut calls = lock(&self.calls);
-        calls.retain(|(_, call)| call.lasting.is_some());
+        calls.retain(|listed| listed.plugin.is_some());
         self.restarts.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Adds the lasting calls of the ledger, the first time that this is called. Waits for a leader.
-    pub(crate) fn read_lasting(&self, node: &CurrentNode) -> Result<(), HostError> {
-        while !self.has_lasting.load(Ordering::Acquire) {
-            let reading = async {
-                let cluster = node.connect_apart().await.ok()?;
-                Some(lasting(&cluster).try_get().await)
-            };
-            let read = Handle::current().block_on(async { tokio::time::timeout(READ_TIMEOUT, reading).await });
-            match read.ok().flatten() {
-                Some(Ok(calls)) => self.add_lasting(calls.unwrap_or_default()),
-                None | Some(Err(CoordinationError::SchedulerLost(_))) if is_cancelled() => {
-                    return Err(HostError::Cancelled);
-                }
-                None | Some(Err(CoordinationError::SchedulerLost(_))) => std::thread::sleep(READ_PAUSE),
-                Some(Err(error)) => {
-                    tracing::warn!(%error, "the lasting set-up calls cannot be read: the next process tries again");
-                    break;
-                }
+    /// Makes these the only plugins. One that replaces another takes its position, since later calls may depend on it.
+    pub(crate) fn set_plugins(&self, plugins: Vec<(Plugin, PyValue)>) {
+        let mut calls = lock(&self.calls);
+        let is_gone = |known: &Plugin| plugins.iter().all(|(plugin, _)| plugin.name != known.name);
+        if calls.extract_if(.., |listed| listed.plugin.as_ref().is_some_and(is_gone)).count() > 0 {
+            self.next_version();
+        }
+        for (plugin, call) in plugins {
+            let at = calls.iter().position(|listed| listed.plugin.as_ref().is_some_and(|it| it.name == plugin.name));
+            if at.is_some_and(|at| calls[at].plugin.as_ref() == Some(&plugin)) {
+                continue;
+            }
+            let listed = Listed { number: self.next_version(), call: SetUpCall::of(call), plugin: Some(plugin) };
+            match at {
+                Some(at) => calls[at] = listed,
+                None => calls.push(listed),
             }
         }
-        Ok(())
     }
 
-    fn add_lasting(&self, stored: Vec<SetUpCall>) {
-        let mut calls = lock(&self.calls);
-        for call in stored {
-            if calls.iter().all(|(_, known)| known.lasting != call.lasting) {
-                calls.push((self.last.fetch_add(1, Ordering::AcqRel) + 1, Arc::new(call)));
-            }
-        }
-        self.has_lasting.store(true, Ordering::Release);
+    pub(crate) fn has_plugins(&self) -> bool {
+        lock(&self.calls).iter().any(|listed| listed.plugin.is_some())
+    }
+
+    /// The set-up call of the plugin with this id.
+    pub(crate) fn plugin_call(&self, id: &str) -> Option<PyValue> {
+        let is_its = |listed: &&Listed| listed.plugin.as_ref().is_some_and(|plugin| plugin.id == id);
+        lock(&self.calls).iter().find(is_its).map(|listed| listed.call.call.clone())
+    }
+
+    /// The environment variables of all plugins. Later ones win.
+    pub(crate) fn environment(&self) -> BTreeMap<String, String> {
+        lock(&self.calls).iter().flat_map(|listed| &listed.plugin).flat_map(|it| it.environment.clone()).collect()
     }
 }
 
@@ -179,8 +172,12 @@ mod tests {
     use super::*;
 
     fn call(text: &str) -> SetUpCall {
-        let lasting = text.starts_with("lasting").then(|| text.to_owned());
-        SetUpCall { call: PyValue::of(text.to_owned().into()), inputs: Vec::new(), lasting }
+        SetUpCall { call: PyValue::of(text.to_owned().into()), inputs: Vec::new() }
+    }
+
+    fn plugin(name: &str, id: &str) -> (Plugin, PyValue) {
+        let teardown = call(&format!("undo {id}")).call;
+        (Plugin { name: name.to_owned(), id: id.to_owned(), teardown, ..Plugin::default() }, call(id).call)
     }
 
     fn unseen(list: &SetUpList, progress: &SetUpProgress) -> Vec<SetUpCall> {
@@ -198,15 +195,23 @@ mod tests {
     }
 
     #[test]
-    fn only_lasting_calls_outlive_a_restart() {
+    fn only_plugins_outlive_a_restart() {
         let list = SetUpList::default();
-        for text in ["a", "lasting", "b"] {
-            list.push(call(text), &SetUpProgress::default(), 0);
-        }
-        list.add_lasting(vec![call("lasting")]);
+        list.push(call("a"), &SetUpProgress::default(), 0);
+        list.set_plugins(vec![plugin("p", "p1")]);
         list.restart();
         list.push(call("begun before"), &SetUpProgress::default(), 0);
-        assert_eq!(unseen(&list, &SetUpProgress::default()), [call("lasting")]);
+        assert_eq!(unseen(&list, &SetUpProgress::default()), [call("p1")]);
+    }
+
+    #[test]
+    fn only_processes_that_had_a_plugin_tear_it_down() {
+        let (list, old) = (SetUpList::default(), SetUpProgress::default());
+        list.set_plugins(vec![plugin("p", "p1"), plugin("q", "q1"), plugin("r", "r1")]);
+        unseen(&list, &old);
+        list.set_plugins(vec![plugin("p", "p2"), plugin("q", "q1")]);
+        assert_eq!(unseen(&list, &old), ["undo p1", "undo r1", "p2"].map(call));
+        assert_eq!(unseen(&list, &SetUpProgress::default()), ["p2", "q1"].map(call));
     }
 
     #[test]

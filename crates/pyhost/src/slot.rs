@@ -93,6 +93,7 @@ impl Slot {
         let child = interpreter
             .command()
             .args(["--fd", "0"])
+            .envs(worker.setup.environment())
             .stdin(Stdio::from(OwnedFd::from(its)))
             // Ctrl-C in the node's terminal is for the node, which lets its tasks end.
             .process_group(0)
@@ -119,10 +120,11 @@ impl Slot {
 
     /// Greets a new process, which gets its other files, and waits for its answer.
     pub(crate) fn greet(&mut self, interpreter: &Interpreter, node: &CurrentNode) -> Result<(), HostError> {
-        let files = std::mem::take(&mut self.files);
+        let mut files = std::mem::take(&mut self.files);
         if files.is_empty() {
             return Ok(());
         }
+        files.push((Kind::Events, crate::events::open(node)?));
         let mut hello = crate::worker::describe_own(node);
         hello["protocol"] = json!(PROTOCOL);
         hello["node"] = json!(node.node().hex());

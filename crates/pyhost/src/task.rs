@@ -12,10 +12,12 @@ use starling_runtime::value::Value;
 
 use crate::error::HostError;
 use crate::outcome::Outcome;
+use crate::plugins::sync::catch_up;
 use crate::pool::{Need, PythonHost};
 use crate::slot::Slot;
 use crate::state::results::Reference;
 use crate::value::PyValue;
+use crate::worker::PythonWorker;
 
 /// Takes a call, which only Python understands, and the outputs that it refers to. For a task that takes parts of
 /// outputs, the number of the part follows, and these outputs ([`call`]).
@@ -145,6 +147,9 @@ fn run_in_slot(call: &PyValue, inputs: &[Arc<PyValue>], mut need: Need) -> Resul
     let _place = host.enter()?;
     // If the input is on another worker, Python raises the error that says so.
     let pinned = Reference::among(inputs).filter(|reference| reference.node == node.node());
+    if pinned.is_some() {
+        catch_up(host, &node, &PythonWorker::of(&node))?;
+    }
     let mut reruns = 0;
     loop {
         // If a run fails or unwinds, its slot is dropped, which gives the task up.

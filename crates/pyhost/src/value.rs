@@ -59,6 +59,11 @@ impl PyValue {
         &self.pieces
     }
 
+    /// Removes the last piece, and returns it as a value.
+    pub(crate) fn split_off_last(&mut self) -> PyValue {
+        PyValue { pieces: self.pieces.pop().into_iter().collect() }
+    }
+
     /// The only piece, if it is small enough for a frame with many such values.
     pub(crate) fn as_small(&self) -> Option<&Buffer> {
         match &self.pieces[..] {

@@ -11,8 +11,10 @@ use starling_runtime::memory::TaskProcessMemory;
 use tokio::sync::Semaphore;
 
 use crate::address;
+use crate::events::WorkerLog;
 use crate::interpreter::{python_of, version_of};
 use crate::memory::WorkerMemory;
+use crate::plugins::sync::PluginSync;
 use crate::setup::SetUpList;
 
 /// The largest number of a client's calls that run beside the worker's tasks. Further ones wait.
@@ -22,6 +24,8 @@ const CALLS_MAX: usize = 8;
 pub(crate) struct PythonWorker {
     pub(crate) node: NodeId,
     pub(crate) setup: SetUpList,
+    pub(crate) plugins: PluginSync,
+    pub(crate) log: WorkerLog,
     /// `None` without a memory limit.
     pub(crate) memory: Option<WorkerMemory>,
     /// Limits the calls that need no slot.
@@ -31,7 +35,14 @@ pub(crate) struct PythonWorker {
 impl PythonWorker {
     pub(crate) fn new(node: NodeId, memory: Option<TaskProcessMemory>) -> PythonWorker {
         let (memory, calls) = (memory.map(WorkerMemory::new), Semaphore::new(CALLS_MAX));
-        PythonWorker { node, setup: SetUpList::default(), memory, calls }
+        PythonWorker {
+            node,
+            setup: SetUpList::default(),
+            plugins: PluginSync::default(),
+            log: WorkerLog::default(),
+            memory,
+            calls,
+        }
     }
 
     /// That of this node.

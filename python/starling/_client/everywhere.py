@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
-import uuid
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -18,14 +17,19 @@ from starling.future import call_when_done
 
 
 def pickle_call(function: Callable[..., Any], args: Any, kwargs: Any) -> PickledCall:
-    """A call that gets the worker if the function has the parameter `dask_worker`."""
+    """Pickles a call, whose function may ask for the worker."""
+    return call_format.pickle_call(call_format.pickle_function(with_worker(function)), args, kwargs)
+
+
+def with_worker(function: Callable[..., Any]) -> Callable[..., Any]:
+    """The function, which gets the worker if it has the parameter `dask_worker`."""
     from starling.client import _with_worker
 
     # Not everything that can be called has a signature.
     with contextlib.suppress(TypeError, ValueError):
         if "dask_worker" in inspect.signature(function).parameters:
             function = functools.partial(_with_worker, function)
-    return call_format.pickle_call(call_format.pickle_function(function), args, kwargs)
+    return function
 
 
 def start(session: Session, call: PickledCall, workers: Iterable[str] | None, **options: Any) -> dict[str, Task]:
@@ -47,15 +51,14 @@ def start(session: Session, call: PickledCall, workers: Iterable[str] | None, **
 
 
 def results(session: Session, tasks: dict[str, Task], on_error: str = "raise") -> dict[str, Any]:
-    """Waits for the tasks of :func:`start`. A worker that has a lasting call already gives `None`."""
+    """Waits for the tasks of :func:`start`."""
     # An error here must not withdraw the call from the other workers.
     keep(tasks)
     found: dict[str, Any] = {}
     for name, task in tasks.items():
         task.wait()
         if task.failure is None:
-            fetch = task.fetch()
-            found[name] = fetch.load(session) if fetch.pieces(session) else None
+            found[name] = task.fetch().load(session)
         elif on_error == "raise":
             raise task.failure.exception()
         elif on_error == "return":
@@ -67,14 +70,3 @@ def keep(tasks: dict[str, Task]) -> None:
     """Lets the tasks of :func:`start` run to their ends."""
     for task in tasks.values():
         call_when_done(task, lambda: None)
-
-
-def set_up_for_good(session: Session, call: PickledCall) -> dict[str, Any]:
-    """Runs a call on all workers, and has the cluster keep it for later ones. Returns the results."""
-    options = {"sets_up": True, "lasting": uuid.uuid4().hex}
-    # It is kept only if it works.
-    first = results(session, start(session, call, None, **options))
-    results(session, {"": session.run_on("run", call, options)})
-    # A worker that has joined meanwhile may have read the list too early.
-    results(session, start(session, call, None, **options), "ignore")
-    return first

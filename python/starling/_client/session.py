@@ -20,6 +20,7 @@ from typing import Any, Final
 from starling import errors
 from starling._protocol import serialization, wire
 from starling._protocol.call_format import Input, PickledCall
+from starling._protocol.task_keys import TaskKeys, with_key
 from starling._protocol.wire import Buffer, Connection, Frame, Received, Value
 
 PENDING: Final = "pending"
@@ -326,6 +327,7 @@ class Session:
         goes on."""
         self.has_submitted = False
         """True once the client has submitted a call."""
+        self.keys = TaskKeys()
         connection.start_writer()
         _sessions.add(self)
 
@@ -337,6 +339,8 @@ class Session:
         """Submits a call without waiting. If it is listed, :meth:`find` finds it."""
         pieces, inputs = call
         self.has_submitted = True
+        if self.keys.are_sent:
+            pieces = [with_key(pieces[0], key), *pieces[1:]]
         if sum(map(len, pieces)) >= _SCATTERED_MIN:
             # The scheduler takes only small calls. This one becomes the task's last input.
             pieces, inputs = [], [*inputs, self.send_ahead(f"call-{key}", pieces)]
@@ -344,6 +348,7 @@ class Session:
         if inputs:
             before += self._numbers_of(inputs)
         task = self.new_task(key)
+        self.keys.recent.append((task.number, key))
         self._connection.send(*wire.value_frame(wire.SUBMIT, task.number, pieces, is_silent * wire.SILENT, before))
         # Only now, or Ctrl-C could leave a task to be found that was never sent.
         if is_listed:
@@ -366,6 +371,9 @@ class Session:
             if self._over is not None:
                 for task in tasks:
                     task._end(self._over.status, None, self._over)
+        self.keys.recent.extend(zip(numbers, keys, strict=True))
+        if self.keys.are_sent:
+            tails = list(map(with_key, tails, keys))
         pieces = [wire.pack_numbers(numbers), head, *tails]
         self._connection.send(*wire.value_frame(wire.SUBMIT_ALL, 0, pieces, 0, before))
         with self._lock:

@@ -13,7 +13,7 @@ from typing import Any, Final
 from starling import errors
 from starling._client.session import Question, Session, Task
 from starling._client.task_options import _PRIORITY_MAX, _options
-from starling._protocol import call_format
+from starling._protocol import call_format, task_keys
 
 PACKAGES: Final = ("cloudpickle", "dask", "numpy", "pandas", "pyarrow")
 _PYTHON: Final = ".".join(platform.python_version_tuple()[:2])
@@ -97,8 +97,8 @@ def watch(session: Session) -> None:
                 session.cancel([asked.pop(address)])
             for address in names.keys() - asked.keys():
                 call = call_format.pickle_call(call_format.pickle_function(here), (), {})
-                options = _options([address], None, None, _PRIORITY_MAX, False, "versions")
-                task = asked[address] = session.submit(f"versions-{address}", call, options, is_listed=False)
+                options = _options([address], None, None, _PRIORITY_MAX, False, task_keys.HIDDEN)
+                task = asked[address] = session.submit(task_keys.HIDDEN, call, options, is_listed=False)
                 call_when_done(task, functools.partial(compare, names[address], task))
             if not workers or names:
                 _wait_for_more(session, len(workers))

@@ -239,9 +239,15 @@ _last: tuple[bytes, Callable[..., Any]] | None = None
 """The entry of `_kept` that was used last."""
 
 
+def forget_functions() -> None:
+    """Has later calls load their functions anew, since modules have changed."""
+    global _last
+    _kept.clear()
+    _last = None
+
+
 def _function(head: bytes) -> Callable[..., Any]:
     """Loads the function from the beginning of a call, and keeps it if it may."""
-    global _last
     major, minor, flags, is_compressed, _ = _HEAD.unpack_from(head)
     if (major, minor) != _PYTHON:
         raise VersionMismatch(
@@ -251,8 +257,7 @@ def _function(head: bytes) -> Callable[..., Any]:
     if StandIn.switch is not None and StandIn.is_used != bool(flags & _AS_DISTRIBUTED):
         StandIn.switch(bool(flags & _AS_DISTRIBUTED))
         # So the next call of the other kind comes here, too.
-        _kept.clear()
-        _last = None
+        forget_functions()
     pickled = memoryview(head)[_HEAD.size :]
     function: Callable[..., Any] = pickle.loads(function_pickles.decompress(pickled) if is_compressed else pickled)
     if flags & _MAY_BE_KEPT:

@@ -51,6 +51,7 @@ AHEAD: Final = 18
 TRAY: Final = 24
 INPUTS: Final = 25
 LIFELINE: Final = 26
+EVENTS: Final = 32
 UNPIN: Final = 41
 # From a client to its host, and from a node to the process of an actor.
 INVOKE: Final = 40

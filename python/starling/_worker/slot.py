@@ -23,12 +23,15 @@ from typing import Any, Final, NoReturn
 
 from starling import errors
 from starling._client.session import Session
-from starling._protocol import call_format, oom, pinned_results, wire
+from starling._protocol import call_format, oom, pinned_results, task_keys, wire
 from starling._protocol.wire import Connection, Frame, Received, Value
 from starling._worker import lifeline, profiler
+from starling._worker.events import to_node
 from starling._worker.prefetch import Call, PrefetchBuffer
 from starling._worker.worker_info import Worker as Worker
 from starling.client import Client
+from starling.plugins import _host as plugin_host
+from starling.plugins._preload import Preload
 
 _OF_NODE: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wire.RUN, wire.INVOKE, wire.UNPIN)
 """The kinds of the frames that are for a slot, and not for a client in it."""
@@ -69,6 +72,7 @@ class Slot:
 
     def serve(self) -> None:
         """Runs tasks until the node ends the connection."""
+        self._preload()
         self._connection.put(wire.HELLO, 0, hello().encode())
         self._connection.flush()
         while self._calls is None:
@@ -79,6 +83,13 @@ class Slot:
             else:
                 return
         self._serve_calls(self._calls, is_main=True)
+
+    def _preload(self) -> None:
+        """Runs the preload scripts. They need the node's greeting, whose last frame brings the socket for events."""
+        if (preload := Preload.take_from_environment()).scripts:
+            while not to_node.is_open and (frames := self._connection.receive()):
+                self._run_sent(frames)
+            preload.run(self.worker)
 
     def _is_next(self, prefetch: PrefetchBuffer) -> bool:
         """Waits for the node. True if the next task has come ahead, and all frames of the task before it are read."""
@@ -128,6 +139,8 @@ class Slot:
         elif frame.kind == wire.PROFILE:
             self._profiles = socket.socket(fileno=frame.descriptor)
             profiler.start(self._profiles, _called)
+        elif frame.kind == wire.EVENTS:
+            to_node.open(frame.descriptor)
         elif frame.kind == wire.TRAY:
             self._prefetch_memory = frame.descriptor
         elif frame.kind == wire.AHEAD:
@@ -153,11 +166,16 @@ class Slot:
         # Until the function is known, the time goes into loading it with its arguments.
         _called[thread] = call_format.load_call
         try:
+            if plugin_host.observers and (key := task_keys.key_of(call, inputs)) is not None:
+                with plugin_host.observed(key):
+                    return _run(number, call, inputs, thread)
             return _run(number, call, inputs, thread)
         except BaseException as error:
-            return raised_frame(number, error), -1
+            return raised_frame(number, error, call_format.name_of(_called[thread])), -1
         finally:
             del self._running[thread], _called[thread]
+            if to_node.needs_flush:
+                to_node.flush()
 
     def forked(self) -> None:
         """In a child that a task has forked: lets go of the sockets, which belong to the parent."""
@@ -253,9 +271,10 @@ def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tu
         return wire.value_frame(wire.RETURN, number, [pinned_results.pin(result, reason, get_worker().id)])
 
 
-def raised_frame(number: int, error: BaseException) -> bytes:
-    """The frame that tells of the exception of a task or call."""
+def raised_frame(number: int, error: BaseException, name: str = "a call") -> bytes:
+    """The frame that tells of the exception of a task or call. The worker's log gets it, too."""
     text, pickled = errors.pack(_for_client(error))
+    to_node.log_line("ERROR", f"{name} has failed: {text}")
     told = text.encode(errors="replace")[: 8 * 1024]
     body = struct.pack("<I", len(told)) + told + pickled
     return wire.HEADER.pack(len(body), wire.RAISED, 0, 0, number) + body

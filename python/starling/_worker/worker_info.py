@@ -6,13 +6,16 @@ import os
 import tempfile
 import types
 import weakref
+from collections.abc import Iterable
 from typing import Any, ClassVar
 
 from starling._client import addresses, event_loop
 from starling._client.scheduler_proxy import SchedulerProxy
 from starling._distributed.refused import REFUSED_OF_WORKER, no_attribute
+from starling._worker.events import to_node
 from starling.client import Client, get_client
 from starling.local_cluster import LOCAL_DIRECTORY
+from starling.plugins import _host as plugin_host
 
 
 class Worker:
@@ -36,7 +39,7 @@ class Worker:
         self.total_resources: dict[str, float] = hello.get("resources", {})
         self.memory_limit: int | None = hello.get("memory_limit") or None
         self.state = types.SimpleNamespace(
-            address=self.address, nthreads=self.nthreads, total_resources=self.total_resources
+            address=self.address, nthreads=self.nthreads, total_resources=self.total_resources, tasks=plugin_host.tasks
         )
         self.memory_manager = types.SimpleNamespace(memory_limit=self.memory_limit)
         self._instances.add(self)
@@ -75,6 +78,15 @@ class Worker:
         if os.lstat(folder).st_uid != os.getuid():
             raise PermissionError(f"{folder} belongs to another user: name a folder of your own in {LOCAL_DIRECTORY}")
         return folder
+
+    @property
+    def plugins(self) -> dict[str, Any]:
+        """This process's copies of the registered plugins, by name."""
+        return plugin_host.plugins
+
+    def log_event(self, topic: str | Iterable[str], msg: Any) -> None:
+        """As :meth:`Client.log_event`, from any thread. A dict gets the worker's address under `worker`."""
+        to_node.log_event(topic, {**msg, "worker": self.address} if isinstance(msg, dict) else msg)
 
     def __getattr__(self, name: str) -> Any:
         raise no_attribute("Worker", name, REFUSED_OF_WORKER)

@@ -124,7 +124,8 @@ impl Cluster {
     }
 
     /// The node of each worker that the scheduler has now.
-    pub(crate) fn worker_ids(&self) -> impl Iterator<Item = (WorkerId, NodeId)> {
+    #[doc(hidden)]
+    pub fn worker_ids(&self) -> impl Iterator<Item = (WorkerId, NodeId)> {
         self.client.workers().into_iter().map(|(worker, info)| (worker, info.node))
     }
 

@@ -46,7 +46,7 @@ pub(crate) async fn events(cluster: &Cluster, topic: String) -> Result<Vec<Logge
     let mut events: Vec<LoggedEvent> = Vec::new();
     loop {
         let after = events.last().map_or(0, |event| event.number);
-        let more = after_number(cluster, &topic, after, Some(Duration::ZERO)).await?;
+        let more = cluster.events_after(&topic, after, Some(Duration::ZERO)).await?;
         if more.is_empty() {
             return Ok(events);
         }
@@ -68,21 +68,30 @@ pub(crate) async fn subscribe(
 ) -> Result<Subscription, CoordinationError> {
     let after = match after {
         Some(after) => after,
-        None => count(&cluster.coordination()?.ask(Ask::Read(Read::LastEvent(topic.clone())), None).await?),
+        None => cluster.last_event(topic.clone()).await?,
     };
     Ok(Subscription { cluster: cluster.clone(), topic, after, events: VecDeque::new() })
 }
 
-async fn after_number(
-    cluster: &Cluster,
-    topic: &str,
-    after: u64,
-    wait: Option<Duration>,
-) -> Result<Vec<LoggedEvent>, CoordinationError> {
-    let read = Ask::Read(Read::Events { topic: topic.to_owned(), after });
-    match cluster.coordination()?.ask(read, wait).await? {
-        Outcome::Events(events) => events.into_iter().map(LoggedEvent::of).collect(),
-        _ => Ok(Vec::new()),
+#[doc(hidden)]
+impl Cluster {
+    /// The number of a topic's last event; 0 if it has none.
+    pub async fn last_event(&self, topic: String) -> Result<u64, CoordinationError> {
+        Ok(count(&self.coordination()?.ask(Ask::Read(Read::LastEvent(topic)), None).await?))
+    }
+
+    /// The first events after the one with this number. Waits for one, at most for `wait`.
+    pub async fn events_after(
+        &self,
+        topic: &str,
+        after: u64,
+        wait: Option<Duration>,
+    ) -> Result<Vec<LoggedEvent>, CoordinationError> {
+        let read = Ask::Read(Read::Events { topic: topic.to_owned(), after });
+        match self.coordination()?.ask(read, wait).await? {
+            Outcome::Events(events) => events.into_iter().map(LoggedEvent::of).collect(),
+            _ => Ok(Vec::new()),
+        }
     }
 }
 
@@ -107,7 +116,7 @@ impl Subscription {
             if let Some(event) = self.events.pop_front() {
                 return Ok(event);
             }
-            let events = after_number(&self.cluster, &self.topic, self.after, None).await?;
+            let events = self.cluster.events_after(&self.topic, self.after, None).await?;
             self.after = events.last().map_or(self.after, |event| event.number);
             self.events.extend(events);
         }

@@ -7,9 +7,11 @@ mod actors;
 mod inspection;
 mod keeping;
 mod lineage;
+mod logs;
 mod options;
 mod order;
 mod panics;
+mod plugins;
 mod query;
 mod questions;
 mod replies;
@@ -17,6 +19,7 @@ mod scattering;
 mod shared;
 mod shared_futures;
 mod suspension;
+mod task_stream;
 mod workers;
 
 use std::collections::HashMap;
@@ -42,6 +45,7 @@ use self::options::{Options, Request};
 use self::panics::catch_panic;
 use self::replies::{Ends, Failure, REPLIES_MAX, Reply, write_replies};
 pub(crate) use self::suspension::watch_for_suspensions;
+use self::task_stream::StreamState;
 use crate::error::HostError;
 use crate::frame::{Frame, Kind, SILENT, numbers};
 use crate::interpreter::{requirements_of, version_in};
@@ -70,6 +74,7 @@ pub(crate) struct Session {
     locks: Mutex<HashMap<u64, LockGuard>>,
     /// The reports that the client has begun, by the numbers of these questions.
     reports: Mutex<HashMap<u64, Report>>,
+    stream: Mutex<StreamState>,
     /// The questions without an answer. Dropping one of these withdraws the question.
     questions: Mutex<HashMap<u64, oneshot::Sender<()>>>,
 }
@@ -150,6 +155,7 @@ impl Session {
             outputs: Mutex::default(),
             locks: Mutex::default(),
             reports: Mutex::default(),
+            stream: Mutex::default(),
             questions: Mutex::default(),
         }))
     }
@@ -240,6 +246,7 @@ impl Session {
             true => cluster.submit(call),
             false => cluster.submit_heard(call, Arc::<Ends>::clone(&self.ends), number),
         };
+        lock(&self.stream).add(future.task(), number);
         self.keep(number, Output { state: OutputState::Submitted(future), lineage, watch: None });
     }
 

@@ -10,6 +10,7 @@ use starling_client::ScatterOptions;
 use starling_runtime::task::Call;
 
 use super::Session;
+use super::plugins::Registration;
 use super::replies::Failure;
 use crate::address;
 use crate::error::HostError;
@@ -71,8 +72,8 @@ pub(super) struct Options {
     pub(super) durable: bool,
     /// True if all processes of the worker run this call, and not only one.
     pub(super) sets_up: bool,
-    /// The id of a lasting set-up call.
-    pub(super) lasting: Option<String>,
+    /// The plugin that the call sets up.
+    pub(super) plugin: Option<Box<Registration>>,
     /// The part of some inputs that the task takes, the number of parts that they have, and the number of these inputs,
     /// which are the first ones.
     part: Option<(u32, u32, usize)>,

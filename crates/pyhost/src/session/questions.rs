@@ -8,9 +8,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use starling_runtime::task::Future;
 
-use super::Session;
+use super::logs::{self, TopicRequest};
 use super::shared::SharedRequest;
 use super::shared_futures::ShareRequest;
+use super::{Session, plugins};
+use crate::requests::Request;
 use crate::value::PyValue;
 use crate::{address, lock};
 
@@ -30,6 +32,12 @@ enum Question {
     Retry { tasks: Vec<u64> },
     Restart,
     StartProcesses,
+    RetireProcesses,
+    UnregisterPlugin { name: String },
+    Topic { request: TopicRequest },
+    WorkerLogs { workers: Vec<String> },
+    SchedulerLog,
+    TaskStream { since: Option<u64> },
     RetireWorkers { workers: Vec<String> },
     Replicate { tasks: Vec<u64>, copies: Option<u32> },
     Rebalance,
@@ -92,6 +100,12 @@ impl Session {
                 Ok(Value::Null)
             }
             Question::StartProcesses => Ok(self.start_processes().await?.into()),
+            Question::RetireProcesses => Ok(plugins::broadcast(&cluster, &Request::RetireProcesses).await?.into()),
+            Question::UnregisterPlugin { name } => Ok(plugins::unregister(&cluster, &name).await?.into()),
+            Question::Topic { request } => request.answer(&cluster).await.map_err(|error| error.to_string()),
+            Question::WorkerLogs { workers } => Ok(logs::of_workers(&cluster, workers).await),
+            Question::SchedulerLog => Ok(logs::of_scheduler(&cluster).await),
+            Question::TaskStream { since } => self.task_stream(since).await.map_err(text),
             Question::Restart => Ok(self.restart().await?.into()),
             Question::RetireWorkers { workers } => {
                 cluster.retire_workers(address::for_scheduler(&cluster, &workers)).await.map_err(text)?;

@@ -8,9 +8,9 @@ use starling_core::ids::NodeId;
 use starling_core::wire::WorkerInfo;
 use starling_runtime::task::Future;
 
-use super::Session;
 use super::options::{self, Options};
 use super::replies::Failure;
+use super::{Session, plugins};
 use crate::error::HostError;
 use crate::frame::Frame;
 use crate::interpreter::python_of;
@@ -22,7 +22,7 @@ use crate::value::PyValue;
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
 impl Session {
-    /// Runs a call on the worker that its options name. Without one, it stores a lasting call for later workers.
+    /// Runs a call on the worker that its options name. With the option `plugin`, it registers that instead.
     pub(super) fn run_on(&self, frame: Frame) -> Result<(), HostError> {
         let options::Request { options, inputs, value } =
             options::Request::read(frame.body, frame.descriptor)?.resolve_workers(self);
@@ -44,16 +44,20 @@ impl Session {
         let cluster = self.cluster();
         cluster.restart().await.map_err(|error| error.to_string())?;
         let workers = cluster.settled_workers().await.map_err(|error| error.to_string())?;
-        let with_python = workers.iter().filter(|worker| python_of(&worker.resources).is_some());
-        let restart = async |node| {
-            // A worker that is lost takes its processes with it.
-            while matches!(ask(&cluster, node, &Request::Restart).await, Ok(None)) {
-                tokio::time::sleep(RETRY_AFTER).await;
-            }
-        };
-        futures::future::join_all(with_python.map(|worker| restart(worker.node))).await;
+        tell_workers(&cluster, &workers, &Request::Restart).await;
         Ok(())
     }
+}
+
+/// Sends a request to each of these workers that runs Python, until it has answered or left.
+pub(super) async fn tell_workers(cluster: &Cluster, workers: &[WorkerInfo], request: &Request) {
+    let with_python = workers.iter().filter(|worker| python_of(&worker.resources).is_some());
+    let tell = async |node| {
+        while matches!(ask(cluster, node, request).await, Ok(None)) {
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+    };
+    futures::future::join_all(with_python.map(|worker| tell(worker.node))).await;
 }
 
 async fn run_on(
@@ -62,17 +66,15 @@ async fn run_on(
     call: PyValue,
     futures: Vec<Future<PyValue>>,
 ) -> Result<PyValue, Failure> {
+    if let Some(plugin) = options.plugin {
+        return plugins::register(cluster, *plugin, call).await;
+    }
     let mut inputs = Vec::with_capacity(futures.len());
     for future in futures {
         inputs.push(Arc::unwrap_or_clone(future.shared().await.map_err(|error| Failure::from(&error))?));
     }
-    let call = SetUpCall { call, inputs, lasting: options.lasting.clone() };
-    let Some(address) = options.workers.first() else {
-        let stored = call.store(cluster).await;
-        stored
-            .map_err(|error| Failure::other(format!("the call cannot be kept for workers that join later: {error}")))?;
-        return Ok(PyValue::default());
-    };
+    let call = SetUpCall { call, inputs };
+    let address = options.workers.first().ok_or_else(|| Failure::other("the call names no worker".to_owned()))?;
     let workers = cluster.settled_workers().await.map_err(|error| Failure::from(&error))?;
     let worker =
         workers.iter().find(|worker| worker.node.hex().starts_with(address)).ok_or_else(|| has_left(address))?;
@@ -92,7 +94,7 @@ async fn run_on(
             Ok(value)
         }
         Some(Answer::Failed(cause)) => Err(Failure::of_cause(&cause, format!("the call on {} {cause}", worker.name))),
-        Some(Answer::Done) => Ok(PyValue::default()),
+        Some(Answer::Done | Answer::Log(_)) => Ok(PyValue::default()),
         None => Err(has_left(&worker.name)),
     }
 }
@@ -106,9 +108,9 @@ async fn prepare(cluster: &Cluster, worker: &WorkerInfo) {
 ///
 /// # Errors
 /// The worker is no longer in the cluster.
-async fn ask(cluster: &Cluster, node: NodeId, request: &Request) -> Result<Option<Answer>, Failure> {
-    let unreadable = |error: postcard::Error| Failure::other(format!("a request for a worker is damaged: {error}"));
-    let request = bytes::Bytes::from(postcard::to_stdvec(request).map_err(unreadable)?);
+pub(super) async fn ask(cluster: &Cluster, node: NodeId, request: &Request) -> Result<Option<Answer>, Failure> {
+    let unreadable = |error: postcard::Error| Failure::other(format!("a worker's answer is damaged: {error}"));
+    let request = request.encode();
     loop {
         if let Ok(answer) = PythonAnswerer::ask(cluster.mesh(), node, request.clone()).await {
             return answer.map(|answer| postcard::from_bytes(&answer).map_err(unreadable)).transpose();

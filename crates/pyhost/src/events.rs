@@ -1,0 +1,127 @@
+//! Events and log lines of Python processes. `python/starling/_worker/events.py` is the other side.
+//!
+//! They have a socket of their own, so that any thread can send them at any time. Each packet is a [`Message`] in JSON.
+//! The socket's buffer is the only queue: a process that sends faster than the cluster logs has to wait.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Mutex;
+
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use starling_client::coordination::CoordinationError;
+use starling_client::{Cluster, CurrentNode};
+use starling_core::coordination::TEXT_BYTES_MAX;
+use starling_link::NodeLog;
+use tokio::net::UnixDatagram;
+
+use crate::lock;
+use crate::worker::PythonWorker;
+
+/// The largest size of the messages that are read before they are logged.
+const BATCH_BYTES_MAX: usize = 256 * 1024;
+/// The largest size of the messages in one event of a topic, which leaves room for the JSON around them.
+const EVENT_BYTES_MAX: usize = TEXT_BYTES_MAX - 64;
+const LOG_LINES_MAX: usize = 1_000;
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Message {
+    /// A topic, and a message in base64.
+    Event(String, String),
+    Log(LogLine),
+    /// Asks for this number back once all earlier messages are logged.
+    Flush(u64),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LogLine {
+    at_ms: u64,
+    level: String,
+    text: String,
+}
+
+/// The last lines that the processes of a worker have logged.
+#[derive(Default)]
+pub(crate) struct WorkerLog(Mutex<VecDeque<LogLine>>);
+
+impl WorkerLog {
+    fn push(&self, line: LogLine) {
+        let mut lines = lock(&self.0);
+        if lines.len() == LOG_LINES_MAX {
+            lines.pop_front();
+        }
+        lines.push_back(line);
+    }
+
+    /// These lines and the node's own warnings and errors, oldest first.
+    pub(crate) fn lines(&self) -> Vec<LogLine> {
+        let of_node = NodeLog::last_lines(u32::MAX).into_iter().map(|line| {
+            let level = if line.is_error { "ERROR" } else { "WARNING" };
+            LogLine { at_ms: line.at_ms, level: level.to_owned(), text: line.text }
+        });
+        let mut lines: Vec<LogLine> = of_node.chain(lock(&self.0).iter().cloned()).collect();
+        lines.sort_by_key(|line| line.at_ms);
+        lines
+    }
+}
+
+/// A socket for a process of this node, which is read until the process closes it.
+pub(crate) fn open(node: &CurrentNode) -> io::Result<OwnedFd> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let (own, its) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?;
+    tokio::spawn(serve(UnixDatagram::from_std(own.into())?, node.clone()));
+    Ok(its)
+}
+
+async fn serve(socket: UnixDatagram, node: CurrentNode) {
+    let (worker, mut packet) = (PythonWorker::of(&node), vec![0; 2 * TEXT_BYTES_MAX]);
+    while let Ok(mut length @ 1..) = socket.recv(&mut packet).await {
+        let (mut events, mut flush, mut nbytes) = (BTreeMap::<String, Vec<String>>::new(), None, 0);
+        while length > 0 {
+            match serde_json::from_slice(&packet[..length]) {
+                Ok(Message::Event(topic, message)) => events.entry(topic).or_default().push(message),
+                Ok(Message::Log(line)) => worker.log.push(line),
+                Ok(Message::Flush(number)) => flush = Some(number),
+                Err(error) => tracing::warn!(%error, "an event of a Python process cannot be read"),
+            }
+            nbytes += length;
+            length = if nbytes < BATCH_BYTES_MAX { socket.try_recv(&mut packet).unwrap_or(0) } else { 0 };
+        }
+        for (topic, messages) in events {
+            if let Err(error) = log_for(node.clone(), &topic, &messages).await {
+                tracing::warn!(topic, count = messages.len(), %error, "events of tasks are dropped");
+            }
+        }
+        if let Some(number) = flush {
+            // The process may have ended.
+            let _ = socket.send(&number.to_le_bytes()).await;
+        }
+    }
+}
+
+async fn log_for(
+    node: CurrentNode,
+    topic: &str,
+    messages: &[String],
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    let cluster = tokio::task::spawn_blocking(move || node.cluster()).await??;
+    Ok(log(&cluster, topic, messages).await?)
+}
+
+/// Logs Python's messages, in as few events as possible: each event costs a round of the voters.
+pub(crate) async fn log(cluster: &Cluster, topic: &str, mut messages: &[String]) -> Result<(), CoordinationError> {
+    while !messages.is_empty() {
+        let mut nbytes = 0;
+        let beyond = messages.iter().position(|message| {
+            nbytes += message.len() + r#""","#.len();
+            nbytes > EVENT_BYTES_MAX
+        });
+        let (batch, rest) = messages.split_at(beyond.unwrap_or(messages.len()).max(1));
+        cluster.log_event(topic, &json!({"starling.python": batch})).await?;
+        messages = rest;
+    }
+    Ok(())
+}

@@ -1,0 +1,205 @@
+//! The cluster's list of plugins, and the storage of their set-up calls.
+//!
+//! The list is a variable of the ledger, which changes under a lock. So are the chunks of the calls, as far as they fit
+//! [`LEDGER_BYTES_MAX`]. The other calls are in the memory of the nodes that may lead, and of the workers that use them.
+
+use futures::future::{join_all, try_join_all};
+use serde::{Deserialize, Serialize};
+use starling_client::coordination::{CoordinationError, Variable};
+use starling_client::{Cluster, PythonAnswerer};
+use starling_core::ids::NodeId;
+use starling_runtime::mesh::Role;
+use starling_runtime::value::Buffer;
+
+use super::Plugin;
+use crate::requests::{Answer, Request};
+use crate::value::PyValue;
+
+/// The name of the variable and of its lock, and the prefix of the chunks' names.
+const NAME: &str = "starling.python.plugins";
+/// The topic whose last event says whether some plugin needs the keys of tasks.
+const KEYS_TOPIC: &str = "starling.python.keys";
+const PLUGINS_MAX: usize = 1_000;
+/// The largest size of all calls together.
+const BYTES_MAX: usize = 512 * 1024 * 1024;
+/// The largest size of the calls in the ledger, which also has to hold users' queues and variables.
+const LEDGER_BYTES_MAX: usize = 16 * 1024 * 1024;
+const CHUNK_BYTES: usize = 1_000_000;
+const MAY_LEAD: [Role; 2] = [Role::Scheduler, Role::Auto];
+
+/// The reasons why a plugin is not registered.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RegistryError {
+    #[error(
+        "a cluster keeps at most {PLUGINS_MAX} plugins and uploads with {} MiB together: unregister some, or put large \
+         files where workers can read them",
+        BYTES_MAX >> 20
+    )]
+    Full,
+    #[error("no scheduler has taken the plugin: register it again")]
+    NotHeld,
+    #[error("the plugin cannot be encoded: {0}")]
+    Codec(#[from] postcard::Error),
+    #[error("the plugin cannot be stored: {0}")]
+    Ledger(#[from] CoordinationError),
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Registry {
+    /// In the order in which their names were first registered.
+    entries: Vec<Entry>,
+    /// Entries whose calls are being stored or deleted. If their client ends meanwhile, the next change deletes them.
+    unlisted: Vec<Entry>,
+}
+
+/// A plugin, and the location of its set-up call.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    pub(crate) plugin: Plugin,
+    nbytes: usize,
+    /// The number of chunks in the ledger; 0 if nodes hold the call.
+    chunks: usize,
+}
+
+/// The registered plugins.
+pub(crate) async fn entries(cluster: &Cluster) -> Result<Vec<Entry>, CoordinationError> {
+    Ok(Registry::read(cluster).await?.entries)
+}
+
+/// Adds a plugin. One of the same name is replaced, or stays if the new one `is_idempotent`. Returns the id that the name
+/// has afterwards.
+pub(crate) async fn register(
+    cluster: &Cluster,
+    plugin: Plugin,
+    call: PyValue,
+    is_idempotent: bool,
+) -> Result<String, RegistryError> {
+    let _guard = cluster.lock(NAME).acquire().await?;
+    let mut registry = Registry::read(cluster).await?;
+    let replaced = registry.entries.iter().position(|entry| entry.plugin.name == plugin.name);
+    if let Some(at) = replaced.filter(|_| is_idempotent) {
+        return Ok(registry.entries[at].plugin.id.clone());
+    }
+    let (id, nbytes) = (plugin.id.clone(), call.nbytes());
+    let others = || registry.entries.iter().filter(|entry| entry.plugin.name != plugin.name);
+    if others().count() >= PLUGINS_MAX || others().map(|entry| entry.nbytes).sum::<usize>() + nbytes > BYTES_MAX {
+        return Err(RegistryError::Full);
+    }
+    let in_ledger: usize = others().filter(|entry| entry.chunks > 0).map(|entry| entry.nbytes).sum();
+    let encoded = if in_ledger + nbytes <= LEDGER_BYTES_MAX { postcard::to_stdvec(&call)? } else { Vec::new() };
+    let entry = Entry { plugin, nbytes, chunks: encoded.len().div_ceil(CHUNK_BYTES) };
+
+    registry.unlisted.push(entry.clone());
+    registry.write(cluster).await?;
+    if let Err(error) = entry.store(cluster, call, &encoded).await {
+        registry.delete_unlisted(cluster).await?;
+        return Err(error);
+    }
+    registry.unlisted.pop();
+    match replaced {
+        Some(at) => registry.unlisted.push(std::mem::replace(&mut registry.entries[at], entry)),
+        None => registry.entries.push(entry),
+    }
+    registry.commit(cluster).await?;
+    Ok(id)
+}
+
+/// Removes the plugin with this name or id. Returns its id, or `None` if there is none.
+pub(crate) async fn unregister(cluster: &Cluster, name: &str) -> Result<Option<String>, CoordinationError> {
+    let _guard = cluster.lock(NAME).acquire().await?;
+    let mut registry = Registry::read(cluster).await?;
+    let is_named = |entry: &Entry| entry.plugin.name == name || entry.plugin.id == name;
+    let Some(at) = registry.entries.iter().position(is_named) else { return Ok(None) };
+    let entry = registry.entries.remove(at);
+    let id = entry.plugin.id.clone();
+    registry.unlisted.push(entry);
+    registry.commit(cluster).await?;
+    Ok(Some(id))
+}
+
+impl Registry {
+    async fn read(cluster: &Cluster) -> Result<Registry, CoordinationError> {
+        Ok(cluster.variable(NAME).try_get().await?.unwrap_or_default())
+    }
+
+    async fn write(&self, cluster: &Cluster) -> Result<(), CoordinationError> {
+        cluster.variable(NAME).set(self).await
+    }
+
+    async fn commit(self, cluster: &Cluster) -> Result<(), CoordinationError> {
+        self.write(cluster).await?;
+        let need_keys = |entries: &[Entry]| entries.iter().any(|entry| entry.plugin.needs_keys);
+        if need_keys(&self.entries) || need_keys(&self.unlisted) {
+            cluster.log_event(KEYS_TOPIC, &need_keys(&self.entries)).await?;
+        }
+        self.delete_unlisted(cluster).await
+    }
+
+    async fn delete_unlisted(mut self, cluster: &Cluster) -> Result<(), CoordinationError> {
+        if self.unlisted.is_empty() {
+            return Ok(());
+        }
+        for entry in std::mem::take(&mut self.unlisted) {
+            entry.delete(cluster).await?;
+        }
+        self.write(cluster).await
+    }
+}
+
+impl Entry {
+    fn variables(&self, cluster: &Cluster) -> Vec<Variable<Buffer>> {
+        (0..self.chunks).map(|index| cluster.variable(format!("{NAME}.{}.{index}", self.plugin.id))).collect()
+    }
+
+    async fn store(&self, cluster: &Cluster, call: PyValue, encoded: &[u8]) -> Result<(), RegistryError> {
+        if self.chunks == 0 && !self.hold(cluster, Some(call)).await {
+            return Err(RegistryError::NotHeld);
+        }
+        for (variable, chunk) in self.variables(cluster).iter().zip(encoded.chunks(CHUNK_BYTES)) {
+            variable.set(&Buffer(chunk.to_vec().into())).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete(&self, cluster: &Cluster) -> Result<(), CoordinationError> {
+        if self.chunks == 0 {
+            self.hold(cluster, None).await;
+        }
+        try_join_all(self.variables(cluster).iter().map(Variable::delete)).await.map(drop)
+    }
+
+    /// Has the nodes that may lead keep the call, or drop it. True if one of them has done so.
+    async fn hold(&self, cluster: &Cluster, call: Option<PyValue>) -> bool {
+        let request = Request::HoldPlugin { id: self.plugin.id.clone(), call }.encode();
+        let asked = members(cluster, &MAY_LEAD).into_iter().map(|node| ask(cluster, node, request.clone()));
+        join_all(asked).await.iter().any(|answer| matches!(answer, Some(Answer::Done)))
+    }
+
+    /// The set-up call. `None` if it was deleted meanwhile, or if no node that holds it can be reached.
+    pub(crate) async fn fetch(&self, cluster: &Cluster) -> Result<Option<PyValue>, CoordinationError> {
+        if self.chunks == 0 {
+            let request = Request::FetchPlugin { id: self.plugin.id.clone() }.encode();
+            for node in [members(cluster, &MAY_LEAD), members(cluster, &[Role::Worker])].concat() {
+                if let Some(Answer::Returned { value, .. }) = ask(cluster, node, request.clone()).await {
+                    return Ok(Some(value));
+                }
+            }
+            return Ok(None);
+        }
+        let mut encoded = Vec::new();
+        for variable in self.variables(cluster) {
+            let Some(chunk) = variable.try_get().await? else { return Ok(None) };
+            encoded.extend_from_slice(&chunk);
+        }
+        Ok(postcard::from_bytes(&encoded).ok())
+    }
+}
+
+fn members(cluster: &Cluster, roles: &[Role]) -> Vec<NodeId> {
+    let members = cluster.mesh().members().into_iter();
+    members.filter(|member| roles.contains(&member.info.role)).map(|member| member.node).collect()
+}
+
+async fn ask(cluster: &Cluster, node: NodeId, request: bytes::Bytes) -> Option<Answer> {
+    postcard::from_bytes(&PythonAnswerer::ask(cluster.mesh(), node, request).await.ok()??).ok()
+}

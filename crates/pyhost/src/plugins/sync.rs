@@ -1,0 +1,139 @@
+//! Keeps a worker's set-up list equal to the cluster's [registry].
+
+use std::collections::HashMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use starling_client::coordination::CoordinationError;
+use starling_client::{Cluster, CurrentNode, RegistrationListener};
+use starling_runtime::executor::{is_cancelled, preparing};
+use starling_runtime::task::inventory;
+use tokio::runtime::Handle;
+
+use super::{Plugin, registry};
+use crate::error::HostError;
+use crate::pool::PythonHost;
+use crate::value::PyValue;
+use crate::worker::PythonWorker;
+use crate::{lock, requests};
+
+/// The pause after a failed read, and between two checks for a cancellation.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The number of reads after which a worker goes on without a plugin that it cannot get.
+const READS_MAX: usize = 20;
+
+inventory::submit! { RegistrationListener(on_registration) }
+
+/// A node's state of the plugins.
+#[derive(Default)]
+pub(crate) struct PluginSync {
+    /// The number of times that the list was outdated.
+    outdated: AtomicU64,
+    /// One more than that number before the last read of the registry; 0 before the first read.
+    synced: AtomicU64,
+    reading: tokio::sync::Mutex<()>,
+    /// The set-up calls that this node keeps for workers, by the ids of their plugins.
+    pub(crate) held: Mutex<HashMap<String, PyValue>>,
+}
+
+impl PluginSync {
+    pub(crate) fn outdate(&self) {
+        self.outdated.fetch_add(1, Ordering::AcqRel);
+    }
+
+    pub(crate) fn is_current(&self) -> bool {
+        self.synced.load(Ordering::Acquire) > self.outdated.load(Ordering::Acquire)
+    }
+}
+
+/// Sets the worker's processes up without waiting for a task, if there is anything to set up.
+fn on_registration(node: CurrentNode, slots: usize) {
+    let Ok(host) = PythonHost::get() else { return };
+    let worker = PythonWorker::of(&node);
+    worker.plugins.outdate();
+    tokio::spawn(async move {
+        let is_synced = sync(host, &node, &worker).await.is_ok();
+        if is_synced && (worker.setup.has_plugins() || host.interpreter.has_preload()) {
+            // The next task reports a failure.
+            tokio::task::spawn_blocking(move || requests::prepare(host, &node, slots));
+        }
+    });
+}
+
+/// Blocks until the worker's list has all changes that the worker has heard of. Waits for a leader if it lacks some.
+pub(crate) fn catch_up(host: &PythonHost, node: &CurrentNode, worker: &PythonWorker) -> Result<(), HostError> {
+    if worker.plugins.is_current() {
+        return Ok(());
+    }
+    let mut syncing = Box::pin(sync(host, node, worker));
+    preparing(|| {
+        while !is_cancelled() {
+            let step = async { tokio::time::timeout(RETRY_INTERVAL, &mut syncing).await };
+            if let Ok(synced) = Handle::current().block_on(step) {
+                return synced;
+            }
+        }
+        Err(HostError::Cancelled)
+    })
+}
+
+async fn sync(host: &PythonHost, node: &CurrentNode, worker: &PythonWorker) -> Result<(), HostError> {
+    let _reading = worker.plugins.reading.lock().await;
+    if worker.plugins.is_current() {
+        return Ok(());
+    }
+    let outdated = worker.plugins.outdated.load(Ordering::Acquire);
+    loop {
+        if host.is_closed() || node.mesh().is_closed() {
+            return Err(HostError::Closed);
+        }
+        if let Ok(cluster) = node.connect_apart().await {
+            match read(&cluster, worker).await {
+                Ok(plugins) => {
+                    let before = worker.setup.environment();
+                    worker.setup.set_plugins(plugins);
+                    if worker.setup.environment() != before {
+                        host.retire_all(worker);
+                    }
+                    break;
+                }
+                Err(CoordinationError::SchedulerLost(_)) => {}
+                Err(error) => {
+                    tracing::error!(%error, "the plugins cannot be read: this worker keeps those that it has");
+                    break;
+                }
+            }
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    worker.plugins.synced.store(outdated + 1, Ordering::Release);
+    Ok(())
+}
+
+/// The registered plugins with their set-up calls.
+async fn read(cluster: &Cluster, worker: &PythonWorker) -> Result<Vec<(Plugin, PyValue)>, CoordinationError> {
+    let (mut plugins, mut missing) = (Vec::<(Plugin, PyValue)>::new(), Vec::new());
+    for _ in 0..READS_MAX {
+        let mut fetched: HashMap<_, _> = plugins.drain(..).map(|(plugin, call)| (plugin.id, call)).collect();
+        missing.clear();
+        for entry in registry::entries(cluster).await? {
+            let known = fetched.remove(&entry.plugin.id).or_else(|| call_of(worker, &entry.plugin.id));
+            match if known.is_some() { known } else { entry.fetch(cluster).await? } {
+                Some(call) => plugins.push((entry.plugin, call)),
+                None => missing.push(entry.plugin.name),
+            }
+        }
+        if missing.is_empty() {
+            return Ok(plugins);
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    tracing::error!(?missing, "all nodes that held these large plugins or uploads are lost: register them again");
+    Ok(plugins)
+}
+
+/// The set-up call of the plugin with this id, if the node has it.
+pub(crate) fn call_of(worker: &PythonWorker, id: &str) -> Option<PyValue> {
+    worker.setup.plugin_call(id).or_else(|| lock(&worker.plugins.held).get(id).cloned())
+}

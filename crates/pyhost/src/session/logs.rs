@@ -1,0 +1,61 @@
+//! Requests for topics, and for the logs of nodes.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+use starling_client::Cluster;
+use starling_client::coordination::{CoordinationError, LoggedEvent};
+use starling_core::ids::NodeId;
+
+use super::workers::ask;
+use crate::events::{self, LogLine};
+use crate::requests::{Answer, Request};
+
+/// A request for a topic. Python's `_client/events.py` makes them.
+#[derive(Debug, PartialEq, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(super) enum TopicRequest {
+    Names,
+    Log { topic: String, message: String },
+    Last { topic: String },
+    Read { topic: String, after: u64, waits: bool },
+}
+
+impl TopicRequest {
+    pub(super) async fn answer(self, cluster: &Cluster) -> Result<Value, CoordinationError> {
+        Ok(match self {
+            TopicRequest::Names => cluster.topics().await?.into(),
+            TopicRequest::Log { topic, message } => events::log(cluster, &topic, &[message]).await?.into(),
+            TopicRequest::Last { topic } => cluster.last_event(topic).await?.into(),
+            TopicRequest::Read { topic, after, waits } => {
+                let events = cluster.events_after(&topic, after, (!waits).then_some(Duration::ZERO)).await?;
+                events.into_iter().map(describe_event).collect()
+            }
+        })
+    }
+}
+
+fn describe_event(event: LoggedEvent) -> Value {
+    json!([event.number, event.at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64(), event.value])
+}
+
+/// The logs of the workers with these ids. That of a worker that has left is `null`.
+pub(super) async fn of_workers(cluster: &Cluster, ids: Vec<String>) -> Value {
+    let members = cluster.mesh().members();
+    let nodes = ids.iter().map(|id| members.iter().map(|member| member.node).find(|node| node.hex() == *id));
+    let asked: Vec<_> = nodes.map(|node| of_node(cluster, node)).collect();
+    json!(futures::future::join_all(asked).await)
+}
+
+/// The log of the node that holds the scheduler.
+pub(super) async fn of_scheduler(cluster: &Cluster) -> Value {
+    json!(of_node(cluster, cluster.leader()).await)
+}
+
+async fn of_node(cluster: &Cluster, node: Option<NodeId>) -> Option<Vec<LogLine>> {
+    match ask(cluster, node?, &Request::Log).await {
+        Ok(Some(Answer::Log(lines))) => Some(lines),
+        _ => None,
+    }
+}

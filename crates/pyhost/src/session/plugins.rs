@@ -1,0 +1,52 @@
+//! A client's changes of the [plugins](crate::plugins).
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde_json::json;
+use starling_client::Cluster;
+
+use super::replies::Failure;
+use super::workers::tell_workers;
+use crate::plugins::{Plugin, registry};
+use crate::requests::Request;
+use crate::value::PyValue;
+
+/// The options of a `RunOn` that registers a [`Plugin`].
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Registration {
+    name: String,
+    id: String,
+    environment: BTreeMap<String, String>,
+    needs_keys: bool,
+    /// True if a plugin of the same name stays.
+    idempotent: bool,
+}
+
+/// Registers a plugin. The last piece of `calls` tears it down, and the others set it up. Returns JSON with the id that
+/// its name has afterwards, and the number of present workers.
+pub(super) async fn register(cluster: &Cluster, options: Registration, mut calls: PyValue) -> Result<PyValue, Failure> {
+    let Registration { name, id, environment, needs_keys, idempotent } = options;
+    let plugin = Plugin { name, id, environment, needs_keys, teardown: calls.split_off_last() };
+    let registered = registry::register(cluster, plugin, calls, idempotent).await;
+    let id = registered.map_err(|error| Failure::other(error.to_string()))?;
+    let workers = broadcast(cluster, &Request::PluginsChanged).await.map_err(Failure::other)?;
+    Ok(PyValue::of(json!({"id": id, "workers": workers}).to_string().into()))
+}
+
+/// Unregisters the plugin with this name or id. Returns its id, or `None` if there is none.
+pub(super) async fn unregister(cluster: &Cluster, name: &str) -> Result<Option<String>, String> {
+    let id = registry::unregister(cluster, name).await.map_err(|error| error.to_string())?;
+    broadcast(cluster, &Request::PluginsChanged).await?;
+    Ok(id)
+}
+
+/// Sends a request to the workers that the scheduler has now, and returns their number. There is no need to wait for
+/// others: they read the registry when they register.
+pub(super) async fn broadcast(cluster: &Cluster, request: &Request) -> Result<usize, String> {
+    let reports = cluster.scheduler_info().await.map_err(|error| error.to_string())?.workers;
+    let workers: Vec<_> = reports.into_iter().map(|report| report.info).collect();
+    tell_workers(cluster, &workers, request).await;
+    Ok(workers.len())
+}

@@ -1,0 +1,180 @@
+"""Reads the cluster's topics, and gives new events to a client's handlers."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import functools
+import logging
+import queue
+import sys
+import threading
+import warnings
+from collections.abc import Callable
+from typing import Any, Final, TypeAlias
+
+from starling import errors
+from starling._client.session import Question, Session
+from starling._protocol import event_format
+
+Event: TypeAlias = tuple[float, Any]
+"""A time in seconds since 1970, and a message."""
+Handler: TypeAlias = Callable[[Event], object]
+
+_KEYS_TOPIC: Final = "starling.python.keys"
+"""Its last event says whether some plugin needs the keys of tasks."""
+_EVENTS_MAX: Final = 1000
+_CLOSE_SECONDS: Final = 3.0
+"""The longest time for which a client that closes handles the last events."""
+_RETRY_SECONDS: Final = 1.0
+_logger: Final = logging.getLogger("starling.client")
+
+
+def topics(session: Session) -> list[str]:
+    """The names of the users' topics."""
+    return [name for name in session.ask("topic", request="names") if name != _KEYS_TOPIC]
+
+
+def read(session: Session, topic: str) -> tuple[Event, ...]:
+    """The last events of a topic, oldest first."""
+    events: list[Event] = []
+    after, last = 0, _last(session, topic)
+    while after < last and (page := _page(session, topic, after, waits=False).answer()):
+        events += _events_in(page)
+        after = page[-1][0]
+    return tuple(events[-_EVENTS_MAX:])
+
+
+def _last(session: Session, topic: str) -> int:
+    return int(session.ask("topic", request={"last": {"topic": topic}}))
+
+
+def _page(session: Session, topic: str, after: int, waits: bool) -> Question:
+    return Question(session, "topic", {"request": {"read": {"topic": topic, "after": after, "waits": waits}}})
+
+
+def _events_in(page: list[Any]) -> list[Event]:
+    return [(at, message) for _, at, event in page for message in event_format.decode(event)]
+
+
+@dataclasses.dataclass
+class _Subscription:
+    topic: str
+    handler: Handler
+    after: int
+    """The number of the last event that was handled."""
+    question: Question = dataclasses.field(init=False)
+
+
+class Subscriptions:
+    """A client's handlers, which one thread calls. Each topic has one open question, so a slow handler fills no queue:
+    it misses what the topic has dropped meanwhile."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._by_topic: dict[str, _Subscription] = {}
+        self._answered: queue.SimpleQueue[_Subscription | None] = queue.SimpleQueue()
+        self._lock = threading.Lock()
+        self._closed = threading.Event()
+        self._thread = threading.Thread(target=self._serve, name="starling-events", daemon=True)
+
+    def add_defaults(self) -> None:
+        """Subscribes to what every program's client follows."""
+        self.add("print", _print)
+        self.add("warn", _warn)
+        self.add(_KEYS_TOPIC, self._set_keys)
+        self.refresh_keys()
+
+    def refresh_keys(self) -> None:
+        """Finds out now whether calls have to bring their keys."""
+        if _KEYS_TOPIC in self._by_topic and (events := read(self._session, _KEYS_TOPIC)):
+            self._set_keys(events[-1])
+
+    def _set_keys(self, event: Event) -> None:
+        self._session.keys.are_sent = bool(event[1])
+
+    def add(self, topic: str, handler: Handler) -> None:
+        """Makes this the handler of the topic's later events."""
+        new = _Subscription(topic, handler, _last(self._session, topic))
+        with self._lock:
+            if topic in self._by_topic:
+                self._by_topic[topic].handler = handler
+                return
+            self._ask(new)
+            self._by_topic[topic] = new
+            if self._thread.ident is None:
+                self._thread.start()
+
+    def remove(self, topic: str) -> bool:
+        """Ends a subscription. False if there is none."""
+        with self._lock:
+            if subscription := self._by_topic.pop(topic, None):
+                subscription.question.withdraw()
+        return subscription is not None
+
+    def close(self) -> None:
+        """Handles the events that were logged before now, and ends all subscriptions."""
+        self._closed.set()
+        self._answered.put(None)
+        if self._thread.is_alive() and self._thread is not threading.current_thread():
+            self._thread.join(_CLOSE_SECONDS)
+
+    def _ask(self, subscription: _Subscription) -> None:
+        subscription.question = _page(self._session, subscription.topic, subscription.after, waits=True)
+        subscription.question.on_arrival = functools.partial(self._answered.put, subscription)
+        subscription.question.ask()
+
+    def _serve(self) -> None:
+        # The cluster is lost, which the program learns from its own calls.
+        with contextlib.suppress(errors.StarlingError):
+            while subscription := self._answered.get():
+                self._take_answer(subscription)
+            for subscription in list(self._by_topic.values()):
+                self._drain(subscription)
+
+    def _take_answer(self, subscription: _Subscription) -> None:
+        try:
+            if self._by_topic.get(subscription.topic) is subscription:
+                _handle(subscription, subscription.question.told() or [])
+        except errors.StarlingError:
+            if not self._session.is_over:
+                self._closed.wait(_RETRY_SECONDS)
+        with self._lock:
+            if self._by_topic.get(subscription.topic) is subscription:
+                self._ask(subscription)
+
+    def _drain(self, subscription: _Subscription) -> None:
+        session, topic = self._session, subscription.topic
+        self.remove(topic)
+        last = _last(session, topic)
+        while subscription.after < last and (page := _page(session, topic, subscription.after, waits=False).answer()):
+            _handle(subscription, page)
+
+
+def _handle(subscription: _Subscription, page: list[Any]) -> None:
+    if not page:
+        return
+    if page[0][0] > subscription.after + 1:
+        _logger.warning(
+            "events of the topic %r are missing: they came faster than they were handled", subscription.topic
+        )
+    subscription.after = page[-1][0]
+    for event in _events_in(page):
+        try:
+            subscription.handler(event)
+        except Exception:
+            _logger.exception("the handler of the topic %r has failed", subscription.topic)
+
+
+def _print(event: Event) -> None:
+    call: dict[str, Any] = event[1] if isinstance(event[1], dict) and "args" in event[1] else {"args": [event[1]]}
+    file = sys.stderr if call.get("file") == 2 else sys.stdout
+    print(*call["args"], sep=call.get("sep"), end=call.get("end"), file=file, flush=bool(call.get("flush")))
+
+
+def _warn(event: Event) -> None:
+    call = event[1] if isinstance(event[1], dict) and "message" in event[1] else {"message": event[1]}
+    known = (getattr(sys.modules.get(module), name, None) for module, name in call.get("categories", ()))
+    category = next((it for it in known if isinstance(it, type) and issubclass(it, Warning)), UserWarning)
+    # The category's own constructor may take other arguments than a message.
+    warnings.warn(category.__new__(category, str(call["message"])), stacklevel=1)

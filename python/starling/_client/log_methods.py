@@ -1,0 +1,170 @@
+"""The client's methods for events, logs and the task stream."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import math
+import time
+from collections.abc import Iterable
+from typing import Any
+
+from starling._client import addresses, event_loop, events
+from starling._client.event_loop import awaitable
+from starling._client.plugin_methods import PluginMethods
+from starling._client.task_stream import TaskStreamReader, refuse_plot
+from starling._protocol import event_format
+from starling.future import seconds
+from starling.plugins._log_forwarding import ForwardLogging, handle_record
+
+
+class LogMethods(PluginMethods):
+    """Shows what happens on workers. Logs are forwarded by a plugin."""
+
+    @awaitable
+    def log_event(self, topic: str | Iterable[str], msg: Any) -> None:
+        """Adds an event to a topic of the cluster. Tasks call `get_worker().log_event`.
+
+        Parameters
+        ----------
+        topic
+            A name, or several.
+        msg
+            Up to 48 KB of numbers, strings, bytes, `None`, and lists, tuples, sets and dicts of these.
+        """
+        message = event_format.encode(msg)
+        for name in event_format.topics_of(topic):
+            self._session.ask("topic", request={"log": {"topic": name, "message": message}})
+
+    @awaitable
+    def get_events(self, topic: str | None = None) -> Any:
+        """The last 1,000 events of `topic` as pairs of time and message, or without one a dict of all topics."""
+        if topic is None:
+            return {name: events.read(self._session, name) for name in events.topics(self._session)}
+        return events.read(self._session, topic)
+
+    def subscribe_topic(self, topic: str, handler: events.Handler) -> None:
+        """Calls `handler((time, message))` for each later event of a topic, in order, on another thread.
+
+        Parameters
+        ----------
+        topic
+            The name. Its earlier handler in this client is replaced.
+        handler
+            A function, or a coroutine function, which runs on :attr:`loop`. Its exceptions are logged.
+        """
+        if not callable(handler):
+            raise TypeError(f"the handler is {handler!r}: give a function that takes an event")
+
+        def handle(event: events.Event) -> None:
+            if inspect.isawaitable(result := handler(event)):
+                event_loop.run_on(self.loop, lambda: result)
+
+        self._subscriptions.add(topic, handle)
+
+    def unsubscribe_topic(self, topic: str) -> None:
+        """Removes the handler of `topic`. Raises `ValueError` if it has none."""
+        if not self._subscriptions.remove(topic):
+            raise ValueError(f"this client has not subscribed to the topic {topic!r}")
+
+    @awaitable
+    def forward_logging(self, logger_name: str | None = None, level: int | str = logging.NOTSET) -> Any:
+        """Gives the records that workers log to this program's loggers of the same names.
+
+        Parameters
+        ----------
+        logger_name
+            The logger to forward, with its children. The default is the root logger.
+        level
+            The lowest level to forward. The level of the logger on the workers applies, too.
+        """
+        plugin = ForwardLogging(logger_name, level)
+        self._subscriptions.add(plugin.name, handle_record)
+        return self.register_plugin(plugin)
+
+    @awaitable
+    def unforward_logging(self, logger_name: str | None = None) -> dict[str, Any]:
+        """Ends :meth:`forward_logging` of the logger `logger_name`, for all clients."""
+        name = ForwardLogging(logger_name).name
+        try:
+            return self.unregister_worker_plugin(name)
+        finally:
+            self._subscriptions.remove(name)
+
+    @awaitable
+    def get_worker_logs(
+        self, n: int | None = None, workers: Iterable[str] | None = None, nanny: bool = False
+    ) -> dict[str, tuple[tuple[str, str], ...]]:
+        """The logs of workers by their addresses, as pairs of level and text, newest first.
+
+        A log has the node's warnings, failed tasks and plugins, and the records of the logger `distributed.worker`.
+
+        Parameters
+        ----------
+        n
+            The largest number of lines of each worker.
+        workers
+            Names, hosts or addresses. The default is all workers.
+        nanny
+            Accepted for Dask's sake, and has no effect.
+        """
+        asked = self._session.ask("workers")
+        if workers is not None:
+            names = [workers] if isinstance(workers, str) else list(workers)
+            asked = [worker for worker in asked if any(addresses.is_named(worker, name) for name in names)]
+        logs = self._session.ask("worker_logs", workers=[worker["id"] for worker in asked])
+        return {worker["address"]: _newest(log, n) for worker, log in zip(asked, logs, strict=True) if log is not None}
+
+    @awaitable
+    def get_scheduler_logs(self, n: int | None = None) -> tuple[tuple[str, str], ...]:
+        """The last `n` warnings and errors of the scheduler's node, in the form of :meth:`get_worker_logs`."""
+        return _newest(self._session.ask("scheduler_log") or [], n)
+
+    @awaitable
+    def get_task_stream(
+        self,
+        start: float | str | None = None,
+        stop: float | str | None = None,
+        count: int | None = None,
+        plot: bool | str = False,
+        filename: str | None = None,
+        bokeh_resources: object = None,
+    ) -> list[dict[str, Any]]:
+        """The last tasks of all clients that have ended, oldest first.
+
+        Parameters
+        ----------
+        start, stop
+            Bounds for the ends of the tasks: seconds since 1970, or a duration before now such as `"10s"`.
+        count
+            The largest number of tasks: the first ones if only `start` is given, and otherwise the last ones.
+        plot
+            Has to be false. :class:`starling.performance_report` draws tasks.
+        filename, bokeh_resources
+            Accepted for Dask's sake, and have no effect.
+
+        Returns
+        -------
+        A dict for each try of a task, with `key`, `worker`, `status`, `nbytes` and `startstops`.
+        """
+        refuse_plot(plot)
+        earliest, latest = _timestamp(start, -math.inf), _timestamp(stop, math.inf)
+        records = TaskStreamReader(self._session, with_history=True).read()
+        records = [record for record in records if earliest <= record["startstops"][0]["stop"] <= latest]
+        if count is None or (start is not None and stop is None):
+            return records[:count]
+        return records[max(len(records) - count, 0) :]
+
+
+def _newest(lines: list[dict[str, Any]], count: int | None) -> tuple[tuple[str, str], ...]:
+    return tuple((line["level"], _format_line(**line)) for line in lines[::-1][: count or None])
+
+
+def _format_line(at_ms: int, level: str, text: str) -> str:
+    return f"{time.strftime('%F %T', time.localtime(at_ms // 1000))},{at_ms % 1000:03} - {level} - {text}"
+
+
+def _timestamp(given: float | str | None, default: float) -> float:
+    if isinstance(given, str):
+        return time.time() - (seconds(given) or 0)
+    return default if given is None else given

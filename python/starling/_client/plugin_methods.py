@@ -1,0 +1,177 @@
+"""The client's methods that register plugins and upload files."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import pickle
+import uuid
+from collections.abc import Callable
+from typing import Any, Final, cast
+
+from starling import errors
+from starling._client import everywhere
+from starling._client.base import ClientBase
+from starling._client.event_loop import awaitable
+from starling._client.events import Subscriptions
+from starling._protocol import call_format, serialization
+from starling.plugins import InstallPlugin, UploadDirectory, UploadFile, _host
+from starling.plugins.base import Callback, is_kind, observes_tasks
+
+_WITHDRAW_SECONDS: Final = 10
+"""The longest wait for the removal of a plugin that has failed. The removal goes on afterwards."""
+_TRIES: Final = 3
+"""The number of processes that have to end during a plugin's `setup` before that counts as the plugin's fault."""
+
+
+class PluginMethods(ClientBase):
+    """Sets up all workers, also those that join later."""
+
+    _subscriptions: Subscriptions
+
+    @awaitable
+    def register_plugin(self, plugin: Any, name: str | None = None, idempotent: bool | None = None) -> Any:
+        """Sets a plugin up on all workers, now and when they join. It stays after this client has closed.
+
+        Parameters
+        ----------
+        plugin
+            A :class:`WorkerPlugin`, :class:`NannyPlugin` or :class:`SchedulerPlugin`.
+        name
+            The default is `plugin.name`, or a new name. A plugin that has this name already is replaced.
+        idempotent
+            True to keep that plugin instead. The default is `plugin.idempotent`.
+
+        Returns
+        -------
+        `{"status": "OK"}` by the addresses of the workers.
+
+        Raises
+        ------
+        Exception
+            That of `setup` on a present worker. Then no plugin of this name is registered.
+        """
+        if isinstance(plugin, type):
+            raise TypeError(f"{plugin.__qualname__} is a class: give an instance of it")
+        if is_kind(plugin, "SchedulerPlugin"):
+            return cast(Any, self).register_scheduler_plugin(plugin, name=name, idempotent=idempotent)
+        if not any(hasattr(plugin, method) for method in ("setup", "teardown", "transition")):
+            raise TypeError(f"a {type(plugin).__qualname__} is not a plugin: derive it from WorkerPlugin")
+        id = uuid.uuid4().hex
+        name = name or getattr(plugin, "name", None) or f"{type(plugin).__name__}-{id}"
+        if not isinstance(name, str):
+            raise TypeError(f"the plugin's name is {name!r}: give a string")
+        is_idempotent = bool(getattr(plugin, "idempotent", False) if idempotent is None else idempotent)
+        try:
+            stored = self._store_plugin(plugin, name, id, is_idempotent)
+            statuses = self._check_plugin(id) if stored["id"] == id and stored["workers"] else {}
+        except BaseException:
+            with contextlib.suppress(errors.StarlingError, TimeoutError):
+                self._session.ask("unregister_plugin", _WITHDRAW_SECONDS, name=id)
+            raise
+        if statuses and _restarts(plugin):
+            self._session.ask("retire_processes")
+        if statuses:
+            self._session.ask("start_processes")
+        self._subscriptions.refresh_keys()
+        return statuses
+
+    @awaitable
+    def register_worker_plugin(self, plugin: Any, name: str | None = None, nanny: bool | None = None) -> Any:
+        """As :meth:`register_plugin`. `nanny` is accepted for Dask's sake, and has no effect."""
+        return self.register_plugin(plugin, name)
+
+    @awaitable
+    def unregister_worker_plugin(self, name: str, nanny: bool | None = None) -> dict[str, Any]:
+        """Removes a plugin. Idle processes tear it down at once, and busy ones before their next task.
+
+        Parameters
+        ----------
+        name
+            The name under which `worker.plugins` has it.
+        nanny
+            Accepted for Dask's sake, and has no effect: both kinds of plugins share their names.
+
+        Raises
+        ------
+        ValueError
+            There is no such plugin.
+        Exception
+            That of `teardown`. The plugin is removed all the same.
+        """
+        id = self._session.ask("unregister_plugin", name=name)
+        if id is None:
+            raise ValueError(f"the worker plugin {name!r} does not exist: `get_worker().plugins` has the names")
+        self._session.ask("start_processes")
+        return self._check_plugin(id)
+
+    @awaitable
+    def register_worker_callbacks(self, setup: Callable[..., Any], name: str | None = None) -> Any:
+        """As :meth:`register_plugin`, for a plugin that only calls a function.
+
+        Parameters
+        ----------
+        setup
+            The function. A parameter named `dask_worker` gets the :class:`Worker`.
+        name
+            The name for :meth:`unregister_worker_plugin`. By default, equal functions have the same one.
+        """
+        default_name = call_format.pickle_function(setup).key(())
+        return self.register_plugin(Callback(everywhere.with_worker(setup)), name or default_name)
+
+    @awaitable
+    def upload_file(self, filename: str | os.PathLike[str], load: bool = True) -> Any:
+        """Copies a file or folder into the `local_directory` of all workers, now and when they join.
+
+        That folder is on `sys.path` afterwards. The upload is a plugin, named `upload-` and the last part of the path.
+
+        Parameters
+        ----------
+        filename
+            The path. It replaces an earlier upload with the same last part.
+        load
+            True to import a `.py` file or the modules of a `.zip`, `.egg` or `.pyz`, and to reload earlier versions.
+        """
+        is_folder = os.path.isdir(os.path.expanduser(filename))
+        upload = UploadDirectory(filename, skip_words=[".git"]) if is_folder else UploadFile(filename)
+        upload.load = load
+        return self.register_plugin(upload)
+
+    def _store_plugin(self, plugin: Any, name: str, id: str, is_idempotent: bool) -> Any:
+        """Adds a plugin to the registry. Returns the `id` that its name has now, and the number of `workers`."""
+        # `install` loads the plugin itself, so that it can report a missing module.
+        pieces = list(map(pickle.PickleBuffer, serialization.dumps(plugin)))
+        setup, _ = everywhere.pickle_call(_host.install, (name, id, pieces), {})
+        teardown, _ = everywhere.pickle_call(_host.uninstall, (id,), {})
+        options = {
+            "name": name,
+            "id": id,
+            "environment": getattr(plugin, "environ", {}) if is_kind(plugin, "Environ") else {},
+            "needs_keys": observes_tasks(plugin),
+            "idempotent": is_idempotent,
+        }
+        stored = self._session.run_on("register_plugin", (setup + teardown, []), {"plugin": options})
+        stored.wait()
+        return json.loads(bytes(stored.fetch().pieces(self._session)[0]))
+
+    def _check_plugin(self, id: str) -> dict[str, Any]:
+        """Waits until one process of each worker has caught up with the registry, and raises the plugin's exception."""
+        session, call = self._session, everywhere.pickle_call(_host.check, (id,), {})
+        outcomes: dict[str, Any] = {}
+        workers = None
+        for _ in range(_TRIES):
+            outcomes |= everywhere.results(session, everywhere.start(session, call, workers), "return")
+            if not (workers := [address for address, it in outcomes.items() if isinstance(it, errors.ProcessEnded)]):
+                break
+        for outcome in outcomes.values():
+            # A worker that was lost catches up if it comes back.
+            if outcome is not None and type(outcome) is not errors.KilledWorker:
+                raise outcome
+        return {address: {"status": "OK"} for address, outcome in outcomes.items() if outcome is None}
+
+
+def _restarts(plugin: Any) -> bool:
+    if isinstance(plugin, (InstallPlugin, UploadDirectory)):
+        return plugin.restart_workers
+    return is_kind(plugin, "NannyPlugin") and bool(plugin.restart)

@@ -1,0 +1,101 @@
+"""The scheduler's records of the tasks that have ended, in Dask's form."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Any, Final
+
+from starling._client import event_loop
+from starling._client.session import Session
+from starling._protocol.task_keys import HIDDEN
+
+if TYPE_CHECKING:
+    from starling.client import Client
+
+_RECORDS_MAX: Final = 100_000
+"""The number of records that the scheduler keeps once a client has asked for them."""
+
+
+class TaskStreamReader:
+    """Reads the records of the tasks that end from now on; `with_history`, also those that the scheduler still has."""
+
+    def __init__(self, session: Session, with_history: bool = False) -> None:
+        self._session = session
+        if session.keys.recent.maxlen != _RECORDS_MAX:
+            session.keys.recent = deque(session.keys.recent, _RECORDS_MAX)
+        page = session.ask("task_stream", since=None)
+        self._term, self._next = page["term"], 0 if with_history else page["end"]
+
+    def read(self) -> list[dict[str, Any]]:
+        """The records since the last call, in the order of the tasks' ends."""
+        records: list[dict[str, Any]] = []
+        end = None
+        while end is None or self._next < end:
+            page = self._session.ask("task_stream", since=self._next)
+            if page["term"] != self._term:
+                # Another scheduler has taken over, and counts anew.
+                self._term, self._next, end = page["term"], 0, None
+                continue
+            end = page["end"] if end is None else min(end, page["end"])
+            self._next = page["first"] + len(page["records"])
+            records += (record for record in page["records"] if record["label"] != HIDDEN)
+        if not records:
+            return []
+        keys = dict(self._session.keys.recent.copy())
+        addresses = {worker["id"]: worker["address"] for worker in self._session.ask("workers")}
+        return [
+            {
+                "key": keys.get(record["number"], f"{record['label']}-{record['task']}"),
+                "worker": addresses.get(record["worker"], record["worker"]),
+                "status": "OK" if record["is_finished"] else "error",
+                "nbytes": record["nbytes"],
+                "startstops": ({"action": "compute", "start": record["start"], "stop": record["stop"]},),
+            }
+            for record in records
+        ]
+
+
+def refuse_plot(plot: object) -> None:
+    """Raises an error if a figure of Bokeh is asked for."""
+    if plot:
+        raise ValueError("the task stream has no plot: `with performance_report('tasks.html'):` draws the tasks")
+
+
+class get_task_stream:  # noqa: N801
+    """Collects the tasks that end inside of a `with` or `async with` block.
+
+    Parameters
+    ----------
+    client
+        The default is that of :func:`starling.get_client`.
+    plot
+        Has to be false. :class:`starling.performance_report` draws tasks.
+    filename
+        Accepted for Dask's sake, and has no effect.
+
+    Attributes
+    ----------
+    data
+        After the block, the records as :meth:`starling.Client.get_task_stream` returns them.
+    """
+
+    def __init__(self, client: Client | None = None, plot: bool | str = False, filename: str | None = None) -> None:
+        from starling.client import get_client
+
+        refuse_plot(plot)
+        self.client = client or get_client()
+        self.data: list[dict[str, Any]] = []
+
+    def __enter__(self) -> get_task_stream:
+        self._reader = TaskStreamReader(self.client._session)
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.data += self._reader.read()
+
+    async def __aenter__(self) -> get_task_stream:
+        await event_loop.in_thread(self.__enter__)
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await event_loop.in_thread(self.__exit__)

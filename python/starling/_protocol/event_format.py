@@ -1,0 +1,60 @@
+"""The messages of events. Each is a pickle of plain data in base64, and one event of a topic holds one or more."""
+
+from __future__ import annotations
+
+import binascii
+import numbers
+import pickle
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+_BATCH: Final = "starling.python"
+_MESSAGE_BYTES_MAX: Final = 48_000
+_TOPIC_BYTES_MAX: Final = 256
+TEXT_CHARACTERS_MAX: Final = 10_000
+"""The length of a string that always fits into a message."""
+
+
+def topics_of(topic: str | Iterable[str]) -> list[str]:
+    """One topic or several, as a checked list."""
+    topics = [topic] if isinstance(topic, str) else list(topic)
+    for name in topics:
+        if not isinstance(name, str) or not 0 < len(name.encode()) <= _TOPIC_BYTES_MAX:
+            raise ValueError(f"{name!r} is not a topic: give a string of 1 to {_TOPIC_BYTES_MAX} bytes")
+    return topics
+
+
+def encode(message: Any) -> str:
+    """A message for the cluster."""
+    pickled = pickle.dumps(plain(message), 5)
+    if len(pickled) > _MESSAGE_BYTES_MAX:
+        raise ValueError(f"the event has {len(pickled)} bytes, and the limit is {_MESSAGE_BYTES_MAX}: log it in parts")
+    return binascii.b2a_base64(pickled, newline=False).decode()
+
+
+def decode(event: Any) -> list[Any]:
+    """The messages in an event. One that a program in Rust has logged is a message itself."""
+    if isinstance(event, dict) and _BATCH in event:
+        return [pickle.loads(binascii.a2b_base64(message)) for message in event[_BATCH]]
+    return [event]
+
+
+def plain(value: Any) -> Any:
+    """A copy that consists of built-in types, so that every client can load it."""
+    if value is None or type(value) in (bool, int, float, str, bytes):
+        return value
+    if isinstance(value, Mapping):
+        return {plain(key): plain(item) for key, item in value.items()}
+    for container in (list, tuple, set, frozenset):
+        if isinstance(value, container):
+            return container(map(plain, value))
+    if isinstance(value, numbers.Real):
+        return int(value) if isinstance(value, numbers.Integral) else float(value)
+    if isinstance(value, str):
+        return str.__str__(value)
+    raise TypeError(f"an event cannot hold a {type(value).__qualname__}: use numbers, strings, bytes, lists and dicts")
+
+
+def shorten(text: str, length: int = TEXT_CHARACTERS_MAX) -> str:
+    """The text, without its middle if it is longer than that."""
+    return text if len(text) <= length else f"{text[: length // 2]} [...] {text[-length // 2 :]}"

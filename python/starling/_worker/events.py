@@ -1,0 +1,116 @@
+"""Sends events and log lines to the node. `crates/pyhost/src/events.rs` is the other side."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import logging
+import os
+import select
+import socket
+import threading
+import time
+from collections.abc import Iterable
+from typing import Any, Final
+
+from starling._protocol import event_format
+
+_TIMEOUT_MS: Final = 10_000
+"""The longest wait for a cluster that takes no events."""
+_LINE_CHARACTERS_MAX: Final = 4000
+_LOGGERS: Final = ("starling.worker", "distributed.worker")
+"""The loggers whose records `get_worker_logs` returns."""
+
+
+class EventSocket:
+    """Any thread may send at any time, since each message is one packet.
+
+    A sender waits while the socket is full. After one wait has timed out, none waits until the node answers again, and
+    messages that find no room are dropped and counted.
+    """
+
+    def __init__(self) -> None:
+        self._socket: socket.socket | None = None
+        self._flushing = threading.Lock()
+        self._flush_numbers = itertools.count()
+        self._is_stalled = False
+        self._dropped = 0
+        self.needs_flush = False
+
+    @property
+    def is_open(self) -> bool:
+        return self._socket is not None
+
+    def open(self, descriptor: int) -> None:
+        """Takes the node's socket, which does not block."""
+        os.set_inheritable(descriptor, False)
+        self._socket = socket.socket(fileno=descriptor)
+        self._socket.setblocking(False)
+        for logger in map(logging.getLogger, _LOGGERS):
+            logger.addHandler(_LogHandler())
+        logging.getLogger("distributed.worker").setLevel(logging.INFO)
+
+    def log_event(self, topic: str | Iterable[str], message: Any) -> None:
+        """Logs a message under one topic or several."""
+        encoded = event_format.encode(message)
+        for name in event_format.topics_of(topic):
+            self._send({"event": [name, encoded]})
+
+    def log_line(self, level: str, text: str) -> None:
+        """Adds a line to the worker's log."""
+        text = event_format.shorten(text, _LINE_CHARACTERS_MAX).encode(errors="replace").decode()
+        self._send({"log": {"at_ms": int(time.time() * 1000), "level": level, "text": text}})
+
+    def flush(self) -> None:
+        """Waits until the cluster has all that was sent, so that a task's events come before its result."""
+        with self._flushing, contextlib.suppress(OSError):
+            if self._dropped and not self._is_stalled:
+                dropped, self._dropped = self._dropped, 0
+                self.log_line("WARNING", f"{dropped} events were dropped while the cluster took none")
+            self.needs_flush, number = False, next(self._flush_numbers)
+            self._write({"flush": number})
+            while self._socket is not None and self._wait(self._socket, select.POLLIN):
+                answer, self._is_stalled = self._socket.recv(8), False
+                if not answer or int.from_bytes(answer, "little") == number:
+                    break
+            self.needs_flush |= self._dropped > 0
+
+    def _send(self, message: dict[str, Any]) -> None:
+        if not self._write(message):
+            self._dropped += 1
+        self.needs_flush = True
+
+    def _write(self, message: dict[str, Any]) -> bool:
+        packet = json.dumps(message).encode()
+        while self._socket is not None:
+            try:
+                self._socket.send(packet, socket.MSG_NOSIGNAL)
+                return True
+            except BlockingIOError:
+                if not self._wait(self._socket, select.POLLOUT):
+                    break
+            except OSError:
+                # The node has ended.
+                break
+        return False
+
+    def _wait(self, connection: socket.socket, event: int) -> bool:
+        poll = select.poll()
+        poll.register(connection, event)
+        self._is_stalled = not poll.poll(0 if self._is_stalled else _TIMEOUT_MS)
+        return not self._is_stalled
+
+
+class _LogHandler(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            to_node.log_line(record.levelname, f"{record.name}: {self.format(record)}")
+        except Exception:
+            self.handleError(record)
+        # Without this handler, `logging` would have printed the record.
+        if logging.lastResort and record.levelno >= logging.lastResort.level and not logging.root.handlers:
+            logging.lastResort.handle(record)
+
+
+to_node: Final = EventSocket()

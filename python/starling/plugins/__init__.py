@@ -1,0 +1,16 @@
+"""Plugins that set workers up. :meth:`starling.Client.register_plugin` takes them."""
+
+from starling.plugins.base import Environ, Nanny, NannyPlugin, WorkerPlugin
+from starling.plugins.installers import InstallPlugin, PipInstall
+from starling.plugins.uploads import UploadDirectory, UploadFile
+
+__all__ = [
+    "Environ",
+    "InstallPlugin",
+    "Nanny",
+    "NannyPlugin",
+    "PipInstall",
+    "UploadDirectory",
+    "UploadFile",
+    "WorkerPlugin",
+]

@@ -1,0 +1,171 @@
+"""The plugins of a worker's process. Clusters store calls of `install` and `uninstall`, so these keep their names."""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import dataclasses
+import fcntl
+import inspect
+import json
+import logging
+import os
+import types
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
+
+from starling._client import event_loop
+from starling._protocol import serialization
+from starling._protocol.task_keys import TaskKeys
+from starling._protocol.wire import Buffer
+from starling.plugins.base import Nanny, is_kind, observes_tasks
+
+_logger: Final = logging.getLogger("starling.worker")
+
+plugins: Final[dict[str, Any]] = {}
+"""The plugins that are set up, by name."""
+observers: Final[list[Any]] = []
+"""Those of them that have a `transition`."""
+tasks: Final[dict[Any, types.SimpleNamespace]] = {}
+"""The running tasks that these observe, by key."""
+
+
+@dataclasses.dataclass
+class _Registration:
+    name: str
+    id: str
+    worker: Any
+    pieces: Sequence[Buffer]
+    """The pickled plugin, until it is set up."""
+    error: Exception | None = None
+
+
+_registrations: Final[dict[str, _Registration]] = {}
+"""By id."""
+_current: _Registration | None = None
+"""The one whose `setup` or `teardown` runs, or has run last."""
+
+
+def install(name: str, id: str, pieces: Sequence[Buffer], dask_worker: Any) -> None:
+    """Sets a plugin up. Then tries those again that lacked a module, which this one may have brought."""
+    atexit.unregister(_tear_all_down)
+    atexit.register(_tear_all_down)
+    _registrations[id] = _Registration(name, id, dask_worker, pieces)
+    has_succeeded = _set_up(_registrations[id])
+    while has_succeeded:
+        has_succeeded = any(_set_up(it) for it in _registrations.values() if isinstance(it.error, ImportError))
+
+
+def uninstall(id: str) -> None:
+    """Tears a plugin down, if it was set up."""
+    global _current
+    _current = _registrations.pop(id, None)
+    if _current is None or _current.name not in plugins:
+        return
+    plugin = plugins.pop(_current.name)
+    _update_observers()
+    try:
+        _call(plugin, "teardown", _current.worker)
+    except Exception as error:
+        _current.error = error
+        _logger.exception("the teardown of the plugin %r has failed", _current.name)
+
+
+def check(id: str) -> None:
+    """Raises the exception of a plugin's `setup`, or of the `teardown` that has just run."""
+    registration = _registrations.get(id, _current)
+    if registration is not None and registration.id == id and registration.error is not None:
+        raise registration.error
+
+
+def _set_up(registration: _Registration) -> bool:
+    global _current
+    _current = registration
+    try:
+        plugin = plugins[registration.name] = serialization.loads(registration.pieces)
+        _call(plugin, "setup", registration.worker)
+    except (Exception, SystemExit) as error:
+        plugins.pop(registration.name, None)
+        if registration.error is None:
+            _logger.exception("the setup of the plugin %r has failed", registration.name)
+        registration.error = error if isinstance(error, Exception) else RuntimeError(f"the setup raised {error!r}")
+        return False
+    registration.pieces, registration.error = (), None
+    _update_observers()
+    return True
+
+
+def _call(plugin: Any, method_name: str, worker: Any) -> None:
+    method = getattr(plugin, method_name, None)
+    if method is None:
+        return
+
+    def call_with_nanny() -> dict[str, str]:
+        nanny = Nanny(worker)
+        wait_for(method(nanny))
+        return {name: str(value) for name, value in nanny.env.items()}
+
+    if is_kind(plugin, "NannyPlugin"):
+        os.environ.update(once_per_worker(method_name, call_with_nanny))
+    else:
+        wait_for(method(worker))
+
+
+def _tear_all_down() -> None:
+    for registration in reversed(list(_registrations.values())):
+        # The worker's other processes still need what a nanny's plugin has made.
+        if not is_kind(plugins.get(registration.name), "NannyPlugin"):
+            uninstall(registration.id)
+
+
+def _update_observers() -> None:
+    observers[:] = filter(observes_tasks, plugins.values())
+    TaskKeys.are_sent = bool(observers)
+
+
+def wait_for(result: Any) -> None:
+    """Awaits a result if it is awaitable. The loop goes on afterwards, and so do the tasks that were started on it."""
+    if inspect.isawaitable(result):
+        event_loop.run_on(event_loop.shared_loop(), lambda: result)
+
+
+def once_per_worker(step: str, action: Callable[[], Any]) -> Any:
+    """Runs a step of the current plugin, unless another process of the worker has. Its result is kept as JSON."""
+    if _current is None:
+        return action()
+    # A node that is started again may have the same folder.
+    folder = os.path.join(_current.worker.local_directory, ".plugins", f"{os.getppid()}-{_current.id}")
+    os.makedirs(folder, exist_ok=True)
+    with open(os.path.join(folder, step), "a+") as file:
+        fcntl.lockf(file, fcntl.LOCK_EX)
+        file.seek(0)
+        if not (result := file.read()):
+            file.write(result := json.dumps(action()))
+        return json.loads(result)
+
+
+@contextlib.contextmanager
+def observed(key: Any) -> Iterator[None]:
+    """Reports the states of the task that runs inside of the block."""
+    task = tasks[key] = types.SimpleNamespace(key=key, state="released", exception=None, traceback=None)
+    try:
+        for state in ("waiting", "ready", "executing"):
+            _transition(task, state)
+        yield
+    except BaseException as error:
+        task.exception, task.traceback = error, error.__traceback__
+        _transition(task, "error")
+        raise
+    else:
+        _transition(task, "memory")
+    finally:
+        tasks.pop(key, None)
+
+
+def _transition(task: types.SimpleNamespace, finish: str) -> None:
+    start, task.state = task.state, finish
+    for plugin in list(observers):
+        try:
+            plugin.transition(task.key, start, finish)
+        except Exception:
+            _logger.exception("the transition of the plugin %s has failed", type(plugin).__qualname__)

@@ -1,0 +1,64 @@
+"""The plugin of `Client.forward_logging`, and the client's handler of its events."""
+
+from __future__ import annotations
+
+import logging
+from typing import Any, Final
+
+from starling._protocol import event_format
+from starling.plugins.base import WorkerPlugin
+
+_CUT_CHARACTERS: Final = 2000
+"""The length of each attribute of a record that is too large for an event."""
+
+
+class ForwardLogging(WorkerPlugin):
+    """Logs the records of a logger as events. The topic has the plugin's name."""
+
+    def __init__(self, logger_name: str | None, level: int | str = logging.NOTSET) -> None:
+        self.name = f"forward-logging-{logger_name or '<root>'}"
+        self._logger_name, self._level = logger_name, logging.Handler(level).level
+
+    def setup(self, worker: Any) -> None:
+        self._handler = _EventHandler(worker, self.name, self._level)
+        logging.getLogger(self._logger_name).addHandler(self._handler)
+
+    def teardown(self, worker: Any) -> None:
+        logging.getLogger(self._logger_name).removeHandler(self._handler)
+
+
+class _EventHandler(logging.Handler):
+    def __init__(self, worker: Any, topic: str, level: int) -> None:
+        super().__init__(level)
+        self._worker, self._topic = worker, topic
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            # This fills `message` and `exc_text`.
+            self.format(record)
+            fields = {**vars(record), "args": None, "exc_info": None}
+            fields["msg"] = fields.pop("message")
+            fields = {name: _plain_or_repr(value) for name, value in fields.items()}
+            try:
+                self._worker.log_event(self._topic, fields)
+            except ValueError:
+                self._worker.log_event(self._topic, {name: _cut(value) for name, value in fields.items()})
+        except Exception:
+            self.handleError(record)
+
+
+def _plain_or_repr(value: Any) -> Any:
+    try:
+        return event_format.plain(value)
+    except TypeError:
+        return repr(value)
+
+
+def _cut(value: Any) -> Any:
+    text = str(value)
+    return value if len(text) <= _CUT_CHARACTERS else event_format.shorten(text, _CUT_CHARACTERS)
+
+
+def handle_record(event: tuple[float, dict[str, Any]]) -> None:
+    """Gives a forwarded record to the client's logger of the same name."""
+    logging.getLogger(event[1]["name"]).handle(logging.makeLogRecord(event[1]))

@@ -1,0 +1,100 @@
+"""The two kinds of plugins for workers: one runs in each process, the other once on each worker."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final
+
+_VARIABLE_BYTES_MAX: Final = 120 * 1024
+
+
+class WorkerPlugin:
+    """Code that runs in each process of each worker. Every process has a copy of the plugin, in `worker.plugins`.
+
+    Override any of the methods. `setup` and `teardown` may be coroutine functions. An attribute `name` is the default
+    name of the registration.
+    """
+
+    idempotent: bool = False
+    """True if a registered plugin of the same name stays, and is not replaced by this one."""
+
+    def setup(self, worker: Any) -> Awaitable[None] | None:
+        """Runs before the next task of the process."""
+        return None
+
+    def teardown(self, worker: Any) -> Awaitable[None] | None:
+        """Runs when the plugin is unregistered or replaced, or the process ends in order."""
+        return None
+
+    def transition(self, key: Any, start: str, finish: str, **kwargs: Any) -> None:
+        """Runs on a task's thread when the task with this `key` goes from the state `start` to `finish`.
+
+        The states are `released`, `waiting`, `ready`, `executing`, and then `memory` or `error`. With `error`,
+        `worker.state.tasks[key]` has the `exception` and its `traceback`. `kwargs` is empty.
+        """
+
+
+class Callback(WorkerPlugin):
+    """The plugin of `register_worker_callbacks`."""
+
+    def __init__(self, function: Callable[[], Any]) -> None:
+        self._function = function
+
+    def setup(self, worker: Any) -> Any:
+        return self._function()
+
+
+class Nanny:
+    """A worker as a :class:`NannyPlugin` sees it."""
+
+    def __init__(self, worker: Any) -> None:
+        self.name: str = worker.name
+        self.address: str = worker.address
+        self.worker_address: str = worker.address
+        self.local_directory: str = worker.local_directory
+        self.env: dict[str, str] = {}
+        """Environment variables that every process of the worker sets after the plugin's `setup`."""
+
+
+class NannyPlugin:
+    """Code that runs once on each worker, in one of its processes, while the others wait."""
+
+    idempotent: bool = False
+    """True if a registered plugin of the same name stays, and is not replaced by this one."""
+    restart: bool = False
+    """True if later tasks get new processes. Workers keep their results, and running tasks go on."""
+
+    def setup(self, nanny: Nanny) -> Awaitable[None] | None:
+        """Runs before the next task of the worker."""
+        return None
+
+    def teardown(self, nanny: Nanny) -> Awaitable[None] | None:
+        """Runs when the plugin is unregistered or replaced."""
+        return None
+
+
+class Environ(NannyPlugin):
+    """Gives later tasks new processes, which start with further environment variables.
+
+    Parameters
+    ----------
+    environ
+        The variables. Values are converted to strings.
+    """
+
+    def __init__(self, environ: Mapping[str, Any] | None = None) -> None:
+        self.environ = {name: str(value) for name, value in (environ or {}).items()}
+        for name, value in self.environ.items():
+            if not name or "=" in name or "\0" in name + value or len(os.fsencode(name + value)) > _VARIABLE_BYTES_MAX:
+                raise ValueError(f"{name!r} cannot be set: give a name without '=', no NUL, and at most 120 KiB")
+
+
+def is_kind(plugin: object, kind: str) -> bool:
+    """True if the plugin derives from a class of this name, be it Starling's or that of the real `distributed`."""
+    return any(base.__name__ == kind for base in type(plugin).__mro__)
+
+
+def observes_tasks(plugin: object) -> bool:
+    """True if the plugin has a `transition` of its own."""
+    return any("transition" in vars(base) and base.__name__ != "WorkerPlugin" for base in type(plugin).__mro__)

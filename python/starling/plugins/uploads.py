@@ -1,0 +1,199 @@
+"""Plugins that copy files and folders into each worker's `local_directory`, and import them."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import io
+import os
+import pickle
+import sys
+import tempfile
+import time
+import types
+import weakref
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import Any, Final
+
+from starling._protocol import call_format
+from starling.plugins import _host
+from starling.plugins.base import WorkerPlugin
+
+_ARCHIVES: Final = (".zip", ".egg", ".pyz")
+_BYTES_MAX: Final = 512 * 1024 * 1024
+"""What a cluster keeps of all plugins together."""
+
+_replaced: Final[weakref.WeakKeyDictionary[types.ModuleType, str]] = weakref.WeakKeyDictionary()
+"""Earlier versions of modules that some code still holds, with their names."""
+
+
+class _Upload(WorkerPlugin):
+    """One process of a worker writes the data, and each one imports it."""
+
+    def __init__(self, path: str | os.PathLike[str], data: bytes, load: bool) -> None:
+        self.filename = os.path.basename(os.path.abspath(path))
+        self.name = f"upload-{self.filename}"
+        self.load = load
+        # As a buffer, the data is not copied into the pickle and out of it.
+        self._data: Any = pickle.PickleBuffer(data)
+
+    def setup(self, worker: Any) -> None:
+        target = os.path.join(worker.local_directory, self.filename)
+
+        def write() -> None:
+            with tempfile.TemporaryDirectory(prefix=".upload-", dir=worker.local_directory) as staging:
+                self._write(os.path.join(staging, "new"), target)
+
+        _host.once_per_worker(self.name, write)
+        self._data = None
+        _add_to_path(worker.local_directory)
+        importlib.invalidate_caches()
+        if self.load:
+            _reload(self._modules(target))
+
+    def _write(self, staged: str, target: str) -> None:
+        """Writes the data to `staged`, and renames that, so that running tasks never read half of a file."""
+        raise NotImplementedError
+
+    def _modules(self, target: str) -> list[str]:
+        """Makes the upload importable, and returns the top-level modules to load."""
+        raise NotImplementedError
+
+
+class UploadFile(_Upload):
+    """Copies a file to each worker. It replaces an earlier upload with the same file name.
+
+    Parameters
+    ----------
+    filepath
+        The file, which is read at once.
+    load
+        True to import or reload a `.py` file, or the modules of a `.zip`, `.egg` or `.pyz`.
+    """
+
+    def __init__(self, filepath: str | os.PathLike[str], load: bool = True) -> None:
+        with open(os.path.expanduser(filepath), "rb") as file:
+            _check_size(filepath, os.fstat(file.fileno()).st_size)
+            super().__init__(filepath, file.read(), load)
+
+    def _write(self, staged: str, target: str) -> None:
+        with open(staged, "wb") as file:
+            file.write(self._data)
+        # Python takes cached bytecode for current if the source has the same size and the same second.
+        with contextlib.suppress(FileNotFoundError):
+            modified = max(time.time(), os.stat(target).st_mtime + 1)
+            os.utime(staged, (modified, modified))
+        os.replace(staged, target)
+
+    def _modules(self, target: str) -> list[str]:
+        import pkgutil
+
+        stem, extension = os.path.splitext(self.filename)
+        if extension not in _ARCHIVES:
+            return [stem] if extension == ".py" else []
+        _add_to_path(target)
+        # A new importer reads the archive's directory, which `iter_modules` expects to be cached.
+        sys.path_importer_cache.pop(target, None)
+        return [module.name for module in pkgutil.iter_modules([target])]
+
+
+class UploadDirectory(_Upload):
+    """Copies a folder to each worker. It replaces an earlier upload of that name, whose modules are reloaded.
+
+    Parameters
+    ----------
+    path
+        The folder, which is read at once. Links to files are followed, and links to folders are left out.
+    restart_workers
+        True if later tasks get new processes.
+    update_path
+        True to put the folder on `sys.path`. It can be imported as a package without that.
+    skip_words
+        Names of files and folders inside of it to leave out.
+    skip
+        Functions that take the path of a file, and return true to leave it out. Bytecode is always left out.
+    mode
+        Accepted for Dask's sake, and has no effect: `run_on_scheduler` runs on a worker, too.
+    restart
+        Dask's former name of `restart_workers`.
+    """
+
+    def __init__(
+        self,
+        path: str | os.PathLike[str],
+        restart_workers: bool = False,
+        update_path: bool = False,
+        skip_words: Collection[str] = (".git", ".github", ".pytest_cache", "tests", "docs"),
+        skip: Collection[Callable[[str], object]] = (),
+        mode: str = "workers",
+        restart: bool = False,
+    ) -> None:
+        import zipfile
+
+        path, data = os.path.expanduser(path), io.BytesIO()
+        with zipfile.ZipFile(data, "w", zipfile.ZIP_DEFLATED, compresslevel=1, strict_timestamps=False) as archive:
+            for file in _files_in(path, {*skip_words, "__pycache__"}):
+                if not any(is_skipped(file) for is_skipped in skip):
+                    _check_size(path, data.tell() + os.path.getsize(file))
+                    archive.write(file, os.path.relpath(file, path))
+        super().__init__(path, data.getvalue(), load=True)
+        self.restart_workers, self.update_path = restart_workers or restart, update_path
+
+    def _write(self, staged: str, target: str) -> None:
+        import zipfile
+
+        os.mkdir(staged)
+        with zipfile.ZipFile(io.BytesIO(self._data)) as archive:
+            for member in archive.infolist():
+                os.chmod(archive.extract(member, staged), member.external_attr >> 16 & 0o777)
+        with contextlib.suppress(FileNotFoundError):
+            os.rename(target, f"{staged}-replaced")
+        os.rename(staged, target)
+
+    def _modules(self, target: str) -> list[str]:
+        names = [self.filename] if os.path.exists(os.path.join(target, "__init__.py")) else []
+        if self.update_path:
+            _add_to_path(target)
+        for name, module in list(sys.modules.items()):
+            if str(getattr(module, "__dict__", {}).get("__file__")).startswith(target + os.sep):
+                names.append(name.partition(".")[0])
+        return [name for name in dict.fromkeys(names) if name in sys.modules]
+
+
+def _files_in(folder: str, skipped: set[str]) -> Iterator[str]:
+    for entry in sorted(os.scandir(folder), key=lambda entry: entry.name):
+        if entry.name in skipped:
+            continue
+        if entry.is_dir(follow_symlinks=False):
+            yield from _files_in(entry.path, skipped)
+        elif entry.is_file():
+            yield entry.path
+
+
+def _check_size(path: str | os.PathLike[str], nbytes: int) -> None:
+    if nbytes > _BYTES_MAX:
+        raise ValueError(f"{path} has more than {_BYTES_MAX >> 20} MiB: put it where workers can read it")
+
+
+def _add_to_path(entry: str) -> None:
+    if entry not in sys.path:
+        sys.path.insert(0, entry)
+
+
+def _reload(names: Iterable[str]) -> None:
+    """Imports these top-level modules anew. Code that holds one of the old modules gets the new members."""
+    import importlib.util
+
+    names = [name for name in names if name != "__main__"]
+    call_format.forget_functions()
+    # All go first, since they may import from each other.
+    old = {name: sys.modules.pop(name) for name in list(sys.modules) if name.partition(".")[0] in names}
+    try:
+        for name in names:
+            if name not in old or importlib.util.find_spec(name) is not None:
+                importlib.import_module(name)
+    finally:
+        _replaced.update({module: name for name, module in old.items() if isinstance(module, types.ModuleType)})
+    for module, name in list(_replaced.items()):
+        if name.partition(".")[0] in names and name in sys.modules:
+            vars(module).update(vars(sys.modules[name]))
