@@ -101,7 +101,9 @@ impl Process {
     pub(crate) fn of_cat() -> Process {
         let (own, its) = UnixStream::pair().unwrap();
         let child = std::process::Command::new("cat").stdin(OwnedFd::from(its)).spawn().unwrap();
-        Process::new(child, own, Arc::new(PythonWorker::new(Default::default(), None)))
+        let worker = PythonWorker::new(Default::default(), None);
+        worker.plugins.set_synced(0);
+        Process::new(child, own, Arc::new(worker))
     }
 
     /// The process with a socket by which it is asked for profiles.

@@ -42,6 +42,11 @@ impl PluginSync {
         self.outdated.fetch_add(1, Ordering::AcqRel);
     }
 
+    /// Notes a read of the registry that began when the list had been `outdated` so many times.
+    pub(crate) fn set_synced(&self, outdated: u64) {
+        self.synced.store(outdated + 1, Ordering::Release);
+    }
+
     pub(crate) fn is_current(&self) -> bool {
         self.synced.load(Ordering::Acquire) > self.outdated.load(Ordering::Acquire)
     }
@@ -107,7 +112,7 @@ async fn sync(host: &PythonHost, node: &CurrentNode, worker: &PythonWorker) -> R
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    worker.plugins.synced.store(outdated + 1, Ordering::Release);
+    worker.plugins.set_synced(outdated);
     Ok(())
 }
 
