@@ -181,6 +181,15 @@ def test_a_second_upload_of_a_module_replaces_the_first(client: Client, tmp_path
         assert in_both(client, lambda: (value_of("rates"), sys.modules["user"].rates.VALUE)) == [(value, value)] * 2
 
 
+def test_a_broken_upload_raises_and_can_be_replaced(client: Client, tmp_path: Path) -> None:
+    with pytest.raises(ValueError, match="not a ZIP archive"):
+        client.upload_file(write(tmp_path / "broken.zip", "text"))
+    with pytest.raises(SyntaxError):
+        client.upload_file(write(tmp_path / "broken.py", "VALUE ="))
+    call(client, lambda: starling.get_client().upload_file(write(tmp_path / "broken.py", "VALUE = 1")))
+    assert in_both(client, value_of, "broken") == [1, 1]
+
+
 @pytest.mark.parametrize("form", ["zip", "folder", "project"])
 def test_a_second_upload_of_a_package_replaces_the_first(client: Client, tmp_path: Path, form: str) -> None:
     name = f"in_{form}"
@@ -283,6 +292,7 @@ def preloaded_word() -> Any:
     return vars(get_worker())["word"]
 
 
+@pytest.mark.filterwarnings("ignore:the preload")
 def test_a_local_cluster_preloads(tmp_path: Path) -> None:
     scripts = [write(tmp_path / "start.py", PRELOAD), "raise KeyError('broken')", "colorsys"]
     with Client(threads_per_worker=1, preload=scripts, preload_argv=["--word", "given"]) as client:

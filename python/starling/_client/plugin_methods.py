@@ -19,6 +19,8 @@ from starling._protocol import call_format, serialization
 from starling.plugins import InstallPlugin, UploadDirectory, UploadFile, _host
 from starling.plugins.base import Callback, is_kind, observes_tasks
 
+_NEED_DASK: Final = ("InstallPlugin", "PipInstall", "UploadDirectory", "UploadFile")
+"""Plugins of the real `distributed` that use its internals."""
 _WITHDRAW_SECONDS: Final = 10
 """The longest wait for the removal of a plugin that has failed. The removal goes on afterwards."""
 _TRIES: Final = 3
@@ -54,6 +56,8 @@ class PluginMethods(ClientBase):
         """
         if isinstance(plugin, type):
             raise TypeError(f"{plugin.__qualname__} is a class: give an instance of it")
+        if type(plugin).__module__.startswith("distributed.") and type(plugin).__name__ in _NEED_DASK:
+            raise TypeError(f"this {type(plugin).__name__} needs Dask's own workers: import it from starling")
         if is_kind(plugin, "SchedulerPlugin"):
             return cast(Any, self).register_scheduler_plugin(plugin, name=name, idempotent=idempotent)
         if not any(hasattr(plugin, method) for method in ("setup", "teardown", "transition")):

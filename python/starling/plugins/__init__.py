@@ -1,4 +1,7 @@
-"""Plugins that set workers up. :meth:`starling.Client.register_plugin` takes them."""
+"""Plugins that set workers up. :meth:`starling.Client.register_plugin` takes them.
+
+Clusters store pickles of these classes, so they keep their modules and names.
+"""
 
 from starling.plugins.base import Environ, Nanny, NannyPlugin, WorkerPlugin
 from starling.plugins.installers import InstallPlugin, PipInstall

@@ -20,6 +20,7 @@ from starling.plugins import _host
 from starling.plugins.base import WorkerPlugin
 
 _ARCHIVES: Final = (".zip", ".egg", ".pyz")
+_IN_USE: Final = ("__main__", "cloudpickle", "starling")
 _BYTES_MAX: Final = 512 * 1024 * 1024
 """What a cluster keeps of all plugins together."""
 
@@ -87,10 +88,13 @@ class UploadFile(_Upload):
 
     def _modules(self, target: str) -> list[str]:
         import pkgutil
+        import zipfile
 
         stem, extension = os.path.splitext(self.filename)
         if extension not in _ARCHIVES:
             return [stem] if extension == ".py" else []
+        if not zipfile.is_zipfile(target):
+            raise ValueError(f"{self.filename} is not a ZIP archive: give load=False to only copy it")
         _add_to_path(target)
         # A new importer reads the archive's directory, which `iter_modules` expects to be cached.
         sys.path_importer_cache.pop(target, None)
@@ -155,7 +159,7 @@ class UploadDirectory(_Upload):
         if self.update_path:
             _add_to_path(target)
         for name, module in list(sys.modules.items()):
-            if str(getattr(module, "__dict__", {}).get("__file__")).startswith(target + os.sep):
+            if _file_of(module).startswith(target + os.sep):
                 names.append(name.partition(".")[0])
         return [name for name in dict.fromkeys(names) if name in sys.modules]
 
@@ -180,11 +184,22 @@ def _add_to_path(entry: str) -> None:
         sys.path.insert(0, entry)
 
 
+def _can_reload(package: str) -> bool:
+    """False for what runs this process, and for a package with native code, which can be loaded only once."""
+    members = (module for name, module in list(sys.modules.items()) if name.partition(".")[0] == package)
+    return package not in _IN_USE and not any(_file_of(module).endswith(".so") for module in members)
+
+
+def _file_of(module: object) -> str:
+    # A lazy module would answer an attribute by an import.
+    return str(getattr(module, "__dict__", {}).get("__file__"))
+
+
 def _reload(names: Iterable[str]) -> None:
     """Imports these top-level modules anew. Code that holds one of the old modules gets the new members."""
     import importlib.util
 
-    names = [name for name in names if name != "__main__"]
+    names = list(filter(_can_reload, names))
     call_format.forget_functions()
     # All go first, since they may import from each other.
     old = {name: sys.modules.pop(name) for name in list(sys.modules) if name.partition(".")[0] in names}
@@ -192,8 +207,10 @@ def _reload(names: Iterable[str]) -> None:
         for name in names:
             if name not in old or importlib.util.find_spec(name) is not None:
                 importlib.import_module(name)
-    finally:
-        _replaced.update({module: name for name, module in old.items() if isinstance(module, types.ModuleType)})
+    except BaseException:
+        sys.modules.update(old)
+        raise
+    _replaced.update({module: name for name, module in old.items() if isinstance(module, types.ModuleType)})
     for module, name in list(_replaced.items()):
         if name.partition(".")[0] in names and name in sys.modules:
             vars(module).update(vars(sys.modules[name]))
