@@ -10,7 +10,7 @@ use crate::ledger::{Entry, KeptEntry};
 use crate::query::Query;
 use crate::scheduler::{Config, Event};
 use crate::spec::{Amount, Requirements, TaskSpec};
-use crate::wire::{FromClient, FromWorker, Inventory, KeptName, StillRunning, WorkerInfo, WorkerStatus};
+use crate::wire::{FromClient, FromWorker, Inventory, KeptName, PinKind, StillRunning, WorkerInfo, WorkerStatus};
 
 /// The label of some tasks. A client has it if it says so.
 fn label() -> Label {
@@ -61,6 +61,8 @@ fn from_worker() -> impl Strategy<Value = FromWorker> {
         1 => any_task().prop_map(|task| FromWorker::NotAcquired { task }),
         1 => any::<bool>().prop_map(|paused| FromWorker::Status(WorkerStatus { paused, ..WorkerStatus::default() })),
         1 => Just(FromWorker::Leaving),
+        2 => any_task().prop_map(|task| FromWorker::Pinned { task, kind: PinKind::Local }),
+        1 => any_task().prop_map(|task| FromWorker::Unpinned { task }),
         1 => any::<u32>().prop_map(|slots| FromWorker::Stopping { slots: slots % 4 }),
         4 => inventory().prop_map(FromWorker::Inventory),
     ]

@@ -14,6 +14,7 @@ mod lifetime;
 mod listing;
 mod moving;
 mod parts;
+mod pins;
 mod placing;
 mod progress;
 mod queue;

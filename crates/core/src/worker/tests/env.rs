@@ -14,7 +14,7 @@ use crate::ids::{Attempt, JobId, KindId, NodeId, TaskId, Time, WorkerId};
 use crate::registry::Holding;
 use crate::spec::{Amount, PartOf, Requirements, Resources};
 use crate::wire::{Assignment, FromWorker, InputAt, KeptName, KeptSet, ListedOutput, Priority, ToWorker, WorkerStatus};
-use crate::worker::{Config, Effect, Event, Execution, Outcome, Worker};
+use crate::worker::{Config, Effect, Event, Execution, Outcome, PinChange, Worker};
 
 pub(super) struct Env {
     pub(super) worker: Worker,
@@ -221,6 +221,11 @@ impl Env {
 
     pub(super) fn free(&mut self, index: u32) {
         self.event(Event::FromScheduler(ToWorker::Free { task: task(index) }));
+    }
+
+    pub(super) fn change_pin(&mut self, change: PinChange) {
+        self.worker.change_pin(change, &mut self.effects);
+        self.worker.check_invariants();
     }
 
     pub(super) fn leave_wanted(&mut self) {

@@ -2,14 +2,30 @@
 
 use super::env::{Env, assignment, needs, task};
 use crate::ids::Attempt;
-use crate::wire::{Assignment, FromWorker, INVENTORY_MAX, ToWorker};
-use crate::worker::{Effect, Event, Outcome};
+use crate::wire::{Assignment, FromWorker, INVENTORY_MAX, PinKind, ToWorker};
+use crate::worker::{Effect, Event, Outcome, PinChange};
 
 /// The third attempt of a task, whose inputs come from their second attempts.
 fn third_try(index: u32, inputs: &[(u32, &[u32])]) -> Assignment {
     let mut assignment = Assignment { attempt: Attempt(3), ..assignment(index, inputs) };
     assignment.inputs.iter_mut().for_each(|input| input.attempt = Attempt(2));
     assignment
+}
+
+#[test]
+fn each_scheduler_is_told_of_a_pin_until_its_own_attempt_ends_it() {
+    let mut env = Env::new(1);
+    let change = |attempt, kind| PinChange { task: task(0), attempt: Attempt(attempt), kind };
+    env.assign(third_try(0, &[]));
+    env.change_pin(change(3, Some(PinKind::Local)));
+    env.executed(0, 3);
+    env.take();
+    env.lost();
+    env.change_pin(change(2, None));
+    env.registered();
+    env.expect(&["> has 0#3 10; runs ", "> pinned 0"]);
+    env.change_pin(change(3, None));
+    env.expect(&["free 0", "> unpinned 0"]);
 }
 
 #[test]
