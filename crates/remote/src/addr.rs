@@ -157,6 +157,24 @@ impl<A: Actor> RemoteAddr<A> {
         Asking { addr: self.clone(), message, deadline: DEADLINE }
     }
 
+    /// As [`send`](RemoteAddr::send), without a deadline, and without waiting for the next holder of the name. For
+    /// senders that keep the order of their messages across a restart.
+    ///
+    /// # Errors
+    /// The message itself if the actor has not got it, and `None` if it may have.
+    #[doc(hidden)]
+    pub async fn send_once<M: RemoteMessage>(&self, message: M) -> Result<M::Result, Option<M>>
+    where
+        A: Accepts<M>,
+    {
+        let mut message = Some(message);
+        if self.inner.current_route().is_err() {
+            return Err(message);
+        }
+        let answer = self.ask_once(&mut message).await;
+        answer.map_err(|_| message)
+    }
+
     /// Queues a message, and waits while the actor's window is full. `Ok` does not mean that the actor has handled the
     /// message. If the message is lost, the next use of the address, or [`flush`](RemoteAddr::flush), reports that.
     ///

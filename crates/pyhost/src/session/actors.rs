@@ -1,10 +1,11 @@
 //! A client's calls of Python actors. They go straight to the actor's node, in their order, and at most once.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use starling_remote::{Actors, RemoteAddr};
@@ -26,8 +27,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(50);
 /// The time without calls after which the address of an actor is forgotten.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// A method may take any time.
-const NO_DEADLINE: Duration = Duration::from_secs(365 * 24 * 3600);
+const NOT_FOUND: &str = "has not been there for a minute: it was released or stopped, or its restart has failed";
 
 /// The queues of calls with their numbers, by the names of the actors.
 pub(super) type ActorQueues = Arc<Mutex<HashMap<String, mpsc::Sender<(u64, PyValue)>>>>;
@@ -63,69 +63,68 @@ struct Caller {
     replies: mpsc::Sender<Reply>,
 }
 
+/// The end of one try to make a call.
+enum Delivery {
+    Answered(Result<PyValue, Failure>),
+    /// The actor has not got this call.
+    Returned(PyValue),
+    /// The actor may have run the call.
+    Lost,
+}
+
 impl Caller {
     async fn run(mut self) {
-        while let Some(first) = self.next_call() {
-            let (failed, problem) = match self.find().await {
-                Ok(address) => {
-                    let problem = "has ended or lost its worker, perhaps after it had run this call";
-                    (self.call_while_alive(&address, first).await, problem)
-                }
-                Err(problem) => {
-                    let queued = std::iter::from_fn(|| self.calls.try_recv().ok());
-                    (std::iter::once(first).chain(queued).map(|(number, _)| number).collect(), problem)
-                }
-            };
-            for number in failed {
-                self.reply(number, Err(Failure::worker_lost(format!("the actor {} {problem}", self.name)))).await;
-            }
-        }
-    }
-
-    /// The next call that is queued. Without one, the queue is removed.
-    fn next_call(&mut self) -> Option<(u64, PyValue)> {
-        let mut queues = lock(&self.queues);
-        self.calls.try_recv().inspect_err(|_| drop(queues.remove(&self.name))).ok()
-    }
-
-    /// Waits until an actor of this name answers. The directory may still name one that has ended.
-    async fn find(&self) -> Result<RemoteAddr<PythonActor>, &'static str> {
-        let deadline = Instant::now() + RESTART_TIMEOUT;
-        while Instant::now() < deadline {
-            if let Ok(address) = self.actors.lookup::<PythonActor>(&self.name).await
-                && address.send(Ping).await == Ok(true)
-            {
-                return Ok(address);
-            }
-            tokio::time::sleep(LOOKUP_INTERVAL).await;
-        }
-        Err("has not been there for a minute: it was released or stopped, or no worker can restart it")
-    }
-
-    /// Sends calls until the actor ends or they stay away. Returns the numbers of those without an answer.
-    async fn call_while_alive(&mut self, address: &RemoteAddr<PythonActor>, first: (u64, PyValue)) -> BTreeSet<u64> {
-        let (mut open, mut running, mut next) = (BTreeSet::new(), FuturesUnordered::new(), Some(first));
-        let mut ended = std::pin::pin!(address.ended());
+        let (mut unsent, mut running) = (BTreeMap::<u64, PyValue>::new(), FuturesUnordered::new());
+        let mut address: Option<RemoteAddr<PythonActor>> = None;
+        let mut finding = None;
         loop {
-            if let Some((number, call)) = next.take() {
-                open.insert(number);
-                let Some(payload) = upload(address, call).await else { return open };
-                // A call is sent by its first poll, which tokio's budget must not put off behind that of a later one.
-                running.push(tokio::task::unconstrained(invoke(address, payload).map(move |it| (number, it))));
+            if address.is_none() && finding.is_none() && !unsent.is_empty() {
+                finding = Some(find(self.actors.clone(), self.name.clone()).boxed());
             }
             tokio::select! {
                 biased;
-                Some((number, outcome)) = running.next() => {
-                    let Some(outcome) = outcome else { break };
-                    open.remove(&number);
-                    self.reply(number, outcome).await;
+                Some((number, delivery)) = running.next() => match delivery {
+                    Delivery::Answered(outcome) => self.reply(number, outcome).await,
+                    Delivery::Returned(call) => {
+                        address = None;
+                        unsent.insert(number, call);
+                    }
+                    Delivery::Lost => {
+                        address = None;
+                        self.fail(number, "has ended or lost its worker, perhaps after it had run this call").await;
+                    }
+                },
+                Some(found) = OptionFuture::from(finding.as_mut()) => {
+                    (address, finding) = (found, None);
+                    while address.is_none() && let Some((number, _)) = unsent.pop_first() {
+                        self.fail(number, NOT_FOUND).await;
+                    }
                 }
-                _ = &mut ended => break,
-                Some(call) = self.calls.recv() => next = Some(call),
-                () = tokio::time::sleep(IDLE_TIMEOUT), if open.is_empty() => break,
+                Some(to) = std::future::ready(address.clone()), if !unsent.is_empty() => {
+                    let Some((number, call)) = unsent.pop_first() else { continue };
+                    let payload = upload(&to, call.clone()).await;
+                    let delivery = invoke(to, payload, call).map(move |delivery| (number, delivery));
+                    // Its first poll sends a call, which tokio's budget must not put off behind that of a later one.
+                    running.push(tokio::task::unconstrained(delivery));
+                }
+                Some((number, call)) = self.calls.recv(), if unsent.len() < CALLS_MAX => drop(unsent.insert(number, call)),
+                () = tokio::time::sleep(IDLE_TIMEOUT) => {
+                    if unsent.is_empty() && running.is_empty() && self.remove_empty_queue() {
+                        return;
+                    }
+                }
             }
         }
-        open
+    }
+
+    /// False if a call has come meanwhile.
+    fn remove_empty_queue(&self) -> bool {
+        let mut queues = lock(&self.queues);
+        self.calls.is_empty() && queues.remove(&self.name).is_some()
+    }
+
+    async fn fail(&self, number: u64, problem: &str) {
+        self.reply(number, Err(Failure::worker_lost(format!("the actor {} {problem}", self.name)))).await;
     }
 
     async fn reply(&self, number: u64, outcome: Result<PyValue, Failure>) {
@@ -134,30 +133,56 @@ impl Caller {
     }
 }
 
+/// Waits until an actor of this name answers. The directory may still name one that has ended.
+async fn find(actors: Actors, name: String) -> Option<RemoteAddr<PythonActor>> {
+    let deadline = Instant::now() + RESTART_TIMEOUT;
+    while Instant::now() < deadline {
+        if let Ok(address) = actors.lookup::<PythonActor>(&name).await
+            && address.send(Ping).await == Ok(true)
+        {
+            return Some(address);
+        }
+        tokio::time::sleep(LOOKUP_INTERVAL).await;
+    }
+    None
+}
+
 /// Sends the chunks of a large call. `None` if the actor is lost.
 async fn upload(address: &RemoteAddr<PythonActor>, call: PyValue) -> Option<Payload> {
     let (payload, bytes) = Payload::of(call);
     if let Payload::Chunked { id, .. } = payload {
         let bytes = Bytes::from(bytes);
         for chunk in bytes.chunks(CHUNK_BYTES) {
-            address.send(Upload { id, chunk: bytes.slice_ref(chunk) }).deadline(RESTART_TIMEOUT).await.ok()?;
+            let sending = address.send_once(Upload { id, chunk: bytes.slice_ref(chunk) });
+            tokio::time::timeout(RESTART_TIMEOUT, sending).await.ok()?.ok()?;
         }
     }
     Some(payload)
 }
 
-/// The outcome of a call. `None` if the actor is lost.
-async fn invoke(address: &RemoteAddr<PythonActor>, call: Payload) -> Option<Result<PyValue, Failure>> {
-    match address.send(Invoke(call)).deadline(NO_DEADLINE).await.ok()?? {
-        Err(cause) => Some(Err(Failure::of_cause(&cause, format!("the call {cause}")))),
-        Ok(Payload::Whole(value)) => Some(Ok(value)),
-        Ok(Payload::Chunked { id, nbytes }) => {
+/// Makes a call whose upload has given this payload.
+async fn invoke(address: RemoteAddr<PythonActor>, payload: Option<Payload>, call: PyValue) -> Delivery {
+    let Some(payload) = payload else { return Delivery::Returned(call) };
+    match address.send_once(Invoke(payload)).await {
+        Err(Some(_)) => Delivery::Returned(call),
+        Err(None) | Ok(None) => Delivery::Lost,
+        Ok(Some(Err(cause))) => Delivery::Answered(Err(Failure::of_cause(&cause, format!("the call {cause}")))),
+        Ok(Some(Ok(result))) => download(&address, result).await.map(Ok).map_or(Delivery::Lost, Delivery::Answered),
+    }
+}
+
+/// Fetches the chunks of a large result. `None` if the actor is lost.
+async fn download(address: &RemoteAddr<PythonActor>, result: Payload) -> Option<PyValue> {
+    match result {
+        Payload::Whole(value) => Some(value),
+        Payload::Chunked { id, nbytes } => {
             let mut bytes = Vec::new();
             while bytes.len() < nbytes {
-                let chunk = address.send(Download { id, offset: bytes.len() }).deadline(NO_DEADLINE).await.ok()??;
+                let chunk =
+                    address.send(Download { id, offset: bytes.len() }).deadline(RESTART_TIMEOUT).await.ok()??;
                 bytes.extend_from_slice(&chunk);
             }
-            postcard::from_bytes(&bytes).ok().map(Ok)
+            postcard::from_bytes(&bytes).ok()
         }
     }
 }

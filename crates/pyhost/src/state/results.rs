@@ -138,7 +138,7 @@ impl HeldResults {
             let (ids, ended): (Vec<_>, Vec<_>) = outputs.extract_if(|_, output| output.poll_ended(is_lost)).unzip();
             let is_done = outputs.is_empty();
             drop(outputs);
-            if is_lost && !ended.is_empty() {
+            if is_lost && !ended.is_empty() && PythonHost::get().is_ok_and(|host| !host.is_closed()) {
                 let results = ended.len();
                 tracing::warn!(
                     results,
