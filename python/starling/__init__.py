@@ -40,6 +40,7 @@ from starling.multi_lock import MultiLock
 from starling.plugins import Environ, InstallPlugin, NannyPlugin, PipInstall, UploadDirectory, UploadFile, WorkerPlugin
 from starling.query import Query, Table
 from starling.scheduler import Scheduler
+from starling.scheduler_plugin import SchedulerPlugin
 from starling.shared import Event, Queue, Variable
 
 __version__ = "0.1.0"
@@ -76,6 +77,7 @@ __all__ = [
     "Query",
     "Queue",
     "Scheduler",
+    "SchedulerPlugin",
     "Semaphore",
     "StarlingError",
     "Table",

@@ -49,8 +49,8 @@ class ActorInfo(NamedTuple):
 
 class _Ownership(NamedTuple):
     client: Client
-    arguments: list[Task]
-    """The actors that the constructor has got, which have to live as long."""
+    inputs: list[call_format.Input]
+    """What the constructor has got. A restart needs it again, and the actor may use other actors among it."""
 
 
 _tasks: weakref.WeakValueDictionary[str, Task] = weakref.WeakValueDictionary()
@@ -206,6 +206,15 @@ class ActorFuture(BaseActorFuture[_T]):
 
     def __init__(self, task: Task, actor: Actor) -> None:
         self._task, self._actor = task, actor
+        self.key, self.client = task.key, actor.client
+
+    @property
+    def status(self) -> str:
+        """`pending`, `finished`, `error`, `cancelled` or `lost`."""
+        return self._task.status
+
+    def _exception(self) -> BaseException | None:
+        return self._task.failure.exception() if self._task.failure else None
 
     def result(self, timeout: float | str | None = None) -> _T:
         left = deadline(timeout)
@@ -246,11 +255,12 @@ def submit_actor(
         return Future(known, client)
     name = name or f"{str(key or call_format.name_of(make))[:_LABEL_MAX]}-{uuid.uuid4().hex}"
     call = call_format.pickle_call(call_format.pickle_function(_start), (name, make, args, kwargs), {})
+    call = session.prepare_call(name, call)
     options = json.dumps({**json.loads(options or b"{}"), "actor": name}).encode()
     task = session.submit(name if key is None else key, call, options, is_listed=is_owned)
     task.is_named = key is not None
+    _owners[task] = _Ownership(client, call[1])
     if is_owned:
-        _owners[task] = _Ownership(client, [it for it in call[1] if isinstance(it, Task) and it in _owners])
         _tasks[name] = task
     return Future(task, client)
 

@@ -418,8 +418,8 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         self.update(futures or ())
 
     def add(self, future: Future) -> None:
-        """Adds a future to wait for."""
-        if not isinstance(future, Future):
+        """Adds a future to wait for, which may be an :class:`ActorFuture`."""
+        if not isinstance(getattr(future, "_task", None), Task):
             raise TypeError(f"a {type(future).__qualname__} is no future: give what client.submit returns")
         self._session = future._task._session
         pending, ended, lock, wakers = self.futures, self.queue, self.lock, self._wakers

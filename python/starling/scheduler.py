@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
+import atexit
+import contextlib
 import functools
 import inspect
+import logging
 import types
-from collections.abc import Callable
-from typing import Any
+import uuid
+from collections.abc import Callable, Collection
+from typing import Any, Final
 
 from starling import errors
 from starling._client import event_loop
+from starling._client.observer import Observer
+from starling._protocol import serialization
+from starling.scheduler_plugin import hooks_of, name_of
+
+_POLL_SECONDS: Final = 0.1
+_PLUGINS_VARIABLE: Final = "starling.scheduler.plugins"
+_logger: Final = logging.getLogger("starling.scheduler")
 
 
 class Scheduler:
@@ -27,8 +38,9 @@ class Scheduler:
     """
 
     def __init__(self, *args: Any, **options: Any) -> None:
+        import asyncio
 
-        from starling import get_client
+        from starling import Variable, get_client
         from starling._worker import slot
 
         if args or options or slot._slot is None:
@@ -40,6 +52,15 @@ class Scheduler:
         self.plugins: dict[str, Any] = {}
         self.loop = self.io_loop = event_loop.shared_loop()
         self._client = get_client()
+        self._observer, self._observing = Observer(self._client._session), asyncio.Lock()
+        # The pickles of the registered plugins, from which the next process makes them again.
+        self._registered: dict[str, bytes] = {}
+        self._stored = Variable(_PLUGINS_VARIABLE, self._client)
+        with contextlib.suppress(TimeoutError):
+            self._registered = self._stored.get(0)
+        event_loop.run_on(self.loop, self._restore_plugins)
+        self.loop.add_callback(self._poll)
+        atexit.register(event_loop.run_on, self.loop, self._close)
 
     def identity(self) -> dict[str, Any]:
         """As :meth:`Client.scheduler_info`."""
@@ -57,6 +78,31 @@ class Scheduler:
         workers = self.identity()["workers"]
         return {address: types.SimpleNamespace(**{**its, "address": address}) for address, its in workers.items()}
 
+    def log_event(self, topic: str | Collection[str], msg: Any) -> None:
+        """As :meth:`Client.log_event`."""
+        with event_loop.blocking():
+            self._client.log_event(topic, msg)
+
+    def get_events(self, topic: str | None = None) -> Any:
+        """As :meth:`Client.get_events`."""
+        with event_loop.blocking():
+            return self._client.get_events(topic)
+
+    def add_plugin(self, plugin: Any, *, idempotent: bool = False, name: str | None = None) -> None:
+        """Adds a plugin to this process, without calling its `start`. If `idempotent`, one of the same name stays."""
+        name = name or name_of(plugin)
+        if not (idempotent and name in self.plugins):
+            self.plugins[name] = plugin
+            self._update_observer()
+
+    def remove_plugin(self, name: str) -> None:
+        """Removes a plugin. Raises `ValueError` if there is none of this name."""
+        if name not in self.plugins and name not in self._registered:
+            raise no_plugin(name)
+        self._store({its: pickled for its, pickled in self._registered.items() if its != name})
+        self.plugins.pop(name, None)
+        self._update_observer()
+
     def __getattr__(self, name: str) -> Any:
         advice = "this object only stands in for Dask's scheduler, so ask the client about tasks and workers"
         raise AttributeError(f"there is no Scheduler.{name}: {advice}")
@@ -64,6 +110,8 @@ class Scheduler:
     # What clients call.
 
     async def _run(self, function: Callable[..., Any], args: Any, kwargs: Any, waits: bool) -> Any:
+        # The function may read what a plugin has counted of the client's last tasks.
+        await self._notify_plugins()
         if "dask_scheduler" in _parameters_of(function):
             kwargs = {**kwargs, "dask_scheduler": self}
         call = functools.partial(function, *args, **kwargs)
@@ -76,11 +124,90 @@ class Scheduler:
         connection = [None] if _parameters_of(handler)[:1] in (["comm"], ["stream"]) else []
         return await _called(handler, *connection, **kwargs)
 
+    async def _register(self, pickled: bytes, name: str, is_idempotent: bool) -> None:
+        if is_idempotent and name in self.plugins:
+            return
+        await self._notify_plugins()
+        plugin = await self._start_plugin(pickled)
+        self._store({**self._registered, name: pickled})
+        self.add_plugin(plugin, name=name)
+
+    async def _unregister(self, name: str) -> None:
+        await self._notify_plugins()
+        self.remove_plugin(name)
+
+    # Plugins.
+
+    def _store(self, registered: dict[str, bytes]) -> None:
+        with event_loop.blocking():
+            self._stored.set(registered)
+        self._registered = registered
+
+    def _update_observer(self) -> None:
+        self._observer.follow({hook for plugin in self.plugins.values() for hook in hooks_of(plugin)})
+
+    async def _start_plugin(self, pickled: bytes) -> Any:
+        plugin = serialization.loads([pickled])
+        if "start" in hooks_of(plugin):
+            await _called(plugin.start, self)
+        return plugin
+
+    async def _restore_plugins(self) -> None:
+        for name, pickled in self._registered.items():
+            try:
+                self.add_plugin(await self._start_plugin(pickled), name=name)
+            except Exception:
+                _logger.exception("the scheduler plugin %r cannot be started again", name)
+
+    async def _poll(self) -> None:
+        import asyncio
+
+        while True:
+            await asyncio.sleep(_POLL_SECONDS)
+            # The cluster has no leader at the moment, or is ending.
+            with contextlib.suppress(errors.StarlingError):
+                await self._notify_plugins()
+
+    async def _notify_plugins(self) -> None:
+        if not self.plugins:
+            return
+        async with self._observing:
+            changes = await event_loop.in_thread(self._observer.read)
+            stimulus = f"poll-{uuid.uuid4().hex}"
+            for worker in changes.added_workers:
+                await self._call_hooks("add_worker", scheduler=self, worker=worker)
+            for task in changes.tasks:
+                finish = "memory" if task["status"] == "OK" else "erred"
+                await self._call_hooks(
+                    "transition", task.pop("key"), "processing", finish, stimulus_id=stimulus, **task
+                )
+            for topic, message in changes.events:
+                await self._call_hooks("log_event", topic, message)
+            for worker in changes.removed_workers:
+                await self._call_hooks("remove_worker", scheduler=self, worker=worker, stimulus_id=stimulus)
+
+    async def _close(self) -> None:
+        await self._call_hooks("before_close")
+        await self._call_hooks("close")
+
+    async def _call_hooks(self, hook: str, /, *args: Any, **kwargs: Any) -> None:
+        for name, plugin in list(self.plugins.items()):
+            try:
+                if method := getattr(plugin, hook, None):
+                    await _called(method, *args, **kwargs)
+            except Exception:
+                _logger.exception("%s of the scheduler plugin %r has failed", hook, name)
+
 
 def no_handler(name: str) -> Exception:
     """The error for a handler that is not there."""
     advice = "add it to `dask_scheduler.handlers` by run_on_scheduler, and again after a restart of that process"
     return errors.StarlingError(f"the scheduler has no handler {name!r}: {advice}")
+
+
+def no_plugin(name: str) -> Exception:
+    """The error for a plugin that is not there."""
+    return ValueError(f"there is no scheduler plugin {name!r}: `dask_scheduler.plugins` has their names")
 
 
 async def _called(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

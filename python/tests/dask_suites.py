@@ -37,6 +37,7 @@ SELECTION = (
     "xarray.tests.test_dask",
 )
 CLIENT = (
+    "test_actor",
     "test_as_completed",
     "test_client",
     "test_client_executor",

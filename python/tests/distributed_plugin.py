@@ -25,11 +25,6 @@ LEFT_OUT = {
         "test_publish::test_datasets_getitem",
         "test_publish::test_datasets_setitem",
     ),
-    "a queue or variable takes no futures": (
-        "test_queues::test_sync",
-        "test_variable::test_future_erred_sync",
-        "test_variable::test_sync",
-    ),
     "there is no event loop of tornado": ("test_as_completed::test_as_completed_cancel_last",),
     "the scheduler runs no Python": (
         "test_client::test_computation_object_code_dask_compute",

@@ -14,7 +14,7 @@ from dask.delayed import delayed
 from nodes import Nodes
 from waiting import PATIENCE, is_running, until
 
-from starling import Actor, ActorRestartedWarning, Client, KilledWorker, Variable, get_client, get_worker
+from starling import Actor, ActorRestartedWarning, Client, KilledWorker, Variable, as_completed, get_client, get_worker
 
 
 class Counter:
@@ -76,7 +76,7 @@ def test_coroutines_overlap(counter: Actor) -> None:
     with pytest.raises(TimeoutError):
         waiting[0].result(0)
     counter.open()
-    assert [call.result(PATIENCE) for call in waiting] == ["open"] * 3
+    assert [result for _, result in as_completed(waiting, with_results=True, timeout=PATIENCE)] == ["open"] * 3
 
 
 def test_tasks_and_actors_use_each_other(client: Client, counter: Actor) -> None:
@@ -105,7 +105,7 @@ def test_a_graph_may_have_actors(client: Client) -> None:
 
 
 def test_a_crash_fails_its_call_and_restarts_the_actor(client: Client) -> None:
-    (future,) = client.map(Counter, [7], actor=True)
+    (future,) = client.map(Counter, [7], [bytes(2**21)], actor=True)
     counter = future.result()
     counter.add()
     with pytest.raises(KilledWorker, match="perhaps after it had run"):

@@ -75,3 +75,7 @@ def test_it_cannot_be_used_elsewhere(client: Client) -> None:
     for future in (here, client.submit(use, here, workers=[other]), client.submit(len, [here, there])):
         with pytest.raises(TypeError, match=r"the result of Resource.*lock.*its own process"):
             future.result(PATIENCE)
+
+
+def test_run_counts_it_as_an_error(client: Client) -> None:
+    assert {type(error) for error in client.run(Resource, on_error="return").values()} == {TypeError}

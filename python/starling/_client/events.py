@@ -45,6 +45,27 @@ def read(session: Session, topic: str) -> tuple[Event, ...]:
     return tuple(events[-_EVENTS_MAX:])
 
 
+class EventReader:
+    """Reads the events of all topics from now on."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._after = {topic: _last(session, topic) for topic in topics(session)}
+
+    def read(self) -> list[tuple[str, Any]]:
+        """The topics and messages since the last call, in order within each topic."""
+        session, found = self._session, []
+        for topic in topics(session):
+            after, last = self._after.get(topic, 0), _last(session, topic)
+            # A new scheduler counts anew.
+            after = after if after <= last else 0
+            while after < last and (page := _page(session, topic, after, waits=False).answer()):
+                found += [(topic, message) for _, message in _events_in(page)]
+                after = page[-1][0]
+            self._after[topic] = after
+        return found
+
+
 def _last(session: Session, topic: str) -> int:
     return int(session.ask("topic", request={"last": {"topic": topic}}))
 

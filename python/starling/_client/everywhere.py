@@ -57,12 +57,16 @@ def results(session: Session, tasks: dict[str, Task], on_error: str = "raise") -
     found: dict[str, Any] = {}
     for name, task in tasks.items():
         task.wait()
-        if task.failure is None:
-            found[name] = task.fetch().load(session)
-        elif on_error == "raise":
-            raise task.failure.exception()
-        elif on_error == "return":
-            found[name] = task.failure.exception()
+        error = task.failure.exception() if task.failure else None
+        try:
+            if error is None:
+                found[name] = task.fetch().load(session)
+        except TypeError as unpicklable:
+            error = unpicklable
+        if error is not None and on_error == "raise":
+            raise error
+        if error is not None and on_error == "return":
+            found[name] = error
     return found
 
 

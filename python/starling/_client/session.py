@@ -337,13 +337,8 @@ class Session:
         self, key: Any, call: PickledCall, options: bytes = b"", is_silent: bool = False, is_listed: bool = True
     ) -> Task:
         """Submits a call without waiting. If it is listed, :meth:`find` finds it."""
-        pieces, inputs = call
+        pieces, inputs = self.prepare_call(key, call)
         self.has_submitted = True
-        if self.keys.are_sent:
-            pieces = [with_key(pieces[0], key), *pieces[1:]]
-        if sum(map(len, pieces)) >= _SCATTERED_MIN:
-            # The scheduler takes only small calls. This one becomes the task's last input.
-            pieces, inputs = [], [*inputs, self.send_ahead(f"call-{key}", pieces)]
         before = _SUBMIT.pack(len(options), len(inputs)) + options
         if inputs:
             before += self._numbers_of(inputs)
@@ -354,6 +349,16 @@ class Session:
         if is_listed:
             self.name(key, task)
         return task
+
+    def prepare_call(self, key: Any, call: PickledCall) -> PickledCall:
+        """The call as :meth:`submit` sends it, for a caller that has to keep all of its inputs."""
+        pieces, inputs = call
+        if self.keys.are_sent and pieces:
+            pieces = [with_key(pieces[0], key), *pieces[1:]]
+        if sum(map(len, pieces)) >= _SCATTERED_MIN:
+            # The scheduler takes only small calls. This one becomes the task's last input.
+            return [], [*inputs, self.send_ahead(f"call-{key}", pieces)]
+        return pieces, inputs
 
     def submit_all(
         self, head: Buffer, inputs: Sequence[Input], options: bytes, keys: Sequence[Any], tails: Sequence[bytes]

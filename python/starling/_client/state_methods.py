@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
+from starling import scheduler_plugin
 from starling._client import named_actors, scheduler_process
 from starling._client.base import ClientBase
 from starling._client.event_loop import awaitable
 from starling._client.task_options import _options
-from starling._protocol import call_format
+from starling._protocol import call_format, serialization
 from starling.actor import Actor
 
 if TYPE_CHECKING:
@@ -83,6 +85,31 @@ class StateMethods(ClientBase):
             False to return `None` once the process has the call.
         """
         return scheduler_process.ensure(cast("Client", self))._run(function, args, kwargs, wait).result()
+
+    @awaitable
+    def register_scheduler_plugin(self, plugin: Any, name: str | None = None, idempotent: bool | None = None) -> None:
+        """Has a :class:`SchedulerPlugin` observe the cluster. Warns of hooks that are never called.
+
+        Parameters
+        ----------
+        plugin
+            The cluster keeps its pickle, up to 700 KB for all plugins together.
+        name
+            The default is `plugin.name`, or a new one.
+        idempotent
+            True to keep a plugin of the same name, and false to replace it. The default is `plugin.idempotent`.
+        """
+        if unused := sorted(scheduler_plugin.hooks_of(plugin).intersection(scheduler_plugin.NEVER_CALLED)):
+            advice = "plugins observe only workers, ends of tasks and events"
+            warnings.warn(f"{type(plugin).__name__}: {', '.join(unused)} will not be called: {advice}", stacklevel=3)
+        is_idempotent = getattr(plugin, "idempotent", False) if idempotent is None else idempotent
+        pickled, name = serialization.dumps_by_value(plugin), name or scheduler_plugin.name_of(plugin)
+        scheduler_process.ensure(cast("Client", self))._register(pickled, name, is_idempotent).result()
+
+    @awaitable
+    def unregister_scheduler_plugin(self, name: str) -> None:
+        """Removes a scheduler plugin. Raises `ValueError` if there is none of this name."""
+        scheduler_process.ensure(cast("Client", self))._unregister(name).result()
 
 
 def _no_actor(name: str) -> KeyError:
