@@ -8,6 +8,7 @@ import sys
 import threading
 from typing import Any
 
+import dask
 import pytest
 from waiting import PATIENCE
 
@@ -30,6 +31,11 @@ def test_a_single_call_is_awaited_in_any_loop(client: Any) -> None:
         return await client.gather(await client.scatter([1, 2], asynchronous=True), asynchronous=True)
 
     assert asyncio.run(work()) == [1, 2]
+
+
+def test_dask_persists_and_computes_on_the_loop(client: Client) -> None:
+    persisted = client.sync(dask.delayed(abs)(-2).persist, scheduler=client)
+    assert (len(client.futures_of(persisted)), client.sync(persisted.compute, scheduler=client)) == (1, 2)
 
 
 def test_a_timeout_cancels_the_coroutine(client: Client) -> None:

@@ -8,6 +8,8 @@ import sys
 import threading
 import types
 import warnings
+from collections.abc import Callable
+from starling._client.base import ClientBase
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
@@ -95,7 +97,9 @@ def _make(_: types.ModuleType) -> None:
         if "scheduler" in _wanted:
             warnings.warn(problem, errors.VersionMismatchWarning, stacklevel=1)
         return
-    dask.base.named_schedulers.setdefault("starling", _Scheduler())
+    if "starling" not in dask.base.named_schedulers:
+        dask.base.named_schedulers["starling"] = _Scheduler()
+        import_hooks.wrap(dask.base, "_ensure_not_async", _allow_on_loop)
     with _lock:
         if (hidden := dask.config.get(_HIDDEN, None)) and _OWN_FRAMES not in hidden:
             dask.config.set({_HIDDEN: [*hidden, _OWN_FRAMES]})
@@ -111,18 +115,32 @@ def _make(_: types.ModuleType) -> None:
                 _made[name] = value, before
 
 
+def _allow_on_loop(own: Callable[[Any], Any], client: Any) -> Any:
+    """Dask refuses to compute inside of `client.sync`, where its own client would deadlock. dask-ml's searches do so
+    all the same, and this client does not need its loop."""
+    is_on_loop = isinstance(client, ClientBase) and client.asynchronous and not client._is_async
+    return _Scheduler(client) if is_on_loop else own(client)
+
+
 class _Scheduler:
-    """What Dask uses for `scheduler="starling"`: the client of :func:`starling.get_client`."""
+    """A scheduler for Dask that always blocks. Without a client it is `scheduler="starling"`, and uses that of
+    :func:`starling.get_client`."""
+
+    _client: Client | None = None
+
+    def __init__(self, client: Client | None = None) -> None:
+        self._client = client
 
     def __call__(self, dsk: Any, keys: Any, **options: Any) -> Any:
-        from starling.client import get_client
-
-        return get_client().get(dsk, keys, **{**options, "asynchronous": False})
+        return self._choose_client().get(dsk, keys, **{**options, "asynchronous": False})
 
     def persist(self, collections: Any, **options: Any) -> Any:
+        return self._choose_client().persist(collections, **options)
+
+    def _choose_client(self) -> Client:
         from starling.client import get_client
 
-        return get_client().persist(collections, **options)
+        return self._client or get_client()
 
 
 TASKS_SCHEDULER: Final = _Scheduler()
