@@ -10,6 +10,7 @@ import uuid
 from typing import Any, Final, TypeVar
 
 from starling import errors
+from starling._client.event_loop import in_thread
 from starling._client.questions import ask, is_awaited
 from starling._client.session import Question
 from starling._protocol import wire
@@ -85,6 +86,20 @@ class _Leased:
             raise RuntimeError(f"the {type(self).__name__.lower()} {self.name} is not held: acquire it first")
         question = Question(self._client._session, "release", {"name": self.name, "token": self._tokens.pop()})
         return ask(self._client, question, lambda _: None, wait=_wait_in_place)
+
+    def get_value(self) -> int:
+        """The number of its holders in the whole cluster."""
+        client = self._own_client()
+        question = Question(client._session, "holders", {"name": self.name, "leases": self._leases})
+        return ask(client, question, int, wait=_wait_in_place)
+
+    def close(self) -> Any:
+        """Releases what this object holds. The cluster keeps nothing of a lock or semaphore without holders."""
+        return in_thread(self._release_all) if is_awaited(self._own_client()) else self._release_all()
+
+    def _release_all(self) -> None:
+        while self._tokens:
+            self.release()
 
     def acquire(self) -> bool:
         raise NotImplementedError

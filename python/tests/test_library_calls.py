@@ -13,7 +13,7 @@ import dask.dataframe as dd
 import pandas as pd
 import pytest
 
-from starling import Client, Event, Future, as_completed, default_client, get_client, wait
+from starling import Client, Event, Future, Lock, Semaphore, as_completed, default_client, get_client, wait
 from starling._distributed import utils
 
 
@@ -52,6 +52,15 @@ def test_futures_that_were_taken_out_do_not_come(client: Client) -> None:
     go.set()
     wait(dropped)
     assert list(coming) == [twice, twice]
+
+
+def test_holders_are_counted_until_they_close(client: Client) -> None:
+    for make, count in ((lambda: Lock("one", client), 1), (lambda: Semaphore(3, "three", client), 2)):
+        holder = make()
+        assert all(holder.acquire() for _ in range(count))
+        assert make().get_value() == count
+        holder.close()
+        assert make().get_value() == 0
 
 
 def test_metadata_is_nested(client: Client) -> None:

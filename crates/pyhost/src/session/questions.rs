@@ -51,6 +51,7 @@ enum Question {
     EndReport { token: u64 },
     Acquire { name: String, wait: Option<f64>, leases: Option<u32> },
     Release { token: u64 },
+    Holders { name: String, leases: Option<u32> },
     Shared { request: SharedRequest },
 }
 
@@ -142,6 +143,13 @@ impl Session {
                 Ok(number.into())
             }
             Question::Shared { request } => request.answer(&cluster).await.map_err(|error| error.to_string()),
+            Question::Holders { name, leases } => {
+                let holders = match leases {
+                    None => cluster.lock(name).is_locked().await.map(u64::from),
+                    Some(leases) => cluster.semaphore(name, leases).held().await,
+                };
+                Ok(holders.map_err(|error| error.to_string())?.into())
+            }
             Question::Release { token } => {
                 let guard = lock(&self.locks).remove(&token);
                 let guard = guard.ok_or("this client does not hold the lock")?;
