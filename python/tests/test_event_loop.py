@@ -34,7 +34,7 @@ def test_a_single_call_is_awaited_in_any_loop(client: Any) -> None:
 
 
 def test_dask_persists_and_computes_on_the_loop(client: Client) -> None:
-    persisted = client.sync(dask.delayed(abs)(-2).persist, scheduler=client)
+    (persisted,) = client.sync(dask.persist, dask.delayed(abs)(-2), scheduler=client)
     assert (len(client.futures_of(persisted)), client.sync(persisted.compute, scheduler=client)) == (1, 2)
 
 

@@ -9,11 +9,11 @@ import threading
 import types
 import warnings
 from collections.abc import Callable
-from starling._client.base import ClientBase
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
 from starling._client import file_locks, import_hooks, p2p
+from starling._client.base import ClientBase
 
 if TYPE_CHECKING:
     from starling.client import Client
