@@ -7,8 +7,8 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
     cargo build --locked --profile dist -p node && install -D target/dist/node /built/node
 
 FROM debian:bookworm-slim
-# Certificates are for files in stores such as S3.
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*
+# Certificates are for files in stores such as S3. The autoscaler for Kubernetes calls curl.
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates curl && rm -rf /var/lib/apt/lists/*
 # Volumes take their owner from these directories.
 RUN groupadd --gid 8786 starling \
     && useradd --uid 8786 --gid 8786 --home-dir /var/lib/starling --no-create-home --shell /usr/sbin/nologin starling \

@@ -20,6 +20,7 @@ from starling._worker.task_api import fire_and_forget, rejoin, secede, worker_cl
 from starling.actor import Actor, ActorFuture, ActorRestartedWarning, BaseActorFuture
 from starling.asynchronous import AsyncClient
 from starling.client import Client, default_client, get_client
+from starling.cluster import Adaptive, Cluster
 from starling.datasets import Datasets
 from starling.errors import (
     ClusterLost,
@@ -55,10 +56,12 @@ __all__ = [
     "Actor",
     "ActorFuture",
     "ActorRestartedWarning",
+    "Adaptive",
     "AsyncClient",
     "BaseActorFuture",
     "Client",
     "ClientExecutor",
+    "Cluster",
     "ClusterLost",
     "Datasets",
     "DoneAndNotDoneFutures",

@@ -26,6 +26,7 @@ from starling._client.task_options import _options, _timeout_ms
 from starling._distributed.refused import REFUSED_METHODS, no_attribute
 from starling._protocol import call_format, serialization, wire
 from starling.actor import submit_actor
+from starling.cluster import Cluster
 from starling.datasets import Datasets
 from starling.future import Future, futures_of, seconds, wait_for
 from starling.local_cluster import _WITHOUT_EFFECT
@@ -66,9 +67,6 @@ class Client(
     6
     """
 
-    dashboard_link = None
-    """The address of the dashboard is that of a node, which this client does not know."""
-
     def __new__(cls, *args: Any, asynchronous: bool = False, **options: Any) -> Client:
         """With `asynchronous=True`, a client whose methods and futures are awaited."""
         if not asynchronous:
@@ -79,7 +77,7 @@ class Client(
 
     def __init__(
         self,
-        address: str | LocalCluster | None = None,
+        address: str | Cluster | None = None,
         loop: object = None,
         timeout: float | str | None = 60,
         set_as_default: bool = True,
@@ -90,9 +88,9 @@ class Client(
         scheduler_file: str | os.PathLike[str] | None = None,
         **options: Any,
     ) -> None:
-        self.cluster: LocalCluster | None = None
-        self._owned: Companion | LocalCluster | None = None
-        if address is not None and not isinstance(address, (str, LocalCluster)):
+        self.cluster: Cluster | None = None
+        self._owned: Companion | Cluster | None = None
+        if address is not None and not isinstance(address, (str, Cluster)):
             raise TypeError(f"a {type(address).__qualname__} is no cluster of Starling: give the address of a node")
         options = connecting.cluster_options(options)
         if address is None and scheduler_file is None and options.keys() <= _WITHOUT_EFFECT:
@@ -101,7 +99,7 @@ class Client(
             raise ValueError("both an address and a scheduler file are given: leave out one")
         if (running := address or scheduler_file) and (unknown := sorted(options.keys() - _WITHOUT_EFFECT)):
             raise TypeError(f"{', '.join(unknown)}: the cluster at {running} runs already, and has its own options")
-        if isinstance(address, LocalCluster):
+        if isinstance(address, Cluster):
             self.cluster = address
             self._session = address._companion.session
         elif address is None and scheduler_file is None:

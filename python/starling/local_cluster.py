@@ -4,41 +4,40 @@ from __future__ import annotations
 
 import os
 import platform
+import re
 import shutil
 import sys
 import tempfile
 import uuid
-from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
 
-from starling._client import dask_config
+from starling._client import connecting, dask_config
 from starling._client.companion import Companion
+from starling._client.event_loop import awaitable
 from starling._client.program import Program
-from starling.future import seconds
+from starling.cluster import Cluster, Job
 from starling.plugins._preload import Preload, Scripts
-
-if TYPE_CHECKING:
-    from starling.client import Client
-
-_INSTEAD: Final = {
-    "adapt": "a local cluster keeps its size: give n_workers and threads_per_worker",
-    "scale": "a local cluster keeps its size: give n_workers and threads_per_worker",
-    "scheduler_address": "only its own client can use a local cluster: start `starling` for others to join",
-}
-"""Attributes of Dask's local cluster that this one does not have, with what does the work."""
 
 _WITHOUT_EFFECT: Final = {
     "dashboard",
     "dashboard_address",
+    "death_timeout",
     "direct_to_workers",
     "heartbeat_interval",
+    "loop",
     "name",
     "processes",
+    "protocol",
     "scheduler_port",
+    "scheduler_sync_interval",
     "silence_logs",
     "worker_dashboard_address",
 }
-"""Options of Dask that are accepted, since no result depends on them."""
+"""Options of Dask that every client accepts, since no result depends on them."""
+_ONLY_EMPTY: Final = {"blocked_handlers", "service_kwargs", "services", "worker_class", "worker_services"}
+"""Options of Dask that are accepted with their defaults."""
+_PREFIX: Final = "worker"
 
 LOCAL_DIRECTORY: Final = "STARLING_LOCAL_DIRECTORY"
 """The environment variable with the folder in which workers make their own ones."""
@@ -47,17 +46,37 @@ _is_importing_script = False
 """True while a process for tasks imports the program's script."""
 
 
-class LocalCluster:
+class LocalCluster(Cluster):
     """A cluster on this machine, which ends with this object's :meth:`close` or with the program.
 
-    It has `n_workers` workers, each of which runs `threads_per_worker` tasks at a time, each task in a process of its
-    own. Without these numbers it has one worker that uses all cores that this program may use. `memory_limit` holds
-    for each worker with its processes. `env` has further environment variables for the tasks.
-    `local_directory` is the folder for temporary files, also for results that do not fit into `memory_limit`.
+    Parameters
+    ----------
+    n_workers
+        The number of workers at the start; 1 by default. With 0, call :meth:`scale` or :meth:`adapt`.
+    threads_per_worker
+        The number of tasks that each runs at a time, each task in a process of its own. By default the first workers
+        share the cores that this program may use. With `n_workers=0` the default is 1.
+    memory_limit
+        The memory of each worker with its processes. By default they share it as they share the cores.
+    resources
+        What each worker offers to tasks.
+    local_directory
+        The folder for temporary files, also for results that do not fit into `memory_limit`.
+    env
+        Further environment variables for the tasks.
+    preload, preload_argv
+        Scripts or modules that each process runs before its first task, and their arguments.
+    name, host, interface, scheduler_port, dashboard_address, secret_file, timeout, asynchronous
+        As for :class:`Cluster`. `ip` is another name for `host`.
+    scheduler_kwargs
+        Another place for `host`, `interface`, `port` and `dashboard_address`; or `{"dashboard": False}`.
 
-    `dashboard`, `dashboard_address`, `direct_to_workers`, `heartbeat_interval`, `name`, `processes`, `scheduler_port`,
-    `silence_logs` and `worker_dashboard_address` are accepted for Dask's sake, and have no effect.
+    `dashboard`, `death_timeout`, `direct_to_workers`, `heartbeat_interval`, `loop`, `processes`, `protocol`,
+    `scheduler_sync_interval`, `security=None` or `True`, `silence_logs` and `worker_dashboard_address` are accepted for
+    Dask's sake, and have no effect.
     """
+
+    _replaces_jobs = False
 
     def __init__(
         self,
@@ -68,22 +87,35 @@ class LocalCluster:
         timeout: float | str | None = 60,
         local_directory: str | os.PathLike[str] | None = None,
         env: Mapping[str, str] | None = None,
+        *,
+        name: str | None = None,
+        host: str | None = None,
+        ip: str | None = None,
+        interface: str | None = None,
+        scheduler_port: int | None = 0,
+        dashboard_address: str | int | None = ":8787",
+        scheduler_kwargs: Mapping[str, Any] | None = None,
+        secret_file: str | os.PathLike[str] | None = None,
+        asynchronous: bool = False,
         preload: Scripts | None = None,
         preload_argv: Iterable[Any] | None = None,
         **others: Any,
     ) -> None:
-        if unknown := sorted(others.keys() - _WITHOUT_EFFECT):
-            raise TypeError(
-                f"a local cluster has no option {', '.join(unknown)}: it takes n_workers, threads_per_worker, "
-                "memory_limit, resources, local_directory and env; start `starling` for a cluster with other options"
-            )
+        scheduler: dict[str, Any] = {
+            "host": ip if host is None else host,
+            "interface": interface,
+            "port": scheduler_port,
+        }
+        scheduler |= {"dashboard_address": dashboard_address, "dashboard": True}
+        _check_options(others, (scheduler_kwargs or {}).keys() - scheduler.keys())
+        scheduler.update(scheduler_kwargs or {})
         if _is_importing_script:
             raise RuntimeError(
                 "each process for tasks would start a cluster: make it below `if __name__ == '__main__':`"
             )
         workers = 1 if n_workers is None else n_workers
-        if workers < 1:
-            raise ValueError(f"n_workers is {n_workers}: a cluster needs at least one worker")
+        if workers < 0:
+            raise ValueError(f"n_workers is {n_workers}: give at least 0")
         if threads_per_worker is not None and threads_per_worker < 1:
             raise ValueError(f"threads_per_worker is {threads_per_worker}: a worker needs at least one")
         arguments = ["--workers", str(workers), "--threads", str(threads_per_worker or 0)]
@@ -102,41 +134,68 @@ class LocalCluster:
         # The first task that asks for its worker's folder makes this one.
         self._folder = os.path.join(environment.get("TMPDIR") or tempfile.gettempdir(), f"starling-{uuid.uuid4().hex}")
         environment |= {**env, LOCAL_DIRECTORY: self._folder}
-        self._companion = Companion(arguments, seconds(timeout), environment)
+        self._first_workers, self._arguments, self._environment = workers, arguments, environment
+        super().__init__(
+            name=name,
+            host=scheduler["host"],
+            interface=scheduler["interface"],
+            scheduler_port=scheduler["port"] or 0,
+            dashboard_address=scheduler["dashboard_address"] if scheduler["dashboard"] else None,
+            secret_file=secret_file,
+            timeout=timeout,
+            asynchronous=asynchronous,
+        )
         self._import_script()
+
+    def _start_companion(self, arguments: list[str], timeout: float | None) -> Companion:
+        companion = Companion([*self._arguments, *arguments], timeout, self._environment)
+        hosted = companion.hello["hosted"]
+        self._threads_per_worker, self._memory_per_worker = hosted["threads"], hosted["memory_limit"]
+        return companion
+
+    def _first_jobs(self) -> tuple[str, int]:
+        return _PREFIX, self._first_workers
+
+    def _default_maximum(self) -> int:
+        return max(len(os.sched_getaffinity(0)) // (self._threads_per_worker or 1), self._first_workers, 1)
+
+    def _start_job(self, name: str) -> None:
+        self._companion.session.ask("start_worker", name=name)
+
+    def _stop_job(self, name: str) -> None:
+        """A worker ends when it has left, or with the companion."""
+
+    def _ended_jobs(self, names: Sequence[str]) -> Iterable[str]:
+        return set(names) - {worker["name"] for worker in self._joined()}
+
+    @property
+    def workers(self) -> Mapping[int, Job]:
+        """The workers by their numbers."""
+        jobs = (Job(worker["name"], (worker["address"],)) for worker in self._joined())
+        return {int(found[1]): job for job in jobs if (found := re.fullmatch(rf"{_PREFIX}-(\d+)", job.name))}
 
     def _import_script(self) -> None:
         """Has the processes run the script's top level now. It may clear a folder that tasks are about to fill."""
         if self._program.script is not None or self._preload.scripts:
             self._companion.session.ask("start_processes")
 
+    @awaitable
     def close(self, timeout: float | None = None) -> None:
         """Ends the cluster.
 
         `timeout` is accepted for Dask's sake, and has no effect.
         """
-        self._companion.close()
+        super().close()
         shutil.rmtree(self._folder, ignore_errors=True)
 
-    dashboard_link = None
-    """There is no dashboard here. The nodes of other clusters have one."""
 
-    def get_client(self) -> Client:
-        """A client of this cluster."""
-        from starling.client import Client
-
-        return Client(self)
-
-    def __getattr__(self, name: str) -> Any:
-        if name in _INSTEAD:
-            raise AttributeError(f"there is no LocalCluster.{name}: {_INSTEAD[name]}")
-        raise AttributeError(f"'LocalCluster' object has no attribute {name!r}")
-
-    def __enter__(self) -> LocalCluster:
-        return self
-
-    def __exit__(self, *error: object) -> None:
-        self.close()
+def _check_options(others: dict[str, Any], of_scheduler: Iterable[str]) -> None:
+    given = {name for name, value in connecting.cluster_options(others).items() if value or name not in _ONLY_EMPTY}
+    if unknown := sorted({*(given - _WITHOUT_EFFECT), *of_scheduler}):
+        raise TypeError(
+            f"a local cluster has no option {', '.join(unknown)}: help(LocalCluster) lists its options; start "
+            "`starling` for a cluster with others"
+        )
 
 
 def _memory_option(limit: str | float | None) -> list[str]:

@@ -1,6 +1,7 @@
 //! A handle on a running node, for tasks that run beside it.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use starling_core::ids::NodeId;
@@ -10,7 +11,7 @@ use super::quorum_member::QuorumMember;
 use starling_client::Cluster;
 use starling_client::ClusterError;
 use starling_client::NodeClient;
-use starling_link::{Leaders, NodeLog, NodeStatus};
+use starling_link::{DashboardAddress, Leaders, NodeLog, NodeStatus};
 
 /// A handle on a node, from [`Node::handle`](super::Node::handle). It does not keep the node running: once that has
 /// stopped, its questions fail.
@@ -39,6 +40,12 @@ impl NodeHandle {
     /// [`NodeLog::keep`], as the command line does.
     pub async fn logs(&self, nodes: &[NodeId], lines_max: u32) -> Vec<NodeLog> {
         NodeLog::ask_all(&self.mesh, nodes, lines_max).await
+    }
+
+    /// Lets the node tell clients of its dashboard. The first one counts.
+    #[doc(hidden)]
+    pub fn announce_dashboard(&self, addr: SocketAddr, token: Option<String>) {
+        self.node_client.dashboard().get_or_init(|| DashboardAddress { addr, token });
     }
 
     /// As [`Node::cluster`](super::Node::cluster).

@@ -99,6 +99,10 @@ impl LinkAcceptor {
                 let holders = self.registry.locations.read().who_has_try(task, attempt);
                 return question::answer(link, &holders).await;
             }
+            (Ok(Hello::Dashboard), _) => {
+                let dashboard = self.node_client.upgrade().and_then(|node| node.dashboard().get().cloned());
+                return question::answer(link, &dashboard).await;
+            }
             (Ok(Hello::Vitals), _) => return self.vitals.answer(link).await,
             (Ok(Hello::Python), _) => return PythonAnswerer::serve(link, &self.node_client).await,
             (Ok(Hello::Log { lines_max }), _) => return question::answer(link, &NodeLog::last_lines(lines_max)).await,

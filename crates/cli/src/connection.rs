@@ -6,7 +6,7 @@ use clap::Args;
 use starling_runtime::secret::{ClusterSecret, SecretError, in_environment};
 
 use super::config::{ConfigError, ConfigFile};
-use super::{CliError, eprint_line};
+use super::{CliError, eprint_line, local_secret};
 
 /// The options of every command that joins or queries a cluster.
 #[derive(Debug, Args)]
@@ -44,8 +44,8 @@ pub(super) enum Entry<'a> {
 }
 
 /// Finds the cluster's secret, or creates one for the first node of a cluster. `None` is for a node that runs without a
-/// secret. The places are searched in this order: `--secret-file`, `STARLING_SECRET`, the configuration file, the
-/// default places.
+/// secret. The places are searched in this order: `--secret-file`, [that of a Python program's
+/// cluster](local_secret), `STARLING_SECRET`, the configuration file, the default places.
 pub(super) fn secret(
     options: &ConnectionOptions,
     file: &ConfigFile,
@@ -55,6 +55,12 @@ pub(super) fn secret(
         return Ok(None);
     }
     if !is_first {
+        let mut published = options.join.iter().filter_map(|addr| local_secret::find(addr));
+        if options.secret_file.is_none()
+            && let Some(secret) = published.next()
+        {
+            return Ok(Some(secret));
+        }
         return Ok(Some(find_secret(options.secret_file.as_deref(), file)?));
     }
     let (secret, made) = find_or_make_secret(options.secret_file.as_deref(), file)?;

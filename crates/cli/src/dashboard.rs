@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use clap::Args;
 use starling_actors::{MemberStatus, Node, NodeConfig, NodeStatus};
-use starling_observe::{Dashboard, DashboardConfig, PORT_DEFAULT, Token};
+use starling_observe::{Dashboard, DashboardConfig, DashboardError, PORT_DEFAULT, Token};
 use starling_runtime::mesh::{Multiaddr, Protocol};
 use starling_runtime::secret::ClusterSecret;
 
@@ -67,6 +67,13 @@ pub(super) struct DashboardPlan {
 }
 
 impl DashboardOptions {
+    /// The options for a dashboard at this address, or for none.
+    pub(super) fn at(address: Option<&str>) -> Result<DashboardOptions, CliError> {
+        let wrong = |problem| ConfigError::Value { option: "dashboard-address", problem };
+        let dashboard_address = address.map(parse_place).transpose().map_err(wrong)?;
+        Ok(DashboardOptions { dashboard_address, no_dashboard: address.is_none() })
+    }
+
     /// The dashboard of a node with this configuration. A node that opens no port has one only if it was asked for.
     pub(super) fn plan(&self, file: &ConfigFile, node: &NodeConfig) -> Result<DashboardPlan, CliError> {
         let wrong = |problem| ConfigError::Value { option: "dashboard-address", problem };
@@ -82,12 +89,26 @@ impl DashboardOptions {
 }
 
 impl DashboardPlan {
+    /// Starts the dashboard without printing its address. If all ports near the wanted one are in use, any other will do.
+    pub(super) async fn start_on_any_port(self, node: &Node) -> Option<Dashboard> {
+        let listen = self.listen?;
+        let started = match self.start_at(listen, node).await {
+            Err(_) => self.start_at(SocketAddr::new(listen.ip(), 0), node).await,
+            started => started,
+        };
+        started.inspect_err(|error| eprint_line(format_args!("warning: {error}"))).ok()
+    }
+
+    async fn start_at(&self, listen: SocketAddr, node: &Node) -> Result<Dashboard, DashboardError> {
+        let losses = Box::new(|status: &NodeStatus| StatusView::of(status).cannot_survive);
+        Dashboard::start(node.handle(), DashboardConfig { listen, secret: self.secret.clone(), losses }).await
+    }
+
     /// Starts the dashboard of a node that may lead, and prints its address. If it cannot be started, the node runs
     /// without it.
     pub(super) async fn start(self, node: &Node) -> Option<Dashboard> {
         let listen = self.listen.filter(|_| node.role().may_lead())?;
-        let losses = Box::new(|status: &NodeStatus| StatusView::of(status).cannot_survive);
-        match Dashboard::start(node.handle(), DashboardConfig { listen, secret: self.secret, losses }).await {
+        match self.start_at(listen, node).await {
             Ok(dashboard) => {
                 let addr = dashboard.addr();
                 let host = if addr.ip().is_unspecified() { "localhost".to_owned() } else { host_text(addr.ip()) };

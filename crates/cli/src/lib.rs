@@ -18,6 +18,7 @@ use starling_runtime::task::{ClientError, JsonCallError, JsonResultError};
 
 mod actors;
 mod ask;
+mod autoscale;
 mod client;
 mod config;
 mod connection;
@@ -29,6 +30,7 @@ mod jobs;
 mod launch;
 mod lifeline;
 mod listing;
+mod local_secret;
 mod log;
 #[cfg(feature = "manual")]
 mod manual;
@@ -92,6 +94,8 @@ enum NodeCommand {
     /// Remove workers from a running cluster, once their tasks have ended and other workers hold all of their outputs.
     #[command(visible_alias = "drain")]
     Retire(ask::RetireOptions),
+    /// Start and stop workers by your commands, as the load of a running cluster changes.
+    Autoscale(Box<autoscale::AutoscaleOptions>),
     /// Run one of this program's tasks on a running cluster, and print its result as JSON.
     Submit(submit::SubmitOptions),
     /// List the jobs of a running cluster, with the number of their tasks in each state.
@@ -197,6 +201,8 @@ enum CliError {
     WriteManual { directory: PathBuf, source: std::io::Error },
     #[error("--threads 0 would run nothing: give at least 1")]
     NoThreads,
+    #[error("--minimum is above --maximum: raise --maximum")]
+    MinimumAboveMaximum,
     #[error("{option} is for a {role}: give it to a node of that role")]
     OfOtherRole { option: &'static str, role: &'static str },
     #[error(transparent)]
@@ -265,6 +271,7 @@ impl CliError {
             | CliError::TwoEntries
             | CliError::SchedulerFileWithoutPort
             | CliError::NoThreads
+            | CliError::MinimumAboveMaximum
             | CliError::Call(_)
             | CliError::Memory(_)
             | CliError::PythonForAll
@@ -364,6 +371,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         None => launch::launch(&cli.launch, &cli.node, &matches, &args),
         Some(NodeCommand::Explain(options)) => ask::explain(&options),
         Some(NodeCommand::Retire(options)) => ask::retire(&options),
+        Some(NodeCommand::Autoscale(options)) => autoscale::autoscale(&options),
         Some(NodeCommand::Submit(options)) => progress::during("waiting for the result", || submit::submit(&options)),
         Some(NodeCommand::Jobs(options)) => jobs::jobs(&options),
         Some(NodeCommand::Actors(options)) => actors::actors(&options),

@@ -14,6 +14,10 @@ pub(super) struct DashboardOptions {}
 pub(super) struct DashboardPlan;
 
 impl DashboardOptions {
+    pub(super) fn at(_: Option<&str>) -> Result<DashboardOptions, CliError> {
+        Ok(DashboardOptions {})
+    }
+
     pub(super) fn plan(&self, file: &ConfigFile, _: &NodeConfig) -> Result<DashboardPlan, CliError> {
         // One file may serve programs with and without a dashboard.
         let _ = (&file.dashboard_address, file.no_dashboard);
@@ -22,6 +26,10 @@ impl DashboardOptions {
 }
 
 impl DashboardPlan {
+    pub(super) async fn start_on_any_port(self, _: &Node) -> Option<Infallible> {
+        None
+    }
+
     pub(super) async fn start(self, _: &Node) -> Option<Infallible> {
         None
     }

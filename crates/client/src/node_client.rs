@@ -18,8 +18,8 @@ use super::cluster_error::ClusterError;
 use super::connect::{MeshHold, PATIENCE, open};
 use super::job::JobClient;
 use super::pinning::PinListener;
-use starling_link::Leaders;
 use starling_link::background::spawn_on;
+use starling_link::{DashboardAddress, Leaders};
 
 /// The client that the tasks and actors of a node share. It connects when it is used for the first time.
 #[doc(hidden)]
@@ -103,6 +103,11 @@ impl NodeClient {
 
     pub fn actors(&self) -> &Actors {
         &self.actors
+    }
+
+    /// The node's dashboard, once it has one.
+    pub fn dashboard(&self) -> Arc<OnceLock<DashboardAddress>> {
+        self.slots.get_or_init(OnceLock::new)
     }
 
     /// The client's name, for people.

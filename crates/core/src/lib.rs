@@ -16,6 +16,7 @@
 //!   leader.
 //! - [`coordination`]: locks, semaphores, events, queues, variables, barriers, metadata, topics.
 //! - [`scheduler`], [`worker`], [`registry`]: the machines; [`directory`]: the machine that maps names to actors.
+//! - [`scaling`]: the demand for workers, and the controller that follows it.
 //! - [`record`]: a scheduler's event log and its replay.
 //! - [`query`]: the questions that clients ask about workers, tasks and outputs; [`vitals`]: what a worker reports
 //!   about itself.
@@ -35,6 +36,7 @@ pub mod order;
 pub mod query;
 pub mod record;
 pub mod registry;
+pub mod scaling;
 pub mod scheduler;
 pub mod spec;
 pub mod task_state;

@@ -256,6 +256,12 @@ pub enum FromClient {
         /// The labels.
         labels: Vec<Label>,
     },
+    /// Lets workers leave as [`FromClient::Retire`] does, without an answer. The last workers may leave too, if no
+    /// worker has a task or an output. Otherwise a request for all workers is ignored.
+    Shrink {
+        /// The nodes of the workers.
+        nodes: Vec<NodeId>,
+    },
 }
 
 /// A message from the scheduler to a client.

@@ -47,6 +47,9 @@ pub enum Hello {
     /// To a worker: a request for the host of its Python processes follows, and is answered. Both are
     /// [long messages](crate::question::send_long).
     Python,
+    /// To any node but a client: a question for its dashboard. The answer is an optional
+    /// [`DashboardAddress`](crate::DashboardAddress).
+    Dashboard,
 }
 
 /// The answer to a [`Hello`].

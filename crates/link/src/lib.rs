@@ -1,6 +1,7 @@
 //! Control links, the search for the leader, and questions that any node answers. Both clients and nodes use these.
 
 pub mod background;
+mod dashboard_address;
 mod data_report;
 mod directory_link;
 mod hello;
@@ -15,6 +16,7 @@ mod node_status;
 mod outbox;
 pub mod question;
 
+pub use self::dashboard_address::{DashboardAddress, socket_addr};
 pub use self::data_report::DataReport;
 pub use self::directory_link::{ActorSpawner, DirectoryLink};
 pub use self::hello::{Hello, LinkRefusal, Welcome, compare_kinds, encode_one};

@@ -2,6 +2,8 @@
 
 use std::fmt::Write;
 
+use starling_core::scaling::Demand;
+
 use crate::api::{Counts, Overview, VitalsView, WorkerView};
 
 /// Writes all figures of a cluster. Every node reports the same cluster, so one of them is enough for a scraper.
@@ -33,6 +35,20 @@ pub(crate) fn text(overview: &Overview) -> String {
     out.value("starling_scheduler_jobs", &[], overview.jobs.len());
     worker_metrics(overview, &mut out);
     vitals_metrics(overview, &mut out);
+    out.0
+}
+
+/// Writes the cluster's demand for workers.
+pub(crate) fn demand_text(demand: &Demand) -> String {
+    let mut out = Metrics(String::new());
+    out.family("starling_scheduler_desired_workers", "gauge", "The number of workers that the cluster could use");
+    out.value("starling_scheduler_desired_workers", &[], demand.desired_workers());
+    out.family("starling_scheduler_desired_threads", "gauge", "The number of threads that the cluster could use");
+    out.value("starling_scheduler_desired_threads", &[], demand.threads);
+    out.family("starling_worker_surplus", "gauge", "1 for each worker that the cluster can do without");
+    for worker in demand.surplus() {
+        out.value("starling_worker_surplus", &[("node", &worker.node.to_string()), ("name", &worker.name)], 1);
+    }
     out.0
 }
 

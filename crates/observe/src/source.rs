@@ -12,6 +12,7 @@ use starling_actors::{
 use starling_core::explain::Explanation;
 use starling_core::ids::{JobId, NodeId, TaskId};
 use starling_core::query::{FunctionProgress, JobGraph, NbytesOf};
+use starling_core::scaling::{Demand, TARGET_DURATION};
 use starling_core::task_state::TaskState;
 use starling_core::task_stream::StreamPage;
 use starling_runtime::task::ClientError;
@@ -49,6 +50,7 @@ pub(crate) trait Source: Send + Sync + 'static {
     /// The losses that a cluster with this status does not survive, in sentences.
     fn losses(&self, status: &NodeStatus) -> Vec<String>;
     async fn info(&self) -> Result<SchedulerInfo, SourceError>;
+    async fn demand(&self) -> Result<Demand, SourceError>;
     async fn progress(&self) -> Result<Vec<FunctionProgress>, SourceError>;
     async fn outputs(&self) -> Result<Vec<NbytesOf>, SourceError>;
     /// The outputs of each worker, with their sizes.
@@ -117,6 +119,10 @@ impl Source for ClusterSource {
 
     async fn info(&self) -> Result<SchedulerInfo, SourceError> {
         Ok(self.cluster().await?.scheduler_info().await?)
+    }
+
+    async fn demand(&self) -> Result<Demand, SourceError> {
+        Ok(self.cluster().await?.demand(TARGET_DURATION).await?)
     }
 
     async fn progress(&self) -> Result<Vec<FunctionProgress>, SourceError> {

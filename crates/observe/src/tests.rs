@@ -13,6 +13,7 @@ use starling_actors::{
 use starling_core::explain::{Explanation, Why};
 use starling_core::ids::{Attempt, JobId, KindId, NodeId, TaskId, Term, Time, WorkerId};
 use starling_core::query::{FunctionProgress, GraphNode, JobGraph, NbytesOf, WorkerReport};
+use starling_core::scaling::{Demand, WorkerLoad};
 use starling_core::task_state::TaskState;
 use starling_core::task_stream::{StreamFailure, StreamPage, TaskOutcome, TaskRecord};
 use starling_core::wire::{JobSummary, WorkerInfo, WorkerStatus};
@@ -68,6 +69,12 @@ impl Source for PlayedCluster {
         };
         let job = JobSummary { job: JobId(7), processing: 1, erred: 1, ..JobSummary::default() };
         Ok(SchedulerInfo { workers: vec![worker], jobs: vec![job] })
+    }
+
+    async fn demand(&self) -> Result<Demand, SourceError> {
+        let mut demand = Demand::default();
+        demand.workers.push(WorkerLoad::default());
+        Ok(demand)
     }
 
     async fn progress(&self) -> Result<Vec<FunctionProgress>, SourceError> {

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use starling_client::Cluster;
 use starling_core::ids::NodeId;
+use starling_link::{DashboardAddress, Hello, member_may_lead, question, socket_addr};
 use starling_runtime::mesh::{Mesh, Multiaddr, Protocol, parse_addr};
 
 use crate::lock;
@@ -60,6 +61,22 @@ pub(crate) async fn of_scheduler(cluster: &Cluster) -> Option<String> {
     preferred_endpoint(&addrs_of(cluster.mesh(), leader)).map(|endpoint| format!("tcp://{endpoint}"))
 }
 
+/// The dashboard of any node that has one. All of them show the same.
+pub(crate) async fn of_dashboard(mesh: &Mesh) -> Option<DashboardAddress> {
+    for member in mesh.members() {
+        if member_may_lead(mesh, member.node)
+            && let Ok(Some(DashboardAddress { mut addr, token })) =
+                question::ask(mesh, member.node, &Hello::Dashboard).await
+        {
+            if addr.ip().is_unspecified() {
+                addr.set_ip(preferred(&member.addrs).and_then(socket_addr).unwrap_or(addr).ip());
+            }
+            return Some(DashboardAddress { addr, token });
+        }
+    }
+    None
+}
+
 async fn await_gossip(mesh: &Mesh, nodes: &[NodeId]) {
     let all_met = async {
         for &node in nodes {
@@ -84,13 +101,17 @@ pub(crate) fn of_worker(node: NodeId, host: &str, addrs: &[Multiaddr]) -> String
 
 /// The `HOST:PORT` that other machines most likely reach. All nodes choose the same.
 fn preferred_endpoint(addrs: &[Multiaddr]) -> Option<String> {
+    preferred(addrs).and_then(endpoint)
+}
+
+fn preferred(addrs: &[Multiaddr]) -> Option<&Multiaddr> {
     // The bridges of Docker and libvirt have the first address of their networks.
     let rank = |addr: &&Multiaddr| match addr.iter().next() {
         Some(Protocol::Ip4(ip)) => u8::from(ip.octets()[3] == 1),
         Some(Protocol::Ip6(_)) => 2,
         _ => 0,
     };
-    addrs.iter().min_by_key(rank).and_then(endpoint)
+    addrs.iter().min_by_key(rank)
 }
 
 /// An address as `HOST:PORT`.

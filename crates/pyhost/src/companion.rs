@@ -3,8 +3,10 @@
 use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use serde::Serialize;
 use serde_json::json;
 use starling_client::Cluster;
 use tokio::runtime::Handle;
@@ -20,6 +22,19 @@ use crate::socket::{FrameReader, FrameWriter, Received};
 pub struct Companion {
     socket: UnixStream,
     outlet: Outlet,
+}
+
+/// What the program learns of a cluster whose scheduler is in its companion.
+#[derive(Debug, Serialize)]
+pub struct HostedInfo {
+    /// A file on this machine with the cluster's secret.
+    pub secret_file: Option<PathBuf>,
+    /// The number of threads of each worker in this process.
+    pub threads: u32,
+    /// The memory limit of each such worker in bytes; 0 for none.
+    pub memory_limit: u64,
+    /// True if the workers are in this process, and none is expected from other machines.
+    pub is_local: bool,
 }
 
 impl Companion {
@@ -43,9 +58,10 @@ impl Companion {
     ///
     /// # Errors
     /// The program does not keep to the protocol, or the socket fails.
-    pub fn serve(self, cluster: Cluster, runtime: Handle) -> Result<(), HostError> {
-        self.greet(&json!({"protocol": PROTOCOL}))?;
-        let whereabouts = if cluster.embedded().is_some() { Whereabouts::WithWorkers } else { Whereabouts::Apart };
+    pub fn serve(self, cluster: Cluster, hosted: Option<HostedInfo>, runtime: Handle) -> Result<(), HostError> {
+        self.greet(&json!({"protocol": PROTOCOL, "hosted": hosted}))?;
+        let is_local = hosted.is_some_and(|hosted| hosted.is_local);
+        let whereabouts = if is_local { Whereabouts::WithWorkers } else { Whereabouts::Apart };
         if whereabouts == Whereabouts::Apart {
             runtime.spawn(watch_for_suspensions());
         }

@@ -38,7 +38,7 @@ use starling_actors as _;
 
 pub use error::HostError;
 pub use interpreter::{Interpreter, beside_program, python_of};
-pub use pool::{Hosting, host};
+pub use pool::{AddedSlots, Hosting, host};
 
 /// Locks a mutex. None of this crate guards a state that a panic could leave half changed.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -1,6 +1,6 @@
 //! The Python processes of this process's nodes.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Instant;
 
@@ -28,7 +28,7 @@ static HOST: OnceLock<PythonHost> = OnceLock::new();
 /// number of tasks that they run at the same time. Later calls have no effect.
 pub fn host(interpreter: Interpreter, slots: usize) -> Hosting {
     let (processes, is_closed) = (Mutex::default(), AtomicBool::new(false));
-    if HOST.set(PythonHost { interpreter, idle_max: slots.max(1), processes, is_closed }).is_err() {
+    if HOST.set(PythonHost { interpreter, slots: slots.into(), processes, is_closed }).is_err() {
         tracing::warn!("this process runs Python already, and keeps its interpreter");
     } else if let Err(error) = std::thread::Builder::new().name("python-memory".to_owned()).spawn(guard_memory) {
         tracing::warn!(%error, "Python processes do not count toward the memory limit");
@@ -51,11 +51,40 @@ impl Drop for Hosting {
     }
 }
 
+/// The slots of a worker that starts after [`host`]. They count until this is dropped.
+#[derive(Debug)]
+pub struct AddedSlots(usize);
+
+impl AddedSlots {
+    /// Adds this number of slots.
+    pub fn new(slots: usize) -> AddedSlots {
+        if let Some(host) = HOST.get() {
+            host.slots.fetch_add(slots, Ordering::Relaxed);
+        }
+        AddedSlots(slots)
+    }
+
+    /// Lets the processes of the worker end, since it has stopped.
+    pub fn end_processes_of(self, node: NodeId) {
+        let Some(host) = HOST.get() else { return };
+        host.of_node(node).iter().for_each(|process| process.retire());
+        host.drop_retired();
+    }
+}
+
+impl Drop for AddedSlots {
+    fn drop(&mut self) {
+        if let Some(host) = HOST.get() {
+            host.slots.fetch_sub(self.0, Ordering::Relaxed);
+        }
+    }
+}
+
 /// The processes, and the settings for new ones.
 pub(crate) struct PythonHost {
     pub(crate) interpreter: Interpreter,
-    /// The number of processes that are kept for later tasks.
-    idle_max: usize,
+    /// The number of tasks that all workers run at the same time.
+    slots: AtomicUsize,
     processes: Mutex<Processes>,
     is_closed: AtomicBool,
 }
@@ -91,13 +120,18 @@ impl PythonHost {
         lock(&self.processes)
     }
 
+    /// The number of processes that are kept for later tasks.
+    fn idle_max(&self) -> usize {
+        self.slots.load(Ordering::Relaxed).max(1)
+    }
+
     fn tasks_max(&self) -> usize {
-        TASKS_MAX.max(self.idle_max.saturating_mul(2))
+        TASKS_MAX.max(self.idle_max().saturating_mul(2))
     }
 
     /// True if the limit of tasks leaves room for no more than one in each slot.
     pub(crate) fn is_crowded(&self) -> bool {
-        self.processes().busy + self.idle_max >= self.tasks_max()
+        self.processes().busy + self.idle_max() >= self.tasks_max()
     }
 
     /// True if the worker can afford another process while one more waits for a lock.
@@ -242,8 +276,8 @@ impl PythonHost {
         } else {
             processes.idle.push(slot);
             let is_stateless = |slot: &Slot| slot.process().results.is_empty();
-            if processes.idle.len() > self.idle_max
-                && processes.idle.iter().filter(|slot| is_stateless(slot)).count() > self.idle_max
+            if processes.idle.len() > self.idle_max()
+                && processes.idle.iter().filter(|slot| is_stateless(slot)).count() > self.idle_max()
                 && let Some(at) = processes.idle.iter().position(|slot| is_stateless(slot) && !slot.has_tasks_ahead())
             {
                 dropped = Some(processes.idle.remove(at));

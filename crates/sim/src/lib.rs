@@ -16,6 +16,7 @@
 //!   checks results that are kept without a client.
 //! - [`client`]: a client that submits and asks; `node`: a store and threads around the worker machine.
 //! - `check`: the promises that a run must keep, one file each; `report`: counts of the events of a run.
+//! - [`elastic`]: another simulation, in which the autoscaler follows bursty and steady loads.
 //! - `election`: another simulation, in which real quorums elect leaders under faults. It needs the feature of that name.
 //! - [`mod@bench`]: the time that the scheduler machine takes, for `sim bench` and the crate `bench`.
 
@@ -25,6 +26,7 @@ pub mod client;
 mod clock;
 pub mod cluster;
 mod deposed;
+pub mod elastic;
 #[cfg(feature = "election")]
 pub mod election;
 mod ending;

@@ -37,6 +37,15 @@ enum SimCommand {
         #[arg(long)]
         trace: bool,
     },
+    /// Simulate clusters that grow and shrink with bursty and steady loads.
+    Elastic {
+        /// The number of seeds to run [default: 100, or 1 with --seed].
+        #[arg(long)]
+        seeds: Option<u64>,
+        /// The first seed, such as one that has failed before.
+        #[arg(long)]
+        seed: Option<u64>,
+    },
     /// Measure the scheduler machine alone, without a network.
     Bench {
         /// The numbers of tasks of the merge graphs.
@@ -59,6 +68,10 @@ fn main() -> ExitCode {
     match args.command {
         None => simulate(args.seed, args.seeds, args.trace),
         Some(SimCommand::Election { seeds, seed, trace }) => elect(seed, seeds, trace),
+        Some(SimCommand::Elastic { seeds, seed }) => {
+            let one = |seed| sim::elastic::run_seed(seed).map(|swings| swings as u64);
+            SeedRuns::run(seed, seeds, "cargo run -p sim -- elastic", one).report("elastic", "swings/seed", "")
+        }
         Some(SimCommand::Bench { tasks, workers, runs, recorded }) => {
             for (tasks, workers) in tasks.iter().flat_map(|tasks| workers.iter().map(move |workers| (*tasks, *workers)))
             {

@@ -11,14 +11,14 @@ from starling._client.session import Session
 from starling.future import seconds
 
 if TYPE_CHECKING:
-    from starling.local_cluster import LocalCluster
+    from starling.cluster import Cluster
 
 
 class ClientBase:
     """A session with a cluster, and an event loop. :class:`starling.Client` unites the subclasses."""
 
     id: str
-    cluster: LocalCluster | None
+    cluster: Cluster | None
     _session: Session
     _is_async = False
     """True for a client that was made with `asynchronous=True`."""

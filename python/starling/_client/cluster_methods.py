@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from typing import Any, Final
 
-from starling._client import addresses, everywhere, versions
+from starling._client import addresses, dashboard, everywhere, versions
 from starling._client.base import ClientBase
 from starling._client.event_loop import awaitable
 from starling._client.session import FINISHED, PENDING, Question, Task
@@ -20,6 +20,11 @@ _NO_DEFAULT: Final = object()
 
 class ClusterMethods(ClientBase):
     """A part of :class:`starling.Client`."""
+
+    @property
+    def dashboard_link(self) -> str | None:
+        """The link to the cluster's dashboard; `None` if no node has one."""
+        return dashboard.link(self._session)
 
     def scheduler_info(self, n_workers: int = -1) -> dict[str, Any]:
         """The scheduler's `address` and `id`, the sums `n_workers`, `total_threads` and `total_memory`, and the

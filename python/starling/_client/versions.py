@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from starling import errors
-from starling._client.session import Question, Session, Task
+from starling._client.session import PENDING, Question, Session, Task
 from starling._client.task_options import _PRIORITY_MAX, _options
 from starling._protocol import call_format, task_keys
 
@@ -72,7 +72,8 @@ def watch(session: Session) -> None:
     difference."""
     from starling.future import call_when_done
 
-    asked: dict[str, Task] = {}
+    # A task is dropped once it has ended: its result would keep the cluster from scaling down to no worker.
+    asked: dict[str, Task | None] = {}
     warned: set[str] = set()
 
     def warn(difference: str, message: str) -> None:
@@ -93,16 +94,17 @@ def watch(session: Session) -> None:
             for worker in workers:
                 if worker["python"] is not None and not runs_here(worker):
                     warn(worker["python"], other_python(worker))
-            for address in asked.keys() - names.keys():
-                session.cancel([asked.pop(address)])
+            session.cancel([task for address, task in asked.items() if task and address not in names])
+            asked = {at: task if task and task.status == PENDING else None for at, task in asked.items() if at in names}
             for address in names.keys() - asked.keys():
                 call = call_format.pickle_call(call_format.pickle_function(here), (), {})
                 options = _options([address], None, None, _PRIORITY_MAX, False, task_keys.HIDDEN)
                 task = asked[address] = session.submit(task_keys.HIDDEN, call, options, is_listed=False)
                 call_when_done(task, functools.partial(compare, names[address], task))
-            if not workers or names:
+                del task
+            if (not workers or names) and not any(asked.values()):
                 _wait_for_more(session, len(workers))
-            elif session.has_submitted:
+            elif not names and session.has_submitted:
                 warn("none", f"tasks wait, since no worker can run them: {other_python(workers[0])}")
         time.sleep(_PAUSE_SECONDS)
 

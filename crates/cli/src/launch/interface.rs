@@ -7,7 +7,7 @@ use nix::ifaddrs::getifaddrs;
 use super::LaunchError;
 
 /// The addresses to listen on for `--interface`, as `--listen` takes them.
-pub(super) fn listen_addrs(name: &str, port: u16) -> Result<Vec<String>, LaunchError> {
+pub(crate) fn listen_addrs(name: &str, port: u16) -> Result<Vec<String>, LaunchError> {
     let interfaces = getifaddrs().map_err(|error| LaunchError::Interfaces(error.into()))?;
     let all: Vec<(String, IpAddr)> = interfaces
         .filter_map(|interface| {

@@ -22,7 +22,7 @@ use super::serve::{self, NodeOptions, RoleOption};
 use super::status::ask_first;
 use super::{CliError, block_on, read_args};
 
-mod interface;
+pub(super) mod interface;
 mod lifetime;
 mod pid_file;
 mod workers;
@@ -271,7 +271,7 @@ fn on_free_port(addr: &Multiaddr) -> Multiaddr {
 const TIME_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
 
 /// Parses a time such as `90`, `90s`, `30min` or `1.5 h`.
-fn parse_time(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_time(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
     let factor = match unit.trim() {

@@ -29,6 +29,7 @@ mod profiling;
 mod recording;
 mod reporting;
 mod results;
+mod scaling;
 mod scattering;
 mod vitals;
 

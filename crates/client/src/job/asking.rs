@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
 use starling_core::explain::Explanation;
-use starling_core::ids::{TaskId, WorkerId};
+use starling_core::ids::{NodeId, TaskId, WorkerId};
 use starling_core::wire::{FromClient, ToClient, WorkerInfo};
 use starling_runtime::task::ClientError;
 use tokio::sync::oneshot;
@@ -107,6 +107,11 @@ impl JobClient {
         let mut all = MovedOutputs::default();
         all.add(self.ask(|token| FromClient::Retire { token, workers }).await?)?;
         all.into_result()
+    }
+
+    /// Lets workers leave if that loses nothing. Does not wait.
+    pub(crate) fn shrink(&self, nodes: Vec<NodeId>) {
+        self.queue_messages([FromClient::Shrink { nodes }]);
     }
 
     /// Finds workers, each by its name or by the beginning of its node's id.
@@ -218,8 +223,6 @@ fn list<'a>(workers: impl Iterator<Item = &'a WorkerInfo>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use starling_core::ids::NodeId;
-
     use super::*;
 
     fn workers(all: &[(&str, u8)]) -> BTreeMap<WorkerId, WorkerInfo> {

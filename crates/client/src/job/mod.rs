@@ -121,6 +121,11 @@ pub(crate) struct Connection {
 pub trait EmbeddedNodes: Any + Send + Sync {
     /// Lets the nodes leave. Called after the client has left.
     fn leave(&self) -> BoxFuture<'_, ()>;
+
+    /// Starts one more worker. `None` if these nodes keep their number.
+    fn start_worker(&self, _name: String) -> Option<BoxFuture<'_, Result<(), String>>> {
+        None
+    }
 }
 
 #[derive(Default)]

@@ -1,7 +1,10 @@
 //! Asks the scheduler about workers, tasks and outputs. Long answers come in pages.
 
+use std::time::Duration;
+
 use starling_core::ids::{JobId, TaskId, WorkerId};
 use starling_core::query::{FunctionProgress, JobGraph, NbytesOf, Query, Report, WorkerReport};
+use starling_core::scaling::Demand;
 use starling_core::task_state::TaskState;
 use starling_core::wire::{FromClient, ToClient};
 use starling_runtime::task::ClientError;
@@ -91,6 +94,13 @@ impl JobClient {
     pub(crate) async fn graph(&self, job: JobId, tasks_max: u32) -> Result<JobGraph, ClientError> {
         match self.query(Query::Graph { job, tasks_max }).await? {
             Report::Graph(graph) => Ok(graph),
+            _ => Err(another_answer()),
+        }
+    }
+
+    pub(crate) async fn demand(&self, target: Duration) -> Result<Demand, ClientError> {
+        match self.query(Query::Demand { target_us: target.as_micros().try_into().unwrap_or(u64::MAX) }).await? {
+            Report::Demand(demand) => Ok(demand),
             _ => Err(another_answer()),
         }
     }

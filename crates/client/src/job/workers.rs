@@ -92,6 +92,8 @@ impl JobClient {
                 state.missing_nodes.retain(|node| members.iter().any(|member| member.node == *node));
                 match (state.missing_nodes.is_empty(), state.workers.is_empty()) {
                     (true, false) => return Ok(state.workers.clone()),
+                    // Its scheduler is never replaced, so no worker is on its way back.
+                    (true, true) if self.embedded().is_some() => since,
                     (true, true) => since + FIRST_FOR,
                     (false, _) => since + MISSED_FOR,
                 }

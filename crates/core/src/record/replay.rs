@@ -400,6 +400,7 @@ impl Event {
                 | FromClient::EndTaskStream
                 | FromClient::ForTasks
                 | FromClient::Labels { .. }
+                | FromClient::Shrink { .. }
                 | FromClient::Retire { .. } => false,
             },
             Event::Tick
@@ -502,6 +503,7 @@ fn describe_from_client(message: &FromClient) -> String {
         FromClient::Retire { workers, .. } => format!("wants {} to leave", counted(workers.len(), "worker")),
         FromClient::TaskStream { .. } => "asked for its task stream".to_owned(),
         FromClient::EndTaskStream => "ended its task stream".to_owned(),
+        FromClient::Shrink { nodes } => format!("scales down by {}", counted(nodes.len(), "worker")),
         FromClient::ForTasks => "submits on behalf of tasks".to_owned(),
         FromClient::Labels { labels } => format!("introduced {}", counted(labels.len(), "label")),
         FromClient::Unreachable { task, .. } => format!("could not fetch {task}"),

@@ -139,6 +139,12 @@ impl Kinds {
         }
     }
 
+    /// The mean run time of a label or function, in microseconds; `None` if none of its tasks has ended.
+    pub(super) fn measured_us(&self, kind: u32) -> Option<u64> {
+        let mean = self.stats(kind).map(|label| label.mean).or_else(|| Some(self.kinds.get(kind as usize)?.mean));
+        Some(mean?.0? / 16)
+    }
+
     /// The number of a label's function; other numbers stay.
     fn function(&self, kind: u32) -> u32 {
         self.stats(kind).map_or(kind, |label| label.function)

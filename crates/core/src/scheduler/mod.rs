@@ -33,7 +33,7 @@
 //! **Phases.** A processing task may have been sent ahead of its inputs (`ahead`), or be asked back for an idle worker
 //! (`steal`). It is suspended while it waits for tasks that it has submitted itself.
 //!
-//! - [`view`], `report`, `progress`, `explain`: answers to questions about the scheduler's state.
+//! - [`view`], `report`, `progress`, `explain`, `demand`: answers to questions about the scheduler's state.
 //! - `board`: the tasks and workers, with the decisions that depend on these alone: `place`, `ahead` and `steal`.
 //! - `record`: the tasks' records; `queue`: ready tasks; `pool`: the workers; `kinds`: the functions, and `labels`: the
 //!   labels of their tasks; `classes`: the requirements.
@@ -52,6 +52,7 @@ mod ahead;
 mod board;
 mod classes;
 mod copies;
+mod demand;
 mod explain;
 mod invariants;
 mod inventory;

@@ -4,11 +4,11 @@
 //! The worker that shall hold a copy is asked to fetch it. The purpose of the copy is remembered until that worker
 //! reports that it has the copy, or cannot have it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
 
-use crate::ids::{ClientId, TaskId, WorkerId};
+use crate::ids::{ClientId, NodeId, TaskId, WorkerId};
 use crate::wire::{InputAt, ToClient, ToWorker};
 
 use super::board::Board;
@@ -58,6 +58,8 @@ pub(super) struct Moves {
     next_request: u64,
     /// The workers that are about to leave, each with the requests that wait for it.
     retiring: BTreeMap<PoolSlot, Vec<u64>>,
+    /// The workers whose last request to leave came from an autoscaler. It counts only while they are `retiring`.
+    scaled_down: BTreeSet<PoolSlot>,
     /// The copies that are on their way to each worker.
     incoming: BTreeMap<PoolSlot, IncomingCopies>,
 }
@@ -426,6 +428,30 @@ impl Scheduler {
         self.moves.close_one(Some(request), Ok(0), effects);
     }
 
+    /// Lets workers leave, as an autoscaler has asked. Tasks may have come since it decided.
+    pub(super) fn on_shrink(&mut self, nodes: Vec<NodeId>, effects: &mut Effects) {
+        let nodes = BTreeSet::from_iter(nodes);
+        let present = self.board.pool.iter().filter(|(_, worker)| !worker.is_retiring);
+        let (leaving, staying): (Vec<_>, Vec<_>) = present.partition(|(_, worker)| nodes.contains(&worker.info.node));
+        let is_empty = self.orphans.is_empty()
+            && self.board.pool.iter().all(|(_, worker)| worker.processing.is_empty() && worker.held_live == 0);
+        if staying.is_empty() && !is_empty {
+            return;
+        }
+        let mut leaving: Vec<PoolSlot> = leaving.into_iter().map(|(slot, _)| slot).collect();
+        let pinned = self.board.pinned_workers();
+        leaving.retain(|slot| !pinned.contains(slot) && self.mark_retiring(*slot, None));
+        self.moves.scaled_down.extend(&leaving);
+        for slot in leaving {
+            self.clear_out(slot, None, effects);
+        }
+    }
+
+    /// True if the worker was told to leave, and is not gone yet.
+    pub(super) fn is_let_go(&self, slot: PoolSlot) -> bool {
+        self.board.pool.get(slot).is_some_and(|worker| worker.is_retiring) && !self.moves.retiring.contains_key(&slot)
+    }
+
     /// Lets a worker leave, as it has asked. If no other worker can take over, it leaves at once, since waiting would
     /// not help.
     pub(super) fn on_leaving(&mut self, slot: PoolSlot, effects: &mut Effects) {
@@ -464,6 +490,7 @@ impl Scheduler {
     /// Marks a worker as leaving, so that it gets nothing more. Returns false if it was marked already.
     fn mark_retiring(&mut self, slot: PoolSlot, request: Option<u64>) -> bool {
         let is_new = !self.moves.retiring.contains_key(&slot);
+        self.moves.scaled_down.remove(&slot);
         self.moves.retiring.entry(slot).or_default().extend(request);
         self.board.pool.set_retiring(slot, true);
         is_new
@@ -494,8 +521,11 @@ impl Scheduler {
         let Some(StateData::Memory { holders, .. }) = self.board.jobs.get(task).map(|record| &record.state) else {
             return;
         };
-        // It is computed again once the worker has left.
+        // It is computed again once the worker has left. Scaling down is not worth that.
         if self.board.pin_of(task).is_some_and(|(holder, _)| holder == from) {
+            if self.moves.scaled_down.contains(&from) {
+                self.stop_retiring(from, "it has state that cannot move", effects);
+            }
             return;
         }
         let is_kept_by = |slot: &PoolSlot| {

@@ -413,6 +413,11 @@ impl Job {
         )
     }
 
+    /// About one in `step` records. The others are not read.
+    pub(super) fn sample(&self, step: usize) -> impl Iterator<Item = &SchedulerTask> {
+        self.pages.iter().flatten().flat_map(|page| &page.records).step_by(step).flatten()
+    }
+
     /// The number of records.
     pub(super) fn len(&self) -> usize {
         self.pages.iter().flatten().map(|page| page.live).sum()

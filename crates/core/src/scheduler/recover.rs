@@ -13,6 +13,7 @@ use std::sync::Arc;
 use crate::failure::TaskFailure;
 use crate::ids::{ClientId, JobId, TaskId};
 use crate::ledger::{KeptEntry, KeptLabels};
+use crate::query::Query;
 use crate::spec::TaskSpec;
 use crate::wire::{FromClient, KeptName, SubmitError, ToClient};
 
@@ -234,17 +235,19 @@ impl Scheduler {
             FromClient::Unreachable { task, .. } if awaits(task.job) => return None,
             _ => None,
         };
-        let is_of_ledger = matches!(
+        let needs_recovery = matches!(
             message,
             FromClient::Keep { .. }
                 | FromClient::Forget { .. }
                 | FromClient::Kept { .. }
                 | FromClient::Watch { .. }
                 | FromClient::Jobs { .. }
+                | FromClient::Query { query: Query::Demand { .. }, .. }
+                | FromClient::Shrink { .. }
         );
         let deferred = match job {
             Some(job) => self.recovery.restoring.get_mut(&job).map(|restoring| &mut restoring.deferred),
-            None if is_of_ledger && self.recovery.is_under_way => Some(&mut self.recovery.deferred),
+            None if needs_recovery && self.recovery.is_under_way => Some(&mut self.recovery.deferred),
             None => None,
         };
         let Some(deferred) = deferred else { return Some(message) };

@@ -28,6 +28,7 @@ impl Board {
             Query::Workers { after } => self.worker_reports(after),
             Query::Progress { job } => Report::Progress(self.progress(job)),
             Query::InState { state, job, limit } => self.tasks_in(state, job, limit),
+            Query::Demand { target_us } => Report::Demand(self.demand(target_us)),
             Query::Graph { job, tasks_max } => Report::Graph(self.graph(job, tasks_max)),
         }
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::ids::{Attempt, ClientId, JobId, TaskId, WorkerId};
 use crate::wire::ToClient;
 
-use super::pool::NBYTES_MAX;
+use super::pool::{NBYTES_MAX, PoolSlot};
 use super::record::{KIND_SCATTERED, StateData};
 use super::{Effects, Scheduler};
 
@@ -26,6 +26,12 @@ impl Scheduler {
     fn resender_of(&self, job: JobId) -> Option<ClientId> {
         let client = self.recovery.client_of(job).or_else(|| self.board.jobs.job(job).map(|job| job.client));
         client.filter(|client| self.resending.clients.contains(client))
+    }
+
+    /// The worker on which a client has put a value. One that was let go meanwhile would take the value with it, so it
+    /// does not count if the client can send the value again.
+    pub(super) fn holder_of_scattered(&self, job: JobId, worker: WorkerId) -> Option<PoolSlot> {
+        self.board.pool.slot(worker).filter(|slot| !(self.is_let_go(*slot) && self.resender_of(job).is_some()))
     }
 
     /// Has a needed output that cannot be computed sent again, or fails it.
@@ -79,7 +85,7 @@ impl Scheduler {
                 continue;
             }
             for worker in &workers {
-                if let Some(slot) = self.board.pool.slot(*worker) {
+                if let Some(slot) = self.holder_of_scattered(job, *worker) {
                     self.on_held(slot, task, Attempt(0), nbytes.min(NBYTES_MAX), effects);
                 }
             }

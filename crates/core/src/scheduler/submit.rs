@@ -143,6 +143,7 @@ impl Scheduler {
             FromClient::Replicate { token, tasks, copies } => self.on_replicate(client, token, tasks, copies, effects),
             FromClient::Rebalance { token } => self.on_rebalance(client, token, effects),
             FromClient::Retire { token, workers } => self.on_retire(client, token, &workers, effects),
+            FromClient::Shrink { nodes } => self.on_shrink(nodes, effects),
             FromClient::Unreachable { task, holders } => self.on_unreachable(client, task, &holders, effects),
         }
     }
@@ -307,7 +308,7 @@ impl Scheduler {
             let mut holders: SmallVec<[PoolSlot; 2]> = SmallVec::new();
             let nbytes = nbytes.min(NBYTES_MAX);
             for worker in workers {
-                if let Some(slot) = self.board.pool.slot(worker).filter(|slot| !holders.contains(slot)) {
+                if let Some(slot) = self.holder_of_scattered(job_id, worker).filter(|slot| !holders.contains(slot)) {
                     holders.push(slot);
                     self.board.pool.hold(slot, task, nbytes);
                 }

@@ -1,6 +1,7 @@
 //! The answers to requests.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
@@ -22,6 +23,8 @@ use crate::source::SourceError;
 const GRAPH_TASKS_MAX: u32 = 2_000;
 /// The largest number of tasks in a list.
 const TASKS_LISTED_MAX: u32 = 100;
+/// The time after which the metrics go without the demand. A wrong 0 would have an autoscaler remove all workers.
+const DEMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Exchanges the token of the request for a cookie.
 pub(super) async fn session(State(site): State<Arc<Site>>, given: HeaderMap) -> Response {
@@ -43,7 +46,13 @@ pub(super) async fn ready(State(site): State<Arc<Site>>) -> Response {
 }
 
 pub(super) async fn metrics_text(State(site): State<Arc<Site>>) -> Response {
-    let text = metrics::text(&site.watcher.overview().await);
+    let overview = site.watcher.overview().await;
+    let mut text = metrics::text(&overview);
+    if overview.cluster.leader.is_some()
+        && let Ok(Ok(demand)) = tokio::time::timeout(DEMAND_TIMEOUT, site.watcher.source().demand()).await
+    {
+        text += &metrics::demand_text(&demand);
+    }
     ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 

@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-use crate::access::{Access, Verdict};
+use crate::access::{Access, Token, Verdict};
 use crate::api::Problem;
 use crate::assets;
 use crate::listener::{Caller, LimitedListener};
@@ -30,6 +30,7 @@ mod largest;
 mod live;
 mod nodes;
 mod profile;
+mod scaling;
 
 /// The default port of the dashboard.
 pub const PORT_DEFAULT: u16 = 8787;
@@ -84,8 +85,10 @@ impl Dashboard {
     /// # Errors
     /// The address cannot be used.
     pub async fn start(node: NodeHandle, config: DashboardConfig) -> Result<Dashboard, DashboardError> {
-        let source = ClusterSource { asked: Asked::Node(node), losses: config.losses };
-        Dashboard::of_source(Box::new(source), config.listen, config.secret.as_ref()).await
+        let source = ClusterSource { asked: Asked::Node(node.clone()), losses: config.losses };
+        let dashboard = Dashboard::of_source(Box::new(source), config.listen, config.secret.as_ref()).await?;
+        node.announce_dashboard(dashboard.addr, config.secret.map(|secret| Token::of(&secret).to_string()));
+        Ok(dashboard)
     }
 
     pub(crate) async fn of_source(
@@ -157,6 +160,7 @@ fn router(site: Arc<Site>) -> Router {
         .route("/api/v1/outputs/largest", get(largest::largest))
         .route("/api/v1/logs", get(nodes::logs))
         .route("/api/v1/round-trips", get(nodes::round_trips))
+        .route("/api/v1/scaling", get(scaling::scaling))
         .route("/api/v1/actors", get(answers::actors))
         .route_layer(middleware::from_fn(limit_time))
         // It limits its time itself.
@@ -164,6 +168,8 @@ fn router(site: Arc<Site>) -> Router {
         .route_layer(middleware::from_fn_with_state(Arc::clone(&site), admit));
     Router::new()
         .route("/", get(assets::index))
+        // Links in the form of Dask's end in this.
+        .route("/status", get(assets::index))
         .route("/app.js", get(assets::script))
         .route("/app.css", get(assets::style))
         .route("/api/openapi.json", get(assets::openapi))

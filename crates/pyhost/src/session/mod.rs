@@ -15,6 +15,7 @@ mod plugins;
 mod query;
 mod questions;
 mod replies;
+mod scaling;
 mod scattering;
 mod shared;
 mod shared_futures;

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use starling_runtime::task::Future;
 
 use super::logs::{self, TopicRequest};
+use super::scaling::ScaleRequest;
 use super::shared::SharedRequest;
 use super::shared_futures::ShareRequest;
 use super::{Session, plugins};
@@ -41,6 +42,9 @@ enum Question {
     RetireWorkers { workers: Vec<String> },
     Replicate { tasks: Vec<u64>, copies: Option<u32> },
     Rebalance,
+    Scale { request: ScaleRequest },
+    StartWorker { name: String },
+    Dashboard,
     Publish { name: String, tasks: Vec<u64> },
     DataSet { name: String, tasks: Vec<u64> },
     DataSets,
@@ -117,6 +121,12 @@ impl Session {
                 Ok(cluster.replicate(&futures, copies.unwrap_or(u32::MAX)).await.map_err(text)?.into())
             }
             Question::Rebalance => Ok(cluster.rebalance().await.map_err(text)?.into()),
+            Question::Scale { request } => request.answer(&cluster).await,
+            Question::StartWorker { name } => {
+                let starting = cluster.embedded().and_then(|nodes| nodes.start_worker(name));
+                Ok(starting.ok_or("only a local cluster starts workers itself")?.await?.into())
+            }
+            Question::Dashboard => Ok(json!(address::of_dashboard(cluster.mesh()).await)),
             Question::Publish { name, tasks } => self.publish(name, &tasks).await,
             Question::DataSet { name, tasks } => self.data_set(name, tasks).await.map_err(text),
             Question::DataSets => Ok(cluster.data_sets().await.map_err(text)?.into()),

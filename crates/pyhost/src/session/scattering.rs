@@ -2,6 +2,7 @@
 //! are lost. The others get a second copy.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use starling_runtime::memory::SystemLimits;
 
@@ -19,6 +20,8 @@ const KEPT_PART: u64 = 8;
 const KEPT_BYTES: &str = "STARLING_CLIENT_KEEPS_BYTES";
 /// The size up to which a value may pass the scheduler, as the argument of a task.
 const DURABLE_BYTES_MAX: usize = 1024 * 1024;
+/// The time between two questions whether the scheduler knows a holder of a value.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Whereabouts {
     pub(super) fn budget(self) -> Arc<Budget> {
@@ -67,6 +70,11 @@ impl Session {
                 let _ = cluster.replicate([&future], 2).await;
             }
             if !kept.stays() {
+                // If the worker was let go meanwhile, the scheduler asks for the value again.
+                while cluster.who_has([&future]).await.is_ok_and(|held| held.is_empty()) && future.wait().await.is_ok()
+                {
+                    tokio::time::sleep(CONFIRM_INTERVAL).await;
+                }
                 kept.value.give_up();
             }
         });

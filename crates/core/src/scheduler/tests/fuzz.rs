@@ -4,7 +4,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::env::{Env, failure, spec, task};
-use crate::ids::{Attempt, ClientId, JobId, KindId, TaskId, Term, WorkerId};
+use crate::ids::{Attempt, ClientId, JobId, KindId, NodeId, TaskId, Term, WorkerId};
 use crate::label::Label;
 use crate::ledger::{Entry, KeptEntry};
 use crate::query::Query;
@@ -193,6 +193,10 @@ fn from_client() -> impl Strategy<Value = FromClient> {
         }),
         1 => (0_u64..8).prop_map(|since| FromClient::TaskStream { token: 0, since }),
         1 => Just(FromClient::EndTaskStream),
+        1 => vec(any_worker(), 0..4).prop_map(|workers| {
+            FromClient::Shrink { nodes: workers.iter().map(|worker| NodeId([worker.0 as u8; 32])).collect() }
+        }),
+        1 => any::<u64>().prop_map(|target_us| FromClient::Query { token: 0, query: Query::Demand { target_us } }),
         1 => Just(FromClient::ForTasks),
         1 => Just(FromClient::Labels { labels: vec![label()] }),
         1 => any_task().prop_map(|task| FromClient::Explain { token: 0, task }),

@@ -25,6 +25,7 @@ mod requirements;
 mod resending;
 mod resuming;
 mod retrying;
+mod scaling;
 mod scenarios;
 mod stealing;
 mod stream;

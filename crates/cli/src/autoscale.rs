@@ -1,0 +1,238 @@
+//! `node autoscale`, which starts and stops workers by the user's commands. The core's `Autoscaler` decides.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::process::{ExitStatus, Stdio};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use rustix::process::{Pid, Signal, kill_process_group};
+use starling_actors::Cluster;
+use starling_core::ids::Time;
+use starling_core::scaling::{Autoscaler, ScalingPolicy};
+use starling_runtime::secret::{SECRET_ENV, in_environment};
+use tokio::process::{Child, Command};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::ask::connect_as;
+use super::connection::ConnectionOptions;
+use super::launch::parse_time;
+use super::running::Interrupts;
+use super::{CliError, block_on, eprint_line};
+
+/// The environment variable that tells a command the name of its group.
+const GROUP_ENV: &str = "STARLING_GROUP";
+/// The time that `--up` has to end by itself when its group is stopped, and again after SIGTERM.
+const UP_GRACE: Duration = Duration::from_secs(10);
+const DOWN_TIMEOUT: Duration = Duration::from_secs(300);
+/// The pause before each try of `--down`, in seconds.
+const DOWN_PAUSES: [u64; 3] = [0, 2, 20];
+
+/// The options of `node autoscale`.
+#[derive(Debug, Args)]
+pub(super) struct AutoscaleOptions {
+    /// The shell command that starts one group of workers, which must get --name "$STARLING_GROUP". It may return at
+    /// once, or run as long as they do.
+    #[arg(long, value_name = "COMMAND")]
+    up: String,
+
+    /// The shell command that frees what --up has taken for "$STARLING_GROUP". It runs after the group's workers have
+    /// left, or if none has joined.
+    #[arg(long, value_name = "COMMAND")]
+    down: Option<String>,
+
+    /// The smallest number of groups.
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    minimum: usize,
+
+    /// The largest number of groups.
+    #[arg(long, value_name = "N", default_value_t = 10)]
+    maximum: usize,
+
+    /// The number of threads of a group. Without it, one group is started first to find out.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    group_threads: Option<u64>,
+
+    /// Groups are named PREFIX-NUMBER. Workers with other names are never retired.
+    #[arg(long, default_value = "auto", value_parser = parse_prefix)]
+    prefix: String,
+
+    /// The time in which the known tasks should be done.
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_time)]
+    target_duration: Duration,
+
+    /// The time for which the demand has to stay low before workers retire.
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_time)]
+    cooldown: Duration,
+
+    /// The time after which a group is replaced if none of its workers has joined.
+    #[arg(long, value_name = "TIME", default_value = "600s", value_parser = parse_time)]
+    start_timeout: Duration,
+
+    /// The time between two decisions.
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_time)]
+    interval: Duration,
+
+    #[command(flatten)]
+    connection: ConnectionOptions,
+}
+
+fn parse_prefix(text: &str) -> Result<String, String> {
+    let is_plain =
+        text.starts_with(char::is_alphanumeric) && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+    is_plain.then(|| text.to_owned()).ok_or_else(|| "use letters, digits and hyphens, such as gpu-pool".to_owned())
+}
+
+/// Scales the cluster until a signal comes. Workers that have joined stay, and the next run adopts them.
+pub(super) fn autoscale(options: &AutoscaleOptions) -> Result<(), CliError> {
+    if options.minimum > options.maximum {
+        return Err(CliError::MinimumAboveMaximum);
+    }
+    block_on(async {
+        let cluster = connect_as(&options.connection, Some("autoscale".to_owned())).await?;
+        let mut interrupts = Interrupts::listen()?;
+        let mut launcher = Launcher::new(options);
+        eprint_line(format_args!("keeping {} to {} groups of workers", options.minimum, options.maximum));
+        let outcome = tokio::select! {
+            outcome = launcher.run(&cluster) => outcome,
+            () = interrupts.next() => Ok(()),
+        };
+        tokio::select! {
+            () = launcher.finish(&cluster) => {}
+            () = interrupts.next() => {}
+        }
+        cluster.shutdown().await;
+        outcome
+    })
+}
+
+/// Carries out the plans of an autoscaler.
+struct Launcher<'a> {
+    options: &'a AutoscaleOptions,
+    autoscaler: Autoscaler,
+    origin: Instant,
+    /// The `--up` commands that still run, by group.
+    ups: BTreeMap<String, Child>,
+    stopping: JoinSet<()>,
+}
+
+impl Launcher<'_> {
+    fn new(options: &AutoscaleOptions) -> Launcher<'_> {
+        let mut policy = ScalingPolicy::between(options.minimum, options.maximum);
+        policy.group_threads = options.group_threads;
+        policy.target_duration = options.target_duration;
+        policy.cooldown = options.cooldown;
+        policy.start_timeout = Some(options.start_timeout);
+        // Machines of an earlier run may still have their names.
+        let autoscaler = Autoscaler::new(&options.prefix, rand::random_range(100_000..900_000), policy);
+        Launcher { options, autoscaler, origin: Instant::now(), ups: BTreeMap::new(), stopping: JoinSet::new() }
+    }
+
+    fn clock(&self) -> impl Fn() -> Time + use<> {
+        let origin = self.origin;
+        move || Time(origin.elapsed().as_micros() as u64)
+    }
+
+    async fn run(&mut self, cluster: &Cluster) -> Result<(), CliError> {
+        loop {
+            self.reap_commands();
+            let now = self.clock();
+            let plan = cluster.autoscale(&mut self.autoscaler, now).await?;
+            plan.stop.into_iter().for_each(|group| self.stop(group));
+            plan.start.into_iter().for_each(|group| self.start(group));
+            sleep(self.options.interval).await;
+        }
+    }
+
+    /// Stops the groups that the next run could not adopt: those without a worker, and the retiring ones once they have
+    /// left.
+    async fn finish(&mut self, cluster: &Cluster) {
+        while let Ok(demand) = cluster.demand(self.options.target_duration).await {
+            self.autoscaler.wind_down(&demand).stop.into_iter().for_each(|group| self.stop(group));
+            if !self.autoscaler.has_retiring() {
+                break;
+            }
+            sleep(self.options.interval).await;
+        }
+        while self.stopping.join_next().await.is_some() {}
+    }
+
+    fn start(&mut self, group: String) {
+        eprint_line(format_args!("starting {group}"));
+        match spawn(&self.options.up, &group) {
+            Ok(up) => drop(self.ups.insert(group, up)),
+            Err(error) => self.on_up_failed(group, &error),
+        }
+    }
+
+    fn reap_commands(&mut self) {
+        while self.stopping.try_join_next().is_some() {}
+        for (group, mut up) in std::mem::take(&mut self.ups) {
+            match up.try_wait().transpose().map(|status| status.and_then(check_status)) {
+                None => drop(self.ups.insert(group, up)),
+                Some(Ok(())) => {}
+                Some(Err(error)) => self.on_up_failed(group, &error),
+            }
+        }
+    }
+
+    fn on_up_failed(&mut self, group: String, error: &io::Error) {
+        eprint_line(format_args!("warning: --up has failed for {group}: {error}"));
+        let now = self.clock();
+        self.autoscaler.group_ended(now(), &group);
+    }
+
+    fn stop(&mut self, group: String) {
+        eprint_line(format_args!("stopping {group}"));
+        let (up, down) = (self.ups.remove(&group), self.options.down.clone());
+        self.stopping.spawn(async move {
+            if let Some(up) = up {
+                // How it ends no longer matters.
+                let _ = wait_or_end(up, UP_GRACE).await;
+            }
+            if let Some(down) = down {
+                run_down(&down, &group).await;
+            }
+        });
+    }
+}
+
+async fn run_down(command: &str, group: &str) {
+    for pause in DOWN_PAUSES {
+        sleep(Duration::from_secs(pause)).await;
+        match async { check_status(wait_or_end(spawn(command, group)?, DOWN_TIMEOUT).await?) }.await {
+            Ok(()) => return,
+            Err(error) => eprint_line(format_args!("warning: --down has failed for {group}: {error}")),
+        }
+    }
+    eprint_line(format_args!("warning: giving up on {group}: check that nothing of it is left"));
+}
+
+/// Starts a command in a process group of its own, which Ctrl-C does not reach.
+fn spawn(command: &str, group: &str) -> io::Result<Child> {
+    let secret = in_environment().map(|text| (SECRET_ENV, text));
+    Command::new("sh")
+        .args(["-c", command])
+        .env(GROUP_ENV, group)
+        .envs(secret)
+        .stdin(Stdio::null())
+        .process_group(0)
+        .spawn()
+}
+
+/// Waits for a command, and ends it after `limit`.
+async fn wait_or_end(mut command: Child, limit: Duration) -> io::Result<ExitStatus> {
+    for (limit, signal) in [(limit, Signal::TERM), (UP_GRACE, Signal::KILL)] {
+        if let Ok(status) = timeout(limit, command.wait()).await {
+            return status;
+        }
+        // An error means that it has just ended.
+        let _ = command.id().and_then(|id| Pid::from_raw(id as i32)).map(|pid| kill_process_group(pid, signal));
+    }
+    command.wait().await
+}
+
+fn check_status(status: ExitStatus) -> io::Result<()> {
+    if status.success() { Ok(()) } else { Err(io::Error::other(status.to_string())) }
+}

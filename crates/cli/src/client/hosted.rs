@@ -1,0 +1,107 @@
+//! The cluster inside a companion: a scheduler with its dashboard, and the workers of a `LocalCluster`.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use starling_actors::{Cluster, Node, NodeConfig, NodeRole};
+use starling_client::embed::{EmbeddedNodes, PATIENCE};
+use starling_runtime::mesh::Multiaddr;
+use starling_runtime::secret::ClusterSecret;
+use tokio::sync::{Mutex, watch};
+use tokio::task::JoinSet;
+
+use crate::CliError;
+use crate::config::ConfigFile;
+use crate::dashboard::DashboardOptions;
+use crate::local_secret::PublishedSecret;
+
+/// The nodes of a companion. They end with its client.
+pub(super) struct HostedCluster {
+    /// The scheduler's addresses.
+    pub(super) addrs: Vec<Multiaddr>,
+    /// `None` if it could not be written. Then only the companion's own client can use the cluster.
+    pub(super) published: Option<PublishedSecret>,
+    secret: ClusterSecret,
+    /// The scheduler's node and its dashboard, until they have left.
+    scheduler: Mutex<Option<(Node, Box<dyn Any + Send>)>>,
+    /// The configuration of each worker, but for its name.
+    worker: NodeConfig,
+    /// A task for each worker, which owns its node.
+    workers: Mutex<JoinSet<()>>,
+    is_closing: watch::Sender<bool>,
+}
+
+impl HostedCluster {
+    /// Starts the scheduler.
+    pub(super) async fn start(
+        listen: Vec<Multiaddr>,
+        secret: ClusterSecret,
+        dashboard: &DashboardOptions,
+        worker: NodeConfig,
+    ) -> Result<HostedCluster, CliError> {
+        let name = "scheduler".to_owned();
+        let config = NodeConfig { name, listen, secret: Some(secret.clone()), ..NodeConfig::new(NodeRole::Scheduler) };
+        let dashboard = dashboard.plan(&ConfigFile::default(), &config)?;
+        let scheduler = Node::start(config).await?;
+        let dashboard: Box<dyn Any + Send> = Box::new(dashboard.start_on_any_port(&scheduler).await);
+        let addrs = scheduler.listen_addrs();
+        let published = PublishedSecret::publish(&secret, &addrs)
+            .inspect_err(|error| tracing::error!(%error, "other programs will not find this cluster's secret"));
+        Ok(HostedCluster {
+            worker: NodeConfig { join: addrs.clone(), secret: Some(secret.clone()), ..worker },
+            addrs,
+            published: published.ok(),
+            secret,
+            scheduler: Mutex::new(Some((scheduler, dashboard))),
+            workers: Mutex::default(),
+            is_closing: watch::Sender::new(false),
+        })
+    }
+
+    /// Connects the client with which the nodes end.
+    pub(super) async fn connect(self: &Arc<Self>) -> Result<Cluster, CliError> {
+        let nodes = Box::new(Embedded(Arc::clone(self)));
+        Ok(Cluster::connect_to(&self.addrs, Some(self.secret.clone()), "local".into(), Some(nodes), PATIENCE).await?)
+    }
+
+    /// Starts a worker, and waits until it has registered.
+    pub(super) async fn start_worker(&self, name: String) -> Result<(), CliError> {
+        let slots = starling_pyhost::AddedSlots::new(self.worker.nthreads as usize);
+        let node = Node::start(NodeConfig { name, ..self.worker.clone() }).await?;
+        let mut is_closing = self.is_closing.subscribe();
+        let mut workers = self.workers.lock().await;
+        while workers.try_join_next().is_some() {}
+        workers.spawn(async move {
+            tokio::select! {
+                _ = node.stopped() => {}
+                _ = is_closing.wait_for(|is_closing| *is_closing) => {}
+            }
+            slots.end_processes_of(node.id());
+            node.shutdown().await;
+        });
+        Ok(())
+    }
+
+    async fn leave(&self) {
+        self.published.iter().for_each(PublishedSecret::withdraw);
+        // The workers leave first, so that they do not look for another scheduler.
+        self.is_closing.send_replace(true);
+        while self.workers.lock().await.join_next().await.is_some() {}
+        if let Some((scheduler, _dashboard)) = self.scheduler.lock().await.take() {
+            scheduler.shutdown().await;
+        }
+    }
+}
+
+struct Embedded(Arc<HostedCluster>);
+
+impl EmbeddedNodes for Embedded {
+    fn leave(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.leave())
+    }
+
+    fn start_worker(&self, name: String) -> Option<BoxFuture<'_, Result<(), String>>> {
+        Some(Box::pin(async move { self.0.start_worker(name).await.map_err(|error| error.to_string()) }))
+    }
+}

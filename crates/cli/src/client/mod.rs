@@ -1,0 +1,162 @@
+//! `starling client`: the companion of a Python program. `starling.Client` starts it, and people have no use for it.
+
+mod hosted;
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::Args;
+use starling_actors::{Cluster, LocalOptions, NodeConfig, NodeRole};
+use starling_core::spec::Resources;
+use starling_pyhost::companion::{Companion, HostedInfo};
+use starling_pyhost::{HostError, Hosting, Interpreter};
+use starling_runtime::mesh::Multiaddr;
+use starling_runtime::secret::ClusterSecret;
+use starling_runtime::store::MemoryConfig;
+
+use self::hosted::HostedCluster;
+use super::connection::ConnectionOptions;
+use super::dashboard::DashboardOptions;
+use super::launch::interface;
+use super::parse::{parse_addrs, parse_memory_limit, parse_resources};
+use super::running::is_loopback;
+use super::{CliError, ask, io_threads, start_runtime};
+
+/// The options of `starling client`.
+#[derive(Debug, Args)]
+pub(super) struct ClientOptions {
+    /// The number of the open socket to the Python program.
+    #[arg(long, value_name = "NUMBER")]
+    fd: u16,
+
+    /// The client's name in lists and logs.
+    #[arg(long)]
+    name: Option<String>,
+
+    #[command(flatten)]
+    connection: ConnectionOptions,
+
+    /// Start a cluster with this number of workers in this process, and use that.
+    #[arg(long, value_name = "N", conflicts_with = "join")]
+    workers: Option<usize>,
+
+    /// The address on which that cluster listens.
+    #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
+    host: IpAddr,
+
+    /// The network interface on which it listens instead.
+    #[arg(long, value_name = "NAME")]
+    interface: Option<String>,
+
+    /// The port of its scheduler; 0 for any.
+    #[arg(long, default_value_t = 0)]
+    port: u16,
+
+    /// The address of its dashboard. Without it there is none.
+    #[arg(long, value_name = "ADDRESS")]
+    dashboard_address: Option<String>,
+
+    /// The number of tasks that each of these workers runs at the same time; 0 for an equal share of the cores that this
+    /// process may use.
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    threads: u32,
+
+    /// The memory that each of these workers may use.
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory_limit)]
+    memory_limit: Option<u64>,
+
+    /// The same as a fraction of the memory that this process may use.
+    #[arg(long, value_name = "FRACTION", conflicts_with = "memory_limit")]
+    memory_fraction: Option<f64>,
+
+    /// The resources of each of these workers.
+    #[arg(long, value_name = "NAME=AMOUNT,...", value_parser = parse_resources)]
+    resources: Option<Resources>,
+
+    /// The interpreter that runs the tasks of these workers.
+    #[arg(long, value_name = "PATH")]
+    python: Option<PathBuf>,
+
+    /// The version of that interpreter. Without it, the interpreter is started once to find out.
+    #[arg(long, value_name = "VERSION")]
+    python_version: Option<String>,
+}
+
+/// Carries out the requests of the Python program until it ends.
+pub(super) fn client(options: &ClientOptions) -> Result<(), CliError> {
+    let companion = Companion::open(options.fd).map_err(HostError::from)?;
+    let runtime = start_runtime(io_threads())?;
+    let (cluster, hosted, hosting) = match runtime.block_on(cluster(options)) {
+        Ok(started) => started,
+        Err(error) => {
+            // The program raises it as an exception, so it is not printed as well.
+            companion.refuse(&error.to_string());
+            return Ok(());
+        }
+    };
+    let served = companion.serve(cluster.clone(), hosted, runtime.handle().clone());
+    drop(hosting);
+    runtime.block_on(cluster.shutdown());
+    runtime.shutdown_background();
+    Ok(served?)
+}
+
+/// The cluster, and the Python processes of its workers if these are in this process.
+async fn cluster(options: &ClientOptions) -> Result<(Cluster, Option<HostedInfo>, Option<Hosting>), CliError> {
+    let Some(workers) = options.workers else {
+        return Ok((ask::connect_as(&options.connection, options.name.clone()).await?, None, None));
+    };
+    let mut local = options.worker_config(workers)?;
+    let interpreter = options.python.clone().map(|path| match options.python_version.clone() {
+        Some(version) => Ok(Interpreter::of_version(path, version)),
+        None => Interpreter::probe(path),
+    });
+    let hosting = interpreter.transpose()?.map(|interpreter| {
+        interpreter.add_to(&mut local.resources);
+        starling_pyhost::host(interpreter, 0)
+    });
+    let secret = match &options.connection.secret_file {
+        Some(path) => ClusterSecret::create(path)?.0,
+        None => ClusterSecret::generate(),
+    };
+    let dashboard = DashboardOptions::at(options.dashboard_address.as_deref())?;
+    let (threads, memory_limit) = (local.nthreads, local.memory.limit);
+    let hosted = Arc::new(HostedCluster::start(options.listen_addrs(options.port)?, secret, &dashboard, local).await?);
+    for number in 0..workers {
+        hosted.start_worker(format!("worker-{number}")).await?;
+    }
+    let cluster = hosted.connect().await?;
+    cluster.wait_for_workers(workers).await?;
+    let info = HostedInfo {
+        secret_file: hosted.published.as_ref().and_then(|published| published.path().map(PathBuf::from)),
+        threads,
+        memory_limit,
+        is_local: options.python.is_some() && hosted.addrs.iter().all(is_loopback),
+    };
+    Ok((cluster, Some(info), hosting))
+}
+
+impl ClientOptions {
+    fn listen_addrs(&self, port: u16) -> Result<Vec<Multiaddr>, CliError> {
+        match &self.interface {
+            Some(name) => parse_addrs(&interface::listen_addrs(name, port)?),
+            None => parse_addrs(&[SocketAddr::new(self.host, port).to_string()]),
+        }
+    }
+
+    /// The configuration of each worker. These many share the machine; or with 0, as many as its cores allow.
+    fn worker_config(&self, workers: usize) -> Result<NodeConfig, CliError> {
+        let fitting = (LocalOptions::new(1).nthreads / self.threads.max(1)).max(1) as usize;
+        let share = LocalOptions::new(if workers == 0 { fitting } else { workers });
+        let of_fraction = |fraction: f64| (MemoryConfig::of_each(1).limit as f64 * fraction) as u64;
+        let limit = self.memory_limit.or(self.memory_fraction.map(of_fraction));
+        Ok(NodeConfig {
+            listen: self.listen_addrs(0)?,
+            nthreads: if self.threads == 0 { share.nthreads } else { self.threads },
+            memory: limit.map_or(share.memory, MemoryConfig::limited),
+            resources: self.resources.clone().unwrap_or_default(),
+            ..NodeConfig::new(NodeRole::Worker)
+        })
+    }
+}

@@ -1,0 +1,136 @@
+//! Tests of the autoscaler, which decides once a second on a cluster that the test plays.
+
+use super::*;
+use crate::ids::Time;
+
+struct Env {
+    autoscaler: Autoscaler,
+    demand: Demand,
+    now: Time,
+}
+
+impl Env {
+    /// A cluster of idle workers with one thread. The autoscaler's prefix is `g`.
+    fn new(minimum: usize, maximum: usize, workers: &[&str]) -> Env {
+        let policy = ScalingPolicy { group_threads: Some(1), ..ScalingPolicy::between(minimum, maximum) };
+        let mut env = Env { autoscaler: Autoscaler::new("g", 0, policy), demand: Demand::default(), now: Time(0) };
+        workers.iter().for_each(|name| env.join(name));
+        env
+    }
+
+    fn join(&mut self, name: &str) {
+        let (node, name) = (NodeId([self.demand.workers.len() as u8; 32]), name.to_owned());
+        self.demand.workers.push(WorkerLoad { node, name, nthreads: 1, idle_us: u64::MAX, ..WorkerLoad::default() });
+    }
+
+    /// The effects of these many decisions.
+    fn run(&mut self, seconds: u64) -> Vec<String> {
+        let mut effects = Vec::new();
+        for _ in 0..seconds {
+            self.now.0 += 1_000_000;
+            let plan = self.autoscaler.decide(self.now, &self.demand);
+            effects.extend(plan.stop.iter().map(|name| format!("stop {name}")));
+            effects.extend(plan.start.iter().map(|name| format!("start {name}")));
+            for worker in self.demand.workers.iter_mut().filter(|worker| plan.retire.contains(&worker.node)) {
+                worker.is_retiring = true;
+                effects.push(format!("retire {}", worker.name));
+            }
+        }
+        effects
+    }
+}
+
+const NOTHING: [&str; 0] = [];
+
+#[test]
+fn pending_groups_count_and_are_cancelled_after_the_cooldown() {
+    let mut env = Env::new(1, 2, &[]);
+    env.demand.threads = 9;
+    assert_eq!(env.run(100), ["start g-0", "start g-1"]);
+    env.demand.threads = 0;
+    assert_eq!(env.run(2), NOTHING);
+    assert_eq!(env.run(1), ["stop g-1"]);
+}
+
+#[test]
+fn the_first_group_tells_the_size_of_the_others() {
+    let mut env = Env::new(0, 9, &[]);
+    (env.autoscaler.policy.group_threads, env.demand.threads) = (None, 4);
+    assert_eq!(env.run(5), ["start g-0"]);
+    env.join("g-0-0");
+    env.join("g-0-1");
+    assert_eq!(env.run(5), ["start g-1"]);
+}
+
+#[test]
+fn a_group_is_stopped_only_after_all_its_workers_have_left() {
+    let mut env = Env::new(0, 9, &["other", "g-07", "g-7-0", "g-7-1"]);
+    assert_eq!(env.run(100), ["retire g-7-0", "retire g-7-1"]);
+    env.demand.workers.pop();
+    assert_eq!(env.run(100), NOTHING);
+    env.demand.workers.pop();
+    assert_eq!(env.run(1), ["stop g-7"]);
+}
+
+#[test]
+fn pinned_workers_and_the_last_holder_stay_above_the_maximum() {
+    for keep in [|worker: &mut WorkerLoad| worker.is_pinned = true, |worker: &mut WorkerLoad| worker.outputs = 1] {
+        let mut env = Env::new(0, 0, &["g-0", "g-1"]);
+        keep(&mut env.demand.workers[0]);
+        assert_eq!(env.run(100), ["retire g-1"]);
+    }
+}
+
+#[test]
+fn enough_workers_stay_to_keep_the_outputs_in_memory() {
+    let mut env = Env::new(0, 9, &["g-0", "g-1", "g-2"]);
+    for (worker, nbytes) in env.demand.workers.iter_mut().zip([30, 10, 40]) {
+        (worker.memory_limit, worker.outputs, worker.nbytes) = (100, 1, nbytes);
+    }
+    env.demand.nbytes = 80;
+    assert_eq!(env.run(100), ["retire g-1"]);
+}
+
+#[test]
+fn a_group_that_retires_by_itself_gets_an_heir() {
+    let mut env = Env::new(0, 1, &["g-0"]);
+    (env.demand.workers[0].is_retiring, env.demand.workers[0].outputs) = (true, 1);
+    assert_eq!(env.run(100), ["start g-1"]);
+}
+
+#[test]
+fn a_slight_fall_counts_much_later_than_a_steep_one() {
+    let mut env = Env::new(0, 9, &["g-0", "g-1", "g-2", "g-3"]);
+    env.demand.threads = 1;
+    assert_eq!(env.run(4), ["retire g-3"]);
+    assert_eq!(env.run(56), NOTHING);
+    assert_eq!(env.run(1), ["retire g-2", "retire g-1"]);
+}
+
+#[test]
+fn lost_workers_have_time_to_come_back() {
+    let mut env = Env::new(1, 1, &["g-0"]);
+    env.run(1);
+    env.demand.workers.clear();
+    assert_eq!(env.run(30), NOTHING);
+    assert_eq!(env.run(1), ["stop g-0", "start g-1"]);
+}
+
+#[test]
+fn groups_that_never_join_are_tried_ever_more_seldom() {
+    let mut env = Env::new(1, 1, &[]);
+    env.autoscaler.policy.start_timeout = Some(Duration::from_secs(1));
+    assert_eq!(env.run(600).iter().filter(|effect| effect.starts_with("start")).count(), 10);
+}
+
+#[test]
+fn workers_that_were_retired_too_early_double_the_cooldown() {
+    let mut env = Env::new(0, 1, &["g-0"]);
+    assert_eq!(env.run(4), ["retire g-0"]);
+    env.demand = Demand { threads: 1, ..Demand::default() };
+    assert_eq!(env.run(1), ["stop g-0", "start g-1"]);
+    env.join("g-1");
+    env.demand.threads = 0;
+    assert_eq!(env.run(5), NOTHING);
+    assert_eq!(env.run(1), ["retire g-1"]);
+}

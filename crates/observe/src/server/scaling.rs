@@ -1,0 +1,33 @@
+//! The cluster's demand for workers, for autoscalers outside of Starling.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use serde::Serialize;
+
+use super::Site;
+use crate::source::SourceError;
+
+#[derive(Serialize)]
+pub(super) struct ScalingView {
+    desired_workers: u64,
+    desired_threads: u64,
+    /// The workers that the cluster can do without, the cheapest first.
+    surplus: Vec<SurplusView>,
+}
+
+#[derive(Serialize)]
+struct SurplusView {
+    node: String,
+    name: String,
+    nbytes: u64,
+}
+
+pub(super) async fn scaling(State(site): State<Arc<Site>>) -> Result<Json<ScalingView>, SourceError> {
+    let demand = site.watcher.source().demand().await?;
+    let surplus = demand.surplus().into_iter();
+    let surplus = surplus.map(|it| SurplusView { node: it.node.to_string(), name: it.name.clone(), nbytes: it.nbytes });
+    let (desired_workers, desired_threads) = (demand.desired_workers(), demand.threads);
+    Ok(Json(ScalingView { desired_workers, desired_threads, surplus: surplus.collect() }))
+}

@@ -1,0 +1,50 @@
+//! The autoscaler of a Python `Cluster`. Python asks for each decision, and starts and stops the groups of workers.
+
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+use starling_client::Cluster;
+use starling_core::ids::Time;
+use starling_core::scaling::{Autoscaler, ScalingPolicy};
+use tokio::sync::Mutex;
+
+/// A request for one decision.
+#[derive(Debug, PartialEq, Deserialize)]
+pub(super) struct ScaleRequest {
+    prefix: String,
+    /// The number of groups that were started before the first request.
+    started: u32,
+    minimum: usize,
+    maximum: usize,
+    group_threads: Option<u64>,
+    target_ms: u64,
+    cooldown_ms: u64,
+    /// The groups that have ended by themselves since the last request.
+    ended: Vec<String>,
+}
+
+/// A client's autoscaler with its clock.
+struct Scaling {
+    autoscaler: Mutex<Autoscaler>,
+    origin: Instant,
+}
+
+impl ScaleRequest {
+    pub(super) async fn answer(self, cluster: &Cluster) -> Result<Value, String> {
+        let mut policy = ScalingPolicy::between(self.minimum, self.maximum);
+        policy.group_threads = self.group_threads;
+        policy.target_duration = Duration::from_millis(self.target_ms);
+        policy.cooldown = Duration::from_millis(self.cooldown_ms);
+        let scaling = cluster.extension(|| Scaling {
+            autoscaler: Autoscaler::new(self.prefix, self.started, policy.clone()).into(),
+            origin: Instant::now(),
+        });
+        let now = || Time(scaling.origin.elapsed().as_micros() as u64);
+        let mut autoscaler = scaling.autoscaler.lock().await;
+        autoscaler.policy = policy;
+        self.ended.iter().for_each(|name| autoscaler.group_ended(now(), name));
+        let plan = cluster.autoscale(&mut autoscaler, now).await.map_err(|error| error.to_string())?;
+        Ok(json!({"start": plan.start, "stop": plan.stop}))
+    }
+}

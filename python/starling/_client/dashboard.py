@@ -1,0 +1,35 @@
+"""The link to a cluster's dashboard."""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+from starling._client.session import Session
+
+_TEMPLATE: Final = "{scheme}://{host}:{port}/status"
+_LOOPBACK: Final = ("http://127.0.0.1:", "http://localhost:", "http://[::1]:")
+
+
+def link(session: Session) -> str | None:
+    """The link in the form of Dask's setting `distributed.dashboard.link`; `None` without a dashboard."""
+    found = None if session.is_over else session.ask("dashboard")
+    if found is None:
+        return None
+    host, _, port = found["addr"].rpartition(":")
+    template = _template()
+    try:
+        url = template.format_map({**os.environ, "scheme": "http", "host": host, "port": port})
+    except KeyError as error:
+        raise ValueError(f"distributed.dashboard.link is {template!r}: set the environment variable {error}") from None
+    # Only direct requests from the dashboard's own machine need no token. Browsers send a fragment to nobody.
+    is_direct = url.startswith(tuple(f"{start}{port}/" for start in _LOOPBACK))
+    return url if is_direct or found["token"] is None else f"{url}#token={found['token']}"
+
+
+def _template() -> str:
+    try:
+        import dask.config
+    except ImportError:
+        return os.environ.get("DASK_DISTRIBUTED__DASHBOARD__LINK", _TEMPLATE)
+    return str(dask.config.get("distributed.dashboard.link", None) or _TEMPLATE)

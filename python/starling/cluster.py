@@ -1,0 +1,427 @@
+"""Clusters that a program starts, and that grow and shrink."""
+
+from __future__ import annotations
+
+import atexit
+import math
+import os
+import re
+import socket
+import sys
+import uuid
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+from starling._client import dashboard, event_loop
+from starling._client.companion import Companion
+from starling._client.event_loop import awaitable
+from starling._client.scaler import Policy, Scaler
+from starling._client.session import Question
+from starling.future import deadline, seconds
+
+if TYPE_CHECKING:
+    from starling.client import Client
+
+_Cluster = TypeVar("_Cluster", bound="Cluster")
+
+_UNBOUNDED: Final = 2**31
+_POLL_SECONDS: Final = 0.1
+
+
+class Job(NamedTuple):
+    """Workers that are started and stopped together."""
+
+    name: str
+    addresses: tuple[str, ...]
+    """Those of its workers that have joined."""
+
+    @property
+    def address(self) -> str | None:
+        """That of its first worker; `None` while the job is pending."""
+        return self.addresses[0] if self.addresses else None
+
+    @property
+    def worker_address(self) -> str | None:
+        """The same as :attr:`address`."""
+        return self.address
+
+
+class Cluster:
+    """A scheduler beside this program, and jobs of workers. It ends with :meth:`close` or with the program.
+
+    A subclass implements `_start_job`, `_stop_job` and, if it can, `_ended_jobs`. They may block, and are called by one
+    thread at a time.
+
+    Parameters
+    ----------
+    workers_per_job, threads_per_worker, memory_per_worker
+        The size of a job, as far as it is known. Memory is in bytes.
+    name
+        The cluster's name, with which those of its jobs begin.
+    host, interface, scheduler_port
+        Where the scheduler listens. The default is loopback and a free port.
+    dashboard_address
+        The dashboard's address, by default on the scheduler's host; `None` for no dashboard.
+    secret_file
+        The file with the cluster's secret, which is made if it is missing. The default is a new secret.
+    join
+        The address of a running scheduler, to use in place of a new one.
+    timeout
+        The longest wait for the scheduler.
+    asynchronous
+        True if :meth:`close` and :meth:`wait_for_workers` are awaited.
+    """
+
+    _jobs_max = _UNBOUNDED
+    """The number of jobs that there is room for."""
+    _replaces_jobs = True
+    """False if jobs end only when somebody wants that. Then a size that was reached is not kept up."""
+
+    def __init__(
+        self,
+        *,
+        workers_per_job: int = 1,
+        threads_per_worker: int | None = None,
+        memory_per_worker: int | None = None,
+        name: str | None = None,
+        host: str | None = None,
+        interface: str | None = None,
+        scheduler_port: int = 0,
+        dashboard_address: str | int | None = ":8787",
+        secret_file: str | os.PathLike[str] | None = None,
+        join: str | None = None,
+        timeout: float | str | None = 60,
+        asynchronous: bool = False,
+    ) -> None:
+        self.name = f"starling-{uuid.uuid4().hex[:8]}" if name is None else str(name)
+        self._is_async = asynchronous
+        self._workers_per_job = workers_per_job
+        self._threads_per_worker = threads_per_worker
+        self._memory_per_worker = memory_per_worker
+        arguments = ["--join", join] if join else _listen_options(host, interface, scheduler_port, dashboard_address)
+        arguments += ["--secret-file", os.fspath(secret_file)] if secret_file else []
+        self._companion = self._start_companion(arguments, seconds(timeout))
+        hosted = self._companion.hello["hosted"] or {}
+        self._join_address: str = join or self._companion.session.ask("scheduler")["address"].removeprefix("tcp://")
+        self._secret_file: str = os.fspath(secret_file or hosted.get("secret_file") or "")
+        threads = self._threads_per_worker
+        self._scaler = Scaler(self, *self._first_jobs(), threads and threads * workers_per_job)
+        atexit.register(self._close_at_exit)
+
+    # What subclasses implement.
+
+    def _start_job(self, name: str) -> None:
+        """Starts or submits a job. Its workers are named `name` or `name-SUFFIX`, and join `_join_address` with the
+        secret in `_secret_file`. After an exception, another job is tried later."""
+        raise NotImplementedError
+
+    def _stop_job(self, name: str) -> None:
+        """Frees what a job has taken: after its workers have left, while it is pending, or when the cluster closes."""
+        raise NotImplementedError
+
+    def _ended_jobs(self, names: Sequence[str]) -> Iterable[str]:
+        """Those of these jobs that have ended by themselves. It is called before each decision."""
+        return ()
+
+    def _start_companion(self, arguments: list[str], timeout: float | None) -> Companion:
+        return Companion(arguments if arguments[0] == "--join" else ["--workers", "0", *arguments], timeout, {})
+
+    def _first_jobs(self) -> tuple[str, int]:
+        """The prefix of the jobs' names, and the number of jobs that the companion has started itself."""
+        return self.name, 0
+
+    def _default_maximum(self) -> int:
+        """The number of jobs to which :meth:`adapt` grows if it is given no maximum."""
+        return self._jobs_max
+
+    def _import_script(self) -> None:
+        """Has new processes import the program's script, if they are on this machine."""
+
+    # The size.
+
+    def scale(
+        self,
+        n: int | None = None,
+        memory: str | int | None = None,
+        cores: int | None = None,
+        *,
+        jobs: int | None = None,
+    ) -> _Requested:
+        """Sets the cluster's size, and ends :meth:`adapt`. Does not wait.
+
+        Workers finish their tasks and hand their results over before they leave. So the last one stays as long as it
+        has any, and so does one with an actor or with a result that cannot be pickled.
+
+        Parameters
+        ----------
+        n, memory, cores, jobs
+            The number of workers, their total memory such as `"100 GB"`, their total number of threads, or the number
+            of jobs. The largest counts, rounded up to whole jobs.
+        """
+        count = max(self._in_jobs(math.ceil, n, jobs, cores, memory), default=0)
+        self._check_room(count)
+        self._scaler.follow(Policy(count, count))
+        return _Requested()
+
+    def adapt(self, minimum: int | None = None, maximum: float | None = None, **options: Any) -> Adaptive:
+        """Lets the number of workers follow the load. :class:`Adaptive` describes the parameters.
+
+        >>> cluster.adapt(minimum=0, maximum=8)                              # doctest: +SKIP
+        """
+        return Adaptive(self, minimum=minimum, maximum=maximum, **options)
+
+    def _in_jobs(
+        self,
+        rounded: Callable[[float], int],
+        workers: float | None,
+        jobs: float | None,
+        cores: float | None,
+        memory: str | float | None,
+    ) -> list[int]:
+        """Each of the given sizes as a number of jobs."""
+        sizes = {
+            "workers": (workers, 1),
+            "jobs": (jobs and jobs * self._workers_per_job, 1),
+            "cores": (cores, self._threads_per_worker),
+            "memory": (parse_bytes(memory) if isinstance(memory, str) else memory, self._memory_per_worker),
+        }
+        counts = []
+        for unit, (size, per_worker) in sizes.items():
+            if size is None:
+                continue
+            if not size >= 0:
+                raise ValueError(f"the size in {unit} is {size}: give at least 0")
+            if not per_worker:
+                raise ValueError(f"this cluster does not know the {unit} of a worker: give a number of workers")
+            counts.append(rounded(min(size / (per_worker * self._workers_per_job), _UNBOUNDED)))
+        return counts
+
+    def _check_room(self, jobs: int) -> None:
+        if jobs >= _UNBOUNDED:
+            raise ValueError("this size is too large: give a finite one")
+        if jobs > self._jobs_max:
+            raise ValueError(f"this cluster has room for {self._jobs_max * self._workers_per_job} workers: give fewer")
+
+    @awaitable
+    def wait_for_workers(self, n_workers: int, timeout: float | str | None = None) -> None:
+        """Waits until there are at least `n_workers` workers.
+
+        Raises `TimeoutError` after `timeout`, or the exception with which a job could not be started.
+        """
+        question, left = Question(self._companion.session, "wait_for_workers", {"count": n_workers}), deadline(timeout)
+        try:
+            question.ask()
+            while not question.arrived.wait(_POLL_SECONDS):
+                if (error := self._scaler.start_error) is not None:
+                    raise error
+                if left() == 0:
+                    raise TimeoutError(f"{len(self._joined())} of {n_workers} workers are there after {timeout}")
+        except BaseException:
+            question.withdraw()
+            raise
+        question.told()
+
+    # Its state.
+
+    @property
+    def scheduler_address(self) -> str:
+        """The address for `Client`. This user's programs on this machine need no secret for it."""
+        return f"tcp://{self._join_address}"
+
+    @property
+    def dashboard_link(self) -> str | None:
+        """The link to the dashboard; `None` without one."""
+        return dashboard.link(self._companion.session)
+
+    @property
+    def scheduler_info(self) -> dict[str, Any]:
+        """The scheduler's `address`, and its `workers` as in :meth:`Client.scheduler_info`."""
+        workers = {worker["address"]: worker for worker in self._joined()}
+        return {"type": "Scheduler", "address": self.scheduler_address, "workers": workers}
+
+    @property
+    def workers(self) -> Mapping[Any, Job]:
+        """The jobs that are pending or running, by name."""
+        names = {worker["address"]: f"{worker['name']}-" for worker in self._joined()}
+        return {
+            job: Job(job, tuple(address for address, name in names.items() if name.startswith(f"{job}-")))
+            for job in list(self._scaler.jobs)
+        }
+
+    def _joined(self) -> list[dict[str, Any]]:
+        session = self._companion.session
+        return [] if session.is_over else list(session.ask("workers"))
+
+    @property
+    def status(self) -> str:
+        """`running` or `closed`."""
+        return "closed" if self._companion.session.is_over else "running"
+
+    @property
+    def asynchronous(self) -> bool:
+        """True if calls are to be awaited here."""
+        return self._is_async and not event_loop.this_thread.is_blocking
+
+    def get_client(self) -> Client:
+        """A client of this cluster."""
+        from starling.client import Client
+
+        return Client(self, asynchronous=self._is_async)
+
+    def __repr__(self) -> str:
+        if self.status == "closed":
+            return f"<{type(self).__name__}: closed>"
+        threads = [worker["nthreads"] for worker in self._joined()]
+        return f"<{type(self).__name__}: {self.scheduler_address}, {len(threads)} workers, {sum(threads)} threads>"
+
+    # Its end.
+
+    @awaitable
+    def close(self, timeout: float | None = None) -> None:
+        """Stops all jobs and ends the cluster.
+
+        `timeout` is accepted for Dask's sake, and has no effect.
+        """
+        self._scaler.close()
+        self._companion.close()
+        atexit.unregister(self._close_at_exit)
+
+    def _close_at_exit(self) -> None:
+        if not self._companion.session._is_forked:
+            self.__exit__()
+
+    def __enter__(self: _Cluster) -> _Cluster:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        with event_loop.blocking():
+            self.close()
+
+    def __await__(self: _Cluster) -> Generator[Any, None, _Cluster]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self: _Cluster) -> _Cluster:
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await event_loop.in_thread(self.close)
+
+
+class Adaptive:
+    """Lets the size of a cluster follow its load, until :meth:`stop`, `scale` or another `adapt`.
+
+    Parameters
+    ----------
+    cluster
+        The cluster.
+    interval
+        The time between two decisions; 1 s by default.
+    minimum, maximum
+        The bounds in workers. By default a local cluster grows until it has a thread for each core, and others without
+        a bound.
+    wait_count
+        The number of intervals for which the load has to stay low before workers leave; 3 by default.
+    target_duration
+        The time in which the known tasks should be done; 5 s by default. A shorter one gives more workers.
+    minimum_jobs, maximum_jobs, minimum_cores, maximum_cores, minimum_memory, maximum_memory
+        The bounds in other units. The tightest ones count.
+    worker_key
+        Accepted for Dask's sake, and has no effect: the workers of a job always leave together.
+
+    Dask's settings `distributed.adaptive.interval`, `wait-count` and `target-duration` replace the defaults.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        interval: float | str | None = None,
+        minimum: int | None = None,
+        maximum: float | None = None,
+        wait_count: int | None = None,
+        target_duration: float | str | None = None,
+        worker_key: object = None,
+        *,
+        minimum_jobs: int | None = None,
+        maximum_jobs: int | None = None,
+        minimum_cores: int | None = None,
+        maximum_cores: int | None = None,
+        minimum_memory: str | int | None = None,
+        maximum_memory: str | int | None = None,
+    ) -> None:
+        least = max(cluster._in_jobs(math.ceil, minimum, minimum_jobs, minimum_cores, minimum_memory), default=0)
+        bounds = cluster._in_jobs(_within, maximum, maximum_jobs, maximum_cores, maximum_memory)
+        most = min(bounds, default=max(least, cluster._default_maximum()))
+        cluster._check_room(least)
+        if least > most:
+            raise ValueError(f"the minimum takes {least} jobs and the maximum allows {most}: raise the maximum")
+        most = min(most, cluster._jobs_max)
+        self.cluster = cluster
+        self.minimum = least * cluster._workers_per_job
+        self.maximum = math.inf if most == _UNBOUNDED else most * cluster._workers_per_job
+        self.interval = _setting("interval", interval, 1)
+        self.wait_count = _setting("wait_count", wait_count, 3)
+        self.target_duration = _setting("target_duration", target_duration, 5)
+        self._policy = Policy(least, most, self.interval, self.interval * self.wait_count, self.target_duration)
+        cluster._scaler.follow(self._policy)
+
+    def stop(self) -> None:
+        """Leaves the cluster at its present size."""
+        scaler = self.cluster._scaler
+        if scaler.policy is self._policy and self.cluster.status == "running":
+            self.cluster.scale(jobs=min(len(scaler.jobs), self._policy.maximum))
+
+    def __repr__(self) -> str:
+        return f"<Adaptive: {self.minimum} to {self.maximum} workers>"
+
+
+class _Requested:
+    """What `scale` returns. Asynchronous programs await it, and a notebook shows nothing for it."""
+
+    def __await__(self) -> Generator[Any, None, None]:
+        yield from ()
+
+    def _ipython_display_(self) -> None:
+        pass
+
+
+def _within(jobs: float) -> int:
+    """The number of jobs for a maximum. One below a whole job would let nothing run."""
+    return max(math.floor(jobs), int(jobs > 0))
+
+
+def _setting(name: str, given: float | str | None, default: float) -> float:
+    if given is None and (config := sys.modules.get("dask.config")):
+        given = config.get(f"distributed.adaptive.{name}", None)
+    value = default if given is None else seconds(given)
+    if value is None or not 0 < value < _UNBOUNDED:
+        raise ValueError(f"{name} is {given!r}: give a finite value above 0")
+    return value
+
+
+def parse_bytes(size: str) -> int:
+    """The number of bytes in a size such as `"4 GB"` or `"512MiB"`."""
+    found = re.fullmatch(r"(\d+\.?\d*(?:e\d+)?) *(?:([kmgtp])(i?))?b?", size.strip().lower())
+    if found is None:
+        raise ValueError(f"{size!r} is not a size: use bytes, or a string like '4 GB'")
+    return int(float(found[1]) * (1024 if found[3] else 1000) ** " kmgtp".index(found[2] or " "))
+
+
+def _listen_options(host: str | None, interface: str | None, port: int, dashboard: str | int | None) -> list[str]:
+    """The companion's options for its addresses. As in Dask, `host` may have a scheme and a port."""
+    if host and interface:
+        raise ValueError("both a host and an interface are given: leave out one")
+    host = "127.0.0.1" if host is None else host.rpartition("://")[2]
+    if with_port := re.fullmatch(r"([^:]*|\[.*\]):(\d+)", host):
+        host, port = with_port[1], int(with_port[2])
+    if not 0 <= port < 2**16:
+        raise ValueError(f"the scheduler's port is {port}: give one up to 65535, or 0 for any")
+    options = [f"--port={port}", f"--interface={interface}" if interface else f"--host={_ip_of(host)}"]
+    return options if dashboard is None or dashboard is False else [*options, f"--dashboard-address={dashboard}"]
+
+
+def _ip_of(host: str) -> str:
+    try:
+        found = socket.getaddrinfo(host.strip("[]") or "0.0.0.0", None)
+    except (OSError, UnicodeError) as error:
+        raise ValueError(f"host is {host!r}: give a name or an IP address of this machine ({error})") from None
+    return str(min(found, key=lambda entry: entry[0] != socket.AF_INET)[4][0])

@@ -1,0 +1,213 @@
+"""Clusters that grow and shrink, and the addresses of a local one."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shlex
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from urllib.error import HTTPError
+from urllib.parse import urljoin, urlparse
+from urllib.request import ProxyHandler, Request, build_opener
+
+import dask
+import pytest
+from nodes import Nodes
+from waiting import PATIENCE, is_running, until
+
+from starling import Client, Cluster, ClusterLost, LocalCluster, wait
+
+QUICK: dict[str, Any] = {"interval": "50 ms", "target_duration": "100 ms"}
+
+
+@pytest.fixture
+def cluster() -> Iterator[LocalCluster]:
+    with LocalCluster(n_workers=0, memory_limit="1GB", dashboard_address=":0") as cluster:
+        yield cluster
+
+
+def once(number: int, folder: Path) -> bytes:
+    """Waits for the file `go`. A second run fails."""
+    (folder / f"began-{number}").touch(exist_ok=False)
+    until((folder / "go").exists)
+    return bytes([number]) * 100_000
+
+
+def begun(folder: Path) -> int:
+    return len(list(folder.glob("began-*")))
+
+
+def get(link: str | None, path: str, **headers: str) -> str:
+    assert link is not None
+    with build_opener(ProxyHandler({})).open(Request(urljoin(link, path), headers=headers), timeout=PATIENCE) as answer:
+        return str(answer.read().decode())
+
+
+def test_scaling_down_keeps_running_tasks_and_results(cluster: LocalCluster, tmp_path: Path) -> None:
+    with Client(cluster) as client:
+        cluster.scale(memory="2.5 GB")
+        futures = client.map(once, range(6), folder=tmp_path)
+        until(lambda: begun(tmp_path) == 3)
+        assert sorted(cluster.workers) == [0, 1, 2]
+        processes = client.run_once(os.getpid).values()
+        cluster.scale(0)
+        (tmp_path / "go").touch()
+        until(lambda: len(cluster.workers) == 1)
+        assert [result[0] for result in client.gather(futures)] == list(range(6))
+        del futures
+        until(lambda: not cluster.workers and not any(map(is_running, processes)))
+
+
+def test_an_adaptive_cluster_follows_the_load(cluster: LocalCluster, tmp_path: Path) -> None:
+    with Client(cluster) as client:
+        cluster.adapt(maximum=2, **QUICK)
+        futures = client.map(once, range(6), folder=tmp_path)
+        until(lambda: begun(tmp_path) == 2)
+        (tmp_path / "go").touch()
+        wait(futures)
+        until(lambda: len(cluster.workers) == 1)
+        assert len(client.gather(futures)) == 6
+        del futures
+        until(lambda: not cluster.workers)
+        assert client.scatter(7, timeout=PATIENCE).result() == 7
+
+
+def test_workers_with_state_stay(cluster: LocalCluster) -> None:
+    with Client(cluster) as client:
+        cluster.scale(3)
+        actor = client.submit(list, actor=True, workers="worker-1").result()
+        actor.append(7).result()
+        lock = client.submit(threading.Lock, workers="worker-2")
+        client.submit(lambda lock: lock.acquire(), lock).result()
+        cluster.scale(0)
+        until(lambda: sorted(cluster.workers) == [1, 2])
+        assert (actor.pop().result(), client.submit(lambda lock: lock.locked(), lock).result()) == (7, True)
+        del actor, lock
+        until(lambda: not cluster.workers)
+
+
+def test_a_later_worker_is_set_up(cluster: LocalCluster) -> None:
+    with Client(cluster) as client:
+        client.register_worker_callbacks(lambda: os.environ.update(COLOUR="red"))
+        cluster.scale(1)
+        assert client.submit(os.getenv, "COLOUR").result() == "red"
+
+
+def test_wrong_sizes_are_refused(cluster: LocalCluster) -> None:
+    with pytest.raises(ValueError, match="at least 0"):
+        cluster.scale(-1)
+    with pytest.raises(ValueError, match="raise the maximum"):
+        cluster.adapt(3, 2)
+    with pytest.raises(ValueError, match="interval is 0"):
+        cluster.adapt(interval=0)
+    cluster.close()
+    with pytest.raises(RuntimeError, match="closed"):
+        cluster.scale(1)
+
+
+class QueuedCluster(Cluster):
+    """Its jobs stay pending. The first one is refused."""
+
+    def __init__(self) -> None:
+        self.queue: set[str] = set()
+        super().__init__(workers_per_job=4, name="job", dashboard_address=None)
+
+    def _start_job(self, name: str) -> None:
+        if name == "job-0":
+            raise OSError("the queue is closed")
+        self.queue.add(name)
+
+    def _stop_job(self, name: str) -> None:
+        self.queue.remove(name)
+
+
+def test_jobs_are_tried_again_and_cancelled(caplog: pytest.LogCaptureFixture) -> None:
+    with QueuedCluster() as cluster:
+        cluster.scale(5)
+        until(lambda: cluster.queue == {"job-2", "job-3"})
+        assert "the queue is closed" in caplog.text
+        cluster.scale(jobs=1)
+        until(lambda: list(cluster.workers) == ["job-2"])
+        with pytest.raises(TimeoutError, match="0 of 4 workers"):
+            cluster.wait_for_workers(4, timeout=0.01)
+    assert not cluster.queue
+
+
+def test_an_asynchronous_cluster_takes_the_options_of_dask() -> None:
+    async def main() -> None:
+        options: dict[str, Any] = {"security": None, "protocol": "tcp://", "scheduler_kwargs": {"dashboard": False}}
+        cluster: Any = await LocalCluster(0, host="tcp://localhost:0", asynchronous=True, **options)
+        async with cluster:
+            await cluster.scale(1)
+            await cluster.wait_for_workers(1)
+            assert (len(cluster.scheduler_info["workers"]), cluster.dashboard_link) == (1, None)
+        assert cluster.status == "closed"
+
+    asyncio.run(main())
+
+
+def test_the_address_is_enough_only_with_the_users_secret(cluster: LocalCluster, tmp_path: Path) -> None:
+    assert urlparse(cluster.scheduler_address).hostname == "127.0.0.1"
+    cluster.adapt(**QUICK)
+    with Client(cluster.scheduler_address) as client:
+        assert (client.submit(abs, -1).result(), client.dashboard_link) == (1, cluster.dashboard_link)
+        until(lambda: not cluster.workers)
+    (tmp_path / "other").touch(0o600)
+    (tmp_path / "other").write_text("x" * 40)
+    with pytest.raises(ClusterLost, match="secret"):
+        Client(cluster.scheduler_address, secret_file=str(tmp_path / "other"))
+    secret = Path(cluster._secret_file)
+    assert secret.stat().st_mode & 0o77 == 0
+    cluster.close()
+    assert not secret.exists()
+
+
+def test_the_dashboard_reports_the_demand(cluster: LocalCluster) -> None:
+    with Client(cluster) as client:
+        link, _futures = client.dashboard_link, client.map(abs, range(30))
+        assert "app.js" in get(link, "")
+        until(lambda: json.loads(get(link, "api/v1/scaling"))["desired_workers"] == 3)
+        assert "\nstarling_scheduler_desired_workers 3\n" in get(link, "metrics")
+
+
+def test_a_link_through_a_proxy_has_the_token(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    direct = str(cluster.dashboard_link)
+    monkeypatch.setenv("JUPYTERHUB_SERVICE_PREFIX", "/user/ada/")
+    with dask.config.set({"distributed.dashboard.link": "{JUPYTERHUB_SERVICE_PREFIX}proxy/{port}/status"}):
+        path, token = str(cluster.dashboard_link).split("#token=")
+    assert (path, urlparse(direct).fragment) == (f"/user/ada/proxy/{urlparse(direct).port}/status", "")
+    assert get(direct, "api/v1/scaling", Via="proxy", Authorization=f"Bearer {token}")
+    with pytest.raises(HTTPError, match="401") as refused:
+        get(direct, "api/v1/scaling", Via="proxy")
+    refused.value.close()
+
+
+def test_commands_scale_a_cluster_across_a_new_scheduler(nodes: Nodes, tmp_path: Path) -> None:
+    joined = [nodes.program, "--join", nodes.address, "--secret-file", str(nodes.secret)]
+    worker = [*joined, "--role", "worker", "--listen", "127.0.0.1:0", "--threads", "1", "--python", sys.executable]
+    up = f'echo $$ > "$STARLING_GROUP.pid"; exec {shlex.join(worker)} --name "$STARLING_GROUP"'
+    command = [nodes.program, "autoscale", *joined[1:], "--up", up, "--down", 'rm "$STARLING_GROUP.pid"']
+    command += ["--maximum=2", "--interval=0.05", "--cooldown=0.5", "--target-duration=0.1"]
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
+    autoscaler = nodes.processes["autoscaler"] = subprocess.Popen(command, cwd=tmp_path, env=environment)
+    try:
+        with nodes.client() as client:
+            futures = client.map(once, range(4), folder=tmp_path)
+            until(lambda: begun(tmp_path) == 2)
+            nodes.kill("scheduler")
+            nodes.start_scheduler()
+            (tmp_path / "go").touch()
+            until(lambda: len(list(tmp_path.glob("*.pid"))) == 1)
+            assert [result[0] for result in client.gather(futures)] == [0, 1, 2, 3]
+        until(lambda: not list(tmp_path.glob("*.pid")))
+        autoscaler.terminate()
+        assert autoscaler.wait(PATIENCE) == 0
+    finally:
+        for process in filter(is_running, (int(file.read_text()) for file in tmp_path.glob("*.pid"))):
+            os.kill(process, 9)
