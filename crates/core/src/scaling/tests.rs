@@ -104,7 +104,7 @@ fn a_slight_fall_counts_much_later_than_a_steep_one() {
     env.demand.threads = 1;
     assert_eq!(env.run(4), ["retire g-3"]);
     assert_eq!(env.run(56), NOTHING);
-    assert_eq!(env.run(1), ["retire g-2", "retire g-1"]);
+    assert_eq!(env.run(1), ["retire g-1", "retire g-2"]);
 }
 
 #[test]
