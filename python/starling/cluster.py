@@ -106,7 +106,7 @@ class Cluster:
         self._secret_file: str = os.fspath(secret_file or hosted.get("secret_file") or "")
         threads = self._threads_per_worker
         self._scaler = Scaler(self, *self._first_jobs(), threads and threads * workers_per_job)
-        atexit.register(self._close_at_exit)
+        _open.add(self)
 
     # What subclasses implement.
 
@@ -284,11 +284,7 @@ class Cluster:
         """
         self._scaler.close()
         self._companion.close()
-        atexit.unregister(self._close_at_exit)
-
-    def _close_at_exit(self) -> None:
-        if not self._companion.session._is_forked:
-            self.__exit__()
+        _open.discard(self)
 
     def __enter__(self: _Cluster) -> _Cluster:
         return self
@@ -305,6 +301,17 @@ class Cluster:
 
     async def __aexit__(self, *error: object) -> None:
         await event_loop.in_thread(self.close)
+
+
+_open: set[Cluster] = set()
+
+
+# This is registered at import, so that the program's own handlers run first and can use their clusters.
+@atexit.register
+def _close_all() -> None:
+    for cluster in list(_open):
+        if not cluster._companion.session._is_forked:
+            cluster.__exit__()
 
 
 class Adaptive:

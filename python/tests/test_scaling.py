@@ -18,7 +18,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 import dask
 import pytest
-from nodes import Nodes
+from nodes import TESTS, Nodes
 from waiting import PATIENCE, is_running, until
 
 from starling import Client, Cluster, ClusterLost, LocalCluster, wait
@@ -137,6 +137,17 @@ def test_jobs_are_tried_again_and_cancelled(caplog: pytest.LogCaptureFixture) ->
         with pytest.raises(TimeoutError, match="0 of 4 workers"):
             cluster.wait_for_workers(4, timeout=0.01)
     assert not cluster.queue
+
+
+def test_a_cluster_closes_after_the_programs_exit_handlers() -> None:
+    script = """
+import atexit
+atexit.register(lambda: print(cluster.status))
+import starling
+atexit.register(lambda: print(cluster.status))
+cluster = starling.LocalCluster(0, dashboard_address=None)
+"""
+    assert subprocess.check_output([sys.executable, "-c", script], cwd=TESTS.parent).split() == [b"running", b"closed"]
 
 
 def test_an_asynchronous_cluster_takes_the_options_of_dask() -> None:
