@@ -719,7 +719,7 @@ pub enum FromWorker {
         /// The number of occupied threads.
         slots: u32,
     },
-    /// An output stands for state on this worker. Sent before the task's end, and again after each inventory.
+    /// An output stands for state on this worker. Sent before the task's end, and again before each inventory.
     Pinned {
         /// The task whose output it is.
         task: TaskId,

@@ -46,8 +46,9 @@ impl Worker {
         self.is_registered = true;
         self.frees_heard = 0;
         self.expect_lists();
-        effects.extend(self.inventory().into_iter().map(|piece| Effect::ToScheduler(FromWorker::Inventory(piece))));
+        // The scheduler may place the dependents of an output as soon as it has the inventory.
         self.report_pins(effects);
+        effects.extend(self.inventory().into_iter().map(|piece| Effect::ToScheduler(FromWorker::Inventory(piece))));
         self.status.forget_report();
         self.tell_status(effects);
         if self.wants_to_leave {

@@ -135,6 +135,8 @@ impl HeldResults {
                 .upgrade()
                 .is_none_or(|it| !it.is_running() && (it.is_retired() || it.is_left() || !it.is_alive()));
             let mut outputs = lock(&self.outputs);
+            // All are lost at once, or a task could get a new one with an old one.
+            let is_lost = is_lost && outputs.values().all(|output| output.was_stored);
             let (ids, ended): (Vec<_>, Vec<_>) = outputs.extract_if(|_, output| output.poll_ended(is_lost)).unzip();
             let is_done = outputs.is_empty();
             drop(outputs);

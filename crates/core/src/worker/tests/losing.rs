@@ -23,7 +23,7 @@ fn each_scheduler_is_told_of_a_pin_until_its_own_attempt_ends_it() {
     env.lost();
     env.change_pin(change(2, None));
     env.registered();
-    env.expect(&["> has 0#3 10; runs ", "> pinned 0"]);
+    env.expect(&["> pinned 0", "> has 0#3 10; runs "]);
     env.change_pin(change(3, None));
     env.expect(&["free 0", "> unpinned 0"]);
 }
