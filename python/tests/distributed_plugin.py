@@ -33,6 +33,11 @@ LEFT_OUT = {
         "test_client::test_release_persisted_collection_sync",
         "test_client::test_worker_clients_do_not_claim_ownership_of_serialize_futures",
     ),
+    "reads `worker.data` at its end": (
+        "test_actor::test_compute_sync",
+        "test_actor::test_worker_actor_handle_is_weakref_from_compute_sync",
+        "test_actor::test_worker_actor_handle_is_weakref_sync",
+    ),
     "looks into tables of Dask's client": (
         "test_client::test_Future_release_sync",
         "test_client::test_direct_sync",
