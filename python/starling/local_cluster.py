@@ -77,6 +77,7 @@ class LocalCluster(Cluster):
     """
 
     _replaces_jobs = False
+    _checked_policy: object = None
 
     def __init__(
         self,
@@ -166,6 +167,11 @@ class LocalCluster(Cluster):
         """A worker ends when it has left, or with the companion."""
 
     def _ended_jobs(self, names: Sequence[str]) -> Iterable[str]:
+        # It looks once for each new size, for workers that were retired by hand. At other times an absent worker is
+        # more likely starved of CPU time, and a replacement would make that worse.
+        if self._checked_policy is self._scaler.policy:
+            return ()
+        self._checked_policy = self._scaler.policy
         return set(names) - {worker["name"] for worker in self._joined()}
 
     @property

@@ -99,6 +99,14 @@ def test_a_later_worker_is_set_up(cluster: LocalCluster) -> None:
         assert client.submit(os.getenv, "COLOUR").result() == "red"
 
 
+def test_a_worker_that_was_retired_by_hand_is_replaced_by_scale() -> None:
+    with LocalCluster(2, 1, dashboard_address=None) as cluster, Client(cluster) as client:
+        client.retire_workers(["worker-0"])
+        until(lambda: list(cluster.workers) == [1])
+        cluster.scale(2)
+        until(lambda: sorted(cluster.workers) == [1, 2])
+
+
 def test_wrong_sizes_are_refused(cluster: LocalCluster) -> None:
     with pytest.raises(ValueError, match="at least 0"):
         cluster.scale(-1)
