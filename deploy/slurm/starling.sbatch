@@ -24,25 +24,39 @@ export STARLING_SCHEDULER_FILE=${STARLING_SHARED:-$PWD}/starling-$SLURM_JOB_ID.j
 STARLING_SECRET=$(od -An -N32 -tx1 /dev/urandom | tr -d ' \n')
 export STARLING_SECRET
 
-program= workers= scheduler=
+# Ends the nodes of a step in order: stop_step NAME PID_OF_SRUN. The signal goes through Slurm, because srun answers a
+# SIGTERM by killing its tasks. Only a step that has not begun, or that does not leave in time, ends in that way.
+stop_step() {
+    [ -n "$2" ] || return 0
+    local step
+    step=$(squeue --noheader --steps --jobs="$SLURM_JOB_ID" --format='%i %j' | awk -v name="$1" '$2 == name { print $1 }') || true
+    if [ -n "$step" ]; then
+        # For a step on only some of the job's nodes, scancel reports an error although the signal arrives.
+        scancel --signal=TERM "$step" 2>/dev/null || true
+        timeout 70 tail --pid="$2" --sleep-interval=0.1 -f /dev/null || true
+    fi
+    kill "$2" 2>/dev/null || true
+    wait "$2" || true
+}
+
+program='' workers='' scheduler=''
 leave() {
     trap '' TERM
+    if [ -n "$program" ] && kill "$program" 2>/dev/null; then wait "$program" || true; fi
     # The workers go first, because one that leaves asks the scheduler.
-    for step in $program $workers $scheduler; do
-        kill "$step" 2>/dev/null || true
-        wait "$step" || true
-    done
+    stop_step starling-workers "$workers"
+    stop_step starling-scheduler "$scheduler"
     rm -f "$STARLING_SCHEDULER_FILE"
 }
 trap leave EXIT
 trap 'exit 143' TERM
 
 # The scheduler needs little, and shares the first node with a worker.
-srun --overlap --nodes=1 --ntasks=1 --relative=0 --cpus-per-task=1 \
+srun --job-name=starling-scheduler --overlap --nodes=1 --ntasks=1 --relative=0 --cpus-per-task=1 \
     "$node" --role scheduler --no-data-dir --listen 0.0.0.0:0 --scheduler-file "$STARLING_SCHEDULER_FILE" &
 scheduler=$!
-srun --overlap --nodes="$SLURM_JOB_NUM_NODES" --ntasks-per-node=1 --cpus-per-task="${SLURM_CPUS_ON_NODE:-1}" \
-    "$node" --role worker --scheduler-file "$STARLING_SCHEDULER_FILE" &
+srun --job-name=starling-workers --overlap --nodes="$SLURM_JOB_NUM_NODES" --ntasks-per-node=1 \
+    --cpus-per-task="${SLURM_CPUS_ON_NODE:-1}" "$node" --role worker --scheduler-file "$STARLING_SCHEDULER_FILE" &
 workers=$!
 
 "$node" status --wait "$SLURM_JOB_NUM_NODES" --timeout 120 --scheduler-file "$STARLING_SCHEDULER_FILE" >&2

@@ -6,7 +6,7 @@
 328350
 """
 
-import functools
+import importlib
 from typing import TYPE_CHECKING
 
 from starling import _distributed, _pickle_names
@@ -48,9 +48,22 @@ __version__ = "0.1.0"
 
 _pickle_names.install()
 
-if not TYPE_CHECKING:
+# Workers import this package, and need none of these.
+_IMPORTED_ON_USE = {
+    **dict.fromkeys(("LSFCluster", "PBSCluster", "SGECluster", "SLURMCluster"), "starling.batch"),
+    "SSHCluster": "starling.ssh_cluster",
+}
+
+if TYPE_CHECKING:
+    from starling.batch import LSFCluster, PBSCluster, SGECluster, SLURMCluster
+    from starling.ssh_cluster import SSHCluster
+else:
     # A type checker would take every name for one of this package.
-    __getattr__ = functools.partial(_distributed.missing, __name__)
+    def __getattr__(name):
+        if name not in _IMPORTED_ON_USE:
+            _distributed.missing(__name__, name)
+        return getattr(importlib.import_module(_IMPORTED_ON_USE[name]), name)
+
 
 __all__ = [
     "Actor",
@@ -71,14 +84,19 @@ __all__ = [
     "FutureCancelledError",
     "InstallPlugin",
     "KilledWorker",
+    "LSFCluster",
     "LocalCluster",
     "Lock",
     "MultiLock",
     "NannyPlugin",
+    "PBSCluster",
     "PipInstall",
     "ProcessEnded",
     "Query",
     "Queue",
+    "SGECluster",
+    "SLURMCluster",
+    "SSHCluster",
     "Scheduler",
     "SchedulerPlugin",
     "Semaphore",

@@ -46,6 +46,9 @@ class AsyncClient(Client):
             raise RuntimeError("this client has no cluster yet: write `client = await Client(asynchronous=True)`")
         return super().__getattr__(name)
 
+    def _repr_html_(self) -> str:
+        return "Client: not connected" if self._connect is not None else super()._repr_html_()
+
     def __repr__(self) -> str:
         return "<Client: not connected>" if self._connect is not None else super().__repr__()
 

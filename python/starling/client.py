@@ -591,13 +591,9 @@ class Client(
         return f"<Client: {len(threads)} workers, {sum(threads.values())} threads>"
 
     def _repr_html_(self) -> str:
-        from starling._client import notebook
+        from starling._client import displays
 
-        if self._session.is_over:
-            return notebook.table(repr(self), [])
-        columns = ("name", "host", "nthreads", "memory_limit")
-        workers = self.scheduler_info()["workers"].values()
-        return notebook.table(repr(self), [{name: worker[name] for name in columns} for worker in workers])
+        return displays.client_html(self)
 
 
 def _without_gc(make: Callable[..., list[Future]], *args: Any) -> list[Future]:

@@ -268,6 +268,11 @@ class Cluster:
 
         return Client(self, asynchronous=self._is_async)
 
+    def _repr_html_(self) -> str:
+        from starling._client import displays
+
+        return displays.cluster_html(self)
+
     def __repr__(self) -> str:
         if self.status == "closed":
             return f"<{type(self).__name__}: closed>"

@@ -171,6 +171,11 @@ class Future:
     def __hash__(self) -> int:
         return self._task.number
 
+    def _repr_html_(self) -> str:
+        from starling._client import displays
+
+        return displays.future_html(self)
+
     def __repr__(self) -> str:
         return f"<Future: {self.status}, key: {self.key}>"
 

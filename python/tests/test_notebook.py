@@ -2,15 +2,45 @@
 
 from __future__ import annotations
 
+import json
+from itertools import islice
 from pathlib import Path
+from urllib.parse import urljoin
+from urllib.request import urlopen
+from xml.etree import ElementTree
 
 import pytest
+from waiting import PATIENCE
 
-from starling import Client, performance_report, progress
+from starling import Client, LocalCluster, performance_report, progress
 
 
-def test_a_client_is_a_table_of_its_workers(client: Client) -> None:
-    assert client._repr_html_().count("<tr>") == 3
+def test_a_client_shows_its_workers_and_dashboard(client: Client) -> None:
+    shown = ElementTree.fromstring(client._repr_html_())
+    assert len(shown.findall("details/table/tr[td]")) == 2
+    assert [link.get("href") for link in shown.iter("a")] == [client.dashboard_link]
+
+
+def test_the_name_of_a_cluster_stays_text() -> None:
+    with LocalCluster(n_workers=0, name="<b>&") as cluster:
+        assert ElementTree.fromstring(cluster._repr_html_()).findtext("strong") == "LocalCluster <b>&"
+    assert ElementTree.fromstring(cluster._repr_html_()).text == "LocalCluster <b>&: closed"
+
+
+def test_a_future_shows_its_key_and_exception_as_text(client: Client) -> None:
+    future = client.submit(int, "<i>", key="<b>")
+    error = future.exception()
+    shown = ElementTree.fromstring(f"<p>{future._repr_html_()}</p>")
+    assert [part.text for part in shown] == ["Future", "<b>", "error", repr(error)]
+
+
+def test_the_dashboard_counts_earlier_tasks_once(client: Client) -> None:
+    for total in (5, 10):
+        client.gather(client.map(hex, range(5), pure=False))
+        with urlopen(urljoin(str(client.dashboard_link), "api/v1/stream"), timeout=PATIENCE) as stream:
+            messages = (json.loads(line[5:])["functions"] for line in stream if line.startswith(b"data:"))
+            functions = (one for message in islice(messages, PATIENCE) for one in message.get("set", message).values())
+            assert next(f["finished"] for f in functions if f["name"] == "hex" and f["finished"] >= total) == total
 
 
 def test_progress_counts_to_the_end(client: Client, capsys: pytest.CaptureFixture[str]) -> None:

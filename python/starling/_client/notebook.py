@@ -1,9 +1,8 @@
-"""The client, the progress of tasks and reports, as people see them."""
+"""The progress of tasks and reports, as people see them."""
 
 from __future__ import annotations
 
 import contextlib
-import html
 import importlib
 import os
 import sys
@@ -74,12 +73,3 @@ def performance_report(
     finally:
         if not session.is_over:
             session.ask("end_report", token=token)
-
-
-def table(caption: str, rows: Sequence[dict[str, Any]]) -> str:
-    """A table in HTML, whose columns are the keys of the rows."""
-    names = list(rows[0]) if rows else []
-    head = "".join(f"<th>{html.escape(name)}</th>" for name in names)
-    cells = ("".join(f"<td>{html.escape(str(row[name]))}</td>" for name in names) for row in rows)
-    body = "".join(f"<tr>{row}</tr>" for row in cells)
-    return f"<table><caption>{html.escape(caption)}</caption><tr>{head}</tr>{body}</table>"

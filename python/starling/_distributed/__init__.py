@@ -119,6 +119,6 @@ def missing(module: str, member: str) -> NoReturn:
 def _is_import_statement() -> bool:
     """True if the code that asks a module for a name is a `from ... import`."""
     frame = sys._getframe()
-    while frame.f_back and frame.f_globals.get("__name__") in (__name__, "dask.distributed"):
+    while frame.f_back and frame.f_globals.get("__name__") in (__name__, "starling", "dask.distributed"):
         frame = frame.f_back
     return frame.f_code.co_code[frame.f_lasti] == opcode.opmap["IMPORT_FROM"]

@@ -3,6 +3,16 @@
 from typing import Final
 
 NAMES: Final = {
+    "dask_jobqueue.JobQueueCluster": "starling.batch:JobQueueCluster",
+    "dask_jobqueue.LSFCluster": "starling.batch:LSFCluster",
+    "dask_jobqueue.PBSCluster": "starling.batch:PBSCluster",
+    "dask_jobqueue.SGECluster": "starling.batch:SGECluster",
+    "dask_jobqueue.SLURMCluster": "starling.batch:SLURMCluster",
+    "dask_jobqueue.core.JobQueueCluster": "starling.batch:JobQueueCluster",
+    "dask_jobqueue.lsf.LSFCluster": "starling.batch:LSFCluster",
+    "dask_jobqueue.pbs.PBSCluster": "starling.batch:PBSCluster",
+    "dask_jobqueue.sge.SGECluster": "starling.batch:SGECluster",
+    "dask_jobqueue.slurm.SLURMCluster": "starling.batch:SLURMCluster",
     "distributed.Actor": "starling:Actor",
     "distributed.ActorFuture": "starling:ActorFuture",
     "distributed.BaseActorFuture": "starling:BaseActorFuture",
@@ -24,6 +34,7 @@ NAMES: Final = {
     "distributed.Queue": "starling:Queue",
     "distributed.Scheduler": "starling:Scheduler",
     "distributed.SchedulerPlugin": "starling:SchedulerPlugin",
+    "distributed.SSHCluster": "starling:SSHCluster",
     "distributed.Semaphore": "starling:Semaphore",
     "distributed.Status": "starling._distributed.utils:Status",
     "distributed.TimeoutError": "builtins:TimeoutError",
@@ -102,6 +113,8 @@ NAMES: Final = {
     "distributed.deploy.adaptive.Adaptive": "starling:Adaptive",
     "distributed.deploy.Cluster": "starling:Cluster",
     "distributed.deploy.cluster.Cluster": "starling:Cluster",
+    "distributed.deploy.SSHCluster": "starling:SSHCluster",
+    "distributed.deploy.ssh.SSHCluster": "starling:SSHCluster",
     "distributed.deploy.LocalCluster": "starling:LocalCluster",
     "distributed.deploy.local.LocalCluster": "starling:LocalCluster",
     "distributed.diagnostics.SchedulerPlugin": "starling:SchedulerPlugin",

@@ -7,12 +7,16 @@ _NO_COMMS: Final = "nodes do not speak Dask's protocol: use a Client, and its `r
 _NO_NANNY: Final = "each node watches its own Python processes: start `starling --join ADDRESS`, or use LocalCluster"
 _NO_SPECS: Final = "use LocalCluster, SSHCluster or SLURMCluster, or subclass starling.Cluster"
 _NO_TLS: Final = "connections are always encrypted: give nodes and clients the cluster's secret file"
+_OTHER_BATCH_SYSTEM: Final = "submit jobs that run `starling --join ADDRESS`, or subclass starling.Cluster"
 _PICKLES: Final = "all values are pickled: give the class a `__reduce_ex__`, or use `copyreg`"
 _PROFILE: Final = "use `starling profile`, or the dashboard"
 _RECORD: Final = "use `starling explain`, or start the scheduler with `--record` and use `starling replay`"
 _RECREATE: Final = "compute with `scheduler='sync'`, or call the function here"
 
 REFUSED: Final = {
+    "dask_jobqueue.HTCondorCluster": _OTHER_BATCH_SYSTEM,
+    "dask_jobqueue.MoabCluster": _OTHER_BATCH_SYSTEM,
+    "dask_jobqueue.OARCluster": _OTHER_BATCH_SYSTEM,
     "distributed.CondaInstall": "use PipInstall, or an InstallPlugin that calls conda",
     "distributed.Nanny": _NO_NANNY,
     "distributed.Reschedule": "raise any exception in a task with `retries=`",

@@ -1,0 +1,230 @@
+"""A cluster on machines that `ssh` reaches."""
+
+from __future__ import annotations
+
+import contextlib
+import ipaddress
+import shlex
+import socket
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from starling._client.event_loop import awaitable, blocking
+from starling._client.remote_clusters import SchedulerOptions, refuse_certificates, write_secret
+from starling._client.ssh import Host, RemoteNode, logger
+from starling.cluster import Cluster, parse_bytes
+from starling.future import deadline, seconds
+
+_CONNECT_SECONDS: Final = 5
+_LOGINS_MAX: Final = 8
+"""The logins to one host at a time. By default, sshd drops connections while 10 are not authenticated."""
+
+
+class SSHCluster(Cluster):
+    """A scheduler on the first host, and workers on the others. It returns once all have started.
+
+    :meth:`scale` and :meth:`adapt` choose how many of the hosts have workers. All nodes end with this program.
+
+    Parameters
+    ----------
+    hosts
+        The machines, as `ssh` takes them. One may be named several times.
+    connect_options
+        A dict, or one for each host, with `username`, `port`, `client_keys`, `known_hosts`, `config`, `tunnel`,
+        `proxy_command`, `connect_timeout` or `keepalive_interval`. `~/.ssh/config` holds, too.
+    worker_options
+        `n_workers` for each host, and their `nthreads`, `memory_limit`, `resources`, `local_directory`, `host`,
+        `interface` or `preload`. Any other key is an option of a node, such as `spill_limit`.
+    scheduler_options
+        A dict with `host`, `interface`, `port`, `contact_address`, `dashboard` or `dashboard_address`.
+    remote_python
+        The command of the interpreter there, or one for each host; by default the path of this program's.
+    name, asynchronous
+        As for :class:`starling.cluster.Cluster`.
+    timeout
+        The longest wait for the scheduler, and then for the workers.
+    worker_class, loop, security, silence_logs
+        Accepted for Dask's sake, and have no effect. Other classes than Dask's own, and certificates, are refused.
+
+    Raises
+    ------
+    RuntimeError, TimeoutError
+        If a node does not start, with its last output. The others are ended.
+
+    Examples
+    --------
+    >>> cluster = SSHCluster(["alpha", "beta", "gamma"], worker_options={"nthreads": 4})     # doctest: +SKIP
+    """
+
+    def __init__(
+        self,
+        hosts: Sequence[str] | None = None,
+        connect_options: Mapping[str, Any] | Sequence[Mapping[str, Any]] | None = None,
+        worker_options: Mapping[str, Any] | None = None,
+        scheduler_options: Mapping[str, Any] | None = None,
+        worker_class: str = "distributed.Nanny",
+        remote_python: str | Sequence[str] | None = None,
+        *,
+        name: str | None = None,
+        asynchronous: bool = False,
+        timeout: float | str | None = 120,
+        loop: object = None,
+        security: object = None,
+        silence_logs: object = None,
+    ) -> None:
+        if not hosts or isinstance(hosts, str):
+            raise ValueError(f"hosts is {hosts!r}: give a list, with the scheduler's machine first")
+        if worker_class.removeprefix("dask.") not in ("distributed.Nanny", "distributed.Worker"):
+            raise ValueError(f"there is no worker class {worker_class}: set workers up with a WorkerPlugin")
+        refuse_certificates(security)
+        connections = _for_each_host("connect_options", connect_options or {}, len(hosts))
+        pythons = _for_each_host("remote_python", remote_python or shlex.quote(sys.executable), len(hosts))
+        first, *self._hosts = map(Host, hosts, connections, pythons)
+        self._jobs_max = len(self._hosts)
+        self._nodes: dict[str, list[RemoteNode]] = {}
+        self._failure: str | None = None
+        scheduler = SchedulerOptions.parse(scheduler_options or {})
+        workers = dict(worker_options or {})
+        count = workers.pop("n_workers", 1)
+        if not isinstance(count, int) or count < 1:
+            raise ValueError(f"n_workers is {count!r}: give an integer of at least 1")
+        self._worker_arguments = _arguments(workers)
+        limit = workers.get("memory_limit")
+        with contextlib.ExitStack() as undo:
+            self.secret_file = write_secret(None)
+            """The file for `Client(cluster.scheduler_address, secret_file=...)` in other programs."""
+            undo.callback(Path(self.secret_file).unlink, missing_ok=True)
+            self._secret = Path(self.secret_file).read_text()
+            node = RemoteNode(first, _scheduler_arguments(scheduler), self._secret)
+            undo.callback(node.stop)
+            node.wait_until_ready(seconds(timeout))
+            contacts = [scheduler.contact_address] if scheduler.contact_address else map(_address, _for_others(node))
+            self._worker_arguments += [f"--join={address}" for address in contacts]
+            super().__init__(
+                workers_per_job=count,
+                threads_per_worker=workers.get("nthreads"),
+                memory_per_worker=None if limit in (None, "auto") else parse_bytes(str(limit)),
+                name=name,
+                secret_file=self.secret_file,
+                join=_reachable_address(node),
+                timeout=timeout,
+                asynchronous=asynchronous,
+            )
+            self._end_scheduler = undo.pop_all().close
+        self._start_workers(timeout)
+
+    def _start_workers(self, timeout: float | str | None) -> None:
+        left = deadline(timeout)
+        try:
+            self.scale(jobs=self._jobs_max)
+            while not self._has_all_workers():
+                if self._failure is not None:
+                    raise RuntimeError(self._failure)
+                if left() == 0:
+                    pending = [self._nodes.get(job.name, []) for job in self.workers.values() if not job.addresses]
+                    details = [node.describe("has not joined") for nodes in pending for node in nodes]
+                    raise TimeoutError("\n".join([f"not all workers have started after {timeout}", *details]))
+        except BaseException:
+            self.__exit__()
+            raise
+
+    def _has_all_workers(self) -> bool:
+        with contextlib.suppress(TimeoutError), blocking():
+            self.wait_for_workers(self._jobs_max * self._workers_per_job, timeout=0.5)
+            return True
+        return False
+
+    @awaitable
+    def close(self, timeout: float | None = None) -> None:
+        """Ends the workers, and then the scheduler.
+
+        `timeout` is accepted for Dask's sake, and has no effect.
+        """
+        try:
+            super().close()
+        finally:
+            self._end_scheduler()
+
+    def _start_job(self, name: str) -> None:
+        count = self._workers_per_job
+        names = [name] if count == 1 else [f"{name}-{number}" for number in range(1, count + 1)]
+        used = [nodes[0].host for nodes in self._nodes.values()]
+        host = next((host for host in self._hosts if host not in used), None)
+        if host is None:
+            raise RuntimeError("no host is free until the workers that are retiring have left")
+        # A host that fails gets its next turn after all others.
+        self._hosts.sort(key=lambda other: other is host)
+        neighbours = [node for nodes in self._nodes.values() for node in nodes if node.host.name == host.name]
+        for worker in names:
+            if len(neighbours) >= _LOGINS_MAX:
+                with contextlib.suppress(RuntimeError, TimeoutError):
+                    neighbours[-_LOGINS_MAX].wait_until_ready(_CONNECT_SECONDS)
+            neighbours.append(RemoteNode(host, [*self._worker_arguments, f"--name={worker}"], self._secret))
+        self._nodes[name] = neighbours[-count:]
+
+    def _stop_job(self, name: str) -> None:
+        for node in self._nodes.pop(name):
+            node.stop()
+
+    def _ended_jobs(self, names: Sequence[str]) -> Iterable[str]:
+        for node in (node for name in names for node in self._nodes[name]):
+            if node.exit_code and not node.is_reported:
+                node.is_reported = True
+                self._failure = node.describe("has ended")
+                logger.warning("%s", self._failure)
+        return [name for name in names if all(node.is_reported or node.exit_code == 0 for node in self._nodes[name])]
+
+
+def _for_each_host(option: str, value: Any, count: int) -> Sequence[Any]:
+    if not isinstance(value, (list, tuple)):
+        return [value] * count
+    if len(value) != count:
+        raise ValueError(f"{option} has {len(value)} entries for {count} hosts: give one for each host, or no list")
+    return value
+
+
+def _arguments(options: Mapping[str, Any]) -> list[str]:
+    """Keyword arguments as options of a command."""
+    arguments = []
+    for name, value in options.items():
+        option = "--" + name.replace("_", "-")
+        if isinstance(value, Mapping):
+            value = ",".join(f"{key}={amount}" for key, amount in value.items())
+        if value is True:
+            arguments.append(option)
+        elif value is not None and value is not False:
+            arguments += [f"{option}={one}" for one in (value if isinstance(value, (list, tuple)) else [value])]
+    return arguments
+
+
+def _scheduler_arguments(options: SchedulerOptions) -> list[str]:
+    if options.interface and (options.host or options.port):
+        raise ValueError("scheduler_options has an interface with a host or port: give its IP address as the host")
+    place = {"interface": options.interface} if options.interface else {"host": options.host or "0.0.0.0"}
+    dashboard = {"dashboard_address": options.dashboard_address, "no_dashboard": options.dashboard_address is None}
+    return _arguments({"role": "scheduler", "no_data_dir": True, "port": options.port, **place, **dashboard})
+
+
+def _for_others(node: RemoteNode) -> list[tuple[str, int]]:
+    """A node's addresses that are not loopback, or else all."""
+    return [(ip, port) for ip, port in node.addresses if not ipaddress.ip_address(ip).is_loopback] or node.addresses
+
+
+def _reachable_address(scheduler: RemoteNode) -> str:
+    """The address by which this machine reaches the scheduler. Behind NAT, that is none of the scheduler's own."""
+    own = _for_others(scheduler)
+    candidates = [(scheduler.host.real_name(), own[0][1]), *own]
+    for candidate in candidates:
+        with contextlib.suppress(OSError), socket.create_connection(candidate, _CONNECT_SECONDS) as connection:
+            return _address(connection.getpeername()[:2])
+    raise RuntimeError(
+        f"the scheduler does not answer at {', '.join(map(_address, candidates))}: "
+        "give scheduler_options a port that the firewall lets through"
+    )
+
+
+def _address(address: tuple[str, int]) -> str:
+    host, port = address
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

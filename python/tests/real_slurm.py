@@ -1,0 +1,140 @@
+"""Tests against a real Slurm. `deploy/check/slurm` starts one, and runs them."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import time
+import uuid
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from waiting import PATIENCE, until
+
+from starling import Client, wait
+from starling.batch import SLURMCluster, _queue
+
+BATCH_SCRIPT = str(Path(__file__).parents[2] / "deploy/slurm/starling.sbatch")
+
+
+def run(*command: str) -> str:
+    return subprocess.check_output(command, text=True).strip()
+
+
+def jobs() -> list[str]:
+    time.sleep(0.2)  # Slurm is slow while it is polled without a pause.
+    return run("squeue", "--noheader", "--format=%i").split()
+
+
+def log_of(job: str) -> str:
+    return Path(f"slurm-{job}.out").read_text()
+
+
+def slurm(**options: Any) -> SLURMCluster:
+    return SLURMCluster(**{"cores": 1, "memory": "1 GB", **options})
+
+
+@pytest.fixture(autouse=True)
+def nothing_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str) -> Iterator[None]:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("STARLING_NODE", program)
+    yield
+    until(lambda: not jobs() and not list(tmp_path.rglob("*.secret")))
+
+
+@pytest.mark.parametrize(("ending", "code"), [("exit 3", 3), ("scancel -b -s TERM $SLURM_JOB_ID; exec sleep 600", 143)])
+def test_the_batch_script_ends_its_nodes_in_order(ending: str, code: int) -> None:
+    program = f'"$STARLING_NODE" status --join "$STARLING_ADDRESS" > status; {ending}'
+    job = run("sbatch", "--parsable", BATCH_SCRIPT, "sh", "-c", program)
+    until(lambda: not jobs())
+    assert f"ExitCode={code}:0" in run("scontrol", "show", "job", job), log_of(job)
+    assert Path("status").read_text().count(" worker ") == 2
+    counts = [log_of(job).count(text) for text in ("the cluster has let this worker go", "leaving;", "step aborted")]
+    assert counts == [2, 1, 0], log_of(job)
+    assert not list(Path().glob("*.json"))
+
+
+def test_scaling_down_keeps_the_results() -> None:
+    with slurm(cores=2, n_workers=4, log_directory="the logs", interface="lo") as cluster, Client(cluster) as client:
+        cluster.wait_for_workers(4, PATIENCE)
+        assert set(client.run(os.getenv, "SLURM_JOB_ID").values()) == set(cluster.job_ids.values()) == set(jobs())
+        secret = Path(cluster._secret_file).read_text()
+        assert secret not in run("scontrol", "write", "batch_script", jobs()[0], "-") + run("ps", "axeww")
+        futures = [
+            client.submit(uuid.uuid4, pure=False, workers=w, allow_other_workers=True) for w in client.nthreads()
+        ]
+        before = client.gather(futures)
+        cluster.scale(jobs=1)
+        until(lambda: len(jobs()) == 1)
+        assert client.submit(list, futures).result(PATIENCE) == before
+    assert len(os.listdir("the logs")) == 4
+
+
+def test_an_adaptive_cluster_has_jobs_only_while_there_is_work() -> None:
+    with slurm() as cluster, Client(cluster) as client:
+        cluster.adapt(maximum_jobs=2, interval="200 ms")
+        futures = client.map(time.sleep, [0.5] * 30, pure=False)
+        until(lambda: len(jobs()) == 2)
+        wait(futures, timeout=PATIENCE)
+        del futures
+        until(lambda: not jobs())
+
+
+def test_results_outlast_the_wall_time_of_the_only_job() -> None:
+    with slurm(n_workers=1, walltime="00:01:00") as cluster, Client(cluster) as client:
+        future = client.submit(os.getenv, "SLURM_JOB_ID")
+        first = future.result(PATIENCE)
+        until(lambda: first not in jobs())
+        assert "TIMEOUT" not in run("scontrol", "show", "job", first)
+        assert client.submit(str, future).result(PATIENCE) == first
+
+
+def test_workers_leave_in_time_without_a_successor_and_after_a_slow_prologue() -> None:
+    with slurm(walltime="1", job_script_prologue=["sleep 20"]) as cluster:
+        Path("job").write_text(cluster.job_script())
+        job = run("sbatch", "--parsable", "job")
+        until(lambda: not jobs())
+    assert "the lifetime of this node is over" in log_of(job)
+    assert "RunTime=00:00:" in run("scontrol", "show", "job", job)
+
+
+def test_a_cancelled_job_hands_its_results_over_and_is_replaced() -> None:
+    with slurm(n_workers=2) as cluster, Client(cluster) as client:
+        cluster.wait_for_workers(2, PATIENCE)
+        future = client.submit(os.getenv, "SLURM_JOB_ID")
+        run("scancel", job := future.result())
+        until(lambda: job not in jobs() and len(jobs()) == 2)
+        assert client.submit(str, future).result(PATIENCE) == job, log_of(job)
+
+
+def test_a_job_that_fails_is_reported_and_replaced(monkeypatch: pytest.MonkeyPatch, caplog: Any) -> None:
+    monkeypatch.setattr(_queue, "LIST_INTERVAL_SECONDS", 1)
+    with slurm(n_workers=1, job_script_prologue=["mkdir first && exit 1"]) as cluster:
+        cluster.wait_for_workers(1, PATIENCE)
+    assert caplog.text.count("has ended before a worker joined") == 1
+
+
+def test_a_refusal_has_the_message_of_slurm() -> None:
+    with slurm(n_workers=1, queue="none") as cluster, pytest.raises(RuntimeError, match="invalid partition"):
+        cluster.wait_for_workers(1, PATIENCE)
+
+
+def test_a_killed_program_leaves_no_running_or_pending_job() -> None:
+    script = """
+import time, starling
+pending, running = (starling.SLURMCluster(1, cores=1, memory="1GB", queue=queue) for queue in ("closed", "main"))
+running.wait_for_workers(1)
+print(flush=True)
+time.sleep(600)
+"""
+    with subprocess.Popen([sys.executable, "-c", script], stdout=subprocess.PIPE) as program:
+        assert program.stdout is not None
+        program.stdout.readline()
+        before = jobs()
+        program.kill()
+    assert len(before) == 2
+    until(lambda: not jobs())
