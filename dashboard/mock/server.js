@@ -232,6 +232,7 @@ function answer(state, url) {
   if (path === "outputs/largest") return { outputs: Object.values(state.functions).slice(0, 10).map(({ name, slowest }, at) => ({ task: slowest, name, nbytes: (24 - at) * MIB, holders: [state.cluster.served_by] })), are_too_many: false };
   if (path === "round-trips") return state.cluster.nodes.map(({ node, is_up }, at) => ({ node, round_trip_us: is_up ? 180 + 70 * at : null }));
   if (path === "logs") return { lines: state.cluster.problems.map((text) => ({ node: "alpha", at_ms: state.at_ms, level: "error", text: `${text} <b>path</b>=/srv` })), silent: [] };
+  if (path === "scaling") return { desired_workers: Object.keys(state.workers).length, desired_threads: state.history.at(-1)?.threads ?? 0, surplus: [] };
   if (path === "profile") return profile(state);
   if (path === "tasks") {
     const [job, known] = Object.entries(state.jobs).find(([, job]) => job.counts[url.searchParams.get("state")] > 0) ?? [];
