@@ -7,6 +7,7 @@ import hashlib
 import os
 import threading
 import uuid
+from collections.abc import Generator
 from typing import Any, Final, TypeVar
 
 from starling import errors
@@ -103,6 +104,11 @@ class _Leased:
 
     def acquire(self) -> bool:
         raise NotImplementedError
+
+    def __await__(self: _Self) -> Generator[Any, None, _Self]:
+        # Dask's has to be awaited before its first use.
+        yield from ()
+        return self
 
     def __enter__(self: _Self) -> _Self:
         if is_awaited(self._own_client()):

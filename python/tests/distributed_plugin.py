@@ -25,7 +25,6 @@ LEFT_OUT = {
         "test_publish::test_datasets_getitem",
         "test_publish::test_datasets_setitem",
     ),
-    "there is no event loop of tornado": ("test_as_completed::test_as_completed_cancel_last",),
     "the scheduler runs no Python": (
         "test_client::test_computation_object_code_dask_compute",
         "test_client::test_computation_object_code_dask_compute_no_frames_default",

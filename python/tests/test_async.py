@@ -111,7 +111,7 @@ def test_many_waits_hold_up_no_other_question() -> None:
 
 def test_locks_and_shared_values_are_awaited() -> None:
     async def ask(client: Any) -> Any:
-        lock: Any = Lock("awaited")
+        lock: Any = await Lock("awaited")
         queue: Any = Queue("awaited")
         with contextlib.suppress(asyncio.TimeoutError):
             await asyncio.wait_for(queue.get(), 0.01)

@@ -1,0 +1,29 @@
+"""Modin's data frames with the engine Dask."""
+
+import os
+import tempfile
+
+from dask.distributed import Client
+
+
+def main(client):
+    os.environ.update(MODIN_ENGINE="dask", MODIN_CPUS="2")
+    import modin.pandas as mpd
+    import pandas as pd
+
+    want = pd.DataFrame({"group": [i % 7 for i in range(1000)], "value": range(1000)})
+    with tempfile.NamedTemporaryFile(suffix=".csv") as file:
+        want.to_csv(file.name, index=False)
+        frame = mpd.read_csv(file.name)
+        for query in (
+            lambda it: it.groupby("group").sum(),
+            lambda it: it.sort_values("value", ascending=False),
+            lambda it: it.merge(it.head(7), on="group"),
+        ):
+            pd.testing.assert_frame_equal(query(frame).modin.to_pandas(), query(want))
+        assert any(client.has_what().values())
+
+
+if __name__ == "__main__":
+    with Client(n_workers=2, threads_per_worker=1, dashboard_address=None) as client:
+        main(client)

@@ -1,0 +1,27 @@
+"""client.run is to set up a worker for all of its later tasks."""
+
+import os
+
+from dask.distributed import Client
+
+
+def set_up():
+    os.environ["ECO_TOKEN"] = "yes"
+
+
+def look(i):
+    import time
+
+    time.sleep(0.3)
+    return os.environ.get("ECO_TOKEN")
+
+
+def main(client):
+    client.run(set_up)
+    seen = client.gather(client.map(look, range(20)))
+    assert seen == ["yes"] * 20, f"{seen.count(None)} of 20 tasks miss what client.run has set"
+
+
+if __name__ == "__main__":
+    with Client(n_workers=1, threads_per_worker=2, dashboard_address=None) as client:
+        main(client)
