@@ -131,16 +131,16 @@ class Future:
         """The traceback of :meth:`exception`."""
         return self._once_ended(lambda _: getattr(self._exception(), "__traceback__", None), timeout)  # type: ignore[no-any-return]
 
-    def cancel(self, reason: str | None = None, msg: str | None = None) -> None:
+    def cancel(self, reason: str | None = None, msg: str | None = None, asynchronous: bool | None = None) -> None:
         """Cancels the task and all that need it, however many futures of them exist.
 
         `reason` and `msg` are accepted for Dask's sake, and have no effect.
         """
-        return self.client.cancel([self])
+        return self.client.cancel([self], asynchronous=asynchronous)
 
-    def retry(self) -> None:
+    def retry(self, asynchronous: bool | None = None) -> None:
         """Runs a failed task again."""
-        return self.client.retry([self])
+        return self.client.retry([self], asynchronous=asynchronous)
 
     def release(self) -> None:
         """Lets go of the task, as deleting this future does. Afterwards this future counts as cancelled. Others of the
