@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import sqlite3
 import threading
 from typing import Any
@@ -164,3 +165,19 @@ def test_a_named_actor_outlasts_its_client_the_scheduler_and_its_worker(nodes: N
         until(lambda: len(client.nthreads()) == 1)
         with pytest.warns(ActorRestartedWarning):
             assert counter.total == 5
+
+
+def test_an_actor_that_ends_while_nobody_leads_gets_its_name_back(nodes: Nodes) -> None:
+    nodes.start_worker("a")
+    log = nodes.folder / "a.log"
+    with nodes.client() as client:
+        counter = client.start_actor("hits", Counter)
+        process = counter.process
+        nodes.kill("scheduler")
+        until(lambda: "its actors stop answering" in log.read_text())
+        calls = [counter.add() for _ in range(10)]
+        os.kill(process, signal.SIGKILL)
+        until(lambda: "a Python actor has ended" in log.read_text())
+        nodes.start_scheduler()
+        with pytest.warns(ActorRestartedWarning):
+            assert [call.result(PATIENCE) for call in calls] == list(range(1, 11))

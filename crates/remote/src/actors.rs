@@ -181,6 +181,8 @@ impl Actors {
         };
         if let Err(error) = self.claim(&name, &hosted).await {
             self.shared.table.remove(hosted.id);
+            // The directory may have granted a claim whose answer did not come.
+            self.release([(name, hosted.id)]);
             return Err(error);
         }
         Ok(RemoteAddr::local(self, Some(name), &hosted))
@@ -229,7 +231,7 @@ impl Actors {
 
     /// Frees a name that an actor of this node holds. Says whether there was one.
     pub fn unregister(&self, name: &str) -> bool {
-        let Some(hosted) = self.shared.table.named(name) else { return false };
+        let Some(hosted) = self.shared.table.holder(name) else { return false };
         self.shared.table.remove(hosted.id);
         self.release([(name.to_owned(), hosted.id)]);
         true

@@ -233,8 +233,13 @@ impl ActorTable {
     }
 
     pub(crate) fn named(&self, name: &str) -> Option<Arc<Hosted>> {
+        self.holder(name).filter(|hosted| hosted.is_reachable())
+    }
+
+    /// The actor that holds this name, even if it is suspended.
+    pub(crate) fn holder(&self, name: &str) -> Option<Arc<Hosted>> {
         let inner = self.lock();
-        inner.names.get(name).and_then(|id| inner.by_id.get(id)).filter(|hosted| hosted.is_reachable()).cloned()
+        inner.names.get(name).and_then(|id| inner.by_id.get(id)).cloned()
     }
 
     /// All actors that hold names, including suspended ones.
