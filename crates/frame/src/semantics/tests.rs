@@ -1,7 +1,7 @@
 //! The rules under the methods of a `DataFrame`. `python/tests/test_sql_semantics.py` tests them under SQL.
 
 use datafusion::functions_aggregate::expr_fn::sum;
-use datafusion::prelude::{col, lit, not_in_subquery, when};
+use datafusion::prelude::{DataFrame, col, lit, not_in_subquery, when};
 use starling_client::Cluster;
 
 use super::*;
