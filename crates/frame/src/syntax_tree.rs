@@ -6,7 +6,7 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion::sql::parser::{CopyToSource, Statement};
 use datafusion::sql::sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, ObjectName, Query,
-    Select, Value, VisitMut, VisitorMut,
+    Select, TableFactor, Value, VisitMut, VisitorMut,
 };
 
 /// A visitor that can fail. Behind `dyn`, the parser's large walk is compiled once for all of them.
@@ -27,6 +27,14 @@ pub(super) trait Rewriter {
         Ok(())
     }
 
+    fn leave_select(&mut self, _: &mut Select) -> Result<()> {
+        Ok(())
+    }
+
+    fn enter_table(&mut self, _: &mut TableFactor) -> Result<()> {
+        Ok(())
+    }
+
     fn enter_expr(&mut self, _: &mut Expr) -> Result<()> {
         Ok(())
     }
@@ -38,28 +46,31 @@ pub(super) trait Rewriter {
 
 /// Visits the queries and expressions of a statement, also inside `EXPLAIN` and `COPY`.
 pub(super) fn visit(statement: &mut Statement, visitor: &mut dyn Rewriter) -> Result<()> {
-    let mut adapter = RewriterAdapter(visitor);
-    let flow = match statement {
-        Statement::Statement(statement) => statement.visit(&mut adapter),
-        Statement::Explain(explain) => return visit(&mut explain.statement, adapter.0),
+    match statement {
+        Statement::Statement(statement) => visit_part(statement, visitor),
+        Statement::Explain(explain) => visit(&mut explain.statement, visitor),
         Statement::CopyTo(copy) => match &mut copy.source {
-            CopyToSource::Query(query) => query.visit(&mut adapter),
-            CopyToSource::Relation(_) => return Ok(()),
+            CopyToSource::Query(query) => visit_part(query, visitor),
+            CopyToSource::Relation(_) => Ok(()),
         },
-        Statement::CreateExternalTable(table) => match table.columns.visit(&mut adapter) {
-            ControlFlow::Continue(()) => table.order_exprs.visit(&mut adapter),
-            stopped => stopped,
-        },
-        Statement::Reset(_) => return Ok(()),
-    };
-    flow.break_value().map_or(Ok(()), Err)
+        Statement::CreateExternalTable(table) => {
+            visit_part(&mut table.columns, visitor)?;
+            visit_part(&mut table.order_exprs, visitor)
+        }
+        Statement::Reset(_) => Ok(()),
+    }
+}
+
+/// Visits a part of a statement, such as a clause.
+pub(super) fn visit_part(part: &mut impl VisitMut, visitor: &mut dyn Rewriter) -> Result<()> {
+    part.visit(&mut RewriterAdapter(visitor)).break_value().map_or(Ok(()), Err)
 }
 
 /// True if `is_wanted` holds for the expression or a part of it.
 pub(super) fn contains(expr: &mut Expr, is_wanted: fn(&Expr) -> bool) -> bool {
     let mut search = Search { is_wanted, is_found: false };
     // A search never fails.
-    let _ = expr.visit(&mut RewriterAdapter(&mut search));
+    let _ = visit_part(expr, &mut search);
     search.is_found
 }
 
@@ -94,6 +105,14 @@ impl VisitorMut for RewriterAdapter<'_> {
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<DataFusionError> {
         self.0.enter_select(select).map_or_else(ControlFlow::Break, ControlFlow::Continue)
+    }
+
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<DataFusionError> {
+        self.0.leave_select(select).map_or_else(ControlFlow::Break, ControlFlow::Continue)
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<DataFusionError> {
+        self.0.enter_table(table).map_or_else(ControlFlow::Break, ControlFlow::Continue)
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<DataFusionError> {
