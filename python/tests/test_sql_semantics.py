@@ -77,6 +77,23 @@ def value(client: Client, query: str) -> Any:
         "SELECT id FROM a WHERE k IN (SELECT min(v) FROM b) OR id = 7",
         "SELECT id FROM a WHERE k NOT IN (1, 2, 8, 9) OR k NOT IN (3, 4, 5, 6)",
         "SELECT id FROM a WHERE k IN (1, 2, 8, 9) AND k NOT IN (2, 4, 5, NULL)",
+        "SELECT id FROM a WHERE k IN (id, 10, 11, 12) AND k IN (1, 2, 3, 4)",
+        "SELECT (k = 1 OR k = 2) AND (k = 3 OR k = 4) AS never FROM a",
+        "SELECT id FROM (SELECT id, k NOT IN (1, 2, 8, 9) AS p, k NOT IN (3, 4, 5, 6) AS q FROM a) WHERE p OR q",
+        "SELECT id FROM (SELECT * FROM a WHERE k IN (1, 2, 8, 9)) WHERE k NOT IN (2, 4, 5, nullif(1, 1))",
+        "SELECT id FROM a WHERE EXISTS (SELECT * FROM (SELECT count(*) AS n FROM b WHERE b.id = a.id) t WHERE n = 0)",
+        "SELECT id FROM a WHERE EXISTS (SELECT count(*) FROM b WHERE b.id = a.id HAVING count(*) = k LIMIT 1)",
+        "SELECT a.id FROM a JOIN b ON a.id = b.id AND a.id >= ALL (SELECT id FROM a WHERE id < 4)",
+        "SELECT k IN (SELECT v FROM b) AS found, count(*) AS n FROM a GROUP BY ROLLUP (found)",
+        "SELECT (SELECT max(v) FROM b WHERE b.id = a.id) IN (SELECT k FROM a) AS found FROM a",
+        "SELECT (SELECT 1 FROM b WHERE id > 9) IS NULL AS is_missing, (SELECT 2 FROM b WHERE id > 9) AS missing",
+        "SELECT count(x) AS n FROM (SELECT (SELECT 1 FROM b WHERE id > 9) AS x UNION ALL SELECT 1)",
+        "SELECT id FROM a WHERE id = (SELECT 1 FROM b WHERE id > 9)",
+        "SELECT count(*) AS n FROM a HAVING (SELECT max(v) FROM b) = 0",
+        "SELECT n & -n AS lowest_bit, -(n & 6) AS negated FROM range(9) t(n)",
+        "SELECT coalesce(nullif(k <> 0, true), 100 / k > 1, false) AS z, count(*) AS n FROM a GROUP BY z",
+        "SELECT ifnull(nullif(k <> 0, true), 100 / k > 1) AS z FROM a",
+        "SELECT string_agg(DISTINCT upper(w), ',' ORDER BY upper(w)) FILTER (WHERE id > 0) AS s FROM c",
         "SELECT k * -0.0e0 AS zero FROM a EXCEPT ALL SELECT (id - 2) * 0.0e0 FROM b",
         "SELECT * FROM f INTERSECT ALL SELECT * FROM f WHERE x = 2",
         "SELECT k FROM a EXCEPT ALL SELECT v FROM b",
@@ -119,6 +136,20 @@ def test_the_answer_is_that_of_duckdb(client: Client, oracle: duckdb.DuckDBPyCon
             "SELECT * FROM a WHERE EXISTS (SELECT 1 FROM c LEFT JOIN (SELECT v FROM b WHERE v = k) t ON v = 6)",
             "outer join",
         ),
+        ("SELECT * FROM a WHERE EXISTS (SELECT 1 FROM b WHERE v = k GROUP BY ROLLUP (id))", "below ROLLUP"),
+        ("SELECT * FROM a WHERE k IN (SELECT DISTINCT ON (g) id FROM f WHERE f.id > k)", "below DISTINCT ON"),
+        ("SELECT * FROM a WHERE EXISTS (SELECT id FROM b INTERSECT SELECT v FROM b WHERE v = k)", "below INTERSECT"),
+        ("SELECT * FROM a WHERE EXISTS (SELECT 1 FROM (SELECT v FROM b WHERE v > k LIMIT 1) WHERE v = 9)", "a LIMIT"),
+        ("SELECT * FROM a WHERE EXISTS (SELECT 1 FROM b WHERE k NOT IN (SELECT id FROM c))", "before IN"),
+        ("SELECT * FROM a PREWHERE k = 1", "use WHERE"),
+        ("SELECT k FROM a GROUP BY k WITH ROLLUP", "after the keys"),
+        ("SELECT * FROM a START WITH id = 1 CONNECT BY k = PRIOR id", "use WITH RECURSIVE"),
+        ("SELECT * ILIKE 'k' FROM a", "name the columns"),
+        ("SELECT * FROM a SETTINGS x = 1", "use SET"),
+        ("SELECT * FROM a FORMAT JSON", "use COPY"),
+        ("SELECT sum(2)(k) FROM a", "two lists"),
+        ("FROM a", "without SELECT"),
+        ("WITH RECURSIVE t(n) AS (SELECT 1 UNION SELECT 2 FROM t LIMIT 1) SELECT * FROM t", "limit the query"),
         ("SELECT * FROM range(3) WITH ORDINALITY", "row_number"),
     ],
 )
@@ -129,6 +160,24 @@ def test_the_error_names_the_cause(client: Client, query: str, cause: str) -> No
 
 def test_the_filter_of_an_aggregate_guards_its_argument(client: Client) -> None:
     assert value(client, "SELECT sum(100 / k) FILTER (WHERE k <> 0) FROM a") == 350
+    assert value(client, "SELECT sum(100 / k) FILTER (WHERE k <> 0) OVER () FROM a") == 350
+
+
+@pytest.mark.parametrize(
+    ("query", "argument", "count"),
+    [
+        ("SELECT k FROM a WHERE id > $1 EXCEPT ALL SELECT v FROM b", "0", 4),
+        ("SELECT id FROM a WHERE k IN (1, 2, 3, 4) AND k NOT IN ($1, 5, 6, 7)", "NULL", 0),
+        ("SELECT id FROM a WHERE CASE WHEN k <> $1 THEN 100 / k > 1 END", "0", 4),
+        ("WITH r AS (SELECT random() AS x FROM a WHERE id > $1) SELECT 1 FROM r JOIN r q USING (x)", "1", 5),
+    ],
+)
+def test_prepared_statements_follow_the_rules(client: Client, query: str, argument: str, count: int) -> None:
+    client.sql(f"PREPARE prepared AS {query}").to_arrow()
+    try:
+        assert len(client.sql(f"EXECUTE prepared({argument})").to_arrow()) == count
+    finally:
+        client.sql("DEALLOCATE prepared").to_arrow()
 
 
 def test_views_and_copies_have_the_key_of_either_side(client: Client, tmp_path: Path) -> None:
@@ -172,6 +221,10 @@ def test_conditions_that_exclude_nan_still_prune(client: Client, term: str) -> N
         ("many TABLESAMPLE (5000 ROWS) WHERE id < 5000", 2200, 2800),
         ("(SELECT DISTINCT id % 1000 FROM many) d TABLESAMPLE (50)", 380, 620),
         ("many l JOIN (SELECT * FROM many WHERE random() < 0.5) r ON l.id = r.id AND l.id > 0", 4600, 5400),
+        ("many l JOIN many r USING (id) WHERE random() < 0.5 + l.id * 1e-9", 4600, 5400),
+        ("many l JOIN many r ON l.id = r.id AND random() < 0.5 + l.id * 1e-9", 4600, 5400),
+        ("(SELECT max(k) FROM a), many WHERE random() < 0.5", 4600, 5400),
+        ("(SELECT id % 1000 FROM many GROUP BY 1 HAVING random() < 0.5)", 380, 620),
         ("many l TABLESAMPLE (50) JOIN many r TABLESAMPLE (50) USING (id)", 2150, 2850),
     ],
 )
@@ -194,6 +247,13 @@ RANDOM = "WITH r AS (SELECT id, random() AS x FROM a)"
         (f"{RANDOM}, s AS (SELECT x, uuid() AS u FROM r) SELECT count(*) FROM s NATURAL JOIN s q NATURAL JOIN r", 6),
         (f"{RANDOM}, s AS (SELECT id, random() AS x FROM a) SELECT count(*) FROM r JOIN s USING (x), r p, s q", 0),
         ("WITH r AS (SELECT random() AS x) SELECT count(*) FROM (SELECT x FROM r UNION SELECT x FROM r)", 1),
+        ("WITH r AS (SELECT random() AS x) SELECT count(*) FROM r p JOIN (SELECT random() AS x) r USING (x), r q", 0),
+        (
+            "WITH RECURSIVE r AS (SELECT random() AS x), t(n, x) AS (SELECT 1, 2e0 UNION ALL "
+            "SELECT n + 1, r.x FROM t, r WHERE n < 5) SELECT count(DISTINCT x) FROM t",
+            2,
+        ),
+        (f"SELECT count(*) FROM ({RANDOM} SELECT r.x FROM r, r q) s NATURAL JOIN ({RANDOM} SELECT x FROM r) t", 0),
         ("WITH r AS (SELECT * FROM many TABLESAMPLE (9 ROWS)) SELECT count(*) FROM r NATURAL JOIN r q", 9),
     ],
 )

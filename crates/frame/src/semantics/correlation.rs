@@ -8,18 +8,36 @@ use datafusion::common::not_impl_err;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::error::Result;
 use datafusion::logical_expr::utils::split_conjunction;
-use datafusion::logical_expr::{Expr, JoinType, LogicalPlan, SkipType};
+use datafusion::logical_expr::{Distinct, Expr, JoinType, LogicalPlan, SkipType};
 
+use super::has_expr;
 use crate::deep;
 
-/// Fails if the node is such a subquery.
+/// Fails if the node is or has such a subquery.
 pub(super) fn check_subquery(node: &LogicalPlan) -> Result<()> {
     match node {
         LogicalPlan::Subquery(subquery) if !subquery.outer_ref_columns.is_empty() => {
             outer_conditions(&subquery.subquery).map(drop)
         }
+        _ if has_expr(node, exists_loses_limit)? => not_impl_err!(
+            "EXISTS that refers to the outer query and has a LIMIT in one of its tables: write it as a join"
+        ),
         _ => Ok(()),
     }
+}
+
+fn exists_loses_limit(expr: &Expr) -> bool {
+    matches!(expr, Expr::Exists(test) if loses_limit(&test.subquery.subquery, false, &mut false))
+}
+
+/// In `EXISTS` DataFusion drops each `LIMIT` that it leaves after it has met a condition on the outer row. That is right
+/// only if no operator above the limit looks at the rows.
+fn loses_limit(plan: &LogicalPlan, are_rows_read: bool, has_condition: &mut bool) -> bool {
+    use LogicalPlan::{Limit, Projection, SubqueryAlias};
+    let reads_rows = are_rows_read || !matches!(plan, Limit(_) | Projection(_) | SubqueryAlias(_));
+    let is_lost = plan.inputs().into_iter().any(|input| deep::step(|| loses_limit(input, reads_rows, has_condition)));
+    *has_condition |= plan.contains_outer_reference();
+    is_lost || (matches!(plan, Limit(_)) && are_rows_read && *has_condition)
 }
 
 /// The conditions on the outer row in a plan, without those of its own subqueries.
@@ -50,8 +68,16 @@ fn obstacle(plan: &LogicalPlan, side: usize, conditions: &[&Expr]) -> Result<Opt
         LogicalPlan::Join(join) => match (join.join_type, side) {
             (JoinType::Full, _) | (JoinType::Left, 1) | (JoinType::Right, 0) => Some("an outer join"),
             (JoinType::LeftAnti, 1) | (JoinType::RightAnti, 0) => Some("EXCEPT or an anti join"),
+            (JoinType::LeftSemi, 1) | (JoinType::RightSemi, 0) => Some("INTERSECT or a semi join"),
             _ => None,
         },
+        LogicalPlan::Aggregate(grouping) if matches!(grouping.group_expr[..], [Expr::GroupingSet(_)]) => {
+            Some("ROLLUP, CUBE or GROUPING SETS")
+        }
+        LogicalPlan::Distinct(Distinct::On(distinct)) => {
+            let keys = distinct.on_expr.iter().filter_map(Expr::try_as_col).collect();
+            conditions.iter().any(|term| !term.column_refs().is_subset(&keys)).then_some("DISTINCT ON")
+        }
         LogicalPlan::Window(window) => {
             // Conditions on the keys of the partitions keep or drop these as a whole.
             let columns: HashSet<_> = conditions.iter().flat_map(|term| term.column_refs()).collect();

@@ -1,7 +1,8 @@
 //! Keeps a branch of `CASE` from being computed for rows that do not reach it.
 //!
 //! DataFusion simplifies a boolean `CASE WHEN k <> 0 THEN 100 / k > 1 END` to `k <> 0 AND 100 / k > 1`, and computes
-//! both terms for all rows. It leaves `CASE true WHEN k <> 0 THEN ...` alone, which means the same.
+//! both terms for all rows. It leaves `CASE true WHEN k <> 0 THEN ...` alone, which means the same. `coalesce`
+//! and its kin become a `CASE` first.
 //!
 //! It also computes the argument of an aggregate for the rows that its `FILTER` drops, so that gets such a `CASE`.
 
@@ -9,23 +10,58 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::DFSchema;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::error::Result;
-use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable, LogicalPlan, Operator, lit};
 
-use super::{has_expr, rewrite_exprs};
+use super::{has_expr, input_schema, rewrite_exprs};
 use crate::deep;
 
 /// Rewrites each `CASE` of the node that would be simplified although it guards something that can fail.
 pub(super) fn keep_guards(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    let has_guard = |expr: &Expr| match expr {
-        Expr::AggregateFunction(call) => call.params.filter.is_some(),
-        expr => matches!(expr, Expr::Case(_)),
-    };
-    if !has_expr(&node, has_guard)? {
+    if !has_expr(&node, |expr| matches!(expr, Expr::Case(Case { expr: None, .. })) || abbreviates_case(expr))? {
         return Ok(Transformed::no(node));
     }
-    let schema = merge_schema(&node.inputs());
+    let schema = input_schema(&node)?;
     rewrite_exprs(node, |expr| Ok(rewrite(expr, &schema)?.0))
+}
+
+/// Puts each argument that can fail under the `FILTER` of its aggregate.
+pub(super) fn guard_filtered_arguments(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    if !has_expr(&node, |expr| aggregate_filter(expr).is_some())? {
+        return Ok(Transformed::no(node));
+    }
+    let schema = input_schema(&node)?;
+    rewrite_exprs(node, |expr| expr.transform_up(|part| guard_arguments(part, &schema)))
+}
+
+fn aggregate_filter(expr: &Expr) -> Option<&Expr> {
+    match expr {
+        Expr::AggregateFunction(call) => call.params.filter.as_deref(),
+        Expr::WindowFunction(call) => call.params.filter.as_deref(),
+        _ => None,
+    }
+}
+
+fn guard_arguments(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    let Some(filter) = aggregate_filter(&expr).filter(|filter| !filter.is_volatile()).cloned() else {
+        return Ok(Transformed::no(expr));
+    };
+    let arguments: Vec<&mut Expr> = match &mut expr {
+        Expr::AggregateFunction(call) => {
+            call.params.args.iter_mut().chain(call.params.order_by.iter_mut().map(|key| &mut key.expr)).collect()
+        }
+        Expr::WindowFunction(call) => call.params.args.iter_mut().collect(),
+        _ => Vec::new(),
+    };
+    let mut is_guarded = false;
+    for argument in arguments {
+        if argument.any_column_refs() && argument.exists(|part| Ok(can_fail(part, schema)))? {
+            let branch = (Box::new(filter.clone()), Box::new(std::mem::take(argument)));
+            *argument = Expr::Case(Case::new(None, vec![branch], None));
+            is_guarded = true;
+        }
+    }
+    Ok(Transformed::new_transformed(expr, is_guarded))
 }
 
 /// The rewritten expression, and whether a part of it can fail.
@@ -36,33 +72,45 @@ fn rewrite(expr: Expr, schema: &DFSchema) -> Result<(Transformed<Expr>, bool)> {
         fallible.push(can_fail);
         Ok(child)
     })?;
-    // The first child is the first condition, which all rows reach.
-    if let Expr::Case(case @ Case { expr: None, .. }) = &mut expr.data
-        && fallible.iter().skip(1).any(|can_fail| *can_fail)
-        && may_be_simplified(case, schema)
-    {
-        case.expr = Some(Box::new(lit(true)));
-        expr.transformed = true;
-    }
-    if let Expr::AggregateFunction(call) = &mut expr.data
-        && let Some(filter) = call.params.filter.as_ref().filter(|filter| !filter.is_volatile())
-    {
-        for (arg, _) in
-            call.params.args.iter_mut().zip(&fallible).filter(|(arg, can_fail)| **can_fail && arg.any_column_refs())
-        {
-            let branch = (filter.clone(), Box::new(std::mem::take(arg)));
-            *arg = Expr::Case(Case::new(Some(Box::new(lit(true))), vec![branch], None));
-            expr.transformed = true;
-        }
-    }
     let can_fail = fallible.contains(&true) || can_fail(&expr.data, schema);
+    // The first child is the first condition, which all rows reach.
+    if fallible.iter().skip(1).any(|can_fail| *can_fail)
+        && let Some(case) = simplifiable_case(&expr.data, schema)?
+    {
+        let is_two_valued = is_boolean(&expr.data, schema) && matches!(expr.data.nullable(schema), Ok(false));
+        let case = Expr::Case(Case { expr: Some(Box::new(lit(true))), ..case });
+        // In this form DataFusion no longer sees that the conditions exclude NULL, on which the nodes above rely.
+        expr = Transformed::yes(if is_two_valued { case.is_true() } else { case });
+    }
     Ok((expr, can_fail))
+}
+
+/// The expression as a `CASE`, if DataFusion may turn it into `AND` and `OR`.
+fn simplifiable_case(expr: &Expr, schema: &DFSchema) -> Result<Option<Case>> {
+    Ok(match expr {
+        Expr::Case(case @ Case { expr: None, .. }) if may_be_simplified(case, schema) => Some(case.clone()),
+        Expr::ScalarFunction(call) if abbreviates_case(expr) && is_boolean(expr, schema) => {
+            match call.func.simplify(call.args.clone(), &SimplifyContext::builder().build())? {
+                ExprSimplifyResult::Simplified(Expr::Case(case)) => Some(case),
+                _ => None,
+            }
+        }
+        _ => None,
+    })
+}
+
+fn abbreviates_case(expr: &Expr) -> bool {
+    matches!(expr, Expr::ScalarFunction(call) if matches!(call.name(), "coalesce" | "nvl" | "nvl2"))
+}
+
+fn is_boolean(expr: &Expr, schema: &DFSchema) -> bool {
+    matches!(expr.get_type(schema), Ok(DataType::Boolean))
 }
 
 /// A `CASE` of constants becomes a boolean one when it is compared with a constant.
 fn may_be_simplified(case: &Case, schema: &DFSchema) -> bool {
     let mut results = case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr);
-    results.clone().next().is_some_and(|first| matches!(first.get_type(schema), Ok(DataType::Boolean)))
+    results.clone().next().is_some_and(|first| is_boolean(first, schema))
         || results.all(|result| !result.any_column_refs())
 }
 
@@ -82,7 +130,7 @@ fn can_fail(expr: &Expr, schema: &DFSchema) -> bool {
             }
             _ => true,
         },
-        Expr::ScalarFunction(_) => true,
+        Expr::ScalarFunction(_) | Expr::HigherOrderFunction(_) => !abbreviates_case(expr),
         _ => false,
     }
 }

@@ -1,10 +1,10 @@
 //! Gives the SQL standard's answers where DataFusion gives others.
 //!
 //! ```text
-//!  statement      using_joins, shared_ctes     only in `plan_statement`, since plans no longer show the difference
-//!  relations      table_sample
-//!  analyzer       aggregates, correlation, distant_times, guarded_case, in_lists, set_operations, shared_ctes
-//!  optimizer      subqueries
+//!  statement      ignored_clauses, using_joins, shared_ctes     only in `plan_statement`: plans lack what they need
+//!  relations      table_sample, shared_ctes
+//!  analyzer       aggregates, correlation, distant_times, guarded_case, set_operations, shared_ctes, single_row
+//!  optimizer      subqueries; around DataFusion's rules: guarded_case, in_lists, negation, filter_pushdown
 //!  physical plan  nan_statistics, float_top_k
 //! ```
 //!
@@ -14,13 +14,18 @@
 mod aggregates;
 mod correlation;
 mod distant_times;
+mod filter_pushdown;
 mod float_top_k;
 mod guarded_case;
+mod ignored_clauses;
 mod in_lists;
 mod nan_statistics;
+mod negation;
+mod optimizer;
 mod position;
 mod set_operations;
 mod shared_ctes;
+mod single_row;
 mod subqueries;
 mod table_sample;
 #[cfg(test)]
@@ -29,16 +34,19 @@ mod using_joins;
 
 use std::sync::Arc;
 
+use datafusion::common::DFSchema;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
 use datafusion::error::Result;
 use datafusion::execution::{SessionState, SessionStateBuilder};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
-use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{DdlStatement, Expr, LogicalPlan};
 use datafusion::optimizer::AnalyzerRule;
-use datafusion::sql::parser::{CopyToSource, CopyToStatement, Statement};
-use datafusion::sql::sqlparser::ast::{VisitMut, VisitorMut};
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast;
 
+use crate::syntax_tree::visit;
 use crate::tables::QuotedPaths;
 pub(super) use aggregates::{corrected_aggregate, register_aggregates};
 pub(super) use float_top_k::NoFloatTopK;
@@ -47,31 +55,28 @@ pub(super) use shared_ctes::compute_shared_ctes;
 
 /// Adds the rules for logical plans to a session.
 pub(super) fn with_rules(mut session: SessionStateBuilder) -> SessionStateBuilder {
-    session.optimizer().get_or_insert_default().rules.insert(0, Arc::new(subqueries::ThreeValuedSubqueries));
+    optimizer::correct_rules(&mut session.optimizer().get_or_insert_default().rules);
     session
-        .with_relation_planners(vec![Arc::new(table_sample::TableSamples)])
+        .with_relation_planners(vec![Arc::new(table_sample::TableSamples), Arc::new(shared_ctes::SharedUses)])
         .with_analyzer_rule(Arc::new(StandardSemantics))
 }
 
 /// [`SessionState::statement_to_plan`] with the rules that need the statement.
 pub(super) async fn plan_statement(state: &SessionState, mut statement: Statement) -> Result<LogicalPlan> {
+    visit(&mut statement, &mut ignored_clauses::IgnoredClauses)?;
     let mut paths = QuotedPaths::new(&statement);
-    visit_statement(&mut statement, &mut paths);
+    visit(&mut statement, &mut paths)?;
     let with_files = paths.open(state).await?;
     let state = with_files.as_deref().unwrap_or(state);
-    let mut ctes = shared_ctes::CteUses::new(state.config_options());
-    visit_statement(&mut statement, &mut ctes);
-    ctes.mark_shared(using_joins::plan_with_keys(state, statement).await?)
-}
-
-fn visit_statement(statement: &mut Statement, visitor: &mut impl VisitorMut<Break = ()>) {
-    // The visitors never break off.
-    match statement {
-        Statement::Statement(statement) => _ = statement.visit(visitor),
-        Statement::CopyTo(CopyToStatement { source: CopyToSource::Query(query), .. }) => _ = query.visit(visitor),
-        Statement::Explain(explain) => visit_statement(&mut explain.statement, visitor),
-        _ => {}
+    // The definition of a view must not show the marks that the rules put into the statement.
+    let is_view = matches!(&statement, Statement::Statement(inner) if matches!(**inner, ast::Statement::CreateView(_)));
+    let view_definition = is_view.then(|| statement.to_string());
+    shared_ctes::mark_uses(&mut statement, state.config_options())?;
+    let mut plan = using_joins::plan_with_keys(state, statement).await?;
+    if let LogicalPlan::Ddl(DdlStatement::CreateView(view)) = &mut plan {
+        view.definition = view_definition;
     }
+    Ok(plan)
 }
 
 /// The rules that run once, after the coercion of types.
@@ -84,8 +89,8 @@ impl AnalyzerRule for StandardSemantics {
             correlation::check_subquery(&node)?;
             aggregates::replace_builtins(node)?
                 .transform_data(distant_times::compare_in_microseconds)?
-                .transform_data(in_lists::keep_nulls)?
-                .transform_data(guarded_case::keep_guards)?
+                .transform_data(guarded_case::guard_filtered_arguments)?
+                .transform_data(single_row::allow_missing_rows)?
                 .transform_data(set_operations::count_duplicates)?
                 .transform_data(shared_ctes::scan_shared)
         });
@@ -104,13 +109,24 @@ fn rewrite_bottom_up(
 ) -> Result<Transformed<LogicalPlan>> {
     let mut is_stale = false;
     plan.transform_up_with_subqueries(|node| {
-        let node = if is_stale { node.recompute_schema()? } else { node };
+        let node = if is_stale { refresh_schema(node)? } else { node };
         let before = Arc::clone(node.schema());
         let rewritten = rewrite(node)?;
         let mut fields = before.fields().iter().zip(rewritten.data.schema().fields());
         is_stale |= rewritten.transformed && fields.any(|(old, new)| new.is_nullable() && !old.is_nullable());
         Ok(rewritten)
     })
+}
+
+/// [`LogicalPlan::recompute_schema`], which by itself leaves a union as it is.
+fn refresh_schema(node: LogicalPlan) -> Result<LogicalPlan> {
+    let LogicalPlan::Union(mut union) = node else { return node.recompute_schema() };
+    let fields = union.schema.iter().enumerate().map(|(index, (table, field))| {
+        let is_nullable = union.inputs.iter().any(|input| input.schema().field(index).is_nullable());
+        (table.cloned(), Arc::new(field.as_ref().clone().with_nullable(is_nullable)))
+    });
+    union.schema = Arc::new(DFSchema::new_with_metadata(fields.collect(), union.schema.metadata().clone())?);
+    Ok(LogicalPlan::Union(union))
 }
 
 /// Rewrites the node's own expressions. Its columns keep their names.
@@ -139,6 +155,16 @@ fn has_expr(node: &LogicalPlan, is_wanted: impl Fn(&Expr) -> bool) -> Result<boo
         Ok(TreeNodeRecursion::Continue)
     })?;
     Ok(is_found)
+}
+
+/// The columns that the node's own expressions may read.
+fn input_schema(node: &LogicalPlan) -> Result<DFSchema> {
+    match node {
+        LogicalPlan::TableScan(scan) => {
+            DFSchema::try_from_qualified_schema(scan.table_name.clone(), &scan.source.schema())
+        }
+        node => Ok(merge_schema(&node.inputs())),
+    }
 }
 
 /// The output columns of a plan, for a projection.

@@ -1,97 +1,164 @@
 //! Computes a CTE with a volatile function once for all its uses. DataFusion copies a CTE's plan to each use.
 //!
-//! 1. [`CteUses`] marks the copies with an alias. They stay in the plan, where parameters can still be filled in.
+//! 1. [`mark_uses`] marks the uses in the statement, and [`SharedUses`] their copies in the plan, with an alias. They
+//!    stay there while parameters can still be filled in.
 //! 2. [`scan_shared`] replaces each by a scan, so that the optimizer moves no filter into it.
 //! 3. [`compute_shared_ctes`] stores the rows on the workers, each time that the statement runs.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
-use std::ops::ControlFlow;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::catalog::cte_worktable::CteWorkTable;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
 use datafusion::common::{TableReference, not_impl_err};
 use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::error::Result;
 use datafusion::execution::{SessionState, SessionStateBuilder};
+use datafusion::logical_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, SubqueryAlias, TableSource, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner};
+use datafusion::sql::parser::Statement;
 use datafusion::sql::planner::IdentNormalizer;
-use datafusion::sql::sqlparser::ast::{self, VisitorMut};
+use datafusion::sql::sqlparser::ast::{self, TableFactor};
 
 use super::{has_expr, output_columns};
 use crate::persist::store;
 use crate::stored::StoredTable;
+use crate::syntax_tree::{Rewriter, visit};
 
-/// The prefix of the alias that marks the copies of a CTE. The CTE's id follows.
+/// The prefix of the table hint and the alias that mark the uses of a CTE. The CTE's id follows.
 const MARK: &str = "__shared_cte_";
 
-/// Counts the definitions and uses of the names of a statement's CTEs.
-pub(super) struct CteUses {
-    normalizer: IdentNormalizer,
-    /// Without those that are `NOT MATERIALIZED`, which PostgreSQL's dialect allows.
-    definitions: HashMap<String, usize>,
-    uses: HashMap<String, usize>,
+/// Adds a table hint to each use of a CTE that is read more than once.
+pub(super) fn mark_uses(statement: &mut Statement, options: &ConfigOptions) -> Result<()> {
+    // Views bring the marks of other statements along. A CTE has a larger id than those that it reads.
+    static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+    let normalizer = IdentNormalizer::new(options.sql_parser.enable_ident_normalization);
+    let mut uses = CteUses { normalizer, scopes: Vec::new(), reads: Vec::new(), ids: Vec::new() };
+    visit(statement, &mut uses)?;
+    uses.ids = uses.reads.drain(..).map(|reads| (reads > 1).then(|| NEXT_ID.fetch_add(1, Ordering::Relaxed))).collect();
+    if uses.ids.iter().any(Option::is_some) { visit(statement, &mut uses) } else { Ok(()) }
 }
 
-impl VisitorMut for CteUses {
-    type Break = ();
+/// Resolves the names of CTEs. The first walk counts their uses, and the second marks them.
+struct CteUses {
+    normalizer: IdentNormalizer,
+    /// The current query and those around it.
+    scopes: Vec<CteScope>,
+    /// How often each CTE is read, in the order in which their definitions end.
+    reads: Vec<usize>,
+    /// In the same order, the ids of those that are read more than once. Empty in the first walk.
+    ids: Vec<Option<u64>>,
+}
 
-    fn pre_visit_query(&mut self, query: &mut ast::Query) -> ControlFlow<()> {
-        for cte in query.with.iter().flat_map(|with| &with.cte_tables) {
-            if cte.materialized != Some(ast::CteAsMaterialized::NotMaterialized) {
-                *self.definitions.entry(self.normalizer.normalize(cte.alias.name.clone())).or_default() += 1;
+struct CteScope {
+    /// The names of the query's CTEs that have not ended, the last first. They come before its other subqueries. `None`
+    /// for one that is `NOT MATERIALIZED`, which PostgreSQL's dialect allows.
+    pending: Vec<Option<String>>,
+    /// The others, with their indices in `reads`.
+    defined: HashMap<String, usize>,
+    is_recursive: bool,
+}
+
+impl Rewriter for CteUses {
+    fn enter_query(&mut self, query: &mut ast::Query) -> Result<()> {
+        let pending = query.with.iter().flat_map(|with| &with.cte_tables).rev().map(|cte| {
+            let may_share = cte.materialized != Some(ast::CteAsMaterialized::NotMaterialized);
+            may_share.then(|| self.normalizer.normalize(cte.alias.name.clone()))
+        });
+        let is_recursive = query.with.as_ref().is_some_and(|with| with.recursive);
+        self.scopes.push(CteScope { pending: pending.collect(), defined: HashMap::new(), is_recursive });
+        Ok(())
+    }
+
+    fn leave_query(&mut self, _: &mut ast::Query) -> Result<()> {
+        self.scopes.pop();
+        if let Some(outer) = self.scopes.last_mut()
+            && let Some(name) = outer.pending.pop().flatten()
+        {
+            outer.defined.insert(name, self.reads.len());
+            self.reads.push(0);
+        }
+        Ok(())
+    }
+
+    fn enter_table(&mut self, table: &mut TableFactor) -> Result<()> {
+        let TableFactor::Table { name, args: None, with_hints, .. } = table else { return Ok(()) };
+        let [ast::ObjectNamePart::Identifier(name)] = name.0.as_slice() else { return Ok(()) };
+        let name = self.normalizer.normalize(name.clone());
+        let mut is_in_recursion = false;
+        for scope in self.scopes.iter().rev() {
+            is_in_recursion |= scope.is_recursive && !scope.pending.is_empty();
+            if let Some(&index) = scope.defined.get(&name) {
+                // Each iteration of a recursive CTE reads its tables again.
+                self.reads[index] += if is_in_recursion { 2 } else { 1 };
+                if let Some(Some(id)) = self.ids.get(index) {
+                    with_hints.push(ast::Expr::value(ast::Value::Placeholder(format!("{MARK}{id}"))));
+                }
+                break;
             }
         }
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_relation(&mut self, relation: &mut ast::ObjectName) -> ControlFlow<()> {
-        if let [ast::ObjectNamePart::Identifier(name)] = relation.0.as_slice() {
-            *self.uses.entry(self.normalizer.normalize(name.clone())).or_default() += 1;
-        }
-        ControlFlow::Continue(())
+        Ok(())
     }
 }
 
-impl CteUses {
-    pub(super) fn new(options: &ConfigOptions) -> CteUses {
-        let normalizer = IdentNormalizer::new(options.sql_parser.enable_ident_normalization);
-        CteUses { normalizer, definitions: HashMap::new(), uses: HashMap::new() }
-    }
+/// Plans the marked uses. Only those of a volatile CTE keep their mark.
+#[derive(Debug)]
+pub(super) struct SharedUses;
 
-    /// Marks the copies of volatile CTEs with several uses in the statement's plan.
-    pub(super) fn mark_shared(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
-        // Views bring the marks of other statements along. A CTE has a larger id than those that it reads.
-        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
-        let reused = self.definitions.iter().filter(|(name, count)| self.uses.get(*name) > Some(*count));
-        let reused: HashSet<&str> = reused.map(|(name, _)| name.as_str()).collect();
-        if reused.is_empty() {
-            return Ok(plan);
-        }
-        let mut ids = HashMap::new();
-        let marked = plan.transform_up_with_subqueries(|node| match node {
-            LogicalPlan::SubqueryAlias(cte) if reused.contains(cte.alias.table()) && is_volatile(&cte.input)? => {
-                if !cte.input.all_out_ref_exprs().is_empty() {
+impl RelationPlanner for SharedUses {
+    fn plan_relation(
+        &self,
+        mut relation: TableFactor,
+        context: &mut dyn RelationPlannerContext,
+    ) -> Result<RelationPlanning> {
+        let Some((mark, alias)) = take_mark(&mut relation) else {
+            return Ok(RelationPlanning::Original(Box::new(relation)));
+        };
+        let plan = match context.plan(relation)? {
+            LogicalPlan::SubqueryAlias(cte) if is_volatile(&cte.input)? => {
+                if reads_outer_rows(&cte.input)? {
                     return not_impl_err!(
                         "the CTE {} has a volatile function, refers to an outer query and is used more than once: \
                          move it to the outer query, or repeat its text if its uses may differ",
                         cte.alias
                     );
                 }
-                let id = ids.entry(cte.clone()).or_insert_with(|| NEXT_ID.fetch_add(1, Ordering::Relaxed));
-                let mark = TableReference::bare(format!("{MARK}{id}"));
-                LogicalPlanBuilder::from(cte.input).alias(mark)?.alias(cte.alias)?.build().map(Transformed::yes)
+                LogicalPlanBuilder::from(cte.input).alias(TableReference::bare(mark))?.alias(cte.alias)?.build()?
             }
-            node => Ok(Transformed::no(node)),
-        });
-        marked.data()
+            plan => plan,
+        };
+        Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias))))
     }
+}
+
+/// Takes the mark and the alias from a marked use.
+fn take_mark(relation: &mut TableFactor) -> Option<(String, Option<ast::TableAlias>)> {
+    let TableFactor::Table { with_hints, alias, .. } = relation else { return None };
+    let mark =
+        with_hints.pop_if(|hint| matches!(hint, ast::Expr::Value(value) if value.to_string().starts_with(MARK)))?;
+    Some((mark.to_string(), alias.take()))
+}
+
+/// True if the plan reads a column of a query around it, or the last iteration of a recursive CTE around it.
+fn reads_outer_rows(plan: &LogicalPlan) -> Result<bool> {
+    let end = plan.apply(|node| {
+        let is_outer = match node {
+            LogicalPlan::Subquery(_) | LogicalPlan::RecursiveQuery(_) => return Ok(TreeNodeRecursion::Jump),
+            LogicalPlan::TableScan(scan) => {
+                source_as_provider(&scan.source).is_ok_and(|table| table.downcast_ref::<CteWorkTable>().is_some())
+            }
+            node => node.contains_outer_reference(),
+        };
+        Ok(if is_outer { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    })?;
+    Ok(end == TreeNodeRecursion::Stop)
 }
 
 fn marked_id(node: &LogicalPlan) -> Option<u64> {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use datafusion::common::alias::AliasGenerator;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
-use datafusion::common::{Column, ScalarValue, not_impl_datafusion_err};
+use datafusion::common::{Column, ScalarValue, not_impl_datafusion_err, not_impl_err};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::functions_aggregate::expr_fn::bool_or;
 use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison, SetQuantifier};
@@ -29,6 +29,7 @@ use datafusion::optimizer::decorrelate::PullUpCorrelatedExpr;
 use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
 
 use super::position::Position;
+use super::single_row::{AggregateRow, selects_aggregate};
 use super::{has_expr, output_columns, rewrite_bottom_up};
 use crate::deep;
 
@@ -55,6 +56,15 @@ fn rewrite_node(node: LogicalPlan, aliases: &AliasGenerator) -> Result<Transform
         LogicalPlan::Projection(projection) => (&projection.input, Position::Value),
         LogicalPlan::Aggregate(aggregate) => (&aggregate.input, Position::Value),
         LogicalPlan::Window(window) => (&window.input, Position::Value),
+        LogicalPlan::Join(join)
+            if join.join_type == JoinType::Inner && has_expr(&node, |expr| matches!(expr, Expr::SetComparison(_)))? =>
+        {
+            // DataFusion's own rule for `ANY` and `ALL` comes before this condition can become a filter.
+            let mut join = join.clone();
+            let Some(condition) = join.filter.take() else { return Ok(Transformed::no(node)) };
+            let filter = LogicalPlanBuilder::from(LogicalPlan::Join(join)).filter(condition)?.build()?;
+            return rewrite_node(filter, aliases);
+        }
         _ => return Ok(Transformed::no(node)),
     };
     if !has_expr(&node, |expr| matches!(expr, Expr::InSubquery(_) | Expr::SetComparison(_) | Expr::Exists(_)))? {
@@ -62,9 +72,13 @@ fn rewrite_node(node: LogicalPlan, aliases: &AliasGenerator) -> Result<Transform
     }
     let mut joins = SubqueryJoins { input: Arc::clone(input), aliases };
     let (columns, names) = (output_columns(&node), NamePreserver::new(&node));
-    let rewritten = node.map_expressions(|expr| {
+    let mut rewrite_named = |expr: Expr| {
         let name = names.save(&expr);
         Ok(joins.rewrite(expr, position)?.update_data(|expr| name.restore(expr)))
+    };
+    let rewritten = node.map_expressions(|expr| match expr {
+        Expr::GroupingSet(_) => expr.map_children(&mut rewrite_named),
+        expr => rewrite_named(expr),
     })?;
     if !rewritten.transformed {
         return Ok(rewritten);
@@ -108,17 +122,25 @@ impl SubqueryJoins<'_> {
     }
 
     fn exists(&mut self, subquery: &Subquery) -> Result<Expr> {
-        match single_row_condition(subquery)? {
-            Some(has_row) => Ok(has_row),
+        match AggregateRow::of(&subquery.subquery)? {
+            Some(row) => Ok(row.exists),
             None => self.mark(&Decorrelated::new(subquery, true)?, |_| None),
         }
     }
 
     /// Without `shows_null` the result may be false in place of NULL.
     fn any(&mut self, value: Expr, op: Operator, subquery: Subquery, shows_null: bool) -> Result<Expr> {
-        if let Some(has_row) = single_row_condition(&subquery)? {
-            return Ok(has_row.and(binary_expr(value, op, Expr::ScalarSubquery(subquery))));
+        if let Some(row) = AggregateRow::of(&subquery.subquery)?
+            && let [item] = row.values.as_slice()
+        {
+            return Ok(row.exists.and(binary_expr(value, op, item.clone())));
         }
+        if value.contains_outer() {
+            return not_impl_err!(
+                "a column of the outer query before IN, ANY or ALL in a subquery: write it as a join"
+            );
+        }
+        let value = self.compute_once(value)?;
         let rows = Decorrelated::new(&subquery, false)?;
         let has_match = self.mark(&rows, |item| Some(binary_expr(value.clone(), op, item)))?;
         if !(shows_null && (value.nullable(self.input.schema())? || rows.item.nullable(rows.plan.schema())?)) {
@@ -134,6 +156,17 @@ impl SubqueryJoins<'_> {
             (self.mark(&rows, |item| Some(item.is_null()))?, self.mark(&rows, |_| None)?)
         };
         Ok(has_match.or(has_null.or(value.is_null().and(has_row)).and(lit(ScalarValue::Boolean(None)))))
+    }
+
+    /// Adds a column for a value that must not be repeated, or cannot stand in the condition of a join.
+    fn compute_once(&mut self, value: Expr) -> Result<Expr> {
+        if !(value.is_volatile() || value.contains_scalar_subquery()) {
+            return Ok(value);
+        }
+        let name = self.aliases.next("__operand");
+        let columns = output_columns(&self.input).into_iter().chain([value.alias(&name)]);
+        self.input = Arc::new(LogicalPlanBuilder::from(Arc::clone(&self.input)).project(columns)?.build()?);
+        Ok(col(name))
     }
 
     /// Adds a column that tells whether the subquery has a row whose item meets the condition.
@@ -170,9 +203,8 @@ fn is_planned_correctly(expr: &Expr, is_under_not: bool, position: Position) -> 
     let is_correlated = |subquery: &Subquery| !subquery.outer_ref_columns.is_empty();
     match expr {
         _ if position == Position::Value => false,
-        // As a join, an aggregate loses the row that it has for an empty input.
         Expr::Exists(Exists { subquery, .. }) | Expr::InSubquery(InSubquery { subquery, .. })
-            if is_correlated(subquery) && scalar_aggregate(&subquery.subquery).is_some() =>
+            if is_correlated(subquery) && selects_aggregate(&subquery.subquery) =>
         {
             false
         }
@@ -189,26 +221,6 @@ fn is_planned_correctly(expr: &Expr, is_under_not: bool, position: Position) -> 
         }
         _ => false,
     }
-}
-
-/// The aggregate without `GROUP BY` from which a plan selects, and the condition of its `HAVING`.
-fn scalar_aggregate(mut plan: &LogicalPlan) -> Option<(&LogicalPlan, Option<&Expr>)> {
-    while let LogicalPlan::Projection(projection) = plan {
-        plan = &projection.input;
-    }
-    let (plan, having) = match plan {
-        LogicalPlan::Filter(filter) if !filter.predicate.contains_outer() => (&*filter.input, Some(&filter.predicate)),
-        plan => (plan, None),
-    };
-    matches!(plan, LogicalPlan::Aggregate(aggregate) if aggregate.group_expr.is_empty()).then_some((plan, having))
-}
-
-/// For an aggregate without `GROUP BY`, the condition under which it has its row.
-fn single_row_condition(subquery: &Subquery) -> Result<Option<Expr>> {
-    let Some((aggregate, having)) = scalar_aggregate(&subquery.subquery) else { return Ok(None) };
-    let Some(having) = having else { return Ok(Some(lit(true))) };
-    let plan = LogicalPlanBuilder::from(aggregate.clone()).project([having.clone().alias(ITEM)])?.build()?;
-    Ok(Some(Expr::ScalarSubquery(subquery.with_plan(Arc::new(plan))).is_true()))
 }
 
 /// The plan with an alias for the cast that it selects; `None` if it selects something else. A cast has the name of

@@ -9,7 +9,7 @@ use datafusion::sql::sqlparser::ast::{TableFactor, TableSample, TableSampleKind,
 
 use super::output_columns;
 
-/// The column with a random number for each row. A filter without a column would be moved below joins and groupings.
+/// The column with a random number for each row.
 const DRAW: &str = "__sample_draw";
 
 #[derive(Debug)]
@@ -22,12 +22,6 @@ impl RelationPlanner for TableSamples {
         context: &mut dyn RelationPlannerContext,
     ) -> Result<RelationPlanning> {
         let sample = match &mut relation {
-            TableFactor::Table { partitions, .. } if !partitions.is_empty() => {
-                return not_impl_err!("PARTITION after a table: choose partitions with WHERE");
-            }
-            TableFactor::Table { with_ordinality: true, .. } => {
-                return not_impl_err!("WITH ORDINALITY: number the rows with row_number() OVER (ORDER BY ...)");
-            }
             TableFactor::Table { sample, .. } | TableFactor::Derived { sample, .. } => sample.take(),
             _ => None,
         };

@@ -1,7 +1,6 @@
 //! `FROM 'posts.csv'`: a location in single quotes is a table for one statement.
 
 use std::collections::{BTreeSet, HashMap};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -10,12 +9,13 @@ use datafusion::common::TableReference;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::SessionState;
 use datafusion::sql::parser::{CopyToSource, CopyToStatement, Statement};
-use datafusion::sql::sqlparser::ast::{self, ObjectName, Query, TableFactor, VisitorMut};
+use datafusion::sql::sqlparser::ast::{self, ObjectName, Query, TableFactor};
 use starling_frame_common::FrameError;
 
 use super::error::into_query_error;
 use super::{TableSource, open_table};
 use crate::mesh_exec::MeshSession;
+use crate::syntax_tree::Rewriter;
 
 /// Collects the names in single quotes that a statement reads.
 #[derive(Default)]
@@ -24,19 +24,17 @@ pub(crate) struct QuotedPaths {
     ctes: BTreeSet<String>,
 }
 
-impl VisitorMut for QuotedPaths {
-    type Break = ();
-
-    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+impl Rewriter for QuotedPaths {
+    fn enter_query(&mut self, query: &mut Query) -> Result<()> {
         self.ctes.extend(query.with.iter().flat_map(|with| &with.cte_tables).map(|cte| cte.alias.name.value.clone()));
-        ControlFlow::Continue(())
+        Ok(())
     }
 
-    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+    fn enter_table(&mut self, table: &mut TableFactor) -> Result<()> {
         if let TableFactor::Table { name, args: None, .. } = table {
             self.add(name);
         }
-        ControlFlow::Continue(())
+        Ok(())
     }
 }
 

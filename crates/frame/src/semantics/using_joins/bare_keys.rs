@@ -4,16 +4,16 @@
 //! that name. No planner is asked about names, so [`KeyMarker`] puts them under an operator that [`BareKeys`] plans.
 
 use std::collections::HashSet;
-use std::ops::ControlFlow;
 use std::sync::{Mutex, PoisonError};
 
 use datafusion::common::{Column, DFSchema};
 use datafusion::error::Result;
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::sql::sqlparser::ast::{self, AccessExpr, BinaryOperator, FunctionArg, FunctionArguments, VisitorMut};
+use datafusion::sql::sqlparser::ast::{self, AccessExpr, BinaryOperator, FunctionArg, FunctionArguments};
 
 use super::{MARK, has_using};
+use crate::syntax_tree::{Rewriter, visit_part};
 
 /// Marks the bare names in each `SELECT` that has a `USING` join.
 #[derive(Default)]
@@ -22,32 +22,30 @@ pub(super) struct KeyMarker {
     scopes: Vec<bool>,
 }
 
-impl VisitorMut for KeyMarker {
-    type Break = ();
-
-    fn pre_visit_query(&mut self, _: &mut ast::Query) -> ControlFlow<()> {
+impl Rewriter for KeyMarker {
+    fn enter_query(&mut self, _: &mut ast::Query) -> Result<()> {
         self.scopes.push(false);
-        ControlFlow::Continue(())
+        Ok(())
     }
 
-    fn post_visit_query(&mut self, _: &mut ast::Query) -> ControlFlow<()> {
+    fn leave_query(&mut self, _: &mut ast::Query) -> Result<()> {
         self.scopes.pop();
-        ControlFlow::Continue(())
+        Ok(())
     }
 
-    fn pre_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<()> {
+    fn enter_select(&mut self, select: &mut ast::Select) -> Result<()> {
         self.scopes.push(select.from.iter().any(has_using));
-        ControlFlow::Continue(())
+        Ok(())
     }
 
-    fn post_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<()> {
+    fn leave_select(&mut self, select: &mut ast::Select) -> Result<()> {
         if self.scopes.pop() == Some(true) {
             unmark_output_names(select)?;
         }
-        ControlFlow::Continue(())
+        Ok(())
     }
 
-    fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
+    fn leave_expr(&mut self, expr: &mut ast::Expr) -> Result<()> {
         match expr {
             ast::Expr::Identifier(_) if self.scopes.last() == Some(&true) => {
                 let (left, right) = (Box::new(expr.clone()), Box::new(ast::Expr::value(ast::Value::Null)));
@@ -73,30 +71,36 @@ impl VisitorMut for KeyMarker {
             ast::Expr::Tuple(values) => values.iter_mut().take(1).for_each(unmark),
             _ => {}
         }
-        ControlFlow::Continue(())
+        Ok(())
     }
 }
 
 /// In the clauses after `WHERE`, `id` means the `b.id` or the `... AS id` of the select list if that has one.
-fn unmark_output_names(select: &mut ast::Select) -> ControlFlow<()> {
+fn unmark_output_names(select: &mut ast::Select) -> Result<()> {
     let names = select.projection.iter().filter_map(|item| match item {
         ast::SelectItem::ExprWithAlias { alias, .. } => Some(alias),
         ast::SelectItem::UnnamedExpr(ast::Expr::CompoundIdentifier(parts)) => parts.last(),
         _ => None,
     });
-    let names: HashSet<String> = names.map(|name| name.value.to_lowercase()).collect();
-    let unmark_output = |expr: &mut ast::Expr| {
+    let mut names = OutputNames(names.map(|name| name.value.to_lowercase()).collect());
+    visit_part(&mut select.group_by, &mut names)?;
+    visit_part(&mut select.having, &mut names)?;
+    visit_part(&mut select.qualify, &mut names)?;
+    visit_part(&mut select.distinct, &mut names)
+}
+
+/// Takes the marks off these names.
+struct OutputNames(HashSet<String>);
+
+impl Rewriter for OutputNames {
+    fn leave_expr(&mut self, expr: &mut ast::Expr) -> Result<()> {
         if let ast::Expr::BinaryOp { left, .. } = &*expr
-            && matches!(&**left, ast::Expr::Identifier(name) if names.contains(&name.value.to_lowercase()))
+            && matches!(&**left, ast::Expr::Identifier(name) if self.0.contains(&name.value.to_lowercase()))
         {
             unmark(expr);
         }
-        ControlFlow::<()>::Continue(())
-    };
-    ast::visit_expressions_mut(&mut select.group_by, unmark_output)?;
-    ast::visit_expressions_mut(&mut select.having, unmark_output)?;
-    ast::visit_expressions_mut(&mut select.qualify, unmark_output)?;
-    ast::visit_expressions_mut(&mut select.distinct, unmark_output)
+        Ok(())
+    }
 }
 
 fn is_mark(op: &BinaryOperator) -> bool {

@@ -13,7 +13,6 @@
 mod bare_keys;
 
 use std::mem;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TransformedResult};
@@ -23,14 +22,12 @@ use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::functions::expr_fn::coalesce;
 use datafusion::logical_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
 use datafusion::logical_expr::utils::expand_wildcard;
-use datafusion::logical_expr::{
-    DdlStatement, Expr, Join, JoinConstraint, JoinType, LogicalPlan, LogicalPlanBuilder, Projection,
-};
+use datafusion::logical_expr::{Expr, Join, JoinConstraint, JoinType, LogicalPlan, LogicalPlanBuilder, Projection};
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{self, JoinOperator, TableFactor, TableWithJoins, VisitorMut};
+use datafusion::sql::sqlparser::ast::{self, JoinOperator, TableFactor, TableWithJoins};
 
-use super::visit_statement;
 use crate::deep;
+use crate::syntax_tree::{Rewriter, visit};
 use bare_keys::{BareKeys, KeyMarker};
 
 /// The aliases that mark a join for [`UsingJoins`], in a `SELECT` without and with `*`.
@@ -39,22 +36,16 @@ const MARK_WILDCARD: &str = "\0using *";
 
 /// Plans a statement, with the right keys if it has such joins.
 pub(super) async fn plan_with_keys(state: &SessionState, mut statement: Statement) -> Result<LogicalPlan> {
-    let is_view = matches!(&statement, Statement::Statement(inner) if matches!(**inner, ast::Statement::CreateView(_)));
-    let view_definition = is_view.then(|| statement.to_string());
     let mut joins = JoinMarker::default();
-    visit_statement(&mut statement, &mut joins);
+    visit(&mut statement, &mut joins)?;
     if !joins.has_marked {
         return state.statement_to_plan(statement).await;
     }
-    visit_statement(&mut statement, &mut KeyMarker::default());
+    visit(&mut statement, &mut KeyMarker::default())?;
     let (mut state, keys) = (Box::new(state.clone()), Arc::new(BareKeys::default()));
     state.register_relation_planner(Arc::new(UsingJoins { keys: Arc::clone(&keys) }))?;
     state.register_expr_planner(keys)?;
-    let mut plan = remove_scaffolds(state.statement_to_plan(statement).await?)?;
-    if let LogicalPlan::Ddl(DdlStatement::CreateView(view)) = &mut plan {
-        view.definition = view_definition;
-    }
-    Ok(plan)
+    remove_scaffolds(state.statement_to_plan(statement).await?)
 }
 
 /// Puts each `USING` join in marked parentheses, since a relation planner sees no other joins.
@@ -87,14 +78,12 @@ impl JoinMarker {
     }
 }
 
-impl VisitorMut for JoinMarker {
-    type Break = ();
-
-    fn post_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<()> {
+impl Rewriter for JoinMarker {
+    fn leave_select(&mut self, select: &mut ast::Select) -> Result<()> {
         let has_wildcard = select.projection.iter().any(|item| matches!(item, ast::SelectItem::Wildcard(_)));
         let mark = if has_wildcard { MARK_WILDCARD } else { MARK };
         select.from.iter_mut().for_each(|from| self.mark_joins(from, mark));
-        ControlFlow::Continue(())
+        Ok(())
     }
 }
 

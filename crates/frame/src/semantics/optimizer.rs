@@ -1,0 +1,52 @@
+//! Puts corrections around the rules of DataFusion's optimizer.
+//!
+//! They run in each pass, since expressions also meet when filters move and projections merge.
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::Transformed;
+use datafusion::error::Result;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+
+use super::subqueries::ThreeValuedSubqueries;
+use super::{filter_pushdown, guarded_case, in_lists, negation};
+
+pub(super) fn correct_rules(rules: &mut Vec<Arc<dyn OptimizerRule + Send + Sync>>) {
+    rules.insert(0, Arc::new(ThreeValuedSubqueries));
+    for rule in rules {
+        *rule = Arc::new(CorrectedRule(Arc::clone(rule)));
+    }
+}
+
+#[derive(Debug)]
+struct CorrectedRule(Arc<dyn OptimizerRule + Send + Sync>);
+
+impl OptimizerRule for CorrectedRule {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        self.0.apply_order()
+    }
+
+    fn rewrite(&self, node: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        let apply_rule = |node| self.0.rewrite(node, config);
+        match self.name() {
+            _ if is_preparing(config) => Ok(Transformed::no(node)),
+            "simplify_expressions" => in_lists::keep_nulls(node)?
+                .transform_data(guarded_case::keep_guards)?
+                .transform_data(negation::subtract_from_zero)?
+                .transform_data(apply_rule),
+            "push_down_filter" => filter_pushdown::push_down_safely(node, apply_rule),
+            _ => apply_rule(node),
+        }
+    }
+}
+
+/// True for `PREPARE`, which calls the optimizer without the analyzer, and so without its corrections and coerced
+/// types. `EXECUTE` runs both anyway.
+fn is_preparing(config: &dyn OptimizerConfig) -> bool {
+    config.query_execution_start_time().is_none() && config.function_registry().is_none()
+}
