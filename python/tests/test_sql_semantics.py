@@ -150,6 +150,7 @@ def test_the_answer_is_that_of_duckdb(client: Client, oracle: duckdb.DuckDBPyCon
         ("SELECT sum(2)(k) FROM a", "two lists"),
         ("FROM a", "without SELECT"),
         ("WITH RECURSIVE t(n) AS (SELECT 1 UNION SELECT 2 FROM t LIMIT 1) SELECT * FROM t", "limit the query"),
+        ("CREATE EXTERNAL TABLE twice (x INT) STORED AS CSV LOCATION ('x.csv', 'x.csv')", "Duplicate location"),
         ("SELECT * FROM range(3) WITH ORDINALITY", "row_number"),
     ],
 )

@@ -2,6 +2,7 @@
 
 mod declared;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -48,6 +49,10 @@ impl StatementTables {
 #[async_trait]
 impl TableProviderFactory for StatementTables {
     async fn create(&self, state: &dyn Session, command: &CreateExternalTable) -> Result<Arc<dyn TableProvider>> {
+        let mut seen = HashSet::new();
+        if let Some(location) = command.locations.iter().find(|location| !seen.insert(*location)) {
+            return plan_err!("Duplicate location {location}: name it once");
+        }
         let mut command = command.clone();
         let options = std::mem::take(&mut command.options);
         command.options = options.into_iter().map(|(name, value)| (known_as(name), value)).collect();
