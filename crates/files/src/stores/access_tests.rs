@@ -149,12 +149,14 @@ fn wrong_settings_of_azure_and_gcs_are_named() {
 
 #[tokio::test]
 async fn errors_do_not_show_a_shared_access_signature() {
+    assert_signature_hidden("?sv=1&sig=hidden").await;
+    assert_signature_hidden("sig=hidden&sv=1").await;
+}
+
+async fn assert_signature_hidden(token: &str) {
     let server = Server::http();
-    let variables = [
-        ("AZURE_ENDPOINT", &*server.url),
-        ("AZURE_ALLOW_HTTP", "true"),
-        ("AZURE_STORAGE_SAS_TOKEN", "?sv=1&sig=hidden"),
-    ];
+    let variables =
+        [("AZURE_ENDPOINT", &*server.url), ("AZURE_ALLOW_HTTP", "true"), ("AZURE_STORAGE_SAS_TOKEN", token)];
     let store = open_with("az://data@firm", &variables).unwrap().store;
     server.refuse(4, "403 Forbidden", &[], "");
     let file = "file".into();

@@ -81,7 +81,7 @@ pub(super) fn azure(scheme: &str, authority: &str, environment: &[(String, Strin
 pub(super) fn hide_signature(error: object_store::Error) -> object_store::Error {
     let object_store::Error::Generic { store, source } = &error else { return error };
     let text = source.to_string();
-    let Some((before, rest)) = text.split_once("&sig=") else { return error };
+    let Some((before, rest)) = text.split_once("&sig=").or_else(|| text.split_once("?sig=")) else { return error };
     let after = rest.trim_start_matches(|letter| !matches!(letter, '&' | ' '));
     hide_signature(object_store::Error::Generic { store, source: format!("{before}{after}").into() })
 }

@@ -64,7 +64,7 @@ fn apply_profile(name: &str, variables: &mut Variables) -> Result<(), ProfileErr
     let needs_keys = !variables.has(KEY_ID) && !variables.is_true("AWS_SKIP_SIGNATURE");
     let profile = match Profile::read(name, variables) {
         // Keys that were exported from a profile also work on machines without its files.
-        Err(ProfileError::Missing { .. }) if !needs_keys => return Ok(()),
+        Err(_) if !needs_keys => return Ok(()),
         profile => profile?,
     };
     for (names, setting) in [(REGION, "region"), (ENDPOINT, "endpoint_url"), (&["AWS_CA_BUNDLE"], "ca_bundle")] {
