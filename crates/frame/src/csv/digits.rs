@@ -13,9 +13,8 @@ pub(super) fn loses_digits(number: &str) -> bool {
     }
     let written = significant_part(number);
     let count = digits_of(written).count();
-    let decimals = number.split_once(['.', ',']).map_or(0, |(_, decimals)| decimals.len());
     // Printers of floats differ in the last digit, so it is not compared.
-    if count <= f64::DIGITS as usize || count <= PRINTED_DIGITS_MAX && decimals > AMOUNT_DECIMALS_MAX {
+    if count <= f64::DIGITS as usize || count <= PRINTED_DIGITS_MAX && has_many_decimals(number) {
         return false;
     }
     let Ok(float) = number.replace(',', ".").parse::<f64>() else { return false };
@@ -23,6 +22,11 @@ pub(super) fn loses_digits(number: &str) -> bool {
     // A float has fewer digits than this, and `format!` limits the precision.
     let precision = (count - 1).min(800);
     !is_same(format!("{float:.precision$e}")) && !is_same(format!("{float:e}"))
+}
+
+/// True if a number looks like a result of arithmetic.
+pub(super) fn has_many_decimals(number: &str) -> bool {
+    number.split_once(['.', ',']).is_some_and(|(_, decimals)| decimals.len() > AMOUNT_DECIMALS_MAX)
 }
 
 /// The mantissa from its first to its last digit that is not zero.

@@ -2,13 +2,13 @@
 //!
 //! The types are those that Arrow infers, with four exceptions. Digits with a leading zero are text, since the zero
 //! would be lost. Times with an offset make a column with a time zone. Numbers may have a comma before their decimals,
-//! where commas do not separate fields. Numbers that a `Float64` would round are text.
+//! where commas do not separate fields. Amounts and identifiers that a `Float64` would round are text.
 
 use datafusion::arrow::array::timezone::Tz;
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use serde::{Deserialize, Serialize};
 
-use super::digits::loses_digits;
+use super::digits::{has_many_decimals, loses_digits};
 use starling_files::csv_parse::commas;
 
 /// The types that can be inferred.
@@ -29,6 +29,8 @@ pub(super) enum InferredType {
     LongInt64,
     /// Numbers that neither an `Int64` nor a `Float64` holds. They are read as text.
     LongNumber,
+    /// Results of arithmetic of which a `Float64` rounds some.
+    RoundedFloat64,
 }
 
 impl InferredType {
@@ -37,7 +39,7 @@ impl InferredType {
             InferredType::Null => DataType::Null,
             InferredType::Boolean => DataType::Boolean,
             InferredType::Int64 | InferredType::LongInt64 => DataType::Int64,
-            InferredType::Float64 => DataType::Float64,
+            InferredType::Float64 | InferredType::RoundedFloat64 => DataType::Float64,
             InferredType::Date32 => DataType::Date32,
             InferredType::Timestamp { digits, has_offset } => {
                 let unit = match digits {
@@ -53,7 +55,12 @@ impl InferredType {
     }
 
     pub(super) fn is_number(self) -> bool {
-        matches!(self, InferredType::Int64 | InferredType::Float64 | InferredType::LongInt64 | InferredType::LongNumber)
+        self.is_long() || matches!(self, InferredType::Int64 | InferredType::Float64 | InferredType::RoundedFloat64)
+    }
+
+    /// True for numbers that must not become a `Float64`.
+    pub(super) fn is_long(self) -> bool {
+        matches!(self, InferredType::LongInt64 | InferredType::LongNumber)
     }
 
     /// The type that keeps all digits of a text of this type.
@@ -63,12 +70,17 @@ impl InferredType {
             matches!(unsigned, [b'1'..=b'9', ..]) && digits(unsigned) == unsigned.len()
         };
         match self {
+            // JavaScript prints a large float with zeros in place of its last digits.
+            InferredType::Int64 if text.ends_with('0') && !loses_digits(text) => self,
             // Comparing the digits of each identifier would be slow.
             InferredType::Int64 if text.len() > f64::DIGITS as usize => match text.parse::<i64>() {
                 Ok(integer) if integer as f64 as i128 != i128::from(integer) => InferredType::LongInt64,
                 _ => self,
             },
-            InferredType::Float64 if loses_digits(text) => InferredType::LongNumber,
+            InferredType::Float64 if loses_digits(text) => match has_many_decimals(text) {
+                true => InferredType::RoundedFloat64,
+                false => InferredType::LongNumber,
+            },
             InferredType::Utf8 if is_integer() && loses_digits(text) => InferredType::LongNumber,
             _ => self,
         }
@@ -85,7 +97,10 @@ impl InferredType {
             (InferredType::Int64, InferredType::LongInt64) | (InferredType::LongInt64, InferredType::Int64) => {
                 InferredType::LongInt64
             }
-            (one, other) if one.is_number() && other.is_number() => InferredType::LongNumber,
+            (one, other) if one.is_number() && other.is_number() => match one.is_long() || other.is_long() {
+                true => InferredType::LongNumber,
+                false => InferredType::RoundedFloat64,
+            },
             (InferredType::Date32, time @ InferredType::Timestamp { has_offset: false, .. })
             | (time @ InferredType::Timestamp { has_offset: false, .. }, InferredType::Date32) => time,
             (

@@ -145,10 +145,11 @@ impl SampledFile<'_> {
     }
 }
 
-/// The warning about a column that is text so that its numbers keep their digits.
-pub(super) fn long_numbers_note(column: &str, path: &str) -> String {
+/// The warning about a column whose numbers do not fit a double.
+pub(super) fn long_numbers_note(column: &str, kind: InferredType, path: &str) -> String {
+    let (state, aim) = if kind.is_long() { ("text", "compute with them") } else { ("rounded", "choose") };
     format!(
-        "column {column} is text, since {path} has numbers with more digits than a double keeps; to compute with them, \
+        "column {column} is {state}, since {path} has numbers with more digits than a double keeps; to {aim}, \
          give it a type: option types={column} decimal(38,9) with as many decimals as it needs, or types={column} double"
     )
 }

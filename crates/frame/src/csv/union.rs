@@ -142,13 +142,13 @@ fn inferred(
         let known = table.into_iter().map(|(name, ..)| name).collect();
         return Err(CsvTableError::NoColumn { column: column.clone(), known });
     }
-    for (name, _, first) in table.iter().filter(|(_, kind, _)| *kind == InferredType::LongNumber) {
-        if options.types.iter().all(|(column, _)| column != name) {
-            let is_cause = |(other, kind): &(String, InferredType)| {
-                other == name && matches!(kind, InferredType::LongInt64 | InferredType::LongNumber)
-            };
+    for (name, kind, first) in &table {
+        if matches!(kind, InferredType::LongNumber | InferredType::RoundedFloat64)
+            && options.types.iter().all(|(column, _)| column != name)
+        {
+            let is_cause = |(other, seen): &(String, InferredType)| other == name && (seen == kind || seen.is_long());
             let cause = samples.iter().position(|sample| sample.columns.iter().any(is_cause)).unwrap_or(*first);
-            notes.extend(found.get(cause).map(|file| long_numbers_note(name, &file.place.name())));
+            notes.extend(found.get(cause).map(|file| long_numbers_note(name, *kind, &file.place.name())));
         }
     }
     let fields = table.iter().map(|(name, kind, _)| Field::new(name, data_type(name, *kind), true));

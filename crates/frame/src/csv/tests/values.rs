@@ -37,6 +37,16 @@ async fn numbers_that_a_double_would_round_stay_text_with_a_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn results_of_arithmetic_stay_doubles() {
+    let bench = Bench::new().await;
+    let path = bench.write("means.csv", "a,b\n1,2.5\n114.8571428571428571,1234567890123456800\n2.5,1\n");
+    let table = bench.open(&path, fine()).await;
+    let rows = bench.read(&table, 1).await.unwrap();
+    assert!(rows.columns().iter().all(|column| *column.data_type() == DataType::Float64));
+    assert!(matches!(&table.warnings()[..], [warning] if warning.contains("column a is rounded")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_empty_line_of_one_column_is_null_however_the_file_is_cut() {
     let bench = Bench::new().await;
     // The file is longer than the reader's buffer.
