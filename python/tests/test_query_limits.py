@@ -86,6 +86,13 @@ def test_a_process_survives_under_ulimit(program: str, query: str, expected: str
     assert expected in ended.stdout + ended.stderr
 
 
+def test_a_huge_number_in_a_statement_allocates_nothing(client: Client) -> None:
+    assert answer(client, f"SELECT max(a) AS m, s FROM t GROUP BY s ORDER BY m DESC NULLS LAST LIMIT {10**13}") == 1000
+    assert answer(client, f"SELECT DISTINCT a FROM t ORDER BY a LIMIT {10**13}") == 1
+    with pytest.raises(StarlingError, match="use percentile_cont"):
+        answer(client, f"SELECT approx_percentile_cont(0.5, {10**13}) WITHIN GROUP (ORDER BY a) FROM t")
+
+
 def test_long_chains_are_answered(client: Client) -> None:
     assert answer(client, f"SELECT {'+'.join(['a'] * 10_000)} FROM t WHERE a = 2") == 20_000
     either = " OR ".join(f"(a = {n} AND s = '{n}')" for n in range(901, 2001))

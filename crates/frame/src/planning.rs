@@ -35,6 +35,7 @@ pub(super) async fn plan_text(frames: &Frames, sql: &str, parameters: Option<&Pa
             planned => planned?,
         };
         deep::check_plan(&plan, levels_max)?;
+        let plan = if is_flattened { chains::merge_unions(plan)? } else { plan };
         frames.context().execute_logical_plan(plan).await
     });
     Ok(titled(deep::statement_text(sql, &dialect, planning).await?, sql))

@@ -5,7 +5,8 @@
 //!
 //! | chain | becomes |
 //! |---|---|
-//! | `OR`, `UNION` | a balanced tree |
+//! | `OR` | a balanced tree |
+//! | `UNION` | one operator |
 //! | `AND` | a balanced tree of a few groups. The optimizer would make a chain again of all terms that it sees. |
 //! | arithmetic, concatenation | one call of `function`. Another order would round and convert differently. |
 //!
@@ -14,15 +15,16 @@
 mod function;
 #[cfg(test)]
 mod tests;
+mod unions;
 
 use datafusion::error::Result;
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, Query, SetExpr, SetOperator, SetQuantifier, Table, UnaryOperator,
-};
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Query, UnaryOperator};
 
 use self::function::{NAME, symbol_of};
 pub(super) use self::function::{chain_function, with_lazy_terms};
+use self::unions::balance_union;
+pub(super) use self::unions::merge_unions;
 use super::deep;
 use super::syntax_tree::{Rewriter, contains, function_call, string_literal, take_expr, visit};
 
@@ -172,7 +174,11 @@ fn group_conjuncts(terms: Vec<Expr>) -> Vec<Expr> {
 
 fn is_join_key(term: &Expr) -> bool {
     let is_column = |expr: &Expr| matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_));
-    matches!(term, Expr::BinaryOp { left, op: BinaryOperator::Eq, right } if is_column(left) && is_column(right))
+    match term {
+        Expr::BinaryOp { left, op: BinaryOperator::Eq | BinaryOperator::Spaceship, right }
+        | Expr::IsNotDistinctFrom(left, right) => is_column(left) && is_column(right),
+        _ => false,
+    }
 }
 
 fn is_subquery(expr: &Expr) -> bool {
@@ -186,47 +192,6 @@ fn group(term: Expr) -> Expr {
 
 fn connect(terms: Vec<Expr>, connective: &BinaryOperator) -> Option<Expr> {
     balanced_tree(terms, |left, right| Expr::BinaryOp { left, op: connective.clone(), right })
-}
-
-fn balance_union(body: &mut SetExpr) -> bool {
-    let SetExpr::SetOperation {
-        set_quantifier: quantifier @ (SetQuantifier::All | SetQuantifier::Distinct | SetQuantifier::None),
-        ..
-    } = *body
-    else {
-        return false;
-    };
-    let links = std::iter::successors(Some(&*body), |body| match body {
-        SetExpr::SetOperation { op: SetOperator::Union, set_quantifier, left, .. } if *set_quantifier == quantifier => {
-            Some(&**left)
-        }
-        _ => None,
-    });
-    if links.count() <= SHORT_TERMS_MAX {
-        return false;
-    }
-    let mut rest = std::mem::replace(body, SetExpr::Table(Box::new(Table { table_name: None, schema_name: None })));
-    let mut terms = Vec::new();
-    loop {
-        match rest {
-            SetExpr::SetOperation { op: SetOperator::Union, set_quantifier, left, right }
-                if set_quantifier == quantifier =>
-            {
-                terms.push(*right);
-                rest = *left;
-            }
-            first => {
-                terms.push(first);
-                break;
-            }
-        }
-    }
-    terms.reverse();
-    let union = |left, right| SetExpr::SetOperation { op: SetOperator::Union, set_quantifier: quantifier, left, right };
-    if let Some(tree) = balanced_tree(terms, union) {
-        *body = tree;
-    }
-    true
 }
 
 /// Joins neighbours until one tree is left; `None` without terms.

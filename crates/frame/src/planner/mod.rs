@@ -43,7 +43,7 @@ use super::parquet_files::with_row_selections;
 use super::semantics::{InexactFloatBounds, NanSafePruning, NoFloatTopK, compute_shared_ctes};
 use super::single::SinglePartitionExec;
 use super::statement::Statement;
-use super::value_size::with_checked_projections;
+use super::value_size::{BoundedCapacities, with_checked_projections};
 use super::write_exec::WriteExec;
 use super::write_partitions::name_nulls;
 use super::{deep, existing};
@@ -114,6 +114,7 @@ pub(super) fn rules(session: MeshSession) -> Vec<Arc<dyn PhysicalOptimizerRule +
     rules.insert(0, Arc::new(InexactFloatBounds));
     rules.push(Arc::new(NanSafePruning));
     rules.push(Arc::new(NoFloatTopK));
+    rules.push(Arc::new(BoundedCapacities));
     rules.push(Arc::new(RowFilters));
     rules.push(Arc::new(OntoMesh { session }));
     rules

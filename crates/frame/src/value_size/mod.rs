@@ -6,6 +6,7 @@
 //!
 //! A call with a large constant result stays in the plan (`folding`), and is checked where it runs.
 
+mod capacity;
 mod estimate;
 mod folding;
 mod function;
@@ -20,6 +21,7 @@ use datafusion::logical_expr::ColumnarValue;
 use starling_client::CurrentNode;
 use starling_runtime::memory::SystemLimits;
 
+pub(super) use self::capacity::BoundedCapacities;
 pub(super) use self::folding::limit_folding;
 pub(super) use self::function::limit_functions;
 pub(super) use self::operand::{with_checked_operands, with_checked_projections};
