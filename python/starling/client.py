@@ -132,12 +132,11 @@ class Client(
 
     @classmethod
     def current(cls, allow_global: bool = True) -> Client:
-        """The client of the enclosing :meth:`as_current`, or else, with `allow_global`, :func:`default_client`."""
-        if client := open_clients.current.get():
-            return client
-        if not allow_global:
-            raise ValueError("no client is current: call this inside of `with client.as_current():`")
-        return default_client()
+        """The client of the enclosing :meth:`as_current`, or else :func:`default_client`.
+
+        `allow_global` is accepted for Dask's sake, and has no effect.
+        """
+        return open_clients.current.get() or default_client()
 
     @contextlib.contextmanager
     def as_current(self) -> Iterator[None]:
@@ -557,10 +556,10 @@ class Client(
             self._owned.close()
 
     @awaitable
-    def shutdown(self) -> None:
-        """As :meth:`close`, and also ends the cluster object that this client was given. Other clusters go on."""
-        self.close()
-        if self.cluster is not None:
+    def shutdown(self, timeout: float | str | None = None) -> None:
+        """As :meth:`close`, and also ends a batch or SSH cluster that this client was given. Other clusters go on."""
+        self.close(timeout)
+        if self.cluster is not None and not isinstance(self.cluster, LocalCluster):
             self.cluster.close()
 
     @property
