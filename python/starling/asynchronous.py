@@ -8,6 +8,7 @@ from collections.abc import Callable, Generator
 from typing import Any
 
 from starling._client import event_loop
+from starling._client.assignable import assignable_property
 from starling.client import Client
 
 
@@ -20,7 +21,7 @@ class AsyncClient(Client):
         self._connect: Callable[[], None] | None = functools.partial(super().__init__, *args, **options)
         self._loop: Any = None
 
-    @property
+    @assignable_property
     def loop(self) -> Any:
         """The event loop in which this client was awaited."""
         return self._loop or event_loop.running_loop()

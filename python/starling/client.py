@@ -13,6 +13,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
 from starling._client import addresses, connecting, event_loop, everywhere, gathering, open_clients
+from starling._client.assignable import assignable_property
 from starling._client.cluster_methods import ClusterMethods
 from starling._client.companion import Companion
 from starling._client.event_loop import awaitable
@@ -105,7 +106,7 @@ class Client(
         elif address is None and scheduler_file is None:
             self.cluster = self._owned = LocalCluster(timeout=timeout, **options)
             self._session = self.cluster._companion.session
-        elif address is not None and (own := _client_of_task_at(address)):
+        elif address is not None and not (secret_file or insecure) and (own := _client_of_task_at(address)):
             # That one is the default already, and tasks seldom close their clients.
             self._session, set_as_default = own._session, False
         else:
@@ -339,7 +340,7 @@ class Client(
 
     # Results.
 
-    @property
+    @assignable_property
     def futures(self) -> dict[Any, Future]:
         """A future of each task that this client has one of, by its key."""
         return {key: Future(task, self, key) for key, task in self._session.listed().items()}
@@ -367,7 +368,7 @@ class Client(
             raise gathered.exception()
         return gathered
 
-    @awaitable
+    @event_loop.awaitable_eagerly
     def cancel(
         self,
         futures: Any,
@@ -382,7 +383,7 @@ class Client(
         """
         self._session.cancel([future._task for future in futures_of(futures)])
 
-    @awaitable
+    @event_loop.awaitable_eagerly
     def retry(self, futures: Any, asynchronous: bool | None = None) -> None:
         """Runs failed tasks again. Their futures are pending again when this returns."""
         failed = [future._task for future in futures_of(futures) if future.status in (ERROR, CANCELLED)]
@@ -539,7 +540,7 @@ class Client(
 
     # The client itself.
 
-    @property
+    @assignable_property
     def scheduler(self) -> SchedulerProxy:
         """The scheduler's `address`, and its handlers: `client.sync(client.scheduler.identity)`."""
         return SchedulerProxy(self)

@@ -9,6 +9,7 @@ import re
 import socket
 import sys
 import uuid
+import warnings
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
@@ -428,7 +429,22 @@ def _listen_options(host: str | None, interface: str | None, port: int, dashboar
     if not 0 <= port < 2**16:
         raise ValueError(f"the scheduler's port is {port}: give one up to 65535, or 0 for any")
     options = [f"--port={port}", f"--interface={interface}" if interface else f"--host={_ip_of(host)}"]
-    return options if dashboard is None or dashboard is False else [*options, f"--dashboard-address={dashboard}"]
+    if dashboard is None or dashboard is False:
+        return options
+    return [*options, f"--dashboard-address={_dashboard_address(str(dashboard))}"]
+
+
+def _dashboard_address(address: str) -> str:
+    """The first of Dask's addresses, without a scheme, and with an IP address in place of a host name."""
+    address = address.partition(",")[0].rpartition("://")[2] or ":8787"
+    if not (named := re.fullmatch(r"([A-Za-z][\w.-]*)(:\d+)?", address)):
+        return address
+    port = named[2] or ":8787"
+    try:
+        return socket.gethostbyname(named[1]) + port
+    except (OSError, UnicodeError):
+        warnings.warn(f"the host {named[1]} is unknown: the dashboard listens where the scheduler does", stacklevel=2)
+        return port
 
 
 def _ip_of(host: str) -> str:

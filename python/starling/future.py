@@ -19,6 +19,7 @@ from starling import errors
 from starling._client import event_loop
 from starling._client.session import CANCELLED, ERROR, FINISHED, PENDING, Released, Session, Task
 from starling._protocol import serialization
+from starling._protocol.pinned_results import UnpicklableResultError
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -502,7 +503,12 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
             error = future._exception()
             assert error is not None
             return future, (type(error), error, error.__traceback__)
-        return future, future._load()
+        try:
+            return future, future._load()
+        except UnpicklableResultError as unpicklable:
+            if self.raise_errors:
+                raise
+            return future, (type(unpicklable), unpicklable, unpicklable.__traceback__)
 
     def next_batch(self, block: bool = True) -> list[Any]:
         """All futures that have ended by now, and at least one if `block`."""

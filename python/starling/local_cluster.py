@@ -6,9 +6,11 @@ import os
 import platform
 import re
 import shutil
+import socket
 import sys
 import tempfile
 import uuid
+import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
@@ -70,8 +72,10 @@ class LocalCluster(Cluster):
         As for :class:`Cluster`. `ip` is another name for `host`.
     scheduler_kwargs
         Another place for `host`, `interface`, `port` and `dashboard_address`; or `{"dashboard": False}`.
+    dashboard
+        False for no dashboard.
 
-    `dashboard`, `death_timeout`, `direct_to_workers`, `heartbeat_interval`, `loop`, `processes`, `protocol`,
+    `death_timeout`, `direct_to_workers`, `heartbeat_interval`, `loop`, `processes`, `protocol`,
     `scheduler_sync_interval`, `security=None` or `True`, `silence_logs` and `worker_dashboard_address` are accepted for
     Dask's sake, and have no effect.
     """
@@ -107,7 +111,7 @@ class LocalCluster(Cluster):
             "interface": interface,
             "port": scheduler_port,
         }
-        scheduler |= {"dashboard_address": dashboard_address, "dashboard": True}
+        scheduler |= {"dashboard_address": dashboard_address, "dashboard": others.get("dashboard") is not False}
         _check_options(others, (scheduler_kwargs or {}).keys() - scheduler.keys())
         scheduler.update(scheduler_kwargs or {})
         if _is_importing_script:
@@ -140,7 +144,7 @@ class LocalCluster(Cluster):
             name=name,
             host=scheduler["host"],
             interface=scheduler["interface"],
-            scheduler_port=scheduler["port"] or 0,
+            scheduler_port=_port_if_free(int(scheduler["port"] or 0)),
             dashboard_address=scheduler["dashboard_address"] if scheduler["dashboard"] else None,
             secret_file=secret_file,
             timeout=timeout,
@@ -202,6 +206,17 @@ def _check_options(others: dict[str, Any], of_scheduler: Iterable[str]) -> None:
             f"a local cluster has no option {', '.join(unknown)}: help(LocalCluster) lists its options; start "
             "`starling` for a cluster with others"
         )
+
+
+def _port_if_free(port: int) -> int:
+    """The port, or 0 for any, so that a program that names one can run twice on a machine."""
+    if 0 < port < 2**16:
+        try:
+            socket.create_server(("127.0.0.1", port)).close()
+        except OSError as error:
+            warnings.warn(f"the scheduler takes another port than {port}: {error.strerror}", stacklevel=3)
+            return 0
+    return port
 
 
 def _memory_option(limit: str | float | None) -> list[str]:

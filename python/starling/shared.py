@@ -10,6 +10,7 @@ from collections.abc import Callable, Generator
 from typing import Any, TypeVar, cast
 
 from starling._client import event_loop, shared_values
+from starling._client.assignable import assignable_property
 from starling._client.questions import ask, is_awaited
 from starling._client.session import Question
 from starling.client import Client, get_client
@@ -25,9 +26,12 @@ class _Shared:
         self.name = name or f"{type(self).__name__.lower()}-{uuid.uuid4().hex}"
         self._client = client
 
-    @property
+    @assignable_property
     def client(self) -> Client:
         """The client that was given, or else the default one at the first use."""
+        return self._resolved_client()
+
+    def _resolved_client(self) -> Client:
         self._client = self._client or get_client()
         return self._client
 
@@ -38,8 +42,10 @@ class _Shared:
         give_back: Callable[[Any], None] = lambda answer: None,
         **details: Any,
     ) -> _T:
-        question = Question(self.client._session, "shared", {"request": {request: {"name": self.name, **details}}})
-        return ask(self.client, question, then, give_back)
+        question = Question(
+            self._resolved_client()._session, "shared", {"request": {request: {"name": self.name, **details}}}
+        )
+        return ask(self._resolved_client(), question, then, give_back)
 
     def __await__(self: _T) -> Generator[Any, None, _T]:
         # Dask's are made by `await Queue()`.
@@ -99,11 +105,11 @@ class Variable(_Shared):
 
     def set(self, value: Any, timeout: float | str | None = None) -> None:
         """Replaces the value. `timeout` is accepted for Dask's sake, and has no effect."""
-        return self._replace(shared_values.dump(value, self.client._session))
+        return self._replace(shared_values.dump(value, self._resolved_client()._session))
 
     def _replace(self, text: str | None) -> None:
-        question = Question(self.client._session, "replace_variable", {"name": self.name, "value": text})
-        return ask(self.client, question, _nothing)
+        question = Question(self._resolved_client()._session, "replace_variable", {"name": self.name, "value": text})
+        return ask(self._resolved_client(), question, _nothing)
 
     def get(self, timeout: float | str | None = None) -> Any:
         """Waits until there is a value, and returns it. Raises `TimeoutError` after `timeout` seconds."""
@@ -114,7 +120,7 @@ class Variable(_Shared):
 
         def load(text: str) -> Any:
             try:
-                return shared_values.load(text, self.client)
+                return shared_values.load(text, self._resolved_client())
             except shared_values.Replaced:
                 with event_loop.blocking():
                     newer = read(str)
@@ -139,11 +145,11 @@ class Queue(_Shared):
 
     def put(self, value: Any, timeout: float | str | None = None) -> None:
         """Adds a value at the end. Raises `TimeoutError` if the queue was full for `timeout` seconds."""
-        wait_ms, text = _milliseconds(timeout), shared_values.dump(value, self.client._session)
+        wait_ms, text = _milliseconds(timeout), shared_values.dump(value, self._resolved_client()._session)
 
         def check(answer: Any) -> None:
             if answer is None:
-                shared_values.unlink(text, self.client._session)
+                shared_values.unlink(text, self._resolved_client()._session)
                 raise TimeoutError(f"the queue {self.name} has been full for {timeout} s")
 
         return self._ask("put", check, value=text, maxsize=self.maxsize, wait_ms=wait_ms)
@@ -160,8 +166,8 @@ class Queue(_Shared):
                 raise NotImplementedError("a batch of a given size has no timeout: give batch=True, or no timeout")
             return (
                 self._get_batch(batch)
-                if is_awaited(self.client)
-                else self.client.sync(self._get_batch, batch, asynchronous=False)
+                if is_awaited(self._resolved_client())
+                else self._resolved_client().sync(self._get_batch, batch, asynchronous=False)
             )
         load = _in_time(self._load, f"the queue {self.name} has been empty for {timeout} s")
         return self._ask("get", load, self._give_back, wait_ms=_milliseconds(timeout))
@@ -178,13 +184,28 @@ class Queue(_Shared):
             for text in texts:
                 self._give_back(text)
             raise
-        return list(map(self._load, texts))
+        return self._load_batch(texts)
+
+    def _load_batch(self, texts: list[str]) -> list[Any]:
+        """If a value cannot be loaded, the others go back to the queue."""
+        client, values = self._resolved_client(), []
+        for index, text in enumerate(texts):
+            try:
+                values.append(shared_values.load(text, client))
+            except BaseException:
+                for other in texts[:index] + texts[index + 1 :]:
+                    self._give_back(other)
+                shared_values.unlink(text, client._session)
+                raise
+        for text in texts:
+            shared_values.unlink(text, client._session)
+        return values
 
     def _load(self, text: str) -> Any:
         try:
-            return shared_values.load(text, self.client)
+            return shared_values.load(text, self._resolved_client())
         finally:
-            shared_values.unlink(text, self.client._session)
+            shared_values.unlink(text, self._resolved_client()._session)
 
     def _give_back(self, text: str) -> None:
         assert self._client is not None

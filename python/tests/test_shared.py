@@ -85,3 +85,16 @@ def test_a_task_that_has_seceded_lets_the_next_one_run(name: str) -> None:
         seceded = client.submit(wait_for_the_next_task, first, second)
         others = client.submit(second.set)
         assert seceded.result(), others
+
+
+def test_a_value_that_cannot_be_loaded_costs_a_batch_no_other(client: Client) -> None:
+    class Broken:
+        def __reduce__(self):
+            return int, ("x",)
+
+    queue = Queue(client=client)
+    for value in (1, Broken(), 2):
+        queue.put(value)
+    with pytest.raises(ValueError, match="invalid literal"):
+        queue.get(batch=True)
+    assert sorted(queue.get(batch=2)) == [1, 2]

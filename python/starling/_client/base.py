@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from starling._client import event_loop
+from starling._client.assignable import assignable_property
 from starling._client.session import Session
 from starling.future import seconds
 
@@ -23,13 +24,13 @@ class ClientBase:
     _is_async = False
     """True for a client that was made with `asynchronous=True`."""
 
-    @property
+    @assignable_property
     def asynchronous(self) -> bool:
         """True if calls are to be awaited here: for an asynchronous client, and on the thread of :attr:`loop`."""
         thread = event_loop.this_thread
         return (self._is_async or thread.runs_loop) and not thread.is_blocking
 
-    @property
+    @assignable_property
     def loop(self) -> Any:
         """An event loop on another thread, with `add_callback` and `asyncio_loop`. It is Tornado's `IOLoop` if that
         package is installed."""

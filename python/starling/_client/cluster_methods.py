@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable
 from typing import Any, Final
 
 from starling._client import addresses, dashboard, everywhere, versions
+from starling._client.assignable import assignable_property
 from starling._client.base import ClientBase
 from starling._client.event_loop import awaitable
 from starling._client.session import FINISHED, PENDING, Question, Task
@@ -21,7 +22,7 @@ _NO_DEFAULT: Final = object()
 class ClusterMethods(ClientBase):
     """A part of :class:`starling.Client`."""
 
-    @property
+    @assignable_property
     def dashboard_link(self) -> str | None:
         """The link to the cluster's dashboard; `None` if no node has one."""
         return dashboard.link(self._session)

@@ -61,6 +61,26 @@ def awaitable(method: _Method) -> _Method:
     return cast(_Method, call)
 
 
+def awaitable_eagerly(method: _Method) -> _Method:
+    """As :func:`awaitable`, for a short method without a result. A blocking client runs it at once, so that it takes
+    effect also if nobody awaits it."""
+    lazy = awaitable(method)
+
+    @functools.wraps(method)
+    def call(self: Any, /, *args: Any, asynchronous: bool | None = None, **options: Any) -> Any:
+        if asynchronous and not self.asynchronous:
+            lazy(self, *args, **options)
+            return _Done()
+        return lazy(self, *args, asynchronous=asynchronous, **options)
+
+    return cast(_Method, call)
+
+
+class _Done:
+    def __await__(self) -> Iterator[None]:
+        yield from ()
+
+
 async def in_thread(function: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
     """Awaits a blocking call. Unlike `asyncio.to_thread`, one that was given up does not keep the program alive."""
     import asyncio

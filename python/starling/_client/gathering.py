@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from starling._client.event_loop import in_thread
 from starling._client.session import PENDING, Failure, Fetch, Task
+from starling._protocol.pinned_results import UnpicklableResultError
 from starling.future import Future, called_back, collect
 
 _FETCHES_MAX: Final = 64
@@ -40,12 +41,20 @@ def gather(futures: Any, skips: bool) -> Any:
         elif not skips:
             return task.failure
         if len(fetches) > _FETCHES_MAX:
-            first, fetch = fetches.popleft()
-            results[first] = fetch.load(first._session)
-    results.update({task: fetch.load(task._session) for task, fetch in fetches})
+            _load(*fetches.popleft(), results, skips)
+    for task, fetch in fetches:
+        _load(task, fetch, results, skips)
     if isinstance(futures, list) and len(results) < len(tasks):
         futures = [each for each in futures if not isinstance(each, Future) or each._task in results]
     return _replace(futures, results)
+
+
+def _load(task: Task, fetch: Fetch, results: dict[Task, Any], skips: bool) -> None:
+    try:
+        results[task] = fetch.load(task._session)
+    except UnpicklableResultError:
+        if not skips:
+            raise
 
 
 async def gather_async(futures: Any, skips: bool) -> Any:

@@ -16,6 +16,10 @@ _REASON_MAX: Final = 1024
 _results: dict[bytes, Any] = {}
 
 
+class UnpicklableResultError(TypeError):
+    """A result is asked for outside of the process that has it."""
+
+
 class _Reference:
     def __init__(self, id: bytes, reason: str) -> None:
         self._arguments = id, reason
@@ -40,7 +44,7 @@ def unpin(ids: bytes) -> None:
 def _resolve(id: bytes, reason: str) -> Any:
     """Called by pickles: the result itself."""
     if id not in _results:
-        raise TypeError(
+        raise UnpicklableResultError(
             f"{reason}. Only tasks in its own process can use it: pass its future to a task that may run on its "
             "worker, and return such values from one task if another needs several of them"
         )

@@ -76,7 +76,7 @@ class JobScript:
         words += [f"{option} {shlex.quote(str(value))}" for option, value in options.items() if value is not None]
         words.append("--job-pid $$")
         if folder := settings["local_directory"]:
-            escaped = re.sub(r'["`\\]|\$\(', r"\\\g<0>", str(folder))
+            escaped = re.sub(r'["`\\]|\$(?!\w|\{\w+(:?-[\w/.-]*)?\})', r"\\\g<0>", str(folder))
             words.append(f'--local-directory "{escaped}"')
         return " ".join(map(str, [*words, *settings["worker_extra_args"]]))
 

@@ -1,0 +1,22 @@
+"""A property whose name a user's subclass may also use for an attribute of its own."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+
+class _AssignableProperty:
+    def __init__(self, getter: Callable[[Any], Any]) -> None:
+        self._getter, self.__doc__ = getter, getter.__doc__
+
+    def __get__(self, instance: Any, owner: type | None = None) -> Any:
+        return self if instance is None else self._getter(instance)
+
+
+if TYPE_CHECKING:
+    from builtins import property as assignable_property
+else:
+    assignable_property = _AssignableProperty
+
+__all__ = ["assignable_property"]
