@@ -26,6 +26,7 @@ pub mod coordination;
 pub mod directory;
 pub mod election;
 pub mod explain;
+mod extension;
 pub mod failure;
 pub mod fixed;
 pub mod graph;

@@ -5,7 +5,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{JobId, TaskId, WorkerId};
-use crate::scaling::Demand;
 use crate::task_state::TaskState;
 use crate::wire::{WorkerInfo, WorkerStatus};
 
@@ -65,11 +64,6 @@ pub enum Query {
         /// The largest number of tasks that are listed one by one. Those of a larger job are grouped by function.
         tasks_max: u32,
     },
-    /// Asks how many workers the cluster could use. Answered by [`Report::Demand`].
-    Demand {
-        /// The time in which the known tasks should be done, in microseconds.
-        target_us: u64,
-    },
 }
 
 /// The answer to a [`Query`].
@@ -102,8 +96,6 @@ pub enum Report {
     Progress(Vec<FunctionProgress>),
     /// The graph of a job; without tasks if there is no such job.
     Graph(JobGraph),
-    /// The demand for workers. It knows nothing of actors.
-    Demand(Demand),
 }
 
 /// The number of tasks of one function in one job, by state.

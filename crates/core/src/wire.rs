@@ -256,12 +256,6 @@ pub enum FromClient {
         /// The labels.
         labels: Vec<Label>,
     },
-    /// Lets workers leave as [`FromClient::Retire`] does, without an answer. The last workers may leave too, if no
-    /// worker has a task or an output. Otherwise a request for all workers is ignored.
-    Shrink {
-        /// The nodes of the workers.
-        nodes: Vec<NodeId>,
-    },
 }
 
 /// A message from the scheduler to a client.
@@ -719,21 +713,9 @@ pub enum FromWorker {
         /// The number of occupied threads.
         slots: u32,
     },
-    /// An output stands for state on this worker. Sent before the task's end, and again before each inventory.
-    Pinned {
-        /// The task whose output it is.
-        task: TaskId,
-        /// The workers on which the output is of use.
-        kind: PinKind,
-    },
-    /// The state of a pinned output is gone, and the worker drops the output.
-    Unpinned {
-        /// The task whose output it is.
-        task: TaskId,
-    },
 }
 
-/// The workers on which a [pinned](FromWorker::Pinned) output is of use.
+/// The workers on which a [pinned](FromWorker::pin) output is of use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum PinKind {

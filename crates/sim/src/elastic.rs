@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use starling_core::ids::{ClientId, JobId, KindId, NodeId, TaskId, Time, WorkerId};
-use starling_core::query::{Query, Report};
+use starling_core::query::Query;
 use starling_core::scaling::{Autoscaler, Demand, ScalingPolicy};
 use starling_core::scheduler::{Config, Effects, Event, Scheduler};
 use starling_core::spec::{TaskOptions, TaskSpec};
@@ -141,7 +141,7 @@ impl ElasticCluster {
             let tasks = self.results.extract_if(.., |task| task.index < self.held_from).collect();
             self.send(FromClient::Release { tasks });
             let target_us = self.autoscaler.policy.target_duration.as_micros() as u64;
-            self.send(FromClient::Query { token: 0, query: Query::Demand { target_us } });
+            self.send(FromClient::Query { token: 0, query: Query::demand(target_us) });
             for _ in 0..SECOND {
                 self.step += 1;
                 if self.rng.chance(load_percent) {
@@ -163,7 +163,7 @@ impl ElasticCluster {
         for (_, message) in effects.to_clients {
             match message {
                 ToClient::Finished { task, .. } => drop(self.results.insert(task)),
-                ToClient::Report { report: Report::Demand(demand), .. } => self.scale(&demand)?,
+                ToClient::Report { report, .. } if let Some(demand) = report.as_demand() => self.scale(&demand)?,
                 ToClient::Recomputing { .. } | ToClient::Failed { .. } | ToClient::Rejected { .. } => {
                     return Err(format!("the client has heard {message:?}"));
                 }
@@ -201,7 +201,7 @@ impl ElasticCluster {
             self.starting.extend((0..self.group_workers).map(|_| (group.clone(), at + self.rng.below(SECOND))));
         }
         // The decision is out of date when it arrives.
-        self.send(FromClient::Shrink { nodes: plan.retire });
+        self.send(FromClient::shrink(plan.retire));
         Ok(())
     }
 

@@ -69,8 +69,6 @@ pub(crate) fn name_from_worker(message: &FromWorker) -> &'static str {
         FromWorker::Status(status) if status.paused => "paused",
         FromWorker::Status(_) => "status",
         FromWorker::Leaving => "leaving",
-        FromWorker::Pinned { .. } => "pinned",
-        FromWorker::Unpinned { .. } => "unpinned",
         FromWorker::Stopping { .. } => "stopping",
     }
 }

@@ -91,7 +91,7 @@ impl SchedulerSpans {
                 FromWorker::Failed { task, attempt, failure } => {
                     self.end(now, *task, *attempt, End::Failed(failure.cause.to_string()));
                 }
-                FromWorker::InputsMissing { task, attempt, .. } => {
+                FromWorker::InputsMissing { task, attempt, .. } if message.as_pin().is_none() => {
                     self.end(now, *task, *attempt, End::Withdrawn("inputs missing"));
                 }
                 FromWorker::StealAnswer { task, attempt, given: true } => {

@@ -111,7 +111,7 @@ impl JobClient {
 
     /// Lets workers leave if that loses nothing. Does not wait.
     pub(crate) fn shrink(&self, nodes: Vec<NodeId>) {
-        self.queue_messages([FromClient::Shrink { nodes }]);
+        self.queue_messages([FromClient::shrink(nodes)]);
     }
 
     /// Finds workers, each by its name or by the beginning of its node's id.

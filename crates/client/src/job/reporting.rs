@@ -99,10 +99,8 @@ impl JobClient {
     }
 
     pub(crate) async fn demand(&self, target: Duration) -> Result<Demand, ClientError> {
-        match self.query(Query::Demand { target_us: target.as_micros().try_into().unwrap_or(u64::MAX) }).await? {
-            Report::Demand(demand) => Ok(demand),
-            _ => Err(another_answer()),
-        }
+        let query = Query::demand(target.as_micros().try_into().unwrap_or(u64::MAX));
+        self.query(query).await?.as_demand().ok_or_else(another_answer)
     }
 
     pub(crate) async fn worker_reports(&self) -> Result<Vec<WorkerReport>, ClientError> {

@@ -361,8 +361,6 @@ impl Event {
                 | FromWorker::Replica { task: named, .. }
                 | FromWorker::StealAnswer { task: named, .. }
                 | FromWorker::Suspended { task: named, .. }
-                | FromWorker::Pinned { task: named, .. }
-                | FromWorker::Unpinned { task: named }
                 | FromWorker::Resumed { task: named, .. }
                 | FromWorker::NotAcquired { task: named } => *named == task,
                 FromWorker::Inventory(inventory) => {
@@ -400,7 +398,6 @@ impl Event {
                 | FromClient::EndTaskStream
                 | FromClient::ForTasks
                 | FromClient::Labels { .. }
-                | FromClient::Shrink { .. }
                 | FromClient::Retire { .. } => false,
             },
             Event::Tick
@@ -437,6 +434,9 @@ fn opened(event: &Event) -> Option<(ClientId, String)> {
 
 fn describe_from_worker(message: &FromWorker) -> String {
     match message {
+        _ if let Some((task, kind)) = message.as_pin() => {
+            format!("has {} {task}", kind.map_or("unpinned", |_| "pinned"))
+        }
         FromWorker::Finished { task, attempt, nbytes, run_us, .. } => {
             let millis = Millis(*run_us);
             format!("{task} has finished, attempt {}, after {millis}: {nbytes} bytes", attempt.number())
@@ -466,8 +466,6 @@ fn describe_from_worker(message: &FromWorker) -> String {
         FromWorker::Status(status) if status.paused => "its memory is short".to_owned(),
         FromWorker::Status(_) => "its memory and threads".to_owned(),
         FromWorker::Leaving => "it wants to leave".to_owned(),
-        FromWorker::Pinned { task, .. } => format!("has pinned {task}"),
-        FromWorker::Unpinned { task } => format!("has unpinned {task}"),
         FromWorker::Stopping { slots } => {
             format!("cancelled tasks have not let go of {}", counted(*slots as usize, "thread"))
         }
@@ -476,6 +474,7 @@ fn describe_from_worker(message: &FromWorker) -> String {
 
 fn describe_from_client(message: &FromClient) -> String {
     match message {
+        _ if let Some(nodes) = message.as_shrink() => format!("scales down by {}", counted(nodes.len(), "worker")),
         FromClient::OpenJob { name, .. } => format!("opened a job, {name}"),
         FromClient::Submit { job, tasks, .. } => format!("submitted {} of job {}", counted(tasks.len(), "task"), job.0),
         FromClient::Resume { job, name, .. } => format!("resumed job {}, {name}", job.0),
@@ -503,7 +502,6 @@ fn describe_from_client(message: &FromClient) -> String {
         FromClient::Retire { workers, .. } => format!("wants {} to leave", counted(workers.len(), "worker")),
         FromClient::TaskStream { .. } => "asked for its task stream".to_owned(),
         FromClient::EndTaskStream => "ended its task stream".to_owned(),
-        FromClient::Shrink { nodes } => format!("scales down by {}", counted(nodes.len(), "worker")),
         FromClient::ForTasks => "submits on behalf of tasks".to_owned(),
         FromClient::Labels { labels } => format!("introduced {}", counted(labels.len(), "label")),
         FromClient::Unreachable { task, .. } => format!("could not fetch {task}"),

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use crate::failure::TaskFailure;
 use crate::ids::{ClientId, JobId, TaskId};
 use crate::ledger::{KeptEntry, KeptLabels};
-use crate::query::Query;
 use crate::spec::TaskSpec;
 use crate::wire::{FromClient, KeptName, SubmitError, ToClient};
 
@@ -242,9 +241,7 @@ impl Scheduler {
                 | FromClient::Kept { .. }
                 | FromClient::Watch { .. }
                 | FromClient::Jobs { .. }
-                | FromClient::Query { query: Query::Demand { .. }, .. }
-                | FromClient::Shrink { .. }
-        );
+        ) || matches!(&message, FromClient::Query { query, .. } if query.as_demand().is_some());
         let deferred = match job {
             Some(job) => self.recovery.restoring.get_mut(&job).map(|restoring| &mut restoring.deferred),
             None if needs_recovery && self.recovery.is_under_way => Some(&mut self.recovery.deferred),

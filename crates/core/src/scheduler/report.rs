@@ -13,6 +13,7 @@ impl Board {
     /// Answers a question. The cost is a pass over the worker's tasks or outputs, or over the job's tasks.
     pub(super) fn report(&self, query: &Query) -> Report {
         match *query {
+            _ if let Some(target_us) = query.as_demand() => Report::demand(&self.demand(target_us)),
             Query::HasWhat { worker, job, after } => {
                 let (tasks, more) = page(self.has_what(worker).into_iter(), job, after);
                 let outputs = tasks.into_iter().map(|task| (task, self.nbytes(task).unwrap_or(0))).collect();
@@ -28,7 +29,6 @@ impl Board {
             Query::Workers { after } => self.worker_reports(after),
             Query::Progress { job } => Report::Progress(self.progress(job)),
             Query::InState { state, job, limit } => self.tasks_in(state, job, limit),
-            Query::Demand { target_us } => Report::Demand(self.demand(target_us)),
             Query::Graph { job, tasks_max } => Report::Graph(self.graph(job, tasks_max)),
         }
     }

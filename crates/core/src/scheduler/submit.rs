@@ -78,6 +78,7 @@ impl Scheduler {
         let now = if self.recovery.is_idle() { Some(message) } else { self.defer(client, message, effects) };
         let Some(message) = now else { return };
         match message {
+            _ if let Some(nodes) = message.as_shrink() => self.on_shrink(nodes, effects),
             FromClient::OpenJob { name, token } => {
                 let job = self.board.jobs.open(Job::new(client, name));
                 self.clients.entry(client).or_default().push(job);
@@ -143,7 +144,6 @@ impl Scheduler {
             FromClient::Replicate { token, tasks, copies } => self.on_replicate(client, token, tasks, copies, effects),
             FromClient::Rebalance { token } => self.on_rebalance(client, token, effects),
             FromClient::Retire { token, workers } => self.on_retire(client, token, &workers, effects),
-            FromClient::Shrink { nodes } => self.on_shrink(nodes, effects),
             FromClient::Unreachable { task, holders } => self.on_unreachable(client, task, &holders, effects),
         }
     }

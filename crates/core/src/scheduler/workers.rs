@@ -117,6 +117,10 @@ impl Scheduler {
     pub(super) fn on_worker_message(&mut self, worker: WorkerId, message: FromWorker, effects: &mut Effects) {
         let Some(slot) = self.board.pool.slot(worker) else { return };
         match message {
+            _ if let Some((task, kind)) = message.as_pin() => match kind {
+                Some(kind) => self.on_pinned(slot, task, kind),
+                None => self.on_unpinned(slot, task, effects),
+            },
             FromWorker::Finished { task, attempt, nbytes, run_us, inline } => {
                 self.on_finished(slot, task, attempt, nbytes, run_us, inline, effects);
             }
@@ -135,8 +139,6 @@ impl Scheduler {
             FromWorker::Resumed { task, attempt } => self.on_resumed(slot, task, attempt),
             FromWorker::NotAcquired { task } => self.on_not_acquired(slot, task, effects),
             FromWorker::Status(status) => self.on_status(slot, status, effects),
-            FromWorker::Pinned { task, kind } => self.on_pinned(slot, task, kind),
-            FromWorker::Unpinned { task } => self.on_unpinned(slot, task, effects),
             FromWorker::Leaving => self.on_leaving(slot, effects),
             FromWorker::Stopping { slots } => {
                 self.board.pool.set_stopping(slot, slots);

@@ -22,7 +22,7 @@ impl Worker {
         let message = match kind {
             Some(kind) => {
                 self.pins.insert(task, (attempt, kind));
-                FromWorker::Pinned { task, kind }
+                FromWorker::pin(task, Some(kind))
             }
             None if self.pins.get(&task).is_none_or(|(pinned, _)| *pinned != attempt) => return,
             None => {
@@ -31,14 +31,14 @@ impl Worker {
                     output.is_doomed = true;
                     self.free_if_doomed(task, effects);
                 }
-                FromWorker::Unpinned { task }
+                FromWorker::pin(task, None)
             }
         };
         effects.extend(self.is_registered.then_some(Effect::ToScheduler(message)));
     }
 
     pub(super) fn report_pins(&self, effects: &mut Vec<Effect>) {
-        let pinned = self.pins.iter().map(|(&task, &(_, kind))| FromWorker::Pinned { task, kind });
+        let pinned = self.pins.iter().map(|(&task, &(_, kind))| FromWorker::pin(task, Some(kind)));
         effects.extend(pinned.map(Effect::ToScheduler));
     }
 }

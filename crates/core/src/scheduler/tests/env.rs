@@ -375,6 +375,7 @@ fn describe_to_client(message: &ToClient) -> String {
         ToClient::Failed { task, failure } => format!("failed {}: {failure}", show(*task)),
         ToClient::Explained { explanation, .. } => format!("explained: {explanation}"),
         ToClient::Done { moved, problem, .. } => format!("done: {moved} moved{problem}"),
+        ToClient::Report { report, .. } if let Some(demand) = report.as_demand() => format!("report: {demand:?}"),
         ToClient::Report { report, .. } => format!("report: {report:?}"),
         ToClient::Jobs { jobs, .. } => format!("jobs: {jobs:?}"),
         ToClient::Kept { tasks, .. } => format!("kept: {tasks:?}"),

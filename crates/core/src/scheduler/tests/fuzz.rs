@@ -61,8 +61,8 @@ fn from_worker() -> impl Strategy<Value = FromWorker> {
         1 => any_task().prop_map(|task| FromWorker::NotAcquired { task }),
         1 => any::<bool>().prop_map(|paused| FromWorker::Status(WorkerStatus { paused, ..WorkerStatus::default() })),
         1 => Just(FromWorker::Leaving),
-        2 => any_task().prop_map(|task| FromWorker::Pinned { task, kind: PinKind::Local }),
-        1 => any_task().prop_map(|task| FromWorker::Unpinned { task }),
+        2 => any_task().prop_map(|task| FromWorker::pin(task, Some(PinKind::Local))),
+        1 => any_task().prop_map(|task| FromWorker::pin(task, None)),
         1 => any::<u32>().prop_map(|slots| FromWorker::Stopping { slots: slots % 4 }),
         4 => inventory().prop_map(FromWorker::Inventory),
     ]
@@ -194,9 +194,9 @@ fn from_client() -> impl Strategy<Value = FromClient> {
         1 => (0_u64..8).prop_map(|since| FromClient::TaskStream { token: 0, since }),
         1 => Just(FromClient::EndTaskStream),
         1 => vec(any_worker(), 0..4).prop_map(|workers| {
-            FromClient::Shrink { nodes: workers.iter().map(|worker| NodeId([worker.0 as u8; 32])).collect() }
+            FromClient::shrink(workers.iter().map(|worker| NodeId([worker.0 as u8; 32])).collect())
         }),
-        1 => any::<u64>().prop_map(|target_us| FromClient::Query { token: 0, query: Query::Demand { target_us } }),
+        1 => any::<u64>().prop_map(|target_us| FromClient::Query { token: 0, query: Query::demand(target_us) }),
         1 => Just(FromClient::ForTasks),
         1 => Just(FromClient::Labels { labels: vec![label()] }),
         1 => any_task().prop_map(|task| FromClient::Explain { token: 0, task }),

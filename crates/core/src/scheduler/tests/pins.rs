@@ -9,7 +9,7 @@ fn with_pin(kind: PinKind) -> Env {
     let mut env = Env::new(&[1]);
     env.quietly(|env| {
         env.submit(vec![spec(0, &[])]);
-        env.worker(1, FromWorker::Pinned { task: task(0), kind });
+        env.worker(1, FromWorker::pin(task(0), Some(kind)));
         env.finish(1, 0, 1);
         env.join(2, 1);
     });
@@ -41,9 +41,9 @@ fn a_handle_goes_to_other_workers_which_do_not_keep_it() {
 #[test]
 fn an_output_whose_state_is_gone_is_computed_again() {
     let mut env = with_pin(PinKind::Local);
-    env.worker(2, FromWorker::Unpinned { task: task(0) });
+    env.worker(2, FromWorker::pin(task(0), None));
     env.expect(&[]);
-    env.worker(1, FromWorker::Unpinned { task: task(0) });
+    env.worker(1, FromWorker::pin(task(0), None));
     assert_eq!(take_with(&mut env, "compute 0#2").len(), 1);
 }
 

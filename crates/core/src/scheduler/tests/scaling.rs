@@ -27,7 +27,7 @@ fn with_tasks(nthreads: &[u32], count: u32, requirements: Requirements) -> Env {
 }
 
 fn shrink(env: &mut Env, workers: &[u8]) {
-    env.client(0, FromClient::Shrink { nodes: workers.iter().map(|worker| NodeId([*worker; 32])).collect() });
+    env.client(0, FromClient::shrink(workers.iter().map(|worker| NodeId([*worker; 32])).collect()));
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_leaving_worker_stays_if_its_task_pins_an_output() {
     let mut env = with_tasks(&[1], 1, Requirements::default());
     env.join(2, 1);
     env.quietly(|env| shrink(env, &[1]));
-    env.worker(1, FromWorker::Pinned { task: task(0), kind: PinKind::Local });
+    env.worker(1, FromWorker::pin(task(0), Some(PinKind::Local)));
     env.finish(1, 0, 1);
     shrink(&mut env, &[1]);
     env.expect(&["c0 < finished 0: 10 bytes at 1"]);
@@ -121,7 +121,7 @@ fn a_value_on_a_worker_that_was_let_go_is_asked_for_again() {
 fn a_new_scheduler_reports_no_demand_before_it_knows_its_workers() {
     let mut env = Env::recovering(Term(2), |_| {});
     env.event(Event::ClientJoined { client: ClientId(0) });
-    env.client(0, FromClient::Query { token: 1, query: Query::Demand { target_us: TARGET_US } });
+    env.client(0, FromClient::Query { token: 1, query: Query::demand(TARGET_US) });
     env.expect(&[]);
     env.event(Event::Recovered);
     assert!(env.take()[0].starts_with("c0 < report: Demand"));

@@ -328,6 +328,9 @@ fn describe(effect: &Effect) -> String {
 
 fn describe_message(message: &FromWorker) -> String {
     match message {
+        _ if let Some((task, kind)) = message.as_pin() => {
+            format!("{} {}", kind.map_or("unpinned", |_| "pinned"), task.index)
+        }
         FromWorker::Finished { task, attempt, nbytes, run_us, inline } => {
             let inline = if inline.is_some() { " inline" } else { "" };
             format!("finished {}#{}: {nbytes} bytes{inline} in {run_us}", task.index, attempt.0)
@@ -373,8 +376,6 @@ fn describe_message(message: &FromWorker) -> String {
         FromWorker::NotAcquired { task } => format!("not acquired {}", show(task)),
         FromWorker::Status(status) => format!("status paused={}", status.paused),
         FromWorker::Leaving => "leaving".into(),
-        FromWorker::Pinned { task, .. } => format!("pinned {}", task.index),
-        FromWorker::Unpinned { task } => format!("unpinned {}", task.index),
         FromWorker::Stopping { slots } => format!("stopping {slots}"),
     }
 }
