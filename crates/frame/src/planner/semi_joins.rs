@@ -8,8 +8,8 @@
 
 use std::sync::Arc;
 
-use datafusion::common::Column;
 use datafusion::common::tree_node::Transformed;
+use datafusion::common::{Column, NullEquality};
 use datafusion::error::Result;
 use datafusion::logical_expr::{Expr, Join, JoinType, LogicalPlan, Projection};
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
@@ -39,6 +39,10 @@ impl OptimizerRule for SemiJoinsFirst {
 /// The plan in which the join has moved down; `None` if it stays.
 fn moved(semi: &Join) -> Result<Option<LogicalPlan>> {
     if semi.join_type != JoinType::LeftSemi || semi.filter.is_some() || !keeps_few_groups(&semi.right) {
+        return Ok(None);
+    }
+    // The join of a prepared `INTERSECT ALL` has yet to count the duplicates of its own input.
+    if semi.null_equality == NullEquality::NullEqualsNull {
         return Ok(None);
     }
     let keys: Vec<&Column> = semi.on.iter().flat_map(|(left, _)| left.column_refs()).collect();
