@@ -77,7 +77,9 @@ impl HostedCluster {
                 _ = node.stopped() => {}
                 _ = is_closing.wait_for(|is_closing| *is_closing) => {}
             }
-            slots.end_processes_of(node.id());
+            // This waits while a process is started, and must not hold up the gossip of the other nodes.
+            let id = node.id();
+            let _ = tokio::task::spawn_blocking(move || slots.end_processes_of(id)).await;
             node.shutdown().await;
         });
         Ok(())
