@@ -78,4 +78,4 @@ def test_it_cannot_be_used_elsewhere(client: Client) -> None:
 
 
 def test_run_counts_it_as_an_error(client: Client) -> None:
-    assert {type(error) for error in client.run(Resource, on_error="return").values()} == {TypeError}
+    assert {isinstance(error, TypeError) for error in client.run(Resource, on_error="return").values()} == {True}
