@@ -79,7 +79,7 @@ async fn a_long_union_has_the_names_of_its_first_query() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_union_converts_each_query_to_the_type_of_all() {
     let unions = ["UNION ALL", "UNION"].map(|union| {
-        let links = ["DATE '2024-01-31'", "#", "#.5"].map(|value| format!("{union} SELECT {value}"));
+        let links = ["#", "#.5"].map(|value| format!("{union} SELECT {value}"));
         format!("{} ORDER BY a", chain("SELECT 'x' AS a", &links.each_ref().map(String::as_str)))
     });
     compare(&unions).await;

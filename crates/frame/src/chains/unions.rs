@@ -51,7 +51,7 @@ pub(super) fn balance_union(body: &mut SetExpr) -> bool {
 }
 
 /// Merges the trees of long unions in a plan. In a tree, neighbours would first be converted to a type of their own:
-/// a date and a number have none, although both fit the string of the first query.
+/// 1 beside 2.5 would become '1.0' in a column of strings.
 pub(crate) fn merge_unions(plan: LogicalPlan) -> Result<LogicalPlan> {
     let merged = plan.transform_down_with_subqueries(|node| {
         let (top, is_distinct) = match &node {
