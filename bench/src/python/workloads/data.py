@@ -1,0 +1,100 @@
+"""The files that the workloads read. Each data set is a folder, which appears only when it is complete."""
+
+from __future__ import annotations
+
+import math
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+import dask.array as da
+import pandas as pd
+import pyarrow as pa
+import pyarrow.csv
+import pyarrow.parquet as pq
+
+# The number of files of each table of TPC-H, up to scale factor 1. Above it, tables of several files get more.
+TABLE_FILES = {
+    "region": 1,
+    "nation": 1,
+    "supplier": 1,
+    "customer": 1,
+    "part": 1,
+    "partsupp": 2,
+    "orders": 4,
+    "lineitem": 12,
+}
+ROW_GROUP_ROWS = 125_000
+
+
+def make_data(folder: Path, size: float) -> None:
+    """Writes the data sets that `folder` lacks. `size` is also the scale factor of TPC-H.
+
+    Raises
+    ------
+    ValueError
+        If the folder has data of another size.
+    """
+    folder.mkdir(parents=True, exist_ok=True)
+    marker = folder / "size"
+    if not marker.exists():
+        marker.write_text(str(size))
+    if float(marker.read_text()) != size:
+        raise ValueError(f"{folder} has data of size {marker.read_text()}: use that size, or another folder")
+    writers: dict[str, Callable[[Path], None]] = {table: partial(write_table, table, size) for table in TABLE_FILES}
+    writers["lineitem-csv"] = partial(write_csv, folder / "lineitem")
+    writers["temperature.zarr"] = partial(write_temperatures, size)
+    for name, write in writers.items():
+        if not (folder / name).exists():
+            with tempfile.TemporaryDirectory(dir=folder) as scratch:
+                draft = Path(scratch, name)
+                draft.mkdir()
+                write(draft)
+                draft.rename(folder / name)
+
+
+def write_table(table: str, scale_factor: float, target: Path) -> None:
+    files = TABLE_FILES[table]
+    if files > 1:
+        files *= math.ceil(scale_factor)
+    generator = Path(sys.executable).with_name("tpchgen-cli")
+    options = [f"--scale-factor={scale_factor}", f"--tables={table}", f"--parts={files}", "--quiet"]
+    with tempfile.TemporaryDirectory(dir=target.parent) as raw:
+        subprocess.run([generator, "parquet", *options, f"--output-dir={raw}"], check=True)
+        paths = sorted(Path(raw).rglob("*.parquet"), key=lambda path: (len(path.name), path.name))
+        for number, path in enumerate(paths):
+            rows = pq.read_table(path)
+            rows = pa.table([cast_for_pandas(column) for column in rows.columns], names=rows.column_names)
+            pq.write_table(rows, target / f"{number:04}.parquet", row_group_size=ROW_GROUP_ROWS)
+
+
+def cast_for_pandas(column: pa.ChunkedArray) -> pa.ChunkedArray:
+    """pandas would read decimals and dates as Python objects."""
+    if pa.types.is_decimal(column.type):
+        # Arrow's direct cast does not always give the nearest float, which a comparison with a literal needs.
+        return column.cast(pa.string()).cast(pa.float64())
+    if pa.types.is_date(column.type):
+        return column.cast(pa.timestamp("us"))
+    return column.cast(pa.string()) if pa.types.is_string_view(column.type) else column
+
+
+def write_csv(lineitem: Path, target: Path) -> None:
+    """Half of `lineitem`."""
+    for path in sorted(lineitem.iterdir())[::2]:
+        rows = pq.read_table(path)
+        columns = [c.cast(pa.date32()) if pa.types.is_timestamp(c.type) else c for c in rows.columns]
+        pyarrow.csv.write_csv(pa.table(columns, names=rows.column_names), target / f"{path.stem}.csv")
+
+
+def write_temperatures(size: float, target: Path) -> None:
+    """Six years of daily values on a grid of one degree: 570 MB before compression."""
+    import xarray as xr
+
+    time = pd.date_range("2018-01-01", "2023-12-31")
+    shape = (len(time), max(1, round(180 * size)), 360)
+    values = da.random.default_rng(0).uniform(0, 30, shape, chunks=(30, -1, -1)).round(1).astype("float32")
+    dataset = xr.Dataset({"temperature": (("time", "lat", "lon"), values)}, coords={"time": time})
+    dataset.to_zarr(target, mode="w", consolidated=False, compute=False).compute(scheduler="sync")
