@@ -33,6 +33,7 @@ mod programs;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum PeerSystem {
     Dask,
+    Frisky,
     Numpy,
     Ray,
     Hyperqueue,
@@ -49,6 +50,7 @@ impl PeerSystem {
     pub(crate) fn name(self) -> &'static str {
         match self {
             PeerSystem::Dask => "dask",
+            PeerSystem::Frisky => "frisky",
             PeerSystem::Numpy => "numpy",
             PeerSystem::Ray => "ray",
             PeerSystem::Hyperqueue => "hyperqueue",
@@ -65,20 +67,27 @@ impl PeerSystem {
     fn packages(self) -> &'static [&'static str] {
         match self {
             PeerSystem::Dask => &[
-                "dask==2026.8.0",
-                "distributed==2026.8.0",
-                "pandas==3.1.1",
-                "pyarrow==26.0.1",
+                "dask==2026.11.0",
+                "distributed==2026.11.0",
+                "pandas==3.1.2",
+                "pyarrow==27.0.0",
                 "numpy==2.4.6",
                 "zarr==3.1.6",
+                // For the workloads of `bench python`.
+                "flox==0.11.2",
+                "psutil==7.2.2",
+                "scipy==1.17.1",
+                "tpchgen-cli==4.0.0",
+                "xarray==2026.9.0",
             ],
+            PeerSystem::Frisky => &["frisky==0.7.2"],
             PeerSystem::Numpy => &["numpy==2.4.6", "zarr==3.1.6"],
             PeerSystem::Ray => &["ray==2.60.0"],
             PeerSystem::Hyperqueue => &["hyperqueue==0.27.0", "cloudpickle==3.1.2", "tqdm==4.70.1"],
             PeerSystem::Polars => &["polars==2.1.0"],
-            PeerSystem::Duckdb => &["duckdb==2.0.0", "pyarrow==26.0.1"],
-            PeerSystem::Datafusion => &["datafusion==55.0.0", "pyarrow==26.0.1"],
-            PeerSystem::Ballista => &["ballista==54.1.0", "pyarrow==26.0.1"],
+            PeerSystem::Duckdb => &["duckdb==2.0.0", "pyarrow==27.0.0"],
+            PeerSystem::Datafusion => &["datafusion==55.0.0", "pyarrow==27.0.0"],
+            PeerSystem::Ballista => &["ballista==54.1.0", "pyarrow==27.0.0"],
             PeerSystem::Kameo => &["kameo==0.22.2"],
             PeerSystem::Ractor => &["ractor==0.16.5", "ractor_cluster==0.16.5"],
         }

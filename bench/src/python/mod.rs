@@ -3,6 +3,8 @@
 //! One script, `python/driver.py`, runs the same cases on Starling and on Dask's distributed. Both have their scheduler
 //! and their workers in processes of their own. On both, each case gets a new cluster, so that its memory has nothing of
 //! other cases, and runs once before it counts. With `--quick` all cases share a cluster, and only the first runs twice.
+//!
+//! The larger workloads of [`user_workloads`] follow these cases.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -21,6 +23,8 @@ use crate::peers::{self, PeerCase, PeerSystem};
 use crate::processes::{OwnedProcess, directory_with_secret, node, own_program};
 use crate::report::{BenchReport, ResultLine, STARLING, eprint_line};
 use crate::usage::Meter;
+
+mod user_workloads;
 
 /// The subcommand's name in the output.
 const BENCH: &str = "python";
@@ -126,7 +130,8 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
             }));
         }
     }
-    for &peer in peers {
+    // Frisky runs only the workloads.
+    for &peer in peers.iter().filter(|&&peer| peer != PeerSystem::Frisky) {
         if peer != PeerSystem::Dask {
             eprint_line(format_args!("{BENCH}: {peer} is not measured"));
             continue;
@@ -135,7 +140,11 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
             peers::measure(peer, BENCH, group.iter().map(|case| case.for_peer(plan)).collect(), true, plan, report);
         }
     }
-    Ok(())
+    if plan.quick {
+        eprint_line(format_args!("{BENCH}: --quick leaves out the workloads of compare.py"));
+        return Ok(());
+    }
+    user_workloads::run(plan, peers, report)
 }
 
 fn measure(driver: &mut Option<PythonDriver>, plan: &BenchPlan, case: PythonCase) -> anyhow::Result<ResultLine> {

@@ -1,1 +1,64 @@
-"""Programs of the kinds that Dask's users run, and their data. They know nothing of the system that runs them."""
+"""Programs of the kinds that Dask's users run, and their data. They know nothing of the system that runs them.
+
+A workload is a function from a :class:`Context` to its answer. One that writes files returns a function that reads the
+answer from them, which is not timed. Sizes in docstrings are those at size 1.
+
+This module only lists the workloads, so that a cluster imports no more libraries than its group needs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+
+@dataclass(frozen=True)
+class Context:
+    """What a workload gets. `client` is also the default scheduler of Dask's collections."""
+
+    client: Any
+    as_completed: Callable[[Iterable[Any]], Iterator[Any]]
+    # The processes that run tasks.
+    pids: list[int]
+    size: float
+    data: Path
+    # A path at which the workload may make a folder.
+    output: Path
+
+    def scale(self, count: int, minimum: int = 2, dimensions: int = 1) -> int:
+        """A count at this size, for work that grows with `count ** dimensions`."""
+        return max(minimum, round(count * float(self.size ** (1 / dimensions))))
+
+
+@dataclass(frozen=True)
+class Group:
+    """Workloads that share a cluster."""
+
+    name: str
+    # The module of this package that has the functions.
+    module: str
+    functions: tuple[str, ...]
+    has_frames: bool = False
+    # Each worker's memory limit in bytes, if it is part of the workload.
+    memory_limit: int | None = None
+
+    def name_case(self, function: str) -> str:
+        return f"{self.name}-{function.replace('_', '-')}"
+
+
+GROUPS = (
+    Group("tpch", "tpch", tuple(f"q{number:02}" for number in range(1, 23)), has_frames=True),
+    Group(
+        "frames", "frames", ("groupby_many", "groupby_csv", "parquet_etl", "align", "shuffle", "join"), has_frames=True
+    ),
+    Group("mixed", "mixed", ("join_function", "persisted", "generated"), has_frames=True),
+    Group(
+        "arrays",
+        "arrays",
+        ("quadratic_mean", "anom_mean", "double_diff", "basic_sum", "dot", "map_overlap", "columns_to_rows", "climate"),
+    ),
+    Group("futures", "futures", ("roundtrip", "noops", "shared_inputs", "pipeline", "uneven", "straggler")),
+    Group("low-memory", "arrays", ("large_anom_mean",), memory_limit=400_000_000),
+)

@@ -93,8 +93,9 @@ def write_temperatures(size: float, target: Path) -> None:
     """Six years of daily values on a grid of one degree: 570 MB before compression."""
     import xarray as xr
 
-    time = pd.date_range("2018-01-01", "2023-12-31")
-    shape = (len(time), max(1, round(180 * size)), 360)
+    # An anomaly needs more than a year, so small sizes have fewer latitudes instead.
+    time = pd.date_range("2018-01-01", periods=max(400, round(2191 * size)))
+    shape = (len(time), max(1, round(180 * size * 2191 / len(time))), 360)
     values = da.random.default_rng(0).uniform(0, 30, shape, chunks=(30, -1, -1)).round(1).astype("float32")
     dataset = xr.Dataset({"temperature": (("time", "lat", "lon"), values)}, coords={"time": time})
     dataset.to_zarr(target, mode="w", consolidated=False, compute=False).compute(scheduler="sync")

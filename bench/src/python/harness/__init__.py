@@ -1,0 +1,1 @@
+"""What `compare.py` measures the workloads with."""

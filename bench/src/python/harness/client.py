@@ -1,0 +1,128 @@
+"""The process that starts one system's local cluster, and runs workloads as its client.
+
+Its argument is the file descriptor of a connection to a `Session`. It gets a `Setup`, and replies with None when the
+cluster is ready. For each run it gets a function's name and replies with the seconds, then gets None and replies with
+the answer. After an exception it replies with a `RunFailed` and ends. It also ends when the connection closes.
+"""
+
+from __future__ import annotations
+
+import gc
+import importlib
+import itertools
+import os
+import shutil
+import sys
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import partial
+from multiprocessing.connection import Connection
+from pathlib import Path
+from typing import Any
+
+from workloads import Context, Group
+
+
+class RunFailed(Exception):
+    """A cluster did not start, or a workload gave no answer."""
+
+
+@dataclass(frozen=True)
+class Setup:
+    """A cluster, and the workloads that it is for."""
+
+    # The package with `LocalCluster`.
+    package: str
+    # The value of Dask's setting `starling.native`.
+    native: str
+    workers: int
+    threads: int
+    memory_limit: int
+    group: Group
+    size: float
+    data: Path
+
+
+def main() -> None:
+    connection = Connection(int(sys.argv[1]))
+    os.set_inheritable(connection.fileno(), False)
+    with ExitStack() as cleanup:
+        try:
+            serve(connection, cleanup)
+        except Exception as error:
+            # A session sends nothing while it waits for a reply, so a readable connection is a closed one.
+            if not connection.poll():
+                connection.send(RunFailed(f"{type(error).__name__}: {error}"[:300]))
+
+
+def serve(connection: Connection, cleanup: ExitStack) -> None:
+    setup: Setup = connection.recv()
+    context = start_cluster(setup, cleanup)
+    if setup.group.has_frames:
+        import_workloads("frames").warm_up(context)
+    connection.send(None)
+    while True:
+        workload = find_workload(setup.group, connection.recv())
+        started = time.perf_counter()
+        answer = workload(context)
+        connection.send(time.perf_counter() - started)
+        connection.recv()
+        answer = answer() if callable(answer) else answer
+        shutil.rmtree(context.output, ignore_errors=True)
+        gc.collect()
+        connection.send(answer)
+        del answer
+
+
+def start_cluster(setup: Setup, cleanup: ExitStack) -> Context:
+    import dask
+
+    dask.config.set({"starling.native": setup.native})
+    package = importlib.import_module(setup.package)
+    is_frisky = setup.package == "frisky"
+    cluster = package.LocalCluster(
+        n_workers=setup.workers,
+        threads_per_worker=setup.threads,
+        memory_limit=setup.memory_limit,
+        processes=True,
+        dashboard_address="127.0.0.1:0",
+        **({} if is_frisky else {"host": "127.0.0.1", "scheduler_kwargs": {"dashboard": False}}),
+    )
+    cleanup.callback(cluster.close)
+    client = cluster.get_client() if is_frisky else package.Client(cluster)
+    cleanup.callback(client.close)
+    pids = import_everywhere(client, setup)
+    return Context(client, package.as_completed, pids, setup.size, setup.data, Path.cwd() / "output")
+
+
+def import_everywhere(client: Any, setup: Setup) -> list[int]:
+    """Imports the group's libraries here and in each process that runs tasks, and returns the ids of those."""
+    threads = setup.workers * setup.threads
+    processes = threads if setup.package == "starling" else setup.workers
+    pids: set[int] = set()
+    numbers = itertools.count()
+    while len(pids) < processes:
+        futures = client.map(partial(import_in_task, setup.group.module), list(itertools.islice(numbers, 2 * threads)))
+        import_workloads(setup.group.module)
+        pids.update(client.gather(futures))
+    return sorted(pids)
+
+
+def import_in_task(module: str, _distinct: int) -> int:
+    import_workloads(module)
+    # The other tasks should go to other processes.
+    time.sleep(0.05)
+    return os.getpid()
+
+
+def import_workloads(module: str) -> Any:
+    return importlib.import_module(f"workloads.{module}")
+
+
+def find_workload(group: Group, function: str) -> Callable[[Context], Any]:
+    if group.module == "tpch":
+        return partial(import_workloads("frames").run_query, function)
+    workload: Callable[[Context], Any] = getattr(import_workloads(group.module), function)
+    return workload
