@@ -128,7 +128,7 @@ impl PyValue {
 
     /// New shared memory with all pieces, and their offsets.
     fn copied(&self) -> io::Result<(File, Vec<u64>)> {
-        let mut memory = SharedWriter::create()?;
+        let mut memory = SharedWriter::for_at_least(self.nbytes())?;
         // An empty piece would get a place behind the memory's end.
         let append = |piece: &Buffer| if piece.is_empty() { Ok(IN_BODY) } else { memory.append_buffer(piece) };
         let offsets = self.pieces.iter().map(append).collect::<io::Result<_>>()?;

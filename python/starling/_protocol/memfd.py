@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ctypes
 import fcntl
+import functools
 import mmap
 import os
 from typing import Final
@@ -17,9 +18,17 @@ _F_ADD_SEALS: Final = 1033
 _ALL_SEALS: Final = 0b1111
 """Nobody may write, grow, shrink or seal further."""
 _MAP_FIXED: Final = 0x10
+_MADV_COLLAPSE: Final = 25
+_HUGE_PAGE_BYTES: Final = 2 * 1024 * 1024
+_SETTINGS: Final = "/sys/kernel/mm/transparent_hugepage"
+_SKIPPED_AFTER_FAILURE: Final = 64
+"""The number of files that get small pages after a failure. A search of fragmented memory takes time."""
 _libc: Final = ctypes.CDLL(None, use_errno=True)
 _libc.mmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_int64)
 _libc.mmap.restype = ctypes.c_void_p
+_libc.madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
+
+_to_skip = 0
 
 
 def create() -> int:
@@ -30,15 +39,56 @@ def create() -> int:
     return descriptor
 
 
-def map_privately(descriptor: int, size: int, offset: int) -> mmap.mmap:
+def allocate_huge_pages(descriptor: int, nbytes: int) -> None:
+    """Gives an empty file the huge pages that so many bytes fill completely, if the system has them. They take a third
+    of the time of small ones to write, map and free. The node's side is `runtime/src/value/shared/huge_pages.rs`."""
+    global _to_skip
+    nbytes -= nbytes % _HUGE_PAGE_BYTES
+    if not nbytes or not _has_huge_pages():
+        return
+    if _to_skip > 0:
+        _to_skip -= 1
+        return
+    try:
+        # The system collapses only ranges that have a page.
+        for last in range(_HUGE_PAGE_BYTES - 1, nbytes, _HUGE_PAGE_BYTES):
+            os.pwrite(descriptor, b"\0", last)
+        memory = map_privately(descriptor, nbytes, 0)
+        if _libc.madvise(_address_of(memory), nbytes, _MADV_COLLAPSE) < 0:
+            raise _last_error()
+    except BlockingIOError:
+        # A page was busy for a moment.
+        pass
+    except OSError:
+        _to_skip = _SKIPPED_AFTER_FAILURE
+
+
+@functools.cache
+def _has_huge_pages() -> bool:
+    """True if the system has huge pages of the usual size, and its administrator has not turned them off."""
+    try:
+        with open(f"{_SETTINGS}/enabled") as choice, open(f"{_SETTINGS}/hpage_pmd_size") as size:
+            return "[never]" not in choice.read() and int(size.read()) == _HUGE_PAGE_BYTES
+    except (OSError, ValueError):
+        return False
+
+
+def map_privately(descriptor: int, size: int, offset: int) -> memoryview:
     """A copy-on-write mapping of the file that keeps no descriptor open, as one that `mmap` makes of it would."""
     access = mmap.PROT_READ | mmap.PROT_WRITE
-    mapping = mmap.mmap(-1, size, mmap.MAP_PRIVATE, access)
-    address = ctypes.addressof(ctypes.c_char.from_buffer(mapping))
+    # A huge page is mapped whole only at an address that is aligned like its offset.
+    slack = _HUGE_PAGE_BYTES if size >= _HUGE_PAGE_BYTES else 0
+    reserved = memoryview(mmap.mmap(-1, size + slack, mmap.MAP_PRIVATE, access))
+    first = _address_of(reserved)
+    gap = (offset - first) % slack if slack else 0
     # The file takes the place of the empty pages, and is unmapped with the object.
-    if _libc.mmap(address, size, access, mmap.MAP_PRIVATE | _MAP_FIXED, descriptor, offset) != address:
+    if _libc.mmap(first + gap, size, access, mmap.MAP_PRIVATE | _MAP_FIXED, descriptor, offset) != first + gap:
         raise _last_error()
-    return mapping
+    return reserved[gap : gap + size]
+
+
+def _address_of(memory: memoryview) -> int:
+    return ctypes.addressof(ctypes.c_char.from_buffer(memory))
 
 
 def _last_error() -> OSError:

@@ -369,6 +369,7 @@ def _share(pieces: Sequence[Buffer]) -> int:
     """Writes the pieces into shared memory that nobody can change afterwards."""
     descriptor = memfd.create()
     try:
+        memfd.allocate_huge_pages(descriptor, nbytes(pieces))
         batch: list[Buffer] = []
         for piece in pieces:
             batch.append(piece)
@@ -395,7 +396,7 @@ def _write_all(descriptor: int, pieces: list[Buffer]) -> None:
             rest[0] = rest[0][written:]
 
 
-_mappings: weakref.WeakSet[mmap.mmap] = weakref.WeakSet()
+_mappings: weakref.WeakSet[object] = weakref.WeakSet()
 
 
 class _Closing:
@@ -484,7 +485,6 @@ def _attach(descriptor: int, places: Sequence[tuple[int, int]]) -> list[memoryvi
         while at < size:
             at += os.preadv(descriptor, [memory[at:]], start + at)
     else:
-        mapping = memfd.map_privately(descriptor, size, start)
-        _mappings.add(mapping)
-        memory = memoryview(mapping)
+        memory = memfd.map_privately(descriptor, size, start)
+        _mappings.add(memory.obj)
     return [memory[offset - start : offset - start + length] for offset, length in places]

@@ -25,6 +25,7 @@ use bytes::Bytes;
 use crc32fast::Hasher;
 
 use crate::parts::PartsLayout;
+use crate::value::shared::{self, SharedWriter};
 use crate::value::{CodecError, Encoded, Value};
 
 /// The number of bytes that are checked, written or read at a time.
@@ -64,6 +65,8 @@ struct SpillFile {
     disk: Arc<SpillDirectory>,
     number: u64,
     nbytes: u64,
+    /// True if buffers came from shared memory. They return there, or each process that takes them would need a copy.
+    was_shared: bool,
 }
 
 /// The place of a spilled value. Clones are the same place; dropping the last one gives it up.
@@ -145,7 +148,7 @@ impl SpillDirectory {
     /// Begins a file, for one value or several.
     pub(super) fn writer(self: &Arc<SpillDirectory>) -> io::Result<Writer> {
         let (number, file) = self.create_file()?;
-        let target = SpillFile { disk: Arc::clone(self), number, nbytes: 0 };
+        let target = SpillFile { disk: Arc::clone(self), number, nbytes: 0, was_shared: false };
         Ok(Writer { file, target, gathered: Vec::new(), crc: Hasher::new(), error: None })
     }
 
@@ -368,6 +371,7 @@ impl Writer {
         };
         let mut pieces: Vec<BlockPiece> = vec![(self.nbytes() - start, self.take_sum())];
         for buffer in &buffers {
+            self.target.was_shared |= shared::place_of(buffer).is_some();
             self.add(buffer)?;
             pieces.push((buffer.len() as u64, self.take_sum()));
         }
@@ -455,9 +459,8 @@ impl OnDisk {
     /// Reads the value, and checks it.
     pub(super) fn read(&self) -> Result<Encoded, SpillReadError> {
         let block = self.open()?;
-        let mut pieces = (0..block.pieces.len()).map(|number| block.read(number));
-        let head = pieces.next().ok_or(SpillReadError::Damaged)??;
-        Ok(Encoded { head, buffers: pieces.collect::<Result<_, _>>()? })
+        let buffers: Vec<usize> = (1..block.pieces.len()).collect();
+        Ok(Encoded { head: block.read(0)?, buffers: block.read_buffers(&buffers)? })
     }
 
     /// Reads a value in parts with only this part present, and checks what it reads. A value that is not in parts is
@@ -465,8 +468,8 @@ impl OnDisk {
     pub(super) fn read_part(&self, number: u32) -> Result<Encoded, SpillReadError> {
         let block = self.open()?;
         let Some(layout) = PartsLayout::of(&block.read(0)?) else { return self.read() };
-        let buffers = layout.buffers_of(number).into_iter().map(|buffer| block.read(buffer as usize + 1));
-        layout.only(number, buffers.collect::<Result<_, _>>()?).map_err(|_| SpillReadError::Damaged)
+        let buffers: Vec<usize> = layout.buffers_of(number).into_iter().map(|buffer| buffer as usize + 1).collect();
+        layout.only(number, block.read_buffers(&buffers)?).map_err(|_| SpillReadError::Damaged)
     }
 
     fn open(&self) -> Result<Block, SpillReadError> {
@@ -495,7 +498,7 @@ impl OnDisk {
         if at != self.offset + pieces_nbytes {
             return Err(SpillReadError::Damaged);
         }
-        Ok(Block { file, pieces })
+        Ok(Block { file, pieces, was_shared: self.file.was_shared })
     }
 }
 
@@ -504,9 +507,48 @@ struct Block {
     file: File,
     /// For the head and each buffer: offset, length and checksum.
     pieces: Vec<(u64, u64, u32)>,
+    was_shared: bool,
 }
 
 impl Block {
+    /// Reads these pieces into the kind of memory that they came from.
+    fn read_buffers(&self, numbers: &[usize]) -> Result<Vec<Bytes>, SpillReadError> {
+        let nbytes = numbers.iter().filter_map(|&number| self.pieces.get(number)).map(|piece| piece.1 as usize).sum();
+        if self.was_shared && nbytes >= CHUNK_BYTES {
+            match self.read_shared(numbers, nbytes) {
+                // If the disk is at fault, it fails again below.
+                Err(SpillReadError::Disk(error)) => tracing::debug!(%error, "a spilled value is not shared again"),
+                read => return read,
+            }
+        }
+        numbers.iter().map(|&number| self.read(number)).collect()
+    }
+
+    /// Reads pieces of `nbytes` bytes together into one shared memory.
+    fn read_shared(&self, numbers: &[usize], nbytes: usize) -> Result<Vec<Bytes>, SpillReadError> {
+        let mut memory = SharedWriter::for_at_least(nbytes)?;
+        let mut chunk = vec![0; CHUNK_BYTES];
+        let mut ranges = Vec::with_capacity(numbers.len());
+        for &number in numbers {
+            let &(at, length, sum) = self.pieces.get(number).ok_or(SpillReadError::Damaged)?;
+            // An empty piece could get a place behind the memory's end.
+            let start = if length == 0 { 0 } else { memory.append_buffer(&[])? };
+            let mut crc = Hasher::new();
+            for done in (0..length).step_by(CHUNK_BYTES) {
+                let chunk = &mut chunk[..CHUNK_BYTES.min((length - done) as usize)];
+                self.file.read_exact_at(chunk, at + done)?;
+                crc.update(chunk);
+                memory.append(chunk)?;
+            }
+            if crc.finalize() != sum {
+                return Err(SpillReadError::Damaged);
+            }
+            ranges.push(start as usize..(start + length) as usize);
+        }
+        let memory = memory.finish()?;
+        Ok(ranges.into_iter().map(|range| memory.slice(range)).collect())
+    }
+
     /// Reads a piece. Number 0 is the head, and the buffers follow.
     fn read(&self, number: usize) -> Result<Bytes, SpillReadError> {
         let &(mut at, length, sum) = self.pieces.get(number).ok_or(SpillReadError::Damaged)?;

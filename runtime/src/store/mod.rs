@@ -344,7 +344,7 @@ impl Store {
         // This handle must not keep the file of a copy that is being given up.
         drop(place);
         self.keep_read(task, serial, &value);
-        Ok(Some(value))
+        Ok(Some(value.lend()))
     }
 
     /// The output of `task` for a task that takes only part `number` of it: all of it if it is in memory, otherwise

@@ -87,7 +87,7 @@ impl SharedBuffers {
     }
 
     fn copy(&mut self, buffers: &[(u32, &Bytes)]) -> io::Result<()> {
-        let mut memory = SharedWriter::create()?;
+        let mut memory = SharedWriter::for_at_least(buffers.iter().map(|(_, bytes)| bytes.len()).sum())?;
         let file = self.files.len() as u32;
         let mut places = Vec::with_capacity(buffers.len());
         for &(buffer, bytes) in buffers {

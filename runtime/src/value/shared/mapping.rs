@@ -1,7 +1,7 @@
 //! The system calls of shared memory.
 //!
-//! Besides `secret::environment`, this is the one module of the crate with `unsafe` code. A mapped file is sound to read
-//! only if nobody can change or shorten it, and the system's seals guarantee that.
+//! A mapped file is sound to read only if nobody can change or shorten it, and the system's seals guarantee
+//! that.
 
 use std::fs::File;
 use std::io;

@@ -5,6 +5,8 @@
 //! it. The module `mapping` has the system calls.
 
 #[cfg(target_os = "linux")]
+mod huge_pages;
+#[cfg(target_os = "linux")]
 mod mapping;
 #[cfg(not(target_os = "linux"))]
 #[path = "no_mapping.rs"]
@@ -170,6 +172,16 @@ impl SharedWriter {
     /// Creates an empty memory.
     pub fn create() -> io::Result<SharedWriter> {
         Ok(SharedWriter { file: mapping::create()?, nbytes: 0 })
+    }
+
+    /// Creates an empty memory to which the caller appends at least `nbytes` bytes. A large one is faster this way.
+    pub fn for_at_least(nbytes: usize) -> io::Result<SharedWriter> {
+        let writer = SharedWriter::create()?;
+        #[cfg(target_os = "linux")]
+        huge_pages::allocate(&writer.file, nbytes);
+        #[cfg(not(target_os = "linux"))]
+        let _ = nbytes;
+        Ok(writer)
     }
 
     /// Appends `bytes`. After an error the memory is as it was.
