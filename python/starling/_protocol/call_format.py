@@ -138,14 +138,19 @@ def result_frame(number: int, result: Any) -> tuple[bytes, int]:
     if type(result) in serialization.PLAIN:
         return wire.value_frame(wire.RETURN, number, (pickle.dumps(result, 5),))
     if not isinstance(result, Parts):
-        return wire.value_frame(wire.RETURN, number, serialization.dumps(_dense(result)))
-    parts = [serialization.dumps(_dense(part)) for part in result.parts]
+        return wire.value_frame(wire.RETURN, number, pickle_result(result))
+    parts = list(map(pickle_result, result.parts))
     lengths = struct.pack(f"<{len(parts)}I", *map(len, parts))
     return wire.value_frame(wire.RETURN, number, [lengths, *itertools.chain.from_iterable(parts)], wire.PARTS)
 
 
+def pickle_result(result: Any) -> list[Buffer]:
+    """The pieces of a task's result, or of a part of it."""
+    return serialization.dumps_result(_dense(result))
+
+
 def _dense(result: Any) -> Any:
-    """A copy of an array with gaps between its elements, which NumPy would copy several times, into the pickle."""
+    """A copy of an array with gaps between its elements, so that other tasks read it in place."""
     numpy = sys.modules.get("numpy")
     is_array = numpy is not None and type(result) is getattr(numpy, "ndarray", None)
     return result.copy() if is_array and not result.flags.forc else result

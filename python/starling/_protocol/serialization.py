@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copyreg
 import io
 import pickle
 import threading
@@ -12,7 +13,7 @@ from typing import Any, Final
 
 import cloudpickle
 
-from starling._protocol import open_files
+from starling._protocol import array_pickles, open_files
 from starling._protocol.wire import Buffer
 
 PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes))
@@ -59,12 +60,27 @@ has_modules_by_value: Final[Callable[[], object]] = cloudpickle.list_registry_pi
 """True if the program has asked cloudpickle to send the code of some modules, which workers lack."""
 
 
-def dumps(value: object) -> list[Buffer]:
+def dumps_result(value: object) -> list[Buffer]:
+    """As :func:`dumps`, but faster for large arrays that NumPy gives no buffer for."""
+    return dumps(value, _dumps_with_arrays)
+
+
+def _dumps_with_arrays(value: object, protocol: int, buffer_callback: Callable[[pickle.PickleBuffer], None]) -> bytes:
+    if not (reducers := array_pickles.reducers()):
+        return pickle.dumps(value, protocol, buffer_callback=buffer_callback)
+    file = io.BytesIO()
+    pickler = pickle.Pickler(file, protocol, buffer_callback=buffer_callback)
+    pickler.dispatch_table = reducers | copyreg.dispatch_table
+    pickler.dump(value)
+    return file.getvalue()
+
+
+def dumps(value: object, dumps_by_name: Callable[..., bytes] = pickle.dumps) -> list[Buffer]:
     """The pickle of a value and its buffers."""
     buffers: list[pickle.PickleBuffer] = []
     try:
         # Three times as fast as cloudpickle, which takes functions that other processes cannot import.
-        head = pickle.dumps(value, 5, buffer_callback=buffers.append)
+        head = dumps_by_name(value, 5, buffer_callback=buffers.append)
         if head.find(b"__main__") < 0 and not has_modules_by_value():
             return _pieces(head, buffers) if buffers else [head]
     except MemoryError:

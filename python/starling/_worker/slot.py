@@ -25,7 +25,7 @@ from starling import errors
 from starling._client.session import Session
 from starling._protocol import call_format, oom, pinned_results, task_keys, wire
 from starling._protocol.wire import Connection, Frame, Received, Value
-from starling._worker import lifeline, profiler
+from starling._worker import heap, lifeline, profiler
 from starling._worker.events import to_node
 from starling._worker.prefetch import Call, PrefetchBuffer
 from starling._worker.worker_info import Worker as Worker
@@ -93,8 +93,13 @@ class Slot:
 
     def _is_next(self, prefetch: PrefetchBuffer) -> bool:
         """Waits for the node. True if the next task has come ahead, and all frames of the task before it are read."""
+        if self._inputs:
+            return False
+        if not (ready := self._either.poll(heap.IDLE_SECONDS * 1000)):
+            heap.release_freed_memory()
+            ready = self._either.poll()
         # The connection is registered last, and so is looked at last.
-        return not self._inputs and self._either.poll()[-1][0] == prefetch.tickets.fileno()
+        return ready[-1][0] == prefetch.tickets.fileno()
 
     def _run_sent(self, frames: list[Frame]) -> None:
         """Takes frames of the connection, and runs the tasks among them."""
@@ -110,7 +115,7 @@ class Slot:
                     if self._free and not is_main:
                         return
                     self._free += 1
-                call = calls.get()
+                call = _next_call(calls)
                 with self._lock:
                     self._free -= 1
                 if call is None:
@@ -130,6 +135,7 @@ class Slot:
             return frame.number, Value(frame.body, frame.descriptor), inputs
         elif frame.kind == wire.HELLO:
             self.worker = Worker(json.loads(frame.body))
+            heap.keep_freed_memory(self.worker.memory_limit, self.worker.nthreads)
         elif frame.kind == wire.INVOKE and self.invoke is not None:
             self.invoke(frame)
         elif frame.kind == wire.UNPIN:
@@ -233,6 +239,15 @@ class Slot:
             self._connection.wake()
 
         return goes_on
+
+
+def _next_call(calls: queue.SimpleQueue[Call | None]) -> Call | None:
+    """Waits for a task in a process that is a client."""
+    try:
+        return calls.get(timeout=heap.IDLE_SECONDS)
+    except queue.Empty:
+        heap.release_freed_memory()
+        return calls.get()
 
 
 def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tuple[bytes, int]:

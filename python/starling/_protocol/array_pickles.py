@@ -1,0 +1,44 @@
+"""Pickles of the arrays whose elements NumPy would copy into the pickle and out of it again: those with gaps, such as
+the rows of a data frame that go to one partition of a shuffle, and those of dates or durations.
+
+The pickles name only functions of NumPy, so every release reads them.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from typing import Any, Final
+
+_BUFFER_MIN: Final = 16 * 1024
+"""The size in bytes from which the copies take longer than a buffer of its own."""
+
+
+def reducers() -> dict[type, Callable[[Any], Any]]:
+    """The entries for a pickler's `dispatch_table`. Without NumPy in this process there are none."""
+    array_type = getattr(sys.modules.get("numpy"), "ndarray", None)
+    return {} if array_type is None else {array_type: _reduce}
+
+
+def _reduce(array: Any) -> Any:
+    kind = array.dtype.kind
+    if array.nbytes < _BUFFER_MIN or kind not in "biufcmM" or not array.dtype.isnative:
+        return array.__reduce_ex__(5)
+    is_time = kind in "mM"
+    # NumPy's own pickles of these arrays load as writable ones.
+    if not array.flags.forc or (is_time and not array.flags.writeable):
+        if any(stride == 0 and length > 1 for stride, length in zip(array.strides, array.shape, strict=True)):
+            distinct = array[tuple(slice(None if stride else 1) for stride in array.strides)]
+            return type(array).copy, (_Broadcast(distinct, array.shape),)
+        array = array.copy()
+    return (type(array).view, (array.view("i8"), array.dtype)) if is_time else array.__reduce_ex__(5)
+
+
+class _Broadcast:
+    """Loads as an array that repeats its distinct elements."""
+
+    def __init__(self, distinct: Any, shape: tuple[int, ...]) -> None:
+        self._arguments = distinct, shape
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return sys.modules["numpy"].broadcast_to, self._arguments

@@ -1,0 +1,39 @@
+"""Has the C library keep freed memory for the next arrays, and give it back once the process is idle.
+
+Memory from the system costs a page fault and a cleared page for every 4 KiB, which takes several times as long as most
+arithmetic on it. Only glibc has these settings.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+from typing import Final
+
+IDLE_SECONDS: Final = 0.25
+"""The time without a task after which the memory goes back."""
+_KEPT_MAX: Final = 64 * 1024 * 1024
+_KEPT_PART: Final = 16
+"""The divisor of the worker's memory limit that gives what all of its processes may keep."""
+_M_TRIM_THRESHOLD: Final = -1
+_M_MMAP_THRESHOLD: Final = -3
+
+_libc: Final = ctypes.CDLL(None)
+_IS_GLIBC: Final = hasattr(_libc, "gnu_get_libc_version")
+
+
+def keep_freed_memory(memory_limit: int | None, processes: int) -> None:
+    """Sets the thresholds for one of so many processes of a worker, unless the environment has its own."""
+    is_tuned = "glibc.malloc" in os.environ.get("GLIBC_TUNABLES", "") or any(
+        name.startswith(("MALLOC_TRIM_", "MALLOC_MMAP_", "MALLOC_TOP_")) for name in os.environ
+    )
+    if _IS_GLIBC and not is_tuned:
+        kept = min(_KEPT_MAX, memory_limit // _KEPT_PART // max(processes, 1)) if memory_limit else _KEPT_MAX
+        _libc.mallopt(_M_TRIM_THRESHOLD, kept)
+        _libc.mallopt(_M_MMAP_THRESHOLD, kept // 2)
+
+
+def release_freed_memory() -> None:
+    """Gives all free pages back to the system, also those between allocations."""
+    if _IS_GLIBC:
+        _libc.malloc_trim(ctypes.c_size_t(0))
