@@ -9,23 +9,27 @@ from __future__ import annotations
 import functools
 import inspect
 import operator
+import os
 import sys
 import uuid
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from starling._client import dask_config, graph_order
-from starling._client.session import Session, Task, has_token, with_suffix
+from starling._client import dask_config, graph_fusion, graph_order
+from starling._client.session import Question, Session, Task, has_token, with_suffix
 from starling._client.task_options import _options, _timeout_ms
 from starling._protocol import call_format, serialization
+from starling._protocol.fused_steps import FusedSteps
 from starling.actor import submit_actor
 from starling.client import Client
 from starling.errors import VersionMismatch
 from starling.future import Future
+from starling.local_cluster import LocalCluster
 
 if _problem := dask_config.too_old():
     raise VersionMismatch(_problem)
 
+from dask import config
 from dask._expr import FinalizeCompute, HLGExpr, _ExprSequence
 from dask._task_spec import Alias, DataNode, GraphNode, TaskRef, convert_legacy_graph, cull
 from dask._task_spec import Task as DaskTask
@@ -38,6 +42,8 @@ from dask.utils import key_split
 _SMALL_MAX: Final = 16 * 1024
 """A value of a graph with at most this size goes into the tasks that take it."""
 _OPTIONS: Final = ("workers", "resources", "retries", "priority", "allow_other_workers", "task_timeout")
+_THREADS_ASSUMED: Final = 256
+"""The number of threads that a cluster of several machines may reach during a computation, unless it has more."""
 
 _TRAVERSED: Final = (list, set, tuple, dict, Iterator)
 
@@ -216,12 +222,34 @@ def _submit(
         options = options_of(key, [parts[0].number, parts[0].of, len(split)] if parts else None)
         return session.submit(key, call, options, key not in told, is_listed=False)
 
+    def send_node(key: Any, node: Any, names: Iterable[Any]) -> Task:
+        taken = {name: values[name if name in values else _end(culled, name)] for name in names}
+        if key in splits:
+            return send(key, split, node, list(splits[key]), taken=taken)
+        return send(key, run, node, taken=taken)
+
+    def send_group(steps: list[Any]) -> None:
+        sources = ({name: _end(culled, name) for name in culled[step].dependencies} for step in steps)
+        if fused := FusedSteps.of(zip(steps, map(culled.get, steps), sources, strict=True)):
+            values[steps[-1]] = send_node(steps[-1], fused, culled[steps[0]].dependencies)
+        else:
+            for step in steps:
+                values[step] = send_node(step, culled[step], culled[step].dependencies)
+
     try:
-        for key in graph_order.in_order(session, wanted, functools.partial(_inputs_of, culled)):
-            if key in done:
+        order = graph_order.in_order(session, wanted, functools.partial(_inputs_of, culled))
+        # These options hold for each task by itself, and plugins are told of each key.
+        may_fuse = not (options.get("retries") or options.get("task_timeout") or session.keys.are_sent)
+        apart = actors.union(*(annotations.get(name) or () for name in _OPTIONS))
+        groups = _find_groups(client, culled, order, told, splits, apart) if may_fuse else {}
+        inner = {step for steps in groups.values() for step in steps[:-1]}
+        for key in order:
+            if key in done or (inner and _end(culled, key) in inner):
                 continue
             node = culled.get(key)
-            if node is None:
+            if key in groups:
+                send_group(groups[key])
+            elif node is None:
                 task = session.find(key)
                 if task is None:
                     raise KeyError(f"the graph has no task {key!r}, and no future has this key")
@@ -238,12 +266,8 @@ def _submit(
                 numbers = splits[source]
                 part = _Part(values[source], numbers[item[1]], len(numbers))
                 values[key] = send(key, take, taken={key: part}) if key in told else part
-            elif key in splits:
-                values[key] = send(
-                    key, split, node, list(splits[key]), taken={name: values[name] for name in node.dependencies}
-                )
             else:
-                values[key] = send(key, run, node, taken={name: values[name] for name in node.dependencies})
+                values[key] = send_node(key, node, node.dependencies)
         if scattered := [value for value in data if isinstance(value, Task)]:
             # They stay until the end, since outputs may be lost, and the client may not be able to send them again.
             for key in wanted - done.keys():
@@ -254,6 +278,28 @@ def _submit(
     finally:
         # `send` refers to itself and to these. The cluster would keep all outputs until the garbage collector runs.
         values.clear()
+
+
+def _find_groups(
+    client: Client, graph: Graph, order: list[Any], told: set[Any], splits: Collection[Any], apart: set[Any]
+) -> dict[Any, list[Any]]:
+    """The blocks and partitions that are computed by one task. Delayed calls, whose keys are strings, stay tasks."""
+    if config.get("optimization.fuse.active", None) is False:
+        return {}
+    blocks = {key for key, node in graph.items() if type(key) is tuple and key and isinstance(node, DaskTask)}
+    if not blocks:
+        return {}
+    tasks = (key for key in order if key in graph and not isinstance(graph[key], Alias))
+    inputs = {key: {_end(graph, name) for name in graph[key].dependencies} for key in tasks}
+    parts = {key for key, sources in inputs.items() if len(sources) == 1 and next(iter(sources)) in splits}
+    fusible = blocks - parts - {_end(graph, key) for key in apart}
+
+    @functools.cache
+    def count_threads() -> int:
+        present: int = sum(worker["nthreads"] for worker in Question(client._session, "workers", {}).answer(flags=None))
+        return max(present, len(os.sched_getaffinity(0)) if type(client.cluster) is LocalCluster else _THREADS_ASSUMED)
+
+    return graph_fusion.find_groups(inputs, fusible, told, count_threads)
 
 
 def _actor_keys(actors: Any, graph: Graph, wanted: set[Any]) -> set[Any]:

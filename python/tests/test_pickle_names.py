@@ -90,6 +90,11 @@ def test_functions_are_compressed_with_the_dictionary_of_the_first_release() -> 
     assert zlib.adler32(function_pickles._USUAL) == 0x57088A9A
 
 
+def test_the_names_in_pickles_of_fused_tasks_stay() -> None:
+    names: dict[str, tuple[str, ...]] = {"_protocol.fused_steps": ("FusedSteps", "_Step")}
+    assert all(pickle.loads(pickled).__name__ == name for pickled, name in pickles_of(names).items())
+
+
 def test_the_names_in_pickles_of_open_files_and_their_locks_stay() -> None:
     names = {"_protocol.open_files": ("_open_hdf5", "_open_netcdf"), "lock": ("_FileLock",)}
     assert all(pickle.loads(pickled).__name__ == name for pickled, name in pickles_of(names).items())

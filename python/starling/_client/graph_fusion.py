@@ -1,0 +1,54 @@
+"""Chooses the tasks of a graph that run as the steps of one task, so that their outputs never leave the process.
+
+The sizes of outputs are not known. So no group has inputs other than those of its first step: it runs where and when
+that step would, and moves no further data.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, Final
+
+_STEPS_MAX: Final = 16
+"""The largest number of steps, all of which a lost process has to repeat."""
+_BRANCHES_MAX: Final = 4
+"""The largest number of outputs that wait for a step. They cannot be spilled."""
+_TASKS_PER_THREAD_MIN: Final = 8
+"""The number of tasks of a layer that each thread must still get if their inputs no longer run in parallel."""
+
+
+def find_groups(
+    inputs: Mapping[Any, Collection[Any]], fusible: set[Any], wanted: Collection[Any], count_threads: Callable[[], int]
+) -> dict[Any, list[Any]]:
+    """The steps of each group in order, by the key of the last.
+
+    `inputs` has the distinct inputs of every task, in an order in which the tasks can run. The `fusible` keys are
+    tuples that begin with the name of their layer.
+    """
+    users = Counter(source for sources in inputs.values() for source in sources)
+    widths = Counter(key[0] for key in fusible)
+    groups: dict[Any, list[Any]] = {}
+
+    def is_private(key: Any) -> bool:
+        return key in fusible and users[key] == 1 and key not in wanted
+
+    def is_chain_from_root(steps: list[Any]) -> bool:
+        return not inputs[steps[0]] and all(len(inputs[step]) == 1 for step in steps[1:])
+
+    def is_wide(layer: Any) -> bool:
+        threads = widths[layer] // _TASKS_PER_THREAD_MIN
+        return threads > 0 and threads >= count_threads()
+
+    for key, sources in inputs.items():
+        if key not in fusible or not 0 < len(sources) <= _BRANCHES_MAX or not all(map(is_private, sources)):
+            continue
+        branches = [groups.get(source, [source]) for source in sources]
+        steps = [step for branch in branches for step in branch]
+        if len(steps) >= _STEPS_MAX:
+            continue
+        if len(branches) == 1 or (all(map(is_chain_from_root, branches)) and is_wide(key[0])):
+            for source in sources:
+                groups.pop(source, None)
+            groups[key] = [*steps, key]
+    return groups

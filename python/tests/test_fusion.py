@@ -1,0 +1,140 @@
+"""Tasks of a graph that run as the steps of one task."""
+
+from __future__ import annotations
+
+import functools
+import os
+import random
+import sys
+import threading
+from pathlib import Path
+from typing import Any
+
+import dask
+import numpy as np
+import pandas as pd
+import pytest
+from dask._task_spec import Alias, Task, TaskRef
+from submitted import on_submit
+
+from starling import Client, get_worker
+from starling._client.graph_fusion import find_groups
+
+da = pytest.importorskip("dask.array")
+
+SEEDS = range(int(os.environ.get("FUSION_SEEDS", "4")))
+
+
+@pytest.fixture
+def calls(client: Client, monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
+    """The calls that the client submits from now on."""
+    found: list[bytes] = []
+    on_submit(client, monkeypatch, found.append)
+    return found
+
+
+def run_chain(client: Client, first: Any, *others: Any, **options: Any) -> Any:
+    graph = {("step", at + 1): (function, ("step", at)) for at, function in enumerate(others)}
+    return client.get({("step", 0): (first,), **graph}, ("step", len(others)), **options)
+
+
+def increment(block: Any) -> Any:
+    block += 1
+    return block
+
+
+def test_a_chain_is_one_task(client: Client, calls: list[bytes]) -> None:
+    assert (run_chain(client, int, increment, increment), len(calls)) == (2, 1)
+
+
+@pytest.mark.parametrize("option", ["retries", "task_timeout"])
+def test_tries_and_time_limits_hold_for_each_step(client: Client, calls: list[bytes], option: str) -> None:
+    assert (run_chain(client, int, increment, **{option: 100}), len(calls)) == (1, 2)
+
+
+def test_dasks_setting_turns_it_off(client: Client, calls: list[bytes]) -> None:
+    with dask.config.set({"optimization.fuse.active": False}):
+        assert (run_chain(client, int, increment), len(calls)) == (1, 2)
+
+
+def test_annotated_steps_run_on_their_workers(client: Client) -> None:
+    visited = da.zeros(0, dtype=object, chunks=-1)
+    for address in (addresses := list(client.nthreads())):
+        with dask.annotate(workers=[address]):
+            visited = visited.map_blocks(lambda block: np.append(block, get_worker().address), meta=visited._meta)
+    assert list(visited.compute(scheduler=client, optimize_graph=False)) == addresses
+
+
+@pytest.mark.parametrize("wrap", [lambda it: it, np.transpose, lambda it: it[:1], lambda it: it[:, ::2], memoryview])
+def test_a_step_does_not_change_what_its_process_keeps(client: Client, wrap: Any) -> None:
+    def load() -> Any:
+        return np.asarray(wrap(sys.__dict__.setdefault("cached", np.zeros((100, 100)))))
+
+    assert run_chain(client, load, increment, lambda block: (block.min(), load().max())) == (1, 0)
+
+
+@pytest.mark.parametrize("is_future", [False, True])
+def test_steps_share_no_argument(client: Client, is_future: bool) -> None:
+    seen = client.scatter([[0]])[0] if is_future else [0]
+    step = functools.partial(lambda seen, *_: seen.append(1) or len(seen), seen)
+    assert run_chain(client, step, step) == 2
+
+
+@pytest.mark.parametrize("wrap", [np.asarray, pd.DataFrame])
+def test_a_new_block_is_not_copied(client: Client, wrap: Any) -> None:
+    def make() -> Any:
+        block = wrap(np.ones((100, 100)))
+        return block, np.asarray(block).ctypes.data
+
+    assert run_chain(client, make, lambda made: np.asarray(made[0]).ctypes.data == made[1])
+
+
+def test_a_step_may_return_what_has_no_pickle(client: Client) -> None:
+    assert run_chain(client, threading.Lock, lambda lock: lock.acquire())
+
+
+def test_a_traceback_shows_only_the_step(client: Client) -> None:
+    with pytest.raises(TypeError) as raised:
+        run_chain(client, str, increment)
+    assert raised.traceback[-1].name == "increment"
+    assert not any("fused_steps" in str(entry.path) for entry in raised.traceback)
+
+
+@pytest.mark.parametrize(("threads", "source", "expected"), [(2, [], 16), (3, [], 0), (2, ["persisted"], 0)])
+def test_branches_fuse_only_if_no_thread_idles_and_no_data_moves(threads: int, source: Any, expected: int) -> None:
+    inputs = {("leaf", at): source for at in range(32)}
+    inputs |= {("sum", at): [("leaf", at), ("leaf", at + 16)] for at in range(16)}
+    assert len(find_groups(inputs, set(inputs), (), lambda: threads)) == expected
+
+
+def test_a_wide_reduction_has_no_tasks_for_its_leaves(
+    client: Client, calls: list[bytes], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0})
+    assert da.arange(128, chunks=2).sum(split_every=4).compute(scheduler=client) == 127 * 64
+    assert len(calls) <= 16 + 4 + 2
+
+
+def mix(number: int, crash: Path | None, *blocks: Any) -> Any:
+    """Adds its inputs up, and overwrites them. With `crash`, it ends its process the first time."""
+    total = sum(blocks, np.full(300_000, number)) % 1009
+    for block in blocks:
+        block[::97] = -1
+    if crash is not None and not crash.exists():
+        crash.touch()
+        os._exit(1)
+    return total
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_random_graphs_survive_crashes_and_tasks_that_overwrite(client: Client, tmp_path: Path, seed: int) -> None:
+    draw, graph, expected = random.Random(seed), dict[Any, Any](), list[int]()
+    for at in range(40):
+        sources = [at - 1] if at and draw.random() < 0.6 else draw.sample(range(at), min(at, draw.randrange(4)))
+        taken = [TaskRef((draw.choice(["mix", "alias"]), source)) for source in sources]
+        graph["mix", at] = Task(("mix", at), mix, at, tmp_path / "crash" if at == 39 - seed % 4 else None, *taken)
+        graph["alias", at] = Alias(("alias", at), ("mix", at))
+        expected.append((at + sum(expected[source] for source in sources)) % 1009)
+    wanted = [39, *draw.sample(range(39), 4)]
+    blocks = client.get(graph, [("alias", at) for at in wanted])
+    assert [(block.min(), block.max()) for block in blocks] == [(expected[at],) * 2 for at in wanted]
