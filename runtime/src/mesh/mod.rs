@@ -28,6 +28,7 @@ mod error;
 mod events;
 #[cfg(target_os = "linux")]
 mod huge_pages;
+mod in_process;
 mod link;
 mod listen;
 mod membership;
@@ -54,11 +55,12 @@ use libp2p::identity::Keypair;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::{Attempt, NodeId, TaskId};
 use tokio::sync::{mpsc, oneshot};
-use tokio_util::compat::TokioAsyncReadCompatExt;
 
 pub use addr::{DEFAULT_PORT, node_of, parse_addr, peer_of};
 pub use admission::Refusal;
 pub use error::MeshError;
+#[doc(hidden)]
+pub use in_process::link_in_memory;
 pub use libp2p::multiaddr::Protocol;
 pub use libp2p::{Multiaddr, identity};
 pub use link::{Link, LinkError, LinkReceiver, LinkSender};
@@ -294,6 +296,7 @@ impl Mesh {
         let (events, received) = mpsc::channel(limits.event_queue.max(1));
         let addrs = (listening, dialable);
         let shared = Arc::new(MeshShared::new(node, secret, limits, blocks, awaited, addrs, cmds, arrivals));
+        in_process::register(&shared);
         let driver = driver::MeshDriver::new(shared.clone(), swarm, membership);
         shared.tasks.spawn(driver.run(commands, early));
         shared.spawn(events::pump(shared.view.subscribe(), arrived, events, node));
@@ -385,11 +388,11 @@ impl Mesh {
             error => MeshError::Broken { node, source: std::io::Error::other(error) },
         };
         if node == shared.node {
-            let (near, far) = tokio::io::duplex(64 * 1024);
-            let (mine, theirs) = (shared.link(near.compat(), node), shared.link(far.compat(), node));
-            let arrival = MeshEvent::Link { link: theirs, hello };
-            shared.arrivals.send(arrival).await.map_err(|_| MeshError::Closed)?;
-            return Ok(mine);
+            let runtime = tokio::runtime::Handle::current();
+            return in_process::connect(shared, shared, &runtime, hello).await.ok_or(MeshError::Closed);
+        }
+        if let Some(link) = in_process::open(shared, node, &hello).await {
+            return Ok(link);
         }
         let (stream, _) = relay::open(shared, node, relay::StreamService::Link).await?;
         let link = shared.link(stream, node);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use starling_actors::{Cluster, Node, NodeConfig, NodeRole};
 use starling_client::embed::{EmbeddedNodes, PATIENCE};
-use starling_runtime::mesh::Multiaddr;
+use starling_runtime::mesh::{Multiaddr, link_in_memory};
 use starling_runtime::secret::ClusterSecret;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
@@ -40,6 +40,7 @@ impl HostedCluster {
         dashboard: &DashboardOptions,
         worker: NodeConfig,
     ) -> Result<HostedCluster, CliError> {
+        link_in_memory();
         let name = "scheduler".to_owned();
         let config = NodeConfig { name, listen, secret: Some(secret.clone()), ..NodeConfig::new(NodeRole::Scheduler) };
         let dashboard = dashboard.plan(&ConfigFile::default(), &config)?;

@@ -1,0 +1,66 @@
+//! Links between the nodes of one process, such as those of a local cluster. Their frames need neither a socket nor
+//! encryption. The nodes still connect, and admit each other, like all others.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_core::ids::NodeId;
+use tokio::runtime::Handle;
+use tokio_util::compat::TokioAsyncReadCompatExt;
+
+use super::shared::MeshShared;
+use super::{Link, MeshEvent};
+
+/// The number of bytes that are on their way in each direction.
+const PIPE_BYTES: usize = 64 * 1024;
+/// The longest time that a link waits for the peer to learn of a node that has just connected.
+const INTRODUCTION_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The meshes that take part, each with its runtime. `None` until [`link_in_memory`] is called.
+type Meshes = Option<Vec<(Weak<MeshShared>, Handle)>>;
+
+static MESHES: Mutex<Meshes> = Mutex::new(None);
+
+fn meshes() -> MutexGuard<'static, Meshes> {
+    MESHES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Has the links between all nodes that this process starts from now on bypass the network.
+pub fn link_in_memory() {
+    meshes().get_or_insert_default();
+}
+
+/// Lets other nodes find a mesh that runs on the current runtime.
+pub(super) fn register(mesh: &Arc<MeshShared>) {
+    if let Some(meshes) = meshes().as_mut() {
+        meshes.retain(|(mesh, _)| mesh.strong_count() > 0);
+        meshes.push((Arc::downgrade(mesh), Handle::current()));
+    }
+}
+
+/// Opens a link to a node of this process. `None` if there is no such node that has admitted this one.
+pub(super) async fn open(own: &MeshShared, node: NodeId, hello: &Bytes) -> Option<Link> {
+    let (peer, runtime) = meshes().iter().flatten().find_map(|(mesh, runtime)| {
+        let mesh = mesh.upgrade().filter(|mesh| mesh.node == node && !mesh.drain.is_cancelled())?;
+        Some((mesh, runtime.clone()))
+    })?;
+    if !own.table().has_control(node) || own.drain.is_cancelled() || hello.len() > own.limits.frame_bytes_max {
+        return None;
+    }
+    let mut view = peer.view.subscribe();
+    let introduced = view.wait_for(|view| view.members.contains_key(&own.node));
+    drop(tokio::time::timeout(INTRODUCTION_TIMEOUT, introduced).await.ok()?.ok()?);
+    connect(own, &peer, &runtime, hello.clone()).await
+}
+
+/// Opens a link to `peer`, which runs on `runtime` and may be this node itself. `None` if it has ended.
+pub(super) async fn connect(own: &MeshShared, peer: &MeshShared, runtime: &Handle, hello: Bytes) -> Option<Link> {
+    let (near, far) = tokio::io::duplex(PIPE_BYTES);
+    let link = {
+        let _entered = runtime.enter();
+        peer.link(far.compat(), own.node)
+    };
+    peer.arrivals.send(MeshEvent::Link { link, hello }).await.ok()?;
+    Some(own.link(near.compat(), peer.node))
+}
