@@ -23,6 +23,7 @@ use super::net::{self, Behaviour, BehaviourEvent, Conn, OpenError};
 use super::redial::{Redials, wanted};
 use super::seeds::{self, SeedAddresses};
 use super::shared::{Cmd, DialReply, Down, MembersView, MeshShared};
+use super::siblings::Siblings;
 use super::wire::{self, PeerMsg};
 use super::{DownReason, MeshError, MeshEvent, bulk, dialing, link, node_of, peer_of, relay};
 
@@ -65,6 +66,7 @@ const DOWN_REPORT_VALID: Duration = Duration::from_secs(3);
 /// A member whose last control connection closed.
 struct MissingMember {
     ident: Ident,
+    /// In [`Membership::own_time`].
     deadline: Instant,
     /// True if only the end of the member's process explains that.
     has_ended: bool,
@@ -89,6 +91,7 @@ pub(crate) struct MeshDriver {
     /// The relay through which packets of an unconnected node have come, by node.
     routes: BTreeMap<NodeId, NodeId>,
     seeds: SeedAddresses,
+    siblings: Siblings,
     leaving: bool,
 }
 
@@ -96,6 +99,7 @@ impl MeshDriver {
     pub(crate) fn new(shared: Arc<MeshShared>, swarm: Swarm<Behaviour>, membership: Membership) -> MeshDriver {
         let redials = Redials::new(shared.node, shared.dialable);
         MeshDriver {
+            siblings: Siblings::join(shared.node),
             shared,
             swarm,
             membership,
@@ -366,7 +370,8 @@ impl MeshDriver {
                 self.reported_us_down.remove(&node).is_some_and(|since| now < since + DOWN_REPORT_VALID);
             // Without a cause, this node closed the connection.
             let has_ended = cause.is_some() && !believes_us_down;
-            self.missing.insert(node, MissingMember { ident, deadline: now + GRACE, has_ended });
+            let deadline = self.membership.own_time(now) + GRACE;
+            self.missing.insert(node, MissingMember { ident, deadline, has_ended });
         }
     }
 
@@ -438,7 +443,7 @@ impl MeshDriver {
 
     fn wake_at(&self) -> Instant {
         let far = Instant::now() + Duration::from_secs(60);
-        let deadlines = self.missing.values().map(|missing| missing.deadline);
+        let deadlines = self.missing.values().map(|missing| self.membership.real_time(missing.deadline));
         self.membership
             .wake_at()
             .into_iter()
@@ -457,9 +462,12 @@ impl MeshDriver {
             self.seeds.clear();
             return;
         }
-        self.membership.tick(now);
+        // Two siblings without addresses depend on a relay, which may be gone.
+        let can_connect = |ident: &Ident| self.shared.dialable || !ident.addrs().is_empty();
+        self.membership.tick(now, |ident| can_connect(ident) && self.siblings.contains(ident.node()));
+        let own_time = self.membership.own_time(now);
         let over: Vec<_> =
-            self.missing.iter().filter(|(_, missing)| missing.deadline <= now).map(|(node, _)| *node).collect();
+            self.missing.iter().filter(|(_, missing)| missing.deadline <= own_time).map(|(node, _)| *node).collect();
         for node in over {
             if let Some(missing) = self.missing.remove(&node)
                 && !self.connected(node)

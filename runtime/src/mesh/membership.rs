@@ -4,6 +4,9 @@
 //! It decides who is a member and who is down. It never touches a socket, a clock or a connection: the driver carries
 //! its packets and tells it the time.
 //!
+//! **Stalls** of this node do not count toward any timeout: a node that gets no CPU time cannot read the answers that
+//! it waits for. Timers run on the node's own time, which stands still while one of them is overdue.
+//!
 //! **Clients** come and go by the thousand, and only the nodes that they talk to need to know of them. So a node knows
 //! a client only from the client itself, and ignores what others report of clients that it has not met. A client that
 //! is down is soon forgotten, and clients have places of their own among the remembered nodes, so that any number of
@@ -30,6 +33,9 @@ const NODES_MAX: usize = 4096;
 
 /// The time for which a client that is down is remembered: until its last packets have arrived, whatever their route.
 const CLIENT_REMEMBERED: Duration = Duration::from_secs(5);
+
+/// The lateness of a timer from which on the node counts as stalled.
+const LATENESS_MAX: Duration = Duration::from_millis(50);
 
 /// The longest name of a member, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 128;
@@ -316,9 +322,11 @@ impl foca::Runtime<Ident> for MembershipOutbox {
 pub(crate) struct Membership {
     foca: Foca<Ident, BoundedCodec, StdRng, NoCustomBroadcast>,
     codec: BoundedCodec,
-    /// The timers that foca has set, by time, then in the order in which they were set.
+    /// The timers that foca has set, by own time, then in the order in which they were set.
     timers: BTreeMap<(Instant, u64), Timer<Ident>>,
     timer_next: u64,
+    /// The length of all stalls so far.
+    stalled: Duration,
     pub(crate) out: MembershipOutbox,
 }
 
@@ -326,7 +334,8 @@ impl Membership {
     pub(crate) fn new(me: Ident, rng: StdRng) -> Membership {
         let codec = BoundedCodec { me: me.node(), known: Arc::default(), sender: None };
         let foca = Foca::new(me, config(), rng, codec.clone());
-        Membership { foca, codec, timers: BTreeMap::new(), timer_next: 0, out: MembershipOutbox::default() }
+        let out = MembershipOutbox::default();
+        Membership { foca, codec, timers: BTreeMap::new(), timer_next: 0, stalled: Duration::ZERO, out }
     }
 
     /// This node, as others know it.
@@ -389,12 +398,21 @@ impl Membership {
         self.schedule(now);
     }
 
-    /// Handles the timers that are due at `now`.
-    pub(crate) fn tick(&mut self, now: Instant) {
+    /// Handles the timers that are due at `now`. A suspect that `is_running` for certain gets more time.
+    pub(crate) fn tick(&mut self, now: Instant, is_running: impl Fn(&Ident) -> bool) {
+        let own_time = self.own_time(now);
         while let Some(entry) = self.timers.first_entry()
-            && entry.key().0 <= now
+            && entry.key().0 <= own_time
         {
             let timer = entry.remove();
+            if let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = &timer
+                && is_running(member_id)
+                && self.foca.iter_members().any(|it| it.id() == member_id && it.incarnation() == *incarnation)
+            {
+                self.out.timers.push((timer, config().suspect_to_down_after));
+                self.schedule(now);
+                continue;
+            }
             let forgotten = match &timer {
                 Timer::RemoveDown(ident) => Some(ident.node()),
                 _ => None,
@@ -412,7 +430,20 @@ impl Membership {
 
     /// The time at which [`Membership::tick`] has to be called next.
     pub(crate) fn wake_at(&self) -> Option<Instant> {
-        self.timers.first_key_value().map(|((at, _), _)| *at)
+        self.timers.first_key_value().map(|((at, _), _)| self.real_time(*at))
+    }
+
+    /// The present time without this node's stalls, including one that has just ended.
+    pub(crate) fn own_time(&mut self, now: Instant) -> Instant {
+        if let Some(due) = self.wake_at() {
+            self.stalled += now.saturating_duration_since(due + LATENESS_MAX);
+        }
+        now - self.stalled
+    }
+
+    /// The moment at which an own time is reached, unless the node stalls before.
+    pub(crate) fn real_time(&self, own_time: Instant) -> Instant {
+        own_time + self.stalled
     }
 
     /// Declares a node down whose process is known to be gone, unless it has come back since.
@@ -436,12 +467,13 @@ impl Membership {
     }
 
     fn schedule(&mut self, now: Instant) {
+        let own_time = self.own_time(now);
         for (timer, after) in self.out.timers.drain(..) {
             let after = match &timer {
                 Timer::RemoveDown(ident) if ident.is_client() => after.min(CLIENT_REMEMBERED),
                 _ => after,
             };
-            self.timers.insert((now + after, self.timer_next), timer);
+            self.timers.insert((own_time + after, self.timer_next), timer);
             self.timer_next += 1;
         }
     }

@@ -60,7 +60,7 @@ impl Mesh {
             self.now += Duration::from_millis(10);
             let mut packets = Vec::new();
             for (&id, machine) in &mut self.nodes {
-                machine.tick(self.now);
+                machine.tick(self.now, |_| false);
                 packets.extend(machine.out.packets.drain(..).map(|packet| (id, packet)));
             }
             while let Some((from, (to, data))) = packets.pop() {
@@ -267,4 +267,37 @@ fn rubbish_packets_change_nothing() {
     }
     assert_eq!(machine.live().count(), 0);
     assert!(machine.out.packets.is_empty() && machine.out.down.is_empty());
+}
+
+#[test]
+fn nodes_that_stall_together_take_only_a_silent_one_for_down() {
+    let mut mesh = Mesh::of(4);
+    mesh.run(Duration::from_secs(2));
+    mesh.nodes.remove(&node(4));
+    let mut packets: Vec<(NodeId, Bytes)> = Vec::new();
+    for _ in 0..100 {
+        // Between two stalls, the timers fire and each packet makes one hop.
+        mesh.now += Duration::from_secs(3);
+        let arriving = std::mem::take(&mut packets);
+        for (id, machine) in &mut mesh.nodes {
+            machine.tick(mesh.now, |_| false);
+            arriving.iter().filter(|(to, _)| to == id).for_each(|(_, data)| machine.packet(mesh.now, data));
+            packets.append(&mut machine.out.packets);
+        }
+    }
+    let down = mesh.nodes.values().flat_map(|machine| &machine.out.down).map(|(ident, _)| ident.node());
+    assert_eq!(down.collect::<Vec<_>>(), [node(4); 3]);
+}
+
+#[test]
+fn a_silent_node_is_not_down_while_it_is_known_to_run() {
+    let Mesh { mut nodes, mut now, .. } = Mesh::of(2);
+    let machine = nodes.get_mut(&node(1)).unwrap();
+    for is_running in [true, false] {
+        for _ in 0..1_000 {
+            now += Duration::from_millis(10);
+            machine.tick(now, |_| is_running);
+        }
+        assert_eq!(machine.out.down.is_empty(), is_running);
+    }
 }

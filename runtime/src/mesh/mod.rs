@@ -41,6 +41,7 @@ mod relay;
 mod same_host;
 mod seeds;
 mod shared;
+mod siblings;
 mod sockets;
 mod traffic;
 mod wire;

@@ -1,0 +1,41 @@
+//! The nodes that run on one tokio runtime, such as those of a local cluster.
+//!
+//! None of them can freeze or be cut off without the others. If one seems silent, the runtime is overloaded, and
+//! declaring the node down would only add to the load.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use starling_core::ids::NodeId;
+use tokio::runtime::{Handle, Id};
+
+static RUNNING: Mutex<Vec<(Id, NodeId)>> = Mutex::new(Vec::new());
+
+/// A node's entry among the running ones, until this is dropped.
+pub(super) struct Siblings {
+    runtime: Id,
+    node: NodeId,
+}
+
+impl Siblings {
+    /// Adds a node of the current runtime.
+    pub(super) fn join(node: NodeId) -> Siblings {
+        let runtime = Handle::current().id();
+        running().push((runtime, node));
+        Siblings { runtime, node }
+    }
+
+    /// True if this other node runs on the same runtime.
+    pub(super) fn contains(&self, node: NodeId) -> bool {
+        running().contains(&(self.runtime, node))
+    }
+}
+
+impl Drop for Siblings {
+    fn drop(&mut self) {
+        running().retain(|entry| *entry != (self.runtime, self.node));
+    }
+}
+
+fn running() -> MutexGuard<'static, Vec<(Id, NodeId)>> {
+    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
+}
