@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use clap::Args;
 use starling_actors::{MemberStatus, Node, NodeConfig, NodeStatus};
-use starling_observe::{Dashboard, DashboardConfig, DashboardError, PORT_DEFAULT, Token};
+use starling_observe::{Dashboard, DashboardConfig, PORT_DEFAULT, Token};
 use starling_runtime::mesh::{Multiaddr, Protocol};
 use starling_runtime::secret::ClusterSecret;
 
@@ -89,26 +89,28 @@ impl DashboardOptions {
 }
 
 impl DashboardPlan {
-    /// Starts the dashboard without printing its address. If all ports near the wanted one are in use, any other will do.
-    pub(super) async fn start_on_any_port(self, node: &Node) -> Option<Dashboard> {
+    /// Starts a dashboard that asks everybody for the token, without printing its address. If all ports near the wanted
+    /// one are in use, any other will do.
+    pub(super) async fn start_private(self, node: &Node) -> Option<Dashboard> {
         let listen = self.listen?;
-        let started = match self.start_at(listen, node).await {
-            Err(_) => self.start_at(SocketAddr::new(listen.ip(), 0), node).await,
+        let start_at = |listen| Dashboard::start_private(node.handle(), self.config(listen));
+        let started = match start_at(listen).await {
+            Err(_) => start_at(SocketAddr::new(listen.ip(), 0)).await,
             started => started,
         };
         started.inspect_err(|error| eprint_line(format_args!("warning: {error}"))).ok()
     }
 
-    async fn start_at(&self, listen: SocketAddr, node: &Node) -> Result<Dashboard, DashboardError> {
+    fn config(&self, listen: SocketAddr) -> DashboardConfig {
         let losses = Box::new(|status: &NodeStatus| StatusView::of(status).cannot_survive);
-        Dashboard::start(node.handle(), DashboardConfig { listen, secret: self.secret.clone(), losses }).await
+        DashboardConfig { listen, secret: self.secret.clone(), losses }
     }
 
     /// Starts the dashboard of a node that may lead, and prints its address. If it cannot be started, the node runs
     /// without it.
     pub(super) async fn start(self, node: &Node) -> Option<Dashboard> {
         let listen = self.listen.filter(|_| node.role().may_lead())?;
-        match self.start_at(listen, node).await {
+        match Dashboard::start(node.handle(), self.config(listen)).await {
             Ok(dashboard) => {
                 let addr = dashboard.addr();
                 let host = if addr.ip().is_unspecified() { "localhost".to_owned() } else { host_text(addr.ip()) };

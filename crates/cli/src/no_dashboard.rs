@@ -26,7 +26,7 @@ impl DashboardOptions {
 }
 
 impl DashboardPlan {
-    pub(super) async fn start_on_any_port(self, _: &Node) -> Option<Infallible> {
+    pub(super) async fn start_private(self, _: &Node) -> Option<Infallible> {
         None
     }
 

@@ -1,4 +1,4 @@
-//! Who may look: everybody on this machine, and others with a token.
+//! Who may look: everybody on this machine, and others with a token. A private dashboard asks everybody for it.
 //!
 //! In a cluster without a secret, everybody may look, but no page of another site. Such a page could point its own name
 //! to this machine, so a request must name the machine by an address or by its own name.
@@ -78,13 +78,21 @@ pub(crate) struct Access {
     cookie: String,
     /// The names of this machine in lower case.
     names: Vec<String>,
+    /// True if people on this machine need the token, too.
+    is_private: bool,
     refusing: Semaphore,
 }
 
 impl Access {
-    pub(crate) fn new(secret: Option<&ClusterSecret>, port: u16, names: Vec<String>) -> Access {
+    pub(crate) fn new(secret: Option<&ClusterSecret>, port: u16, names: Vec<String>, is_private: bool) -> Access {
         let cookie = format!("starling-{port}");
-        Access { token: secret.map(Token::of), cookie, names, refusing: Semaphore::new(WRONG_TOKENS_AT_ONCE) }
+        Access {
+            token: secret.map(Token::of),
+            cookie,
+            names,
+            is_private,
+            refusing: Semaphore::new(WRONG_TOKENS_AT_ONCE),
+        }
     }
 
     pub(crate) fn judge(&self, peer: IpAddr, headers: &HeaderMap) -> Verdict {
@@ -96,7 +104,7 @@ impl Access {
         };
         match self.given(headers) {
             Some(given) if token.is(given) => Verdict::Admitted,
-            _ if is_local(peer, headers) => Verdict::Admitted,
+            _ if !self.is_private && is_local(peer, headers) => Verdict::Admitted,
             Some(_) => Verdict::WrongToken,
             None => Verdict::NoToken,
         }
@@ -184,7 +192,7 @@ mod tests {
     }
 
     fn access(secret: Option<&ClusterSecret>) -> Access {
-        Access::new(secret, 8787, vec!["alpha".to_owned()])
+        Access::new(secret, 8787, vec!["alpha".to_owned()], false)
     }
 
     fn map_of(headers: &[(&'static str, &str)]) -> HeaderMap {

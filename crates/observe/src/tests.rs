@@ -189,7 +189,7 @@ async fn dashboard() -> Dashboard {
 }
 
 async fn started(cluster: PlayedCluster) -> Dashboard {
-    Dashboard::of_source(Box::new(cluster), SocketAddr::from(([127, 0, 0, 1], 0)), None).await.unwrap()
+    Dashboard::of_source(Box::new(cluster), SocketAddr::from(([127, 0, 0, 1], 0)), None, false).await.unwrap()
 }
 
 async fn request(addr: SocketAddr, path: &str) -> TcpStream {
@@ -340,7 +340,7 @@ async fn tasks_are_recorded_from_the_first_look_on_while_somebody_leads() {
 async fn through_a_proxy_only_the_token_is_admitted_and_a_wrong_one_waits() {
     let secret = ClusterSecret::generate();
     let (cluster, listen) = (PlayedCluster { has_leader: true }, SocketAddr::from(([127, 0, 0, 1], 0)));
-    let dashboard = Dashboard::of_source(Box::new(cluster), listen, Some(&secret)).await.unwrap();
+    let dashboard = Dashboard::of_source(Box::new(cluster), listen, Some(&secret), false).await.unwrap();
     let status_with = async |header: String| {
         let mut stream = TcpStream::connect(dashboard.addr()).await.unwrap();
         let head = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nVia: 1.1 proxy\r\nConnection: close\r\n";
@@ -380,7 +380,8 @@ async fn a_profile_of_an_unknown_node_is_refused() {
 #[tokio::test]
 async fn a_port_in_use_is_passed_over() {
     let first = dashboard().await;
-    let second = Dashboard::of_source(Box::new(PlayedCluster { has_leader: true }), first.addr(), None).await.unwrap();
+    let second =
+        Dashboard::of_source(Box::new(PlayedCluster { has_leader: true }), first.addr(), None, false).await.unwrap();
     assert!(second.addr().port() > first.addr().port());
 }
 

@@ -8,7 +8,6 @@ from typing import Final
 from starling._client.session import Session
 
 _TEMPLATE: Final = "{scheme}://{host}:{port}/status"
-_LOOPBACK: Final = ("http://127.0.0.1:", "http://localhost:", "http://[::1]:")
 
 
 def link(session: Session) -> str | None:
@@ -22,9 +21,8 @@ def link(session: Session) -> str | None:
         url = template.format_map({**os.environ, "scheme": "http", "host": host, "port": port})
     except KeyError as error:
         raise ValueError(f"distributed.dashboard.link is {template!r}: set the environment variable {error}") from None
-    # Only direct requests from the dashboard's own machine need no token. Browsers send a fragment to nobody.
-    is_direct = url.startswith(tuple(f"{start}{port}/" for start in _LOOPBACK))
-    return url if is_direct or found["token"] is None else f"{url}#token={found['token']}"
+    # Browsers send a fragment to nobody.
+    return url if found["token"] is None else f"{url}#token={found['token']}"
 
 
 def _template() -> str:

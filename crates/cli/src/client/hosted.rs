@@ -45,7 +45,7 @@ impl HostedCluster {
         let config = NodeConfig { name, listen, secret: Some(secret.clone()), ..NodeConfig::new(NodeRole::Scheduler) };
         let dashboard = dashboard.plan(&ConfigFile::default(), &config)?;
         let scheduler = Node::start(config).await?;
-        let dashboard: Box<dyn Any + Send> = Box::new(dashboard.start_on_any_port(&scheduler).await);
+        let dashboard: Box<dyn Any + Send> = Box::new(dashboard.start_private(&scheduler).await);
         let addrs = scheduler.listen_addrs();
         let published = PublishedSecret::publish(&secret, &addrs)
             .inspect_err(|error| tracing::error!(%error, "other programs will not find this cluster's secret"));

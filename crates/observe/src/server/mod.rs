@@ -85,8 +85,21 @@ impl Dashboard {
     /// # Errors
     /// The address cannot be used.
     pub async fn start(node: NodeHandle, config: DashboardConfig) -> Result<Dashboard, DashboardError> {
+        Dashboard::of_node(node, config, false).await
+    }
+
+    /// As [`Dashboard::start`], for the cluster of one user: people on this machine need the token, too.
+    ///
+    /// # Errors
+    /// The address cannot be used.
+    pub async fn start_private(node: NodeHandle, config: DashboardConfig) -> Result<Dashboard, DashboardError> {
+        Dashboard::of_node(node, config, true).await
+    }
+
+    async fn of_node(node: NodeHandle, config: DashboardConfig, is_private: bool) -> Result<Dashboard, DashboardError> {
         let source = ClusterSource { asked: Asked::Node(node.clone()), losses: config.losses };
-        let dashboard = Dashboard::of_source(Box::new(source), config.listen, config.secret.as_ref()).await?;
+        let dashboard =
+            Dashboard::of_source(Box::new(source), config.listen, config.secret.as_ref(), is_private).await?;
         node.announce_dashboard(dashboard.addr, config.secret.map(|secret| Token::of(&secret).to_string()));
         Ok(dashboard)
     }
@@ -95,6 +108,7 @@ impl Dashboard {
         source: Box<dyn Source>,
         listen: SocketAddr,
         secret: Option<&ClusterSecret>,
+        is_private: bool,
     ) -> Result<Dashboard, DashboardError> {
         let listening = |source| DashboardError::Listen { addr: listen, source };
         let listener = bind(listen).await.map_err(listening)?;
@@ -102,7 +116,7 @@ impl Dashboard {
         let (open, mut closed) = watch::channel(());
         let watcher = Arc::new(Watcher::new(source));
         tokio::spawn(Arc::clone(&watcher).run(closed.clone()));
-        let access = Access::new(secret, addr.port(), own_names());
+        let access = Access::new(secret, addr.port(), own_names(), is_private);
         let site =
             Arc::new(Site { watcher, access, profiles: Semaphore::new(profile::AT_ONCE_MAX), closed: closed.clone() });
         let service = router(site).into_make_service_with_connect_info::<Caller>();
@@ -196,7 +210,9 @@ async fn admit(
         Verdict::Admitted => return next.run(request).await,
         Verdict::OtherSite => return problem(StatusCode::FORBIDDEN, "pages of other sites get no answer"),
         Verdict::OtherName => return problem(StatusCode::FORBIDDEN, OTHER_NAME),
-        Verdict::NoToken => "give the token: `node dashboard` prints a link with it",
+        Verdict::NoToken => {
+            "give the token: `node dashboard` prints a link with it, and Python has `client.dashboard_link`"
+        }
         Verdict::WrongToken => {
             tracing::warn!(%peer, "a wrong token for the dashboard");
             site.access.slow_down().await;
