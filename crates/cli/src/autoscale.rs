@@ -9,7 +9,7 @@ use clap::Args;
 use rustix::process::{Pid, Signal, kill_process_group};
 use starling_actors::Cluster;
 use starling_core::ids::Time;
-use starling_core::scaling::{Autoscaler, ScalingPolicy};
+use starling_core::scaling::{Autoscaler, Demand, ScalingPolicy};
 use starling_runtime::secret::{SECRET_ENV, in_environment};
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
@@ -146,16 +146,31 @@ impl Launcher<'_> {
     }
 
     /// Stops the groups that the next run could not adopt: those without a worker, and the retiring ones once they have
-    /// left.
+    /// left. Without a cluster, it stops all that had no tasks, outputs or state.
     async fn finish(&mut self, cluster: &Cluster) {
-        while let Ok(demand) = cluster.demand(self.options.target_duration).await {
-            self.autoscaler.wind_down(&demand).stop.into_iter().for_each(|group| self.stop(group));
+        loop {
+            let Ok(demand) = cluster.demand(self.options.target_duration).await else {
+                self.wind_down(cluster, &Demand::default());
+                for group in self.autoscaler.group_names() {
+                    eprint_line(format_args!(
+                        "warning: {group} may have results and stays: stop it if the cluster is gone"
+                    ));
+                }
+                break;
+            };
+            self.wind_down(cluster, &demand);
             if !self.autoscaler.has_retiring() {
                 break;
             }
             sleep(self.options.interval).await;
         }
         while self.stopping.join_next().await.is_some() {}
+    }
+
+    fn wind_down(&mut self, cluster: &Cluster, demand: &Demand) {
+        let now = self.clock();
+        self.autoscaler.nodes_ended(|node| cluster.mesh().has_ended(node));
+        self.autoscaler.wind_down(now(), demand).stop.into_iter().for_each(|group| self.stop(group));
     }
 
     fn start(&mut self, group: String) {

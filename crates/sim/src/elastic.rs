@@ -186,6 +186,8 @@ impl ElasticCluster {
     }
 
     fn scale(&mut self, demand: &Demand) -> Result<(), String> {
+        // No link is lost here, so a worker that is not listed has left.
+        self.autoscaler.nodes_ended(|node| demand.workers.iter().all(|worker| worker.node != node));
         let plan = self.autoscaler.decide(Time(self.step * STEP_US), demand);
         if let Some(worker) = self.workers.values().find(|worker| plan.stop.contains(&worker.group)) {
             return Err(format!("{} is stopped with a worker", worker.group));

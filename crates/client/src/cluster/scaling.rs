@@ -52,6 +52,7 @@ impl Cluster {
         now: impl FnOnce() -> Time,
     ) -> Result<ScalingPlan, ClientError> {
         let demand = self.demand(autoscaler.policy.target_duration).await?;
+        autoscaler.nodes_ended(|node| self.mesh().has_ended(node));
         let plan = autoscaler.decide(now(), &demand);
         if !plan.retire.is_empty() {
             self.client.shrink(plan.retire.clone());

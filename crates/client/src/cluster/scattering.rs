@@ -1,6 +1,7 @@
 //! Puts values of the client on workers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use starling_core::ids::WorkerId;
@@ -12,6 +13,9 @@ use crate::job::ResendableValue;
 
 /// The number of values that are sent at the same time.
 const PUT_AT_ONCE: usize = 16;
+/// The number of times that a value is sent if its workers turn out to be leaving, and the pause in between.
+const TRIES_MAX: usize = 20;
+const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// The workers for a scattered value, and the number of copies. The default is one copy on one worker, in turn.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -128,13 +132,23 @@ impl Cluster {
         copies: u32,
     ) -> Result<Future<T>, ClientError> {
         let put = if among.is_empty() { 1 } else { copies as usize };
-        let (task, placed) = self.client.scatter(Encoded::of(value)?, among, put);
-        // If this is dropped while it waits, the future releases the value.
-        let future = Future::new(task, self.source());
-        placed.await.map_err(|_| ClientError::NotPlaced("the client's runtime has ended".to_owned()))??;
-        if among.is_empty() && copies > 1 {
-            self.client.replicate(&[task], copies).await?;
+        let encoded = Encoded::of(value)?;
+        for _ in 0..TRIES_MAX {
+            let (task, placed) = self.client.scatter(encoded.clone(), among, put);
+            // If this is dropped while it waits, the future releases the value.
+            let future = Future::new(task, self.source());
+            placed.await.map_err(|_| ClientError::NotPlaced("the client's runtime has ended".to_owned()))??;
+            // Only the scheduler knows whether it has let the worker go meanwhile. If so, it reports the loss before
+            // this answer. A value that waits behind a backlog of tasks has no holder yet, and has not failed.
+            if self.client.who_has(&[task]).await?.is_empty() && future.wait().await.is_err() {
+                tokio::time::sleep(RETRY_AFTER).await;
+                continue;
+            }
+            if among.is_empty() && copies > 1 {
+                self.client.replicate(&[task], copies).await?;
+            }
+            return Ok(future);
         }
-        Ok(future)
+        Err(ClientError::NotPlaced("each worker that took it was leaving".to_owned()))
     }
 }

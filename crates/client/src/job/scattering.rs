@@ -42,12 +42,13 @@ impl JobClient {
         spawn(async move {
             let nbytes = value.nbytes();
             let put = put_on(&mesh, task, value, targets, copies).await.map_err(|refusal| refusal.error);
-            let _ = placed.send(put.as_ref().ok().map(|workers| (workers.clone(), nbytes)));
             if let Some(client) = own.upgrade() {
                 // The scheduler sends a message about a scattered value only if the value is lost.
                 let result = put.clone().map(|workers| ResultAt::Workers(SmallVec::from_vec(workers)));
                 client.lock().settle(task.index, result);
             }
+            // This comes after the outcome, so that such a message does.
+            let _ = placed.send(put.as_ref().ok().map(|workers| (workers.clone(), nbytes)));
             let _ = done.send(put.map(drop));
         });
         (task, outcome)

@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::{Demand, Remaining, TARGET_DURATION, WorkerLoad, retirement_cost, threads_of};
+use super::{Demand, Remaining, TARGET_DURATION, WorkerLoad, capacity_of, retirement_cost, threads_of};
 use crate::ids::{NodeId, Time};
 
 /// The time that a group's workers have to come back, after a lost link or a restart.
@@ -42,6 +42,8 @@ pub struct ScalingPolicy {
     pub minimum: usize,
     /// The largest number of groups, without those that are retiring. It goes before the minimum.
     pub maximum: usize,
+    /// The largest number of groups including the retiring ones, such as the number of hosts.
+    pub capacity: usize,
     /// The number of threads of a group. With `None`, one group is started to find out.
     pub group_threads: Option<u64>,
     /// The time in which the known tasks should be done.
@@ -56,7 +58,15 @@ impl ScalingPolicy {
     /// A policy with these bounds, and a cooldown of 3 seconds.
     pub fn between(minimum: usize, maximum: usize) -> ScalingPolicy {
         let (target_duration, cooldown) = (TARGET_DURATION, Duration::from_secs(3));
-        ScalingPolicy { minimum, maximum, group_threads: None, target_duration, cooldown, start_timeout: None }
+        ScalingPolicy {
+            minimum,
+            maximum,
+            capacity: usize::MAX,
+            group_threads: None,
+            target_duration,
+            cooldown,
+            start_timeout: None,
+        }
     }
 }
 
@@ -89,6 +99,13 @@ enum GroupState {
     Ended,
 }
 
+/// A worker that had tasks, outputs or state when it was last seen. It may come back with them.
+#[derive(Clone, Copy, Debug)]
+struct Holder {
+    group: u64,
+    missing_since: Option<Time>,
+}
+
 /// The workers of each group that has any, by its number. Retiring ones are left out, so a list may be empty.
 type Members<'a> = BTreeMap<u64, Vec<&'a WorkerLoad>>;
 
@@ -100,6 +117,8 @@ pub struct Autoscaler {
     prefix: String,
     next_number: u64,
     groups: BTreeMap<u64, GroupState>,
+    /// Their groups are not stopped.
+    holders: BTreeMap<NodeId, Holder>,
     /// The largest number of threads that a group was seen to have.
     seen_threads: Option<u64>,
     /// The recent demands in threads, each higher than all later ones.
@@ -124,6 +143,7 @@ impl Autoscaler {
             prefix: prefix.into(),
             next_number: first_number.into(),
             groups: BTreeMap::new(),
+            holders: BTreeMap::new(),
             seen_threads: None,
             peaks: VecDeque::new(),
             cooldown_factor: 1,
@@ -138,10 +158,11 @@ impl Autoscaler {
         let mut plan = ScalingPlan::default();
         let members = self.members(demand);
         self.observe_present(&members);
+        self.observe_holders(now, demand);
         self.observe_absent(now, &members, &mut plan);
         let peak = self.peak_threads(now, demand);
-        let active = self.count(|state| !matches!(state, GroupState::Retiring | GroupState::Ended));
-        match self.groups_for(demand.threads, demand).saturating_sub(active) {
+        let room = self.policy.capacity.saturating_sub(self.groups.len());
+        match self.groups_for(demand.threads, demand, &members).saturating_sub(self.size()).min(room) {
             0 => self.shrink(now, demand, peak, members, &mut plan),
             lacking => self.grow(now, lacking, &mut plan),
         }
@@ -150,13 +171,31 @@ impl Autoscaler {
 
     /// As [`Autoscaler::decide`], for a controller that is about to end. It only stops the groups that have no worker,
     /// since no later controller could adopt them. Repeat it while [`Autoscaler::has_retiring`].
-    pub fn wind_down(&mut self, demand: &Demand) -> ScalingPlan {
+    pub fn wind_down(&mut self, now: Time, demand: &Demand) -> ScalingPlan {
         let (mut plan, members) = (ScalingPlan::default(), self.members(demand));
         self.observe_present(&members);
+        self.observe_holders(now, demand);
         for number in self.groups.clone().into_keys().filter(|number| !members.contains_key(number)) {
-            self.stop(number, &mut plan);
+            self.groups.insert(number, GroupState::Retiring);
+            self.stop_unless_holding(number, &mut plan);
         }
         plan
+    }
+
+    /// The number of groups, without those that are retiring or have ended.
+    pub fn size(&self) -> usize {
+        self.count(|state| !matches!(state, GroupState::Retiring | GroupState::Ended))
+    }
+
+    /// The names of all groups that were not stopped.
+    pub fn group_names(&self) -> Vec<String> {
+        self.groups.keys().map(|number| self.name_of(*number)).collect()
+    }
+
+    /// Notes the nodes that have left or whose processes have ended. Call it before each decision: any other worker
+    /// that vanishes with tasks or outputs may only have lost its link, so its group is stopped 30 seconds later.
+    pub fn nodes_ended(&mut self, has_ended: impl Fn(NodeId) -> bool) {
+        self.holders.retain(|node, _| !has_ended(*node));
     }
 
     /// True if the workers of a group are leaving.
@@ -216,6 +255,16 @@ impl Autoscaler {
         }
     }
 
+    fn observe_holders(&mut self, now: Time, demand: &Demand) {
+        self.holders.retain(|_, holder| elapsed(now, *holder.missing_since.get_or_insert(now)) < MISSING_TIMEOUT);
+        for worker in &demand.workers {
+            match self.number_in(&worker.name).filter(|_| worker.is_pinned || !worker.is_empty()) {
+                Some(group) => self.holders.insert(worker.node, Holder { group, missing_since: None }),
+                None => self.holders.remove(&worker.node),
+            };
+        }
+    }
+
     fn observe_absent(&mut self, now: Time, members: &Members<'_>, plan: &mut ScalingPlan) {
         let start_timeout = self.policy.start_timeout.unwrap_or(Duration::MAX);
         for (number, state) in self.groups.clone().into_iter().filter(|(number, _)| !members.contains_key(number)) {
@@ -227,8 +276,14 @@ impl Autoscaler {
                 GroupState::Missing { since } if elapsed(now, since) >= MISSING_TIMEOUT => self.stop(number, plan),
                 GroupState::Pending { .. } | GroupState::Missing { .. } => {}
                 GroupState::Running => drop(self.groups.insert(number, GroupState::Missing { since: now })),
-                GroupState::Retiring | GroupState::Ended => self.stop(number, plan),
+                GroupState::Retiring | GroupState::Ended => self.stop_unless_holding(number, plan),
             }
+        }
+    }
+
+    fn stop_unless_holding(&mut self, number: u64, plan: &mut ScalingPlan) {
+        if self.holders.values().all(|holder| holder.group != number) {
+            self.stop(number, plan);
         }
     }
 
@@ -272,14 +327,31 @@ impl Autoscaler {
     }
 
     /// The number of groups that give the cluster these many threads, within the bounds.
-    fn groups_for(&self, threads: u64, demand: &Demand) -> usize {
-        let foreign = demand.staying().filter(|worker| self.number_in(&worker.name).is_none());
-        let own = threads.saturating_sub(threads_of(foreign));
+    fn groups_for(&self, threads: u64, demand: &Demand, members: &Members<'_>) -> usize {
+        let own = threads.saturating_sub(threads_of(self.foreign(demand)));
         let groups = own.div_ceil(self.policy.group_threads.or(self.seen_threads).unwrap_or(own).max(1));
         // Workers that retire by themselves need somebody to take over.
         let lacks_heir = demand.staying().next().is_none() && !demand.workers.iter().all(WorkerLoad::is_empty);
-        let least = self.policy.minimum.max((demand.lacks_worker || lacks_heir).into());
+        let least =
+            self.policy.minimum.max((demand.lacks_worker || lacks_heir).into()).max(self.heirs(demand, members));
         usize::try_from(groups).unwrap_or(usize::MAX).max(least).min(self.policy.maximum)
+    }
+
+    fn foreign<'a>(&self, demand: &'a Demand) -> impl Iterator<Item = &'a WorkerLoad> {
+        demand.staying().filter(|worker| self.number_in(&worker.name).is_none())
+    }
+
+    /// While an ended group has outputs: the number of groups that all outputs need, up to the number that have some
+    /// or are handing them over.
+    fn heirs(&self, demand: &Demand, members: &Members<'_>) -> usize {
+        let has_ended = |number| self.groups.get(number) == Some(&GroupState::Ended);
+        let holding =
+            || members.iter().filter(|(_, workers)| workers.is_empty() || workers.iter().any(|it| it.outputs > 0));
+        let Some((_, workers)) = holding().find(|(number, workers)| has_ended(*number) && !workers.is_empty()) else {
+            return 0;
+        };
+        let nbytes = u128::from(demand.nbytes.max(1)).saturating_sub(capacity_of(self.foreign(demand)));
+        nbytes.div_ceil(capacity_of(workers.iter().copied()).max(1)).min(holding().count() as u128) as usize
     }
 
     fn grow(&mut self, now: Time, lacking: usize, plan: &mut ScalingPlan) {
@@ -298,9 +370,9 @@ impl Autoscaler {
     }
 
     /// Cancels the newest pending groups, and then retires the cheapest running ones. Busy ones go only to keep the
-    /// maximum.
+    /// maximum. Ended groups whose outputs do not fit elsewhere wait for the pending ones.
     fn shrink(&mut self, now: Time, demand: &Demand, peak: u64, members: Members<'_>, plan: &mut ScalingPlan) {
-        let wanted = self.groups_for(peak, demand);
+        let wanted = self.groups_for(peak, demand, &members);
         let mut size = self.count(|state| matches!(state, GroupState::Pending { .. } | GroupState::Running));
         for number in self.pending_numbers().into_iter().rev().take(size.saturating_sub(wanted)) {
             self.stop(number, plan);
@@ -308,9 +380,10 @@ impl Autoscaler {
         }
         let mut running: Vec<_> = members.into_iter().rev().collect();
         let mut remaining = Remaining::of(demand);
+        let has_pending = !self.pending_numbers().is_empty();
         for (_, workers) in running.extract_if(.., |(number, _)| self.groups.get(number) != Some(&GroupState::Running))
         {
-            if remaining.release_if_safe(&workers) {
+            if (!has_pending || remaining.has_room_without(&workers)) && remaining.release_if_safe(&workers) {
                 plan.retire.extend(workers.iter().map(|worker| worker.node));
             }
         }

@@ -103,6 +103,10 @@ fn threads_of<'a>(workers: impl IntoIterator<Item = &'a WorkerLoad>) -> u64 {
     workers.into_iter().map(|worker| u64::from(worker.nthreads)).sum()
 }
 
+fn capacity_of<'a>(workers: impl IntoIterator<Item = &'a WorkerLoad>) -> u128 {
+    workers.into_iter().map(|worker| u128::from(worker.capacity_bytes())).sum()
+}
+
 /// Orders workers by the tasks to wait for, and then by the data to move.
 fn retirement_cost(workers: &[&WorkerLoad]) -> (bool, u64, u64) {
     workers.iter().fold((false, 0, 0), |(is_pinned, tasks, nbytes), worker| {
@@ -117,22 +121,31 @@ struct Remaining {
     needed_bytes: u128,
     /// True if no worker has a task or an output, so that the last one may go.
     is_cluster_empty: bool,
+    /// True if a leaving worker has outputs, for which empty workers may be needed.
+    are_outputs_moving: bool,
 }
 
 impl Remaining {
     fn of(demand: &Demand) -> Remaining {
         Remaining {
             threads: threads_of(demand.staying()),
-            capacity_bytes: demand.staying().map(|worker| u128::from(worker.capacity_bytes())).sum(),
+            capacity_bytes: capacity_of(demand.staying()),
             needed_bytes: demand.nbytes.into(),
             is_cluster_empty: demand.workers.iter().all(WorkerLoad::is_empty),
+            are_outputs_moving: demand.workers.iter().any(|worker| worker.is_retiring && worker.outputs > 0),
         }
     }
 
     fn without(&self, workers: &[&WorkerLoad]) -> Remaining {
-        let capacity_bytes: u128 = workers.iter().map(|worker| u128::from(worker.capacity_bytes())).sum();
+        let capacity_bytes = capacity_of(workers.iter().copied());
         let threads = self.threads - threads_of(workers.iter().copied());
         Remaining { threads, capacity_bytes: self.capacity_bytes - capacity_bytes, ..*self }
+    }
+
+    /// True if the others have memory for the outputs of these workers.
+    fn has_room_without(&self, workers: &[&WorkerLoad]) -> bool {
+        let is_unused = !self.are_outputs_moving && workers.iter().all(|worker| worker.outputs == 0);
+        is_unused || self.without(workers).capacity_bytes >= self.needed_bytes
     }
 
     /// Takes these workers away if that loses nothing.
@@ -148,8 +161,7 @@ impl Remaining {
     /// Takes these workers away if, besides, they are idle and the others have `threads` and memory for their outputs.
     fn release_if_spare(&mut self, workers: &[&WorkerLoad], threads: u64) -> bool {
         let rest = self.without(workers);
-        let fits = rest.capacity_bytes >= self.needed_bytes || workers.iter().all(|worker| worker.outputs == 0);
         let is_idle = workers.iter().all(|worker| worker.tasks == 0);
-        is_idle && fits && rest.threads >= threads && self.release_if_safe(workers)
+        is_idle && self.has_room_without(workers) && rest.threads >= threads && self.release_if_safe(workers)
     }
 }

@@ -134,3 +134,50 @@ fn workers_that_were_retired_too_early_double_the_cooldown() {
     assert_eq!(env.run(5), NOTHING);
     assert_eq!(env.run(1), ["retire g-1"]);
 }
+
+#[test]
+fn a_retiring_group_that_vanishes_with_outputs_has_time_to_come_back() {
+    let mut env = Env::new(0, 0, &["other", "g-1", "g-2"]);
+    env.demand.workers.iter_mut().for_each(|worker| worker.outputs = 1);
+    assert_eq!(env.run(1), ["retire g-1", "retire g-2"]);
+    let left = env.demand.workers.split_off(1)[0].node;
+    env.autoscaler.nodes_ended(|node| node == left);
+    assert_eq!(env.run(1), ["stop g-1"]);
+    assert_eq!(env.run(29), NOTHING);
+    assert_eq!(env.run(1), ["stop g-2"]);
+}
+
+#[test]
+fn idle_groups_that_end_together_retire_as_their_heirs_join() {
+    let mut env = Env::new(0, 9, &["g-0", "g-1", "g-2"]);
+    for worker in &mut env.demand.workers {
+        (worker.memory_limit, worker.outputs, worker.nbytes) = (100, 1, 40);
+    }
+    env.demand.nbytes = 120;
+    assert_eq!(env.run(100), NOTHING);
+    env.demand.workers.iter().for_each(|worker| env.autoscaler.group_ended(env.now, &worker.name));
+    assert_eq!(env.run(100), ["start g-3", "start g-4", "start g-5"]);
+    for (heir, effect) in [("g-3", "retire g-2"), ("g-4", "retire g-1"), ("g-5", "retire g-0")] {
+        env.join(heir);
+        env.demand.workers.last_mut().unwrap().memory_limit = 100;
+        assert_eq!(env.run(5), [effect]);
+    }
+}
+
+#[test]
+fn a_start_waits_for_the_host_of_a_retiring_group() {
+    let mut env = Env::new(1, 1, &["g-0"]);
+    (env.autoscaler.policy.capacity, env.demand.workers[0].is_retiring) = (1, true);
+    assert_eq!(env.run(100), NOTHING);
+    env.demand.workers.clear();
+    assert_eq!(env.run(1), ["stop g-0", "start g-1"]);
+}
+
+#[test]
+fn winding_down_without_a_cluster_spares_only_groups_with_outputs() {
+    let mut env = Env::new(3, 3, &["g-0", "g-1"]);
+    env.demand.workers[0].outputs = 1;
+    assert_eq!(env.run(1), ["start g-2"]);
+    assert_eq!(env.autoscaler.wind_down(env.now, &Demand::default()).stop, ["g-1", "g-2"]);
+    assert_eq!(env.autoscaler.group_names(), ["g-0"]);
+}

@@ -29,9 +29,9 @@ impl Scheduler {
     }
 
     /// The worker on which a client has put a value. One that was let go meanwhile would take the value with it, so it
-    /// does not count if the client can send the value again.
-    pub(super) fn holder_of_scattered(&self, job: JobId, worker: WorkerId) -> Option<PoolSlot> {
-        self.board.pool.slot(worker).filter(|slot| !(self.is_let_go(*slot) && self.resender_of(job).is_some()))
+    /// does not count, and the client sends the value again.
+    pub(super) fn holder_of_scattered(&self, worker: WorkerId) -> Option<PoolSlot> {
+        self.board.pool.slot(worker).filter(|slot| !self.is_let_go(*slot))
     }
 
     /// Has a needed output that cannot be computed sent again, or fails it.
@@ -85,7 +85,7 @@ impl Scheduler {
                 continue;
             }
             for worker in &workers {
-                if let Some(slot) = self.holder_of_scattered(job, *worker) {
+                if let Some(slot) = self.holder_of_scattered(*worker) {
                     self.on_held(slot, task, Attempt(0), nbytes.min(NBYTES_MAX), effects);
                 }
             }

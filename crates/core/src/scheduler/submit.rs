@@ -308,7 +308,7 @@ impl Scheduler {
             let mut holders: SmallVec<[PoolSlot; 2]> = SmallVec::new();
             let nbytes = nbytes.min(NBYTES_MAX);
             for worker in workers {
-                if let Some(slot) = self.holder_of_scattered(job_id, worker).filter(|slot| !holders.contains(slot)) {
+                if let Some(slot) = self.holder_of_scattered(worker).filter(|slot| !holders.contains(slot)) {
                     holders.push(slot);
                     self.board.pool.hold(slot, task, nbytes);
                 }

@@ -150,7 +150,8 @@ impl SimCluster {
         let nodes = (&self.workers, &self.nodes);
         let is_there = |worker: WorkerId, task: TaskId| {
             let node = nodes.0.get(&worker).map(|node| &nodes.1[*node]);
-            node.is_some_and(|node| node.registration == Some(worker) && node.store.contains_key(&task))
+            let stays = !self.leaving.is_granted(worker);
+            stays && node.is_some_and(|node| node.registration == Some(worker) && node.store.contains_key(&task))
         };
         self.acknowledged.hear_client(&message, is_there);
         let claimed = match &message {

@@ -126,3 +126,12 @@ fn a_new_scheduler_reports_no_demand_before_it_knows_its_workers() {
     env.event(Event::Recovered);
     assert!(env.take()[0].starts_with("c0 < report: Demand"));
 }
+
+#[test]
+fn a_client_that_keeps_no_values_hears_at_once_that_a_worker_was_let_go() {
+    let mut env = Env::new(&[1]);
+    env.quietly(|env| shrink(env, &[1]));
+    env.scatter(0, 100, &[1]);
+    let effects = env.take();
+    assert!(effects.iter().any(|effect| effect.starts_with("c0 < failed 0")), "{effects:?}");
+}
