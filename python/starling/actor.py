@@ -45,6 +45,8 @@ class ActorInfo(NamedTuple):
     """Differs after each restart."""
     address: str
     python: tuple[int, int]
+    kept_as: str | None = None
+    """For a named actor: the data set that exists until it is stopped."""
 
 
 class _Ownership(NamedTuple):
@@ -132,7 +134,7 @@ class Actor:
         session = self.client._session
         self._window.acquire()
         try:
-            task = session.invoke(self._info.name, pieces)
+            task = session.invoke(self._info.name, self._info.kept_as, pieces)
         except BaseException:
             self._window.release()
             raise
@@ -248,25 +250,28 @@ def submit_actor(
     options: bytes,
     key: Any = None,
     name: str | None = None,
+    kept_as: str | None = None,
 ) -> Future:
     """Submits the task that starts an actor. Without a `name`, its handles in this process keep that task."""
     session, is_owned = client._session, name is None
+    key = client._key_scope.resolve(key)
     if key is not None and (known := session.find(key)):
         return Future(known, client)
     name = name or f"{str(key or call_format.name_of(make))[:_LABEL_MAX]}-{uuid.uuid4().hex}"
-    call = call_format.pickle_call(call_format.pickle_function(_start), (name, make, args, kwargs), {})
+    call = call_format.pickle_call(call_format.pickle_function(_start), (name, make, args, kwargs, kept_as), {})
     call = session.prepare_call(name, call)
     options = json.dumps({**json.loads(options or b"{}"), "actor": name}).encode()
     task = session.submit(name if key is None else key, call, options, is_listed=is_owned)
-    task.is_named = key is not None
+    if key is not None:
+        client._key_scope.add(task)
     _owners[task] = _Ownership(client, call[1])
     if is_owned:
         _tasks[name] = task
     return Future(task, client)
 
 
-def _start(name: str, make: Callable[..., Any], args: Any, kwargs: Any) -> Actor:
+def _start(name: str, make: Callable[..., Any], args: Any, kwargs: Any, kept_as: str | None = None) -> Actor:
     """The task of an actor."""
     from starling._worker import actor_host
 
-    return Actor(actor_host.start(name, functools.partial(make, *args, **kwargs)))
+    return Actor(actor_host.start(name, functools.partial(make, *args, **kwargs))._replace(kept_as=kept_as))

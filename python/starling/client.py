@@ -18,6 +18,7 @@ from starling._client.cluster_methods import ClusterMethods
 from starling._client.companion import Companion
 from starling._client.event_loop import awaitable
 from starling._client.events import Subscriptions
+from starling._client.key_scope import KeyScope, PrivateKeyScope
 from starling._client.log_methods import LogMethods
 from starling._client.parameters import Parameters
 from starling._client.scheduler_proxy import SchedulerProxy
@@ -68,6 +69,8 @@ class Client(
     6
     """
 
+    _key_scope = KeyScope()
+
     def __new__(cls, *args: Any, asynchronous: bool = False, **options: Any) -> Client:
         """With `asynchronous=True`, a client whose methods and futures are awaited."""
         if not asynchronous:
@@ -109,6 +112,7 @@ class Client(
         elif address is not None and not (secret_file or insecure) and (own := _client_of_task_at(address)):
             # That one is the default already, and tasks seldom close their clients.
             self._session, set_as_default = own._session, False
+            self._key_scope = PrivateKeyScope(self._session)
         else:
             self._owned = connecting.join(address, scheduler_file, name, secret_file, insecure, seconds(timeout))
             self._session = self._owned.session
@@ -142,7 +146,7 @@ class Client(
     @contextlib.contextmanager
     def as_current(self) -> Iterator[None]:
         """Inside of the block, :meth:`current` and :func:`get_client` give this client on this thread or asyncio task,
-        and Dask computes with it."""
+        and Dask computes with it. As in Dask, other threads meanwhile compute with the default client."""
         with open_clients.as_current(self):
             yield
 
@@ -190,7 +194,9 @@ class Client(
             args = tuple(map(_as_sent, args))
         arguments = call_format.pickle_arguments(args, kwargs)
         is_named = key is not None
-        if not is_named:
+        if is_named:
+            key = self._key_scope.resolve(key)
+        else:
             key = function.key(*arguments) if pure else function.new_keys(1)[0]
         task = session.find(key)
         # An input that was submitted again has its old key. The old task may fail with the old input.
@@ -198,7 +204,8 @@ class Client(
             task = None
         if task is None:
             task = session.submit(key, function.call(arguments), options)
-            task.is_named = is_named
+            if is_named:
+                self._key_scope.add(task)
         return Future(task, self)
 
     def map(

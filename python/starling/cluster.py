@@ -13,7 +13,7 @@ import warnings
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
-from starling._client import dashboard, event_loop
+from starling._client import dashboard, event_loop, node_logs
 from starling._client.companion import Companion
 from starling._client.event_loop import awaitable
 from starling._client.scaler import Policy, Scaler
@@ -74,7 +74,7 @@ class Cluster:
     """
 
     _jobs_max = _UNBOUNDED
-    """The number of jobs that there is room for."""
+    """The number of jobs that there is room for, including those that are leaving."""
     _replaces_jobs = True
     """False if jobs end only when somebody wants that. Then a size that was reached is not kept up."""
 
@@ -249,6 +249,28 @@ class Cluster:
             for job in list(self._scaler.jobs)
         }
 
+    @awaitable
+    def get_logs(
+        self, cluster: bool = True, scheduler: bool = True, workers: bool | Iterable[str] = True
+    ) -> dict[str, str]:
+        """The logs as strings, with the newest line last.
+
+        Parameters
+        ----------
+        cluster
+            True for the jobs that could not be started or stopped, under `"Cluster"`.
+        scheduler
+            True for :meth:`Client.get_scheduler_logs`, under `"Scheduler"`.
+        workers
+            True for :meth:`Client.get_worker_logs` under each worker's address, or the names or addresses of some.
+        """
+        session = self._companion.session
+        logs = {"Scheduler": node_logs.of_scheduler(session)} if scheduler else {}
+        if workers:
+            logs |= node_logs.of_workers(session, None if workers is True else workers)
+        own = {"Cluster": "\n".join(self._scaler.warnings)} if cluster else {}
+        return own | {name: "\n".join(text for _, text in reversed(log)) for name, log in logs.items()}
+
     def _joined(self) -> list[dict[str, Any]]:
         session = self._companion.session
         return [] if session.is_over else list(session.ask("workers"))
@@ -378,10 +400,10 @@ class Adaptive:
         cluster._scaler.follow(self._policy)
 
     def stop(self) -> None:
-        """Leaves the cluster at its present size."""
+        """Leaves the cluster at its present size. Workers that are leaving are not replaced."""
         scaler = self.cluster._scaler
         if scaler.policy is self._policy and self.cluster.status == "running":
-            self.cluster.scale(jobs=min(len(scaler.jobs), self._policy.maximum))
+            self.cluster.scale(jobs=min(max(scaler.size, self._policy.minimum), self._policy.maximum))
 
     def __repr__(self) -> str:
         return f"<Adaptive: {self.minimum} to {self.maximum} workers>"

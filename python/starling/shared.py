@@ -42,10 +42,29 @@ class _Shared:
         give_back: Callable[[Any], None] = lambda answer: None,
         **details: Any,
     ) -> _T:
-        question = Question(
-            self._resolved_client()._session, "shared", {"request": {request: {"name": self.name, **details}}}
-        )
-        return ask(self._resolved_client(), question, then, give_back)
+        return ask(self._resolved_client(), self._question(request, **details), then, give_back)
+
+    def _question(self, request: str, **details: Any) -> Question:
+        session = self._resolved_client()._session
+        return Question(session, "shared", {"request": {request: {"name": self.name, **details}}})
+
+    def _store(
+        self, value: Any, make_question: Callable[[str], Question], then: Callable[[Any], None], may_wait: bool
+    ) -> None:
+        """Sends a value. If the cluster does not take it, its futures are released."""
+        client = self._resolved_client()
+
+        def send() -> Any:
+            text = shared_values.dump(value, client._session)
+            question = make_question(text).if_refused(lambda: shared_values.unlink_later(text, client._session))
+            # A write that is withdrawn may have happened all the same.
+            question.runs_to_end = shared_values.has_futures(text) and not may_wait
+            return ask(client, question, then)
+
+        async def send_when_awaited() -> None:
+            await send()
+
+        return cast(None, send_when_awaited() if is_awaited(client) else send())
 
     def __await__(self: _T) -> Generator[Any, None, _T]:
         # Dask's are made by `await Queue()`.
@@ -105,11 +124,10 @@ class Variable(_Shared):
 
     def set(self, value: Any, timeout: float | str | None = None) -> None:
         """Replaces the value. `timeout` is accepted for Dask's sake, and has no effect."""
-        return self._replace(shared_values.dump(value, self._resolved_client()._session))
+        return self._store(value, self._replacement, _nothing, may_wait=False)
 
-    def _replace(self, text: str | None) -> None:
-        question = Question(self._resolved_client()._session, "replace_variable", {"name": self.name, "value": text})
-        return ask(self._resolved_client(), question, _nothing)
+    def _replacement(self, text: str | None) -> Question:
+        return Question(self._resolved_client()._session, "replace_variable", {"name": self.name, "value": text})
 
     def get(self, timeout: float | str | None = None) -> Any:
         """Waits until there is a value, and returns it. Raises `TimeoutError` after `timeout` seconds."""
@@ -132,7 +150,7 @@ class Variable(_Shared):
 
     def delete(self) -> None:
         """Removes the value."""
-        return self._replace(None)
+        return ask(self._resolved_client(), self._replacement(None), _nothing)
 
 
 class Queue(_Shared):
@@ -145,14 +163,9 @@ class Queue(_Shared):
 
     def put(self, value: Any, timeout: float | str | None = None) -> None:
         """Adds a value at the end. Raises `TimeoutError` if the queue was full for `timeout` seconds."""
-        wait_ms, text = _milliseconds(timeout), shared_values.dump(value, self._resolved_client()._session)
-
-        def check(answer: Any) -> None:
-            if answer is None:
-                shared_values.unlink(text, self._resolved_client()._session)
-                raise TimeoutError(f"the queue {self.name} has been full for {timeout} s")
-
-        return self._ask("put", check, value=text, maxsize=self.maxsize, wait_ms=wait_ms)
+        limits = {"maxsize": self.maxsize, "wait_ms": _milliseconds(timeout)}
+        check = _in_time(_nothing, f"the queue {self.name} has been full for {timeout} s")
+        return self._store(value, lambda text: self._question("put", value=text, **limits), check, self.maxsize > 0)
 
     def get(self, timeout: float | str | None = None, batch: bool | int = False) -> Any:
         """Waits for a value, and takes it out. Raises `TimeoutError` after `timeout` seconds. A value that comes while
@@ -208,9 +221,7 @@ class Queue(_Shared):
             shared_values.unlink(text, self._resolved_client()._session)
 
     def _give_back(self, text: str) -> None:
-        assert self._client is not None
-        details = {"name": self.name, "value": text, "maxsize": 0, "wait_ms": None}
-        Question(self._client._session, "shared", {"request": {"put": details}}).ask()
+        self._question("put", value=text, maxsize=0, wait_ms=None).ask()
 
     def qsize(self) -> int:
         """The number of values in the queue."""

@@ -151,9 +151,7 @@ class SSHCluster(Cluster):
         count = self._workers_per_job
         names = [name] if count == 1 else [f"{name}-{number}" for number in range(1, count + 1)]
         used = [nodes[0].host for nodes in self._nodes.values()]
-        host = next((host for host in self._hosts if host not in used), None)
-        if host is None:
-            raise RuntimeError("no host is free until the workers that are retiring have left")
+        host = next(host for host in self._hosts if host not in used)
         # A host that fails gets its next turn after all others.
         self._hosts.sort(key=lambda other: other is host)
         neighbours = [node for nodes in self._nodes.values() for node in nodes if node.host.name == host.name]

@@ -121,12 +121,15 @@ def test_a_crash_fails_its_call_and_restarts_the_actor(client: Client) -> None:
 def test_a_name_has_one_actor_and_is_free_after_a_failure(client: Client) -> None:
     with pytest.raises(ValueError, match="invalid literal"):
         client.start_actor("hits", Counter, "none")
-    process = client.start_actor("hits", Counter).process
+    counter = client.start_actor("hits", Counter)
+    process = counter.process
     with pytest.raises(KeyError, match="exists already"):
         client.start_actor("hits", Counter)
     assert client.list_datasets() == ()
     client.stop_actor("hits")
     until(lambda: not is_running(process))
+    with pytest.raises(KilledWorker, match="was stopped"):
+        counter.add().result(PATIENCE)
     with pytest.raises(KeyError, match="no actor"):
         client.get_actor("hits")
 
@@ -165,6 +168,7 @@ def test_a_named_actor_outlasts_its_client_the_scheduler_and_its_worker(nodes: N
         until(lambda: len(client.nthreads()) == 1)
         with pytest.warns(ActorRestartedWarning):
             assert counter.total == 5
+    assert '"restarts":2' in nodes.run("actors", "--output", "json")
 
 
 def test_an_actor_that_ends_while_nobody_leads_gets_its_name_back(nodes: Nodes) -> None:

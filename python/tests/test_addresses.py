@@ -86,3 +86,12 @@ def test_another_protocol_and_certificates_are_refused() -> None:
         Client("ucx://127.0.0.1:0")
     with pytest.raises(TypeError, match="secret_file"):
         Client(security={"tls_ca_file": "ca.pem"})
+
+
+def test_the_clients_of_tasks_have_keys_of_their_own(client: Client) -> None:
+    def nested(address: str) -> Any:
+        one, other = Client(address), Client(address)
+        futures = [own.submit(abs, number, key="x") for number, own in enumerate([one, other, one, other])]
+        return one.gather(futures), futures[0].key
+
+    assert client.submit(nested, client.scheduler.address).result(PATIENCE) == ([0, 1, 0, 1], "x")

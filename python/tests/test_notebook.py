@@ -6,7 +6,7 @@ import json
 from itertools import islice
 from pathlib import Path
 from urllib.parse import urljoin
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 from xml.etree import ElementTree
 
 import pytest
@@ -35,9 +35,11 @@ def test_a_future_shows_its_key_and_exception_as_text(client: Client) -> None:
 
 
 def test_the_dashboard_counts_earlier_tasks_once(client: Client) -> None:
+    link, token = str(client.dashboard_link).split("#token=")
+    request = Request(urljoin(link, "api/v1/stream"), headers={"Authorization": f"Bearer {token}"})
     for total in (5, 10):
         client.gather(client.map(hex, range(5), pure=False))
-        with urlopen(urljoin(str(client.dashboard_link), "api/v1/stream"), timeout=PATIENCE) as stream:
+        with urlopen(request, timeout=PATIENCE) as stream:
             messages = (json.loads(line[5:])["functions"] for line in stream if line.startswith(b"data:"))
             functions = (one for message in islice(messages, PATIENCE) for one in message.get("set", message).values())
             assert next(f["finished"] for f in functions if f["name"] == "hex" and f["finished"] >= total) == total
@@ -59,7 +61,7 @@ def in_the_report() -> None:
 
 def test_a_report_has_the_tasks_of_its_block(client: Client, tmp_path: Path) -> None:
     client.submit(in_the_report, key="before").result()
-    with performance_report(tmp_path / "empty.html", client=client):
+    with performance_report(tmp_path / "empty.html", stacklevel=2, mode="inline", client=client):
         pass
     with performance_report(tmp_path / "report.html", client=client):
         client.submit(in_the_report).result()

@@ -258,6 +258,26 @@ def test_an_installer_runs_once_on_a_worker(client: Client, tmp_path: Path) -> N
     assert (in_both(client, plugin_names), notes(tmp_path)) == ([["installer"]] * 2, ["+"])
 
 
+def test_a_plugin_may_have_several_installers(client: Client, tmp_path: Path) -> None:
+    installers = [starling.InstallPlugin(lambda: append(tmp_path / "all.notes", "+")) for _ in range(2)]
+    client.register_worker_callbacks(lambda dask_worker: [it.setup(dask_worker) for it in installers])
+    assert notes(tmp_path) == ["+ +"]
+
+
+def test_a_plugin_that_a_worker_cannot_fetch_is_refused(
+    client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    check = client._check_plugin
+
+    def lose_and_check(id: str) -> Any:
+        starling.Variable(f"starling.python.plugins.{id}.0", client).delete()
+        return check(id)
+
+    monkeypatch.setattr(client, "_check_plugin", lose_and_check)
+    with pytest.raises(starling.StarlingError, match="cannot fetch the plugin 'noting'"):
+        client.register_plugin(Noting(tmp_path, "a"))
+
+
 def test_pip_installs_into_the_environment_of_the_worker(nodes: Nodes, tmp_path: Path) -> None:
     with zipfile.ZipFile(tmp_path / "tiny-1-py3-none-any.whl", "w") as wheel:
         wheel.writestr("tiny.py", "VALUE = __file__")

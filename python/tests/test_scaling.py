@@ -21,7 +21,7 @@ import pytest
 from nodes import TESTS, Nodes
 from waiting import PATIENCE, is_running, until
 
-from starling import Client, Cluster, ClusterLost, LocalCluster, wait
+from starling import Client, Cluster, ClusterLost, Environ, LocalCluster, wait
 
 QUICK: dict[str, Any] = {"interval": "50 ms", "target_duration": "100 ms"}
 
@@ -44,7 +44,9 @@ def begun(folder: Path) -> int:
 
 
 def get(link: str | None, path: str, **headers: str) -> str:
-    assert link is not None
+    """Reads a route with the token of the link, if it has one."""
+    link, _, token = str(link).partition("#token=")
+    headers |= {"Authorization": f"Bearer {token}"} if token else {}
     with build_opener(ProxyHandler({})).open(Request(urljoin(link, path), headers=headers), timeout=PATIENCE) as answer:
         return str(answer.read().decode())
 
@@ -92,11 +94,26 @@ def test_workers_with_state_stay(cluster: LocalCluster) -> None:
         until(lambda: not cluster.workers)
 
 
-def test_a_later_worker_is_set_up(cluster: LocalCluster) -> None:
+def test_a_later_worker_is_set_up(cluster: LocalCluster, tmp_path: Path) -> None:
     with Client(cluster) as client:
         client.register_worker_callbacks(lambda: os.environ.update(COLOUR="red"))
+        (tmp_path / "shapes.py").write_text("import os; os.environ['SHAPE'] = 'round'")
+        assert client.upload_file(tmp_path / "shapes.py") == client.register_plugin(Environ({"SIZE": 3})) == {}
+        for _ in range(2):
+            cluster.scale(1)
+            assert client.gather(client.map(os.getenv, ["COLOUR", "SHAPE", "SIZE"])) == ["red", "round", "3"]
+            cluster.scale(0)
+            until(lambda: not cluster.workers)
+
+
+def test_a_cluster_has_the_logs_of_its_nodes(cluster: LocalCluster) -> None:
+    with Client(cluster) as client:
         cluster.scale(1)
-        assert client.submit(os.getenv, "COLOUR").result() == "red"
+        wait(client.submit(divmod, 1, 0))
+        (worker,) = client.nthreads()
+        until(lambda: "ZeroDivisionError" in cluster.get_logs()[worker])
+        assert list(cluster.get_logs(workers=False)) == ["Cluster", "Scheduler"]
+        assert client.get_versions(packages=None)["scheduler"]["packages"]["python"] is None
 
 
 def test_a_worker_that_was_retired_by_hand_is_replaced_by_scale() -> None:
@@ -140,11 +157,36 @@ def test_jobs_are_tried_again_and_cancelled(caplog: pytest.LogCaptureFixture) ->
         cluster.scale(5)
         until(lambda: cluster.queue == {"job-2", "job-3"})
         assert "the queue is closed" in caplog.text
+        assert "the queue is closed" in cluster.get_logs()["Cluster"]
         cluster.scale(jobs=1)
         until(lambda: list(cluster.workers) == ["job-2"])
         with pytest.raises(TimeoutError, match="0 of 4 workers"):
             cluster.wait_for_workers(4, timeout=0.01)
     assert not cluster.queue
+
+
+def test_the_end_of_adapting_does_not_replace_jobs_that_are_leaving(nodes: Nodes, tmp_path: Path) -> None:
+    class OfNodes(Cluster):
+        def _start_job(self, name: str) -> None:
+            nodes.start_worker(name)
+
+        def _stop_job(self, name: str) -> None:
+            nodes.kill(name)
+
+    # Its threads are enough for the load.
+    nodes.start("other", ["--role=worker", "--join", nodes.address, "--listen=127.0.0.1:0", "--threads=4"])
+    with OfNodes(name="job", join=nodes.address, secret_file=nodes.secret) as cluster, Client(cluster) as client:
+        cluster.scale(1)
+        cluster.wait_for_workers(2, PATIENCE)
+        future = client.submit(once, 0, tmp_path)
+        until(lambda: begun(tmp_path))
+        adaptive = cluster.adapt(**QUICK)
+        nodes.processes["job-0"].terminate()
+        until(lambda: cluster._scaler.size == 0)
+        adaptive.stop()
+        (tmp_path / "go").touch()
+        until(lambda: not cluster.workers)
+        assert future.result(PATIENCE)[0] == 0
 
 
 def test_a_cluster_closes_after_the_programs_exit_handlers() -> None:
@@ -195,15 +237,15 @@ def test_the_dashboard_reports_the_demand(cluster: LocalCluster) -> None:
         assert "\nstarling_scheduler_desired_workers 3\n" in get(link, "metrics")
 
 
-def test_a_link_through_a_proxy_has_the_token(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_everybody_needs_the_token_of_the_link(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     direct = str(cluster.dashboard_link)
     monkeypatch.setenv("JUPYTERHUB_SERVICE_PREFIX", "/user/ada/")
     with dask.config.set({"distributed.dashboard.link": "{JUPYTERHUB_SERVICE_PREFIX}proxy/{port}/status"}):
         path, token = str(cluster.dashboard_link).split("#token=")
-    assert (path, urlparse(direct).fragment) == (f"/user/ada/proxy/{urlparse(direct).port}/status", "")
-    assert get(direct, "api/v1/scaling", Via="proxy", Authorization=f"Bearer {token}")
+    assert (path, urlparse(direct).fragment) == (f"/user/ada/proxy/{urlparse(direct).port}/status", f"token={token}")
+    assert get(direct, "api/v1/scaling", Via="proxy")
     with pytest.raises(HTTPError, match="401") as refused:
-        get(direct, "api/v1/scaling", Via="proxy")
+        get(direct.partition("#")[0], "api/v1/scaling")
     refused.value.close()
 
 

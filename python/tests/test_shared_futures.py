@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
 from waiting import PATIENCE, until
 
-from starling import Client, Event, Queue, Variable, get_client, wait
+from starling import Client, Event, Queue, StarlingError, Variable, get_client, wait
 
 
 def shares(client: Client) -> int:
@@ -59,3 +60,22 @@ def test_a_batch_has_so_many_values_or_all(client: Client) -> None:
     for value in (1, None, client.submit(abs, -3)):
         queue.put(value)
     assert [client.gather(queue.get(batch=size)) for size in (2, True, True)] == [[1, None], [3], []]
+
+
+def test_a_refused_or_cancelled_write_keeps_nothing(client: Client) -> None:
+    queue: Any = Queue(client=client, maxsize=1)
+    future = client.submit(abs, -1)
+    for write in (queue.put, Variable(client=client).set):
+        with pytest.raises(StarlingError):
+            write([future, bytes(2**20)])
+    queue.put("first")
+
+    async def cancel_puts() -> None:
+        begun = asyncio.ensure_future(queue.put(future))
+        await asyncio.sleep(0)
+        begun.cancel()
+        asyncio.ensure_future(queue.put(future)).cancel()
+
+    client.sync(cancel_puts)
+    until(lambda: shares(client) == 0)
+    assert queue.get(batch=True) == ["first"]

@@ -78,10 +78,13 @@ class ClusterMethods(ClientBase):
             raise
 
     @awaitable
-    def get_versions(self, check: bool = False, packages: Iterable[str] = ()) -> dict[str, Any]:
+    def get_versions(self, check: bool = False, packages: Iterable[str] | None = ()) -> dict[str, Any]:
         """The versions of Python, of the packages that matter for pickles, and of further `packages`: under `client`,
-        and under `workers` by address. With `check`, a difference raises `VersionMismatch`."""
-        names = (*versions.PACKAGES, *packages)
+        and under `workers` by address. With `check`, a difference raises `VersionMismatch`.
+
+        The `scheduler` runs no Python, so all of its versions are `None`.
+        """
+        names = (*versions.PACKAGES, *(packages or ()))
         own, call = versions.here(names), everywhere.pickle_call(versions.here, (names,), {})
         workers = everywhere.results(self._session, everywhere.start(self._session, call, None))
         for address, its in workers.items() if check else ():
@@ -93,7 +96,7 @@ class ClusterMethods(ClientBase):
                     raise VersionMismatch(versions.other_python(its))
                 workers[address] = {"python": its["python"]}
         by_address = {address: {"packages": its} for address, its in workers.items()}
-        return {"client": {"packages": dict(own)}, "workers": by_address}
+        return {"client": {"packages": dict(own)}, "scheduler": {"packages": dict.fromkeys(own)}, "workers": by_address}
 
     @awaitable
     def retire_workers(

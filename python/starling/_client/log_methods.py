@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
-from starling._client import addresses, event_loop, events
+from starling._client import event_loop, events, node_logs
 from starling._client.event_loop import awaitable
 from starling._client.plugin_methods import PluginMethods
 from starling._client.task_stream import TaskStreamReader, refuse_plot
@@ -108,17 +108,12 @@ class LogMethods(PluginMethods):
         nanny
             Accepted for Dask's sake, and has no effect.
         """
-        asked = self._session.ask("workers")
-        if workers is not None:
-            names = [workers] if isinstance(workers, str) else list(workers)
-            asked = [worker for worker in asked if any(addresses.is_named(worker, name) for name in names)]
-        logs = self._session.ask("worker_logs", workers=[worker["id"] for worker in asked])
-        return {worker["address"]: _newest(log, n) for worker, log in zip(asked, logs, strict=True) if log is not None}
+        return node_logs.of_workers(self._session, workers, n)
 
     @awaitable
     def get_scheduler_logs(self, n: int | None = None) -> tuple[tuple[str, str], ...]:
         """The last `n` warnings and errors of the scheduler's node, in the form of :meth:`get_worker_logs`."""
-        return _newest(self._session.ask("scheduler_log") or [], n)
+        return node_logs.of_scheduler(self._session, n)
 
     @awaitable
     def get_task_stream(
@@ -154,14 +149,6 @@ class LogMethods(PluginMethods):
         if count is None or (start is not None and stop is None):
             return records[:count]
         return records[max(len(records) - count, 0) :]
-
-
-def _newest(lines: list[dict[str, Any]], count: int | None) -> tuple[tuple[str, str], ...]:
-    return tuple((line["level"], _format_line(**line)) for line in lines[::-1][: count or None])
-
-
-def _format_line(at_ms: int, level: str, text: str) -> str:
-    return f"{time.strftime('%F %T', time.localtime(at_ms // 1000))},{at_ms % 1000:03} - {level} - {text}"
 
 
 def _timestamp(given: float | str | None, default: float) -> float:

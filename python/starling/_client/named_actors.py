@@ -20,7 +20,7 @@ def start(client: Client, name: str, make: Callable[..., Any], args: Any, kwargs
     """Starts an actor, and waits for its constructor. `None` if the name is taken."""
     if _task_of(client, name):
         return None
-    task = submit_actor(client, make, args, kwargs, options, name=name)._task
+    task = submit_actor(client, make, args, kwargs, options, name=name, kept_as=_data_set(name))._task
     try:
         client._session.ask("publish", name=_data_set(name), tasks=[task.number])
     except errors.StarlingError:

@@ -62,10 +62,21 @@ def _bar(ended: int, failed: int, total: int) -> str:
 
 @contextlib.contextmanager
 def performance_report(
-    filename: str | os.PathLike[str] = "dask-report.html", *, client: Client | None = None
+    filename: str | os.PathLike[str] = "dask-report.html",
+    stacklevel: int = 1,
+    mode: str | None = None,
+    storage_options: object = None,
+    *,
+    client: Client | None = None,
 ) -> Iterator[None]:
     """Writes a page in HTML about what the cluster did during the block: which worker ran which task at what time, the
-    tasks by function, and the failures. The cluster is that of `client`, or of :func:`starling.get_client`."""
+    tasks by function, and the failures. The cluster is that of `client`, or of :func:`starling.get_client`.
+
+    `stacklevel` and `mode` are accepted for Dask's sake, and have no effect: the page shows no source code, and needs
+    no other file. `storage_options` and URLs are refused.
+    """
+    if storage_options or "://" in os.fspath(filename):
+        raise ValueError("a report is written to a local file: give a path, and upload the file afterwards")
     session = (client or get_client())._session
     token = session.ask("begin_report", path=os.path.abspath(filename))
     try:

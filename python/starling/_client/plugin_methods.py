@@ -7,7 +7,7 @@ import json
 import os
 import pickle
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final, cast
 
 from starling import errors
@@ -53,6 +53,8 @@ class PluginMethods(ClientBase):
         ------
         Exception
             That of `setup` on a present worker. Then no plugin of this name is registered.
+        StarlingError
+            A present worker cannot fetch the plugin, with the same effect.
         """
         if isinstance(plugin, type):
             raise TypeError(f"{plugin.__qualname__} is a class: give an instance of it")
@@ -69,17 +71,23 @@ class PluginMethods(ClientBase):
         is_idempotent = bool(getattr(plugin, "idempotent", False) if idempotent is None else idempotent)
         try:
             stored = self._store_plugin(plugin, name, id, is_idempotent)
-            statuses = self._check_plugin(id) if stored["id"] == id and stored["workers"] else {}
+            has_plugin = self._check_plugin(id) if stored["id"] == id and stored["workers"] else {}
+            lacking = [address for address, has in has_plugin.items() if not has]
+            # If it is not registered any more, another client has replaced or removed it.
+            if lacking and self._session.ask("unregister_plugin", name=id):
+                raise errors.StarlingError(
+                    f"the worker {lacking[0]} cannot fetch the plugin {name!r}: register it again"
+                )
         except BaseException:
             with contextlib.suppress(errors.StarlingError, TimeoutError):
                 self._session.ask("unregister_plugin", _WITHDRAW_SECONDS, name=id)
             raise
-        if statuses and _restarts(plugin):
+        if has_plugin and _restarts(plugin):
             self._session.ask("retire_processes")
-        if statuses:
+        if has_plugin:
             self._session.ask("start_processes")
         self._subscriptions.refresh_keys()
-        return statuses
+        return _statuses(has_plugin)
 
     @awaitable
     def register_worker_plugin(self, plugin: Any, name: str | None = None, nanny: bool | None = None) -> Any:
@@ -108,7 +116,7 @@ class PluginMethods(ClientBase):
         if id is None:
             raise ValueError(f"the worker plugin {name!r} does not exist: `get_worker().plugins` has the names")
         self._session.ask("start_processes")
-        return self._check_plugin(id)
+        return _statuses(self._check_plugin(id))
 
     @awaitable
     def register_worker_callbacks(self, setup: Callable[..., Any], name: str | None = None) -> Any:
@@ -159,8 +167,9 @@ class PluginMethods(ClientBase):
         stored.wait()
         return json.loads(bytes(stored.fetch().pieces(self._session)[0]))
 
-    def _check_plugin(self, id: str) -> dict[str, Any]:
-        """Waits until one process of each worker has caught up with the registry, and raises the plugin's exception."""
+    def _check_plugin(self, id: str) -> dict[str, bool]:
+        """Waits until one process of each worker has caught up with the registry, and raises the plugin's exception.
+        Returns whether each worker has the plugin."""
         session, call = self._session, everywhere.pickle_call(_host.check, (id,), {})
         outcomes: dict[str, Any] = {}
         workers = None
@@ -170,9 +179,13 @@ class PluginMethods(ClientBase):
                 break
         for outcome in outcomes.values():
             # A worker that was lost catches up if it comes back.
-            if outcome is not None and type(outcome) is not errors.KilledWorker:
+            if isinstance(outcome, BaseException) and type(outcome) is not errors.KilledWorker:
                 raise outcome
-        return {address: {"status": "OK"} for address, outcome in outcomes.items() if outcome is None}
+        return {address: outcome for address, outcome in outcomes.items() if isinstance(outcome, bool)}
+
+
+def _statuses(addresses: Iterable[str]) -> dict[str, Any]:
+    return {address: {"status": "OK"} for address in addresses}
 
 
 def _restarts(plugin: Any) -> bool:

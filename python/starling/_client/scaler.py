@@ -4,13 +4,16 @@ cluster to start and stop jobs."""
 from __future__ import annotations
 
 import threading
+from collections import deque
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from starling.errors import StarlingError
 
 if TYPE_CHECKING:
     from starling.cluster import Cluster
+
+_WARNINGS_MAX: Final = 1000
 
 
 class Policy(NamedTuple):
@@ -31,9 +34,13 @@ class Scaler:
         self._request = {"prefix": prefix, "started": started, "group_threads": job_threads}
         self.jobs = [f"{prefix}-{number}" for number in range(started)]
         """The jobs that were started and not stopped."""
+        self.size = started
+        """The number of jobs after the last decision, without those that are leaving."""
         self.policy = Policy(started, started)
         self.start_error: Exception | None = None
         """Why the last job could not be started; `None` if it could."""
+        self.warnings: deque[str] = deque(maxlen=_WARNINGS_MAX)
+        """The last problems with jobs, oldest first."""
         self._failed: list[str] = []
         self._is_closed = False
         self._changed = threading.Event()
@@ -68,19 +75,21 @@ class Scaler:
                 self._step(policy)
             except StarlingError as error:
                 self._warn("the cluster cannot be scaled", error)
-            is_settled = policy.minimum == policy.maximum == len(self.jobs) and not self._cluster._replaces_jobs
-            self._changed.wait(None if is_settled else policy.interval)
+            is_settled = policy.minimum == policy.maximum == self.size == len(self.jobs)
+            self._changed.wait(None if is_settled and not self._cluster._replaces_jobs else policy.interval)
 
     def _step(self, policy: Policy) -> None:
         request = {
             **self._request,
             "minimum": policy.minimum,
             "maximum": policy.maximum,
+            "capacity": self._cluster._jobs_max,
             "target_ms": round(policy.target_duration * 1000),
             "cooldown_ms": round(policy.cooldown * 1000),
             "ended": self._take_ended(),
         }
         plan = self._cluster._companion.session.ask("scale", request=request)
+        self.size = plan["size"]
         with self._calling:
             self._stop(plan["stop"])
             self._start(plan["start"])
@@ -120,4 +129,5 @@ class Scaler:
         import logging
 
         if not (self._is_closed and self._cluster._companion.session.is_over):
+            self.warnings.append(f"{what}: {error}")
             logging.getLogger("starling.cluster").warning("%s: %s", what, error)

@@ -233,7 +233,19 @@ class Fetch:
 class Question:
     """A question to the cluster, and its answer. Both are JSON."""
 
-    __slots__ = ("_body", "_details", "_failure", "_give_back", "_name", "_number", "_session", "arrived", "on_arrival")
+    __slots__ = (
+        "_body",
+        "_details",
+        "_failure",
+        "_give_back",
+        "_name",
+        "_number",
+        "_session",
+        "_undo",
+        "arrived",
+        "on_arrival",
+        "runs_to_end",
+    )
 
     def __init__(self, session: Session, name: str, details: dict[str, Any]) -> None:
         self._session, self._name, self._details = session, name, details
@@ -242,6 +254,9 @@ class Question:
         self._body: bytes | None = None
         self._failure: Failure | None = None
         self._give_back: Callable[[Any], None] | None = None
+        self._undo: Callable[[], None] | None = None
+        self.runs_to_end = False
+        """True if :meth:`withdraw` lets the cluster go on."""
         self.on_arrival: Callable[[], None] | None = None
         """Is called with the session's lock when the answer has come. It is set before the question is asked."""
 
@@ -280,11 +295,17 @@ class Question:
         with self._session._lock:
             self._give_back = give_back
             is_open = self._number in self._session._asked
-        if is_open:
+        if not is_open:
+            self._return()
+        elif not self.runs_to_end:
             self._session._connection.put(wire.CANCEL, self._number)
             self._session._connection.wake()
-        else:
-            self._return()
+
+    def if_refused(self, undo: Callable[[], None]) -> Question:
+        """Has `undo` called if the answer is an error or empty, also if nobody waits for it any more. It must not
+        block."""
+        self._undo = undo
+        return self
 
     def _arrive(self, body: bytes | None, failure: Failure | None = None) -> None:
         """Takes the answer. The session's lock is held."""
@@ -294,7 +315,9 @@ class Question:
             self.on_arrival()
 
     def _return(self) -> None:
-        """Gives back what came too late, if anything did."""
+        """Gives back what came too late, if anything did, and undoes the preparations of a refused request."""
+        if self._undo is not None and json.loads(self._body or b"{}").get("ok") is None:
+            self._undo()
         if self._give_back is not None and self._body is not None:
             answer = json.loads(self._body).get("ok")
             if answer is not None:
@@ -419,9 +442,9 @@ class Session:
         before = _SUBMIT.pack(len(encoded), len(inputs)) + encoded + self._numbers_of(inputs)
         return self.request(wire.RUN_ON, key, pieces, before)
 
-    def invoke(self, actor: str, pieces: Sequence[Buffer]) -> Task:
-        """Sends a call to the actor of this name, without waiting."""
-        options = json.dumps({"actor": actor}).encode()
+    def invoke(self, actor: str, kept_as: str | None, pieces: Sequence[Buffer]) -> Task:
+        """Sends a call to the actor of this name, without waiting. `kept_as` is the data set of a named one."""
+        options = json.dumps({"actor": actor, "kept_as": kept_as}).encode()
         return self.request(wire.INVOKE, f"the call of {actor}", pieces, _SUBMIT.pack(len(options), 0) + options)
 
     def query(self, query: bytes) -> Task:

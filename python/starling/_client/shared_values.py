@@ -7,6 +7,7 @@ A string has the pieces of a pickle in Base64, with spaces between them. If the 
 from __future__ import annotations
 
 import base64
+import contextlib
 import uuid
 from typing import TYPE_CHECKING, Any
 
@@ -39,7 +40,7 @@ def dump(value: object, session: Session) -> str:
 def load(text: str, client: Client) -> Any:
     """Decodes a value, with futures of this client."""
     session, words, tasks = client._session, text.split(" "), []
-    if text.startswith(datasets.SHARE_PREFIX):
+    if has_futures(text):
         name, count, *words = words
         tasks = [session.new_task(name) for _ in range(int(count))]
         if not _ask(session, "open", name=name, tasks=[task.number for task in tasks]):
@@ -49,8 +50,20 @@ def load(text: str, client: Client) -> Any:
 
 def unlink(text: str, session: Session) -> None:
     """Tells the cluster that no queue or variable has this value any more."""
-    if text.startswith(datasets.SHARE_PREFIX):
+    if has_futures(text):
         _ask(session, "unlink", name=text.partition(" ")[0])
+
+
+def unlink_later(text: str, session: Session) -> None:
+    """As :func:`unlink`, without waiting."""
+    if has_futures(text):
+        with contextlib.suppress(errors.ClusterLost):
+            Question(session, "share", {"request": {"unlink": {"name": text.partition(" ")[0]}}}).ask()
+
+
+def has_futures(text: str) -> bool:
+    """True if the cluster keeps results for this value."""
+    return text.startswith(datasets.SHARE_PREFIX)
 
 
 def _ask(session: Session, request: str, **details: Any) -> Any:

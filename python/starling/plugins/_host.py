@@ -71,11 +71,13 @@ def uninstall(id: str) -> None:
         _logger.exception("the teardown of the plugin %r has failed", _current.name)
 
 
-def check(id: str) -> None:
-    """Raises the exception of a plugin's `setup`, or of the `teardown` that has just run."""
+def check(id: str) -> bool:
+    """Raises the exception of a plugin's `setup`, or of the `teardown` that has just run. Returns false if this
+    process does not have the plugin."""
     registration = _registrations.get(id, _current)
     if registration is not None and registration.id == id and registration.error is not None:
         raise registration.error
+    return id in _registrations
 
 
 def _set_up(registration: _Registration) -> bool:

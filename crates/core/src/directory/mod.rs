@@ -50,6 +50,8 @@ const PENDING_MAX: usize = 65_536;
 const TYPES_MAX: usize = 4_096;
 /// The number of given up actors of which the directory remembers the reason.
 const GIVEN_UP_MAX: usize = 1_024;
+/// The number of free names of which the directory remembers the last registration.
+const FREED_MAX: usize = 10_000;
 
 /// A link of a node or client to the directory. An id is never used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -122,6 +124,8 @@ pub struct Directory {
     links: BTreeMap<LinkId, NodeId>,
     /// All and only the names of actors that were registered by their nodes, not spawned.
     registered: BTreeMap<String, Holder>,
+    /// The last registration of these names, and of some that are free.
+    registrations: BTreeMap<String, Registration>,
     /// All and only the names of spawned actors.
     spawned: BTreeMap<String, SpawnedActor>,
     /// The size of the spawned actors' arguments, in bytes.
@@ -131,6 +135,14 @@ pub struct Directory {
     given_up: VecDeque<(String, String)>,
     /// The questions that wait for the end of the recovery.
     pending: Vec<(Asker, Ask)>,
+}
+
+/// The last actor that has registered a name.
+#[derive(Debug)]
+struct Registration {
+    actor: (NodeId, u64),
+    /// The number of actors that had the name before.
+    restarts: u32,
 }
 
 /// A node or client that has, or had, a link.
@@ -168,6 +180,7 @@ impl Directory {
             nodes: BTreeMap::new(),
             links: BTreeMap::new(),
             registered: BTreeMap::new(),
+            registrations: BTreeMap::new(),
             spawned: BTreeMap::new(),
             spawned_bytes: 0,
             last_incarnation: 0,
@@ -315,7 +328,18 @@ impl Directory {
         at.registered.insert(name.to_owned());
         self.registered.insert(name.to_owned(), Holder { node, actor, type_name: type_name.to_owned() });
         self.given_up.retain(|(given_up, _)| given_up != name);
+        self.count_registration(name, (node, actor));
         Ok(())
+    }
+
+    fn count_registration(&mut self, name: &str, actor: (NodeId, u64)) {
+        if self.registrations.len() > self.registered.len() + FREED_MAX {
+            self.registrations.retain(|name, _| self.registered.contains_key(name));
+        }
+        let last = self.registrations.entry(name.to_owned()).or_insert(Registration { actor, restarts: 0 });
+        if last.actor != actor {
+            *last = Registration { actor, restarts: last.restarts.saturating_add(1) };
+        }
     }
 
     fn release(&mut self, name: &str) {
@@ -367,7 +391,7 @@ impl Directory {
             node: Some(holder.node),
             node_name: name_of(Some(holder.node)),
             state: ActorState::Registered,
-            restarts: 0,
+            restarts: self.registrations.get(name).map_or(0, |last| last.restarts),
             problem: None,
         });
         let spawned = self.spawned.iter().map(|(name, spawned)| ActorStatus {

@@ -546,3 +546,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_new_holder_of_a_registered_name_is_a_restart_and_a_new_link_is_none() {
+    let mut env = Env::new(2);
+    env.claim(1, "a");
+    env.link(1);
+    assert_eq!(env.status("a").restarts, 0);
+    env.down(1);
+    env.claim(0, "a");
+    assert_eq!(env.status("a").restarts, 1);
+}

@@ -220,7 +220,8 @@ pub struct ActorStatus {
     pub node_name: Option<String>,
     /// The actor's state.
     pub state: ActorState,
-    /// The number of times that the actor was made anew, as far as this term's directory knows.
+    /// The number of times that the actor was made anew, as far as this term's directory knows. For a registered
+    /// actor, the number of those that had its name before.
     pub restarts: u32,
     /// The reason why the actor was last made anew, or why it is not running.
     pub problem: Option<String>,

@@ -2,6 +2,9 @@
 //!
 //! Clients change the [registry], and then tell the workers that their lists are outdated. A worker also assumes that
 //! whenever it registers at a scheduler, since it may have missed a change. It [catches up](sync) before its next task.
+//!
+//! A client may end between these two steps. So it also tells the workers before the change, while it has the registry's
+//! lock, and a worker that finds the lock taken reads again later.
 
 pub(crate) mod registry;
 pub(crate) mod sync;

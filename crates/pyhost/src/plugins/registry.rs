@@ -66,13 +66,19 @@ pub(crate) async fn entries(cluster: &Cluster) -> Result<Vec<Entry>, Coordinatio
     Ok(Registry::read(cluster).await?.entries)
 }
 
+/// True if a client may be about to change the registry.
+pub(crate) async fn is_changing(cluster: &Cluster) -> Result<bool, CoordinationError> {
+    cluster.lock(NAME).is_locked().await
+}
+
 /// Adds a plugin. One of the same name is replaced, or stays if the new one `is_idempotent`. Returns the id that the name
-/// has afterwards.
+/// has afterwards. `announce` is awaited just before the change.
 pub(crate) async fn register(
     cluster: &Cluster,
     plugin: Plugin,
     call: PyValue,
     is_idempotent: bool,
+    announce: impl Future<Output = ()>,
 ) -> Result<String, RegistryError> {
     let _guard = cluster.lock(NAME).acquire().await?;
     let mut registry = Registry::read(cluster).await?;
@@ -100,12 +106,18 @@ pub(crate) async fn register(
         Some(at) => registry.unlisted.push(std::mem::replace(&mut registry.entries[at], entry)),
         None => registry.entries.push(entry),
     }
+    announce.await;
     registry.commit(cluster).await?;
     Ok(id)
 }
 
-/// Removes the plugin with this name or id. Returns its id, or `None` if there is none.
-pub(crate) async fn unregister(cluster: &Cluster, name: &str) -> Result<Option<String>, CoordinationError> {
+/// Removes the plugin with this name or id. Returns its id, or `None` if there is none. `announce` is as for
+/// [`register`].
+pub(crate) async fn unregister(
+    cluster: &Cluster,
+    name: &str,
+    announce: impl Future<Output = ()>,
+) -> Result<Option<String>, CoordinationError> {
     let _guard = cluster.lock(NAME).acquire().await?;
     let mut registry = Registry::read(cluster).await?;
     let is_named = |entry: &Entry| entry.plugin.name == name || entry.plugin.id == name;
@@ -113,6 +125,7 @@ pub(crate) async fn unregister(cluster: &Cluster, name: &str) -> Result<Option<S
     let entry = registry.entries.remove(at);
     let id = entry.plugin.id.clone();
     registry.unlisted.push(entry);
+    announce.await;
     registry.commit(cluster).await?;
     Ok(Some(id))
 }

@@ -1,8 +1,8 @@
 //! Keeps a worker's set-up list equal to the cluster's [registry].
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use starling_client::coordination::CoordinationError;
@@ -22,6 +22,10 @@ use crate::{lock, requests};
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of reads after which a worker goes on without a plugin that it cannot get.
 const READS_MAX: usize = 20;
+/// The time for which a list holds that lacks a plugin.
+const INCOMPLETE_VALID: Duration = Duration::from_secs(30);
+/// The time for which a list holds that was read while a client had the registry's lock.
+const CHANGING_VALID: Duration = Duration::from_millis(500);
 
 inventory::submit! { RegistrationListener(on_registration) }
 
@@ -32,7 +36,8 @@ pub(crate) struct PluginSync {
     outdated: AtomicU64,
     /// One more than that number before the last read of the registry; 0 before the first read.
     synced: AtomicU64,
-    reading: tokio::sync::Mutex<()>,
+    /// Held during a read. It has the ids of the plugins that the last one could not get.
+    reading: tokio::sync::Mutex<Vec<String>>,
     /// The set-up calls that this node keeps for workers, by the ids of their plugins.
     pub(crate) held: Mutex<HashMap<String, PyValue>>,
 }
@@ -84,40 +89,66 @@ pub(crate) fn catch_up(host: &PythonHost, node: &CurrentNode, worker: &PythonWor
 }
 
 async fn sync(host: &PythonHost, node: &CurrentNode, worker: &PythonWorker) -> Result<(), HostError> {
-    let _reading = worker.plugins.reading.lock().await;
+    let mut lacking = worker.plugins.reading.lock().await;
     if worker.plugins.is_current() {
         return Ok(());
     }
     let outdated = worker.plugins.outdated.load(Ordering::Acquire);
-    loop {
+    let valid_for = loop {
         if host.is_closed() || node.mesh().is_closed() {
             return Err(HostError::Closed);
         }
         if let Ok(cluster) = node.connect_apart().await {
-            match read(&cluster, worker).await {
-                Ok(plugins) => {
+            let reading =
+                async { Ok((registry::is_changing(&cluster).await?, read(&cluster, worker, &mut lacking).await?)) };
+            let outcome = reading.await;
+            match outcome {
+                Ok((is_changing, plugins)) => {
                     let before = worker.setup.environment();
                     worker.setup.set_plugins(plugins);
                     if worker.setup.environment() != before {
                         host.retire_all(worker);
                     }
-                    break;
+                    break if is_changing {
+                        Some(CHANGING_VALID)
+                    } else {
+                        (!lacking.is_empty()).then_some(INCOMPLETE_VALID)
+                    };
                 }
                 Err(CoordinationError::SchedulerLost(_)) => {}
                 Err(error) => {
                     tracing::error!(%error, "the plugins cannot be read: this worker keeps those that it has");
-                    break;
+                    break Some(INCOMPLETE_VALID);
                 }
             }
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
-    }
+    };
     worker.plugins.set_synced(outdated);
+    if let Some(valid_for) = valid_for {
+        outdate_later(node, outdated, valid_for);
+    }
     Ok(())
 }
 
-/// The registered plugins with their set-up calls.
-async fn read(cluster: &Cluster, worker: &PythonWorker) -> Result<Vec<(Plugin, PyValue)>, CoordinationError> {
+/// Outdates the list after a delay, unless that has happened again since it was `outdated` so many times.
+fn outdate_later(node: &CurrentNode, outdated: u64, delay: Duration) {
+    let worker = Arc::downgrade(&PythonWorker::of(node));
+    tokio::spawn(async move {
+        tokio::time::sleep(delay).await;
+        if let Some(worker) = worker.upgrade() {
+            worker.plugins.outdated.fetch_max(outdated + 1, Ordering::AcqRel);
+        }
+    });
+}
+
+/// The registered plugins with their set-up calls. Updates the ids of those that are `lacking`, for which it does not
+/// wait a second time.
+async fn read(
+    cluster: &Cluster,
+    worker: &PythonWorker,
+    lacking: &mut Vec<String>,
+) -> Result<Vec<(Plugin, PyValue)>, CoordinationError> {
     let (mut plugins, mut missing) = (Vec::<(Plugin, PyValue)>::new(), Vec::new());
     for _ in 0..READS_MAX {
         let mut fetched: HashMap<_, _> = plugins.drain(..).map(|(plugin, call)| (plugin.id, call)).collect();
@@ -126,15 +157,18 @@ async fn read(cluster: &Cluster, worker: &PythonWorker) -> Result<Vec<(Plugin, P
             let known = fetched.remove(&entry.plugin.id).or_else(|| call_of(worker, &entry.plugin.id));
             match if known.is_some() { known } else { entry.fetch(cluster).await? } {
                 Some(call) => plugins.push((entry.plugin, call)),
-                None => missing.push(entry.plugin.name),
+                None => missing.push(entry.plugin),
             }
         }
-        if missing.is_empty() {
-            return Ok(plugins);
+        if missing.iter().all(|plugin| lacking.contains(&plugin.id)) {
+            break;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    tracing::error!(?missing, "all nodes that held these large plugins or uploads are lost: register them again");
+    for Plugin { name, .. } in missing.iter().filter(|plugin| !lacking.contains(&plugin.id)) {
+        tracing::error!(name, "no node that holds this large plugin or upload answers: register it again");
+    }
+    *lacking = missing.into_iter().map(|plugin| plugin.id).collect();
     Ok(plugins)
 }
 

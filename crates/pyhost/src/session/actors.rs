@@ -8,7 +8,9 @@ use bytes::Bytes;
 use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use starling_client::Cluster;
 use starling_remote::{Actors, RemoteAddr};
+use starling_runtime::task::ClientError;
 use tokio::sync::mpsc;
 
 use super::Session;
@@ -28,6 +30,9 @@ const LOOKUP_INTERVAL: Duration = Duration::from_millis(50);
 /// The time without calls after which the address of an actor is forgotten.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const NOT_FOUND: &str = "has not been there for a minute: it was released or stopped, or its restart has failed";
+/// The time between two checks whether a missing actor was stopped.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const STOPPED: &str = "was stopped: start it again with start_actor";
 
 /// The queues of calls with their numbers, by the names of the actors.
 pub(super) type ActorQueues = Arc<Mutex<HashMap<String, mpsc::Sender<(u64, PyValue)>>>>;
@@ -36,14 +41,15 @@ impl Session {
     /// Queues a call of the actor that its options name.
     pub(super) fn invoke(&self, frame: Frame) -> Result<(), HostError> {
         let Request { options, value, .. } = Request::read(frame.body, frame.descriptor)?;
-        let name = options.ok().and_then(|options| options.actor);
+        let (name, kept_as) = options.map(|options| (options.actor, options.kept_as)).unwrap_or_default();
         let name = name.ok_or_else(|| HostError::Protocol("a call without its actor".to_owned()))?;
         let mut queues = lock(&self.actors);
         let queue = queues.entry(name).or_insert_with_key(|name| {
             let (queue, calls) = mpsc::channel(CALLS_MAX);
-            let (actors, queues) = (self.cluster().actors().clone(), Arc::clone(&self.actors));
-            self.runtime
-                .spawn(Caller { name: name.clone(), actors, queues, calls, replies: self.replies.clone() }.run());
+            let (cluster, queues) = (self.cluster(), Arc::clone(&self.actors));
+            self.runtime.spawn(
+                Caller { name: name.clone(), kept_as, cluster, queues, calls, replies: self.replies.clone() }.run(),
+            );
             queue
         });
         if queue.try_send((frame.number, value)).is_err() {
@@ -57,7 +63,9 @@ impl Session {
 /// Sends the calls of one client to one actor.
 struct Caller {
     name: String,
-    actors: Actors,
+    /// The data set of a named actor.
+    kept_as: Option<String>,
+    cluster: Cluster,
     queues: ActorQueues,
     calls: mpsc::Receiver<(u64, PyValue)>,
     replies: mpsc::Sender<Reply>,
@@ -79,7 +87,7 @@ impl Caller {
         let mut finding = None;
         loop {
             if address.is_none() && finding.is_none() && !unsent.is_empty() {
-                finding = Some(find(self.actors.clone(), self.name.clone()).boxed());
+                finding = Some(find(self.cluster.clone(), self.name.clone(), self.kept_as.clone()).boxed());
             }
             tokio::select! {
                 biased;
@@ -95,9 +103,9 @@ impl Caller {
                     }
                 },
                 Some(found) = OptionFuture::from(finding.as_mut()) => {
-                    (address, finding) = (found, None);
-                    while address.is_none() && let Some((number, _)) = unsent.pop_first() {
-                        self.fail(number, NOT_FOUND).await;
+                    (address, finding) = (found.clone().ok(), None);
+                    while let Err(problem) = found && let Some((number, _)) = unsent.pop_first() {
+                        self.fail(number, problem).await;
                     }
                 }
                 Some(to) = std::future::ready(address.clone()), if !unsent.is_empty() => {
@@ -133,11 +141,32 @@ impl Caller {
     }
 }
 
+/// The address of an actor, or the reason why there is none.
+async fn find(
+    cluster: Cluster,
+    name: String,
+    kept_as: Option<String>,
+) -> Result<RemoteAddr<PythonActor>, &'static str> {
+    tokio::select! {
+        address = wait_for_answer(cluster.actors(), &name) => address.ok_or(NOT_FOUND),
+        Some(()) = OptionFuture::from(kept_as.map(|data_set| wait_for_stop(&cluster, data_set))) => Err(STOPPED),
+    }
+}
+
+async fn wait_for_stop(cluster: &Cluster, data_set: String) {
+    loop {
+        tokio::time::sleep(STOP_CHECK_INTERVAL).await;
+        if let Err(ClientError::NoSuchDataSet(_)) = cluster.data_set::<PyValue>(data_set.clone()).await {
+            return;
+        }
+    }
+}
+
 /// Waits until an actor of this name answers. The directory may still name one that has ended.
-async fn find(actors: Actors, name: String) -> Option<RemoteAddr<PythonActor>> {
+async fn wait_for_answer(actors: &Actors, name: &str) -> Option<RemoteAddr<PythonActor>> {
     let deadline = Instant::now() + RESTART_TIMEOUT;
     while Instant::now() < deadline {
-        if let Ok(address) = actors.lookup::<PythonActor>(&name).await
+        if let Ok(address) = actors.lookup::<PythonActor>(name).await
             && address.send(Ping).await == Ok(true)
         {
             return Some(address);

@@ -68,6 +68,8 @@ pub(super) struct Options {
     broadcast: bool,
     /// The name of the actor that a task starts, or that a call is for.
     pub(super) actor: Option<String>,
+    /// For a call of a named actor: the data set that exists until the actor is stopped.
+    pub(super) kept_as: Option<String>,
     /// True if a scattered value has to outlast the client and all workers.
     pub(super) durable: bool,
     /// True if all processes of the worker run this call, and not only one.

@@ -29,7 +29,7 @@ pub(super) struct Registration {
 pub(super) async fn register(cluster: &Cluster, options: Registration, mut calls: PyValue) -> Result<PyValue, Failure> {
     let Registration { name, id, environment, needs_keys, idempotent } = options;
     let plugin = Plugin { name, id, environment, needs_keys, teardown: calls.split_off_last() };
-    let registered = registry::register(cluster, plugin, calls, idempotent).await;
+    let registered = registry::register(cluster, plugin, calls, idempotent, announce(cluster)).await;
     let id = registered.map_err(|error| Failure::other(error.to_string()))?;
     let workers = broadcast(cluster, &Request::PluginsChanged).await.map_err(Failure::other)?;
     Ok(PyValue::of(json!({"id": id, "workers": workers}).to_string().into()))
@@ -37,9 +37,15 @@ pub(super) async fn register(cluster: &Cluster, options: Registration, mut calls
 
 /// Unregisters the plugin with this name or id. Returns its id, or `None` if there is none.
 pub(super) async fn unregister(cluster: &Cluster, name: &str) -> Result<Option<String>, String> {
-    let id = registry::unregister(cluster, name).await.map_err(|error| error.to_string())?;
+    let id = registry::unregister(cluster, name, announce(cluster)).await.map_err(|error| error.to_string())?;
     broadcast(cluster, &Request::PluginsChanged).await?;
     Ok(id)
+}
+
+/// Tells the workers of a change that is about to be made.
+async fn announce(cluster: &Cluster) {
+    // Without a cluster, the change fails as well.
+    let _ = broadcast(cluster, &Request::PluginsChanged).await;
 }
 
 /// Sends a request to the workers that the scheduler has now, and returns their number. There is no need to wait for

@@ -133,7 +133,8 @@ impl Session {
             Question::Unpublish { name } => self.unpublish(name).await.map_err(text),
             Question::Share { request } => self.share(request).await.map_err(|error| error.to_string()),
             Question::ReplaceVariable { name, value } => {
-                Ok(self.replace_variable(name, value).await.map_err(|error| error.to_string())?.into())
+                self.replace_variable(name, value).await.map_err(|error| error.to_string())?;
+                Ok(true.into())
             }
             Question::BeginReport { path } => {
                 self.begin_report(number, path).await;

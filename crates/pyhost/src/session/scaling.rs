@@ -17,6 +17,7 @@ pub(super) struct ScaleRequest {
     started: u32,
     minimum: usize,
     maximum: usize,
+    capacity: Option<usize>,
     group_threads: Option<u64>,
     target_ms: u64,
     cooldown_ms: u64,
@@ -33,6 +34,7 @@ struct Scaling {
 impl ScaleRequest {
     pub(super) async fn answer(self, cluster: &Cluster) -> Result<Value, String> {
         let mut policy = ScalingPolicy::between(self.minimum, self.maximum);
+        policy.capacity = self.capacity.unwrap_or(usize::MAX);
         policy.group_threads = self.group_threads;
         policy.target_duration = Duration::from_millis(self.target_ms);
         policy.cooldown = Duration::from_millis(self.cooldown_ms);
@@ -45,6 +47,6 @@ impl ScaleRequest {
         autoscaler.policy = policy;
         self.ended.iter().for_each(|name| autoscaler.group_ended(now(), name));
         let plan = cluster.autoscale(&mut autoscaler, now).await.map_err(|error| error.to_string())?;
-        Ok(json!({"start": plan.start, "stop": plan.stop}))
+        Ok(json!({"start": plan.start, "stop": plan.stop, "size": autoscaler.size()}))
     }
 }
