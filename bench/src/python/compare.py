@@ -41,9 +41,7 @@ BUSY_CORES = 0.25
 def main() -> int:
     options = parse_options()
     if options.goals:
-        print(
-            format_goals(Result(**json.loads(line)) for path in options.goals for line in path.read_text().splitlines())
-        )
+        print(format_goals(result for path in options.goals for result in read_results(path)))
         return 0
     groups = list(select_groups(options))
     if not groups:
@@ -134,6 +132,13 @@ class Comparison:
         if self._session:
             self._session.close()
             self._session = None
+
+
+def read_results(path: Path) -> list[Result]:
+    try:
+        return [Result(**json.loads(line)) for line in path.read_text().splitlines()]
+    except (OSError, TypeError, ValueError) as error:
+        sys.exit(f"error: --goals needs the standard output of this script, and cannot read {path}: {error}")
 
 
 def select_groups(options: argparse.Namespace) -> Iterator[Group]:

@@ -60,8 +60,7 @@ def main() -> None:
 def serve(connection: Connection, cleanup: ExitStack) -> None:
     setup: Setup = connection.recv()
     context = start_cluster(setup, cleanup)
-    if setup.group.has_frames:
-        import_workloads("frames").warm_up(context)
+    import_workloads("frames" if setup.group.has_frames else setup.group.module).warm_up(context)
     connection.send(None)
     while True:
         workload = find_workload(setup.group, connection.recv())

@@ -16,6 +16,11 @@ import zarr  # noqa: F401  # isort: skip
 from . import Context
 
 
+def warm_up(context: Context) -> None:
+    """A tiny computation, which loads what a system loads for its first array."""
+    da.arange(8, chunks=1).sum().compute()
+
+
 def sum_blocks(matrix: da.Array) -> np.ndarray:
     """The sum of each block, so that every element is computed and little goes to the client."""
     return matrix.map_blocks(np.sum, keepdims=True, chunks=(1, 1), dtype=float).compute()
@@ -78,7 +83,7 @@ def columns_to_rows(context: Context) -> np.ndarray:
 
 
 def climate(context: Context) -> Callable[[], np.ndarray]:
-    """Monthly anomalies of 0.57 GB, from Zarr to Zarr."""
+    """Monthly anomalies of 0.57 GB, from Zarr to Zarr. xarray makes a block of each day, and so 19,000 tasks."""
     record = xr.open_zarr(context.data / "temperature.zarr", consolidated=False).drop_encoding()
     normals = record.groupby("time.month").mean()
     anomalies = (record.groupby("time.month") - normals).resample(time="MS").mean()

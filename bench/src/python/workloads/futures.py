@@ -12,6 +12,11 @@ import numpy as np
 from . import Context
 
 
+def warm_up(context: Context) -> None:
+    """A tiny computation, which loads what a system loads for its first graph."""
+    dask.compute(*map(dask.delayed(increment), range(8)))
+
+
 def increment(number: int) -> int:
     return number + 1
 
