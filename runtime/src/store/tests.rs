@@ -322,6 +322,22 @@ fn a_part_is_cut_out_of_the_whole_wherever_that_is() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_shared_buffer_returns_to_shared_memory_and_is_checked() {
+    let store = spilling(10_000);
+    let shared = Buffer::written(|out| out.write_all(&vec![7; (3 << 20) + 1])).unwrap();
+    let buffers = vec![vec![1; 5].into(), shared, Buffer::default()];
+    store.insert(task(0), Value::live(buffers.clone())).unwrap();
+    let read = store.get(task(0)).unwrap().unwrap().get::<Vec<Buffer>>().unwrap();
+    assert_eq!(*read, buffers);
+    assert!(crate::value::shared::place_of(&read[1].0).is_some());
+
+    let file = fs::OpenOptions::new().write(true).open(store.path_of(0)).unwrap();
+    file.write_all_at(&[9], 1 << 20).unwrap();
+    assert!(matches!(store.get(task(0)), Err(StoreError::Damaged { .. })));
+}
+
+#[test]
 fn a_file_that_was_changed_cut_or_removed_is_told_and_others_are_not_touched() {
     let store = spilling(10_000);
     for index in 0..4 {
