@@ -86,14 +86,15 @@ def use_temporaries(count: int) -> int:
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has the settings")
-def test_freed_memory_is_used_again_and_given_back_when_idle(limited: Client) -> None:
+def test_freed_memory_is_used_again_and_given_back_when_idle() -> None:
     def work() -> tuple[int, int, int]:
         use_temporaries(12)
         return use_temporaries(12), os.getpid(), figure("/proc/self/status", "RssAnon")
 
-    faults, process, busy_bytes = limited.submit(work).result()
-    assert faults < 256
-    until(lambda: figure(f"/proc/{process}/status", "RssAnon") < busy_bytes - 8 * MIB)
+    with Client(n_workers=1, threads_per_worker=1, memory_limit="1GiB", set_as_default=False) as client:
+        faults, process, busy_bytes = client.submit(work).result()
+        assert faults < 256
+        until(lambda: figure(f"/proc/{process}/status", "RssAnon") < busy_bytes - 8 * MIB)
 
 
 def test_spilled_results_come_back_unchanged(limited: Client, folder: Path) -> None:

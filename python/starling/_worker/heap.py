@@ -12,9 +12,10 @@ from typing import Final
 
 IDLE_SECONDS: Final = 0.25
 """The time without a task after which the memory goes back."""
-_KEPT_MAX: Final = 64 * 1024 * 1024
-_KEPT_PART: Final = 16
-"""The divisor of the worker's memory limit that gives what all of its processes may keep."""
+_KEPT_BYTES: Final = 64 * 1024 * 1024
+"""The most that glibc would keep by itself, once it has seen large allocations."""
+_LIMIT_PER_PROCESS_MIN: Final = 10**9
+"""With less memory glibc goes on adapting its thresholds, which causes fewer page faults than small fixed ones."""
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 
@@ -27,10 +28,10 @@ def keep_freed_memory(memory_limit: int | None, processes: int) -> None:
     is_tuned = "glibc.malloc" in os.environ.get("GLIBC_TUNABLES", "") or any(
         name.startswith(("MALLOC_TRIM_", "MALLOC_MMAP_", "MALLOC_TOP_")) for name in os.environ
     )
-    if _IS_GLIBC and not is_tuned:
-        kept = min(_KEPT_MAX, memory_limit // _KEPT_PART // max(processes, 1)) if memory_limit else _KEPT_MAX
-        _libc.mallopt(_M_TRIM_THRESHOLD, kept)
-        _libc.mallopt(_M_MMAP_THRESHOLD, kept // 2)
+    has_room = memory_limit is None or memory_limit >= processes * _LIMIT_PER_PROCESS_MIN
+    if _IS_GLIBC and has_room and not is_tuned:
+        _libc.mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)
+        _libc.mallopt(_M_MMAP_THRESHOLD, _KEPT_BYTES // 2)
 
 
 def release_freed_memory() -> None:
