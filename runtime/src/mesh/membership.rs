@@ -406,12 +406,17 @@ impl Membership {
         {
             let timer = entry.remove();
             if let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = &timer
-                && is_running(member_id)
-                && self.foca.iter_members().any(|it| it.id() == member_id && it.incarnation() == *incarnation)
+                && let Some(member) = self.live_member(member_id)
             {
-                self.out.timers.push((timer, config().suspect_to_down_after));
-                self.schedule(now);
-                continue;
+                // foca would tell a member that it is down even if it has refuted the suspicion.
+                if member.incarnation() != *incarnation {
+                    continue;
+                }
+                if is_running(member_id) {
+                    self.out.timers.push((timer, config().suspect_to_down_after));
+                    self.schedule(now);
+                    continue;
+                }
             }
             let forgotten = match &timer {
                 Timer::RemoveDown(ident) => Some(ident.node()),
@@ -464,6 +469,10 @@ impl Membership {
     pub(crate) fn stop(&mut self) {
         self.timers.clear();
         self.out.timers.clear();
+    }
+
+    fn live_member(&self, ident: &Ident) -> Option<&MemberReport> {
+        self.foca.iter_members().find(|member| member.id() == ident)
     }
 
     fn schedule(&mut self, now: Instant) {

@@ -301,3 +301,17 @@ fn a_silent_node_is_not_down_while_it_is_known_to_run() {
         assert_eq!(machine.out.down.is_empty(), is_running);
     }
 }
+
+#[test]
+fn a_node_that_refutes_a_suspicion_keeps_its_identity() {
+    let mut mesh = Mesh::of(3);
+    mesh.run(Duration::from_secs(2));
+    mesh.cut.insert(node(3));
+    while !mesh.nodes.values().flat_map(Membership::reports).any(|report| report.state() == State::Suspect) {
+        mesh.run(Duration::from_millis(10));
+    }
+    mesh.cut.clear();
+    mesh.run(Duration::from_secs(6));
+    assert!(mesh.nodes.values().all(|machine| !machine.out.renewed));
+    assert_eq!(mesh.down, []);
+}
