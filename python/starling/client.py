@@ -34,7 +34,7 @@ from starling.future import Future, futures_of, seconds, wait_for
 from starling.local_cluster import _WITHOUT_EFFECT
 from starling.local_cluster import LOCAL_DIRECTORY as LOCAL_DIRECTORY
 from starling.local_cluster import LocalCluster as LocalCluster
-from starling.query import Files, Query, Table
+from starling.query import Files, Frame, Query, Table
 
 if TYPE_CHECKING:
     from starling.executor import ClientExecutor
@@ -396,8 +396,8 @@ class Client(
         failed = [future._task for future in futures_of(futures) if future.status in (ERROR, CANCELLED)]
         self._session.retry(failed)
 
-    def sql(self, query: str, parameters: Parameters | None = None, /, **tables: Files | Table) -> Query:
-        """Starts a SQL query over files, and returns the :class:`Query` that gives its rows.
+    def sql(self, query: str, parameters: Parameters | None = None, /, **tables: Files | Table | Frame) -> Query:
+        """Starts a SQL query over files and data frames, and returns the :class:`Query` that gives its rows.
 
         Parameters
         ----------
@@ -408,18 +408,19 @@ class Client(
             as SQL.
         **tables
             The files of each table: a path, a glob, a URL, a list of these, or a :class:`Table` with options. Later
-            queries of this client can use the table, too.
+            queries of this client can use the table, too. Or a frame of pandas, Polars, Arrow or Dask, which only
+            this query sees. The named levels of its index are columns.
 
         Raises
         ------
         TypeError, ValueError
-            A parameter has no type in SQL, or a table has no paths. Errors of the query come with its rows.
+            A parameter or column has no type in SQL, or a table has no paths. Errors of the query come with its rows.
 
         Examples
         --------
         >>> client.sql("SELECT * FROM posts WHERE score > ?", [10], posts="posts*.csv").to_pandas()  # doctest: +SKIP
         """
-        return Query(self._session, query, tables, parameters)
+        return Query(self, query, tables, parameters)
 
     def get_executor(self, **options: Any) -> ClientExecutor:
         """An executor of `concurrent.futures` that runs its calls on the cluster, with options of :meth:`submit`."""

@@ -3,23 +3,29 @@
 from __future__ import annotations
 
 import datetime
-import json
 import numbers
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from starling._client.arrow_exchange import StoredRows, receive_rows, request_rows, start_query, take_partitions
+from starling._client.frame_tables import frame_to_table, is_frame, partitions_to_dask, scatter_table
 from starling._client.parameters import Parameters, encode_parameters
-from starling._client.session import Session
+from starling._client.session import FINISHED, Task
 from starling.future import deadline
 
 if TYPE_CHECKING:
+    import dask.dataframe
     import pandas
     import polars
     import pyarrow
 
+    from starling.client import Client
+
 Files: TypeAlias = "str | os.PathLike[str] | Iterable[str | os.PathLike[str]]"
 """A path, a glob or a URL, or several of them."""
+Frame: TypeAlias = "pandas.DataFrame | polars.DataFrame | pyarrow.Table | dask.dataframe.DataFrame"
+"""One of these, or another table with Arrow's C stream interface."""
 
 
 class Table:
@@ -58,30 +64,66 @@ class Query:
     """The rows of a query, to come. The query runs already, and ends when this object is gone."""
 
     def __init__(
-        self, session: Session, sql: str, tables: Mapping[str, Files | Table], parameters: Parameters | None = None
+        self,
+        client: Client,
+        sql: str,
+        tables: Mapping[str, Files | Table | Frame],
+        parameters: Parameters | None = None,
     ) -> None:
         if not isinstance(sql, str):
             raise TypeError(f"the query is a text, and not a {type(sql).__qualname__}")
-        request: dict[str, object] = {
-            "sql": sql,
-            "tables": {name: _paths(name, given) for name, given in tables.items()},
-        }
+        files = {name: _paths(name, given) for name, given in tables.items() if not is_frame(given)}
+        request: dict[str, object] = {"sql": sql, "tables": files, "destination": "by_size"}
         if options := {name: given.options for name, given in tables.items() if isinstance(given, Table)}:
             request["options"] = options
         if parameters is not None:
             request["parameters"] = encode_parameters(parameters)
+        frames = {name: frame_to_table(client, name, given) for name, given in tables.items() if name not in files}
         self.sql = sql
-        self._session = session
-        self._task = session.query(json.dumps(request).encode())
+        self._client = client
+        query = start_query(client._session, request, frames)
+        # The client may not be able to send its frames again, so the workers keep them while the query runs.
+        query.when_done(frames.clear)
+        # What has the rows now. Each holder replaces the one before, whose memory is then freed.
+        self._rows: Task | StoredRows = query
 
     def to_arrow(self, timeout: float | str | None = None) -> pyarrow.Table:
         """Waits for the rows, and returns them as a table of pyarrow."""
         import pyarrow
 
-        left = deadline(timeout)
-        self._task.wait(left())
-        (rows,) = self._task.fetch().pieces(self._session, left())
-        return pyarrow.ipc.open_stream(rows).read_all()
+        left, rows = deadline(timeout), self._rows
+        if isinstance(rows, StoredRows):
+            for future in rows:
+                future._task.wait(left())
+            fetches = [future._task.fetch() for future in rows]
+            return pyarrow.concat_tables(fetch.load(self._client._session, left()) for fetch in fetches)
+        if (table := receive_rows(rows, left())) is not None:
+            return table
+        self._rows = fetching = request_rows(rows)
+        return receive_rows(fetching, left())
+
+    def to_dask(self, **options: Any) -> dask.dataframe.DataFrame:
+        """Waits for the query, and returns its rows as a frame of Dask. A large result stays on the workers.
+
+        With `ORDER BY` the partitions follow each other in that order. The index of each counts from 0.
+
+        Parameters
+        ----------
+        **options
+            Those of `pyarrow.Table.to_pandas`.
+
+        Raises
+        ------
+        StarlingError
+            The query has failed.
+        """
+        rows = self._rows
+        if isinstance(rows, Task):
+            if (table := receive_rows(rows)) is not None:
+                rows = scatter_table(self._client, table)
+            else:
+                self._rows = rows = take_partitions(self._client, rows)
+        return partitions_to_dask(self._client, rows, options)
 
     def to_pandas(self, **options: Any) -> pandas.DataFrame:
         """Waits for the rows, and returns them as a frame of pandas. The options are those of
@@ -97,7 +139,8 @@ class Query:
         return frame
 
     def __repr__(self) -> str:
-        return f"<Query: {self._task.status}, {self.sql!r}>"
+        rows = self._rows
+        return f"<Query: {rows.status if isinstance(rows, Task) else FINISHED}, {self.sql!r}>"
 
 
 def _option_string(name: str, value: object) -> str:
@@ -114,11 +157,11 @@ def _option_string(name: str, value: object) -> str:
     raise TypeError(f"option {name} is a {type(value).__qualname__}: give a string, as for `node sql --option`")
 
 
-def _paths(name: str, table: Files | Table) -> list[str]:
+def _paths(name: str, table: object) -> list[str]:
     files = table.files if isinstance(table, Table) else table
     given = [files] if isinstance(files, (str, os.PathLike)) else files
     if not isinstance(given, Iterable):
-        raise TypeError(f"table {name} is a {type(files).__qualname__}: give the path of its files, or a list of paths")
+        raise TypeError(f"table {name} is a {type(files).__qualname__}: give a data frame, a path, or a list of paths")
     paths = list(given)
     is_named_values = name in ("params", "parameters") and isinstance(given, Mapping)
     if is_named_values or not all(isinstance(path, (str, os.PathLike)) for path in paths):

@@ -20,6 +20,7 @@ SENT = {
     "_exceptions": ("_assemble",),
     "_notebook": ("performance_report", "progress"),
     "_pickles": ("_code",),
+    "_protocol.partitions": ("load_table",),
     "_settings": ("_Scheduler",),
     "_slot": ("Worker", "get_worker"),
     "_tasks": ("fire_and_forget", "rejoin", "secede", "worker_client"),

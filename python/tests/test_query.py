@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
@@ -49,7 +50,7 @@ def test_a_wrong_query_says_so(client: Client) -> None:
 
 def test_a_table_that_is_no_path_is_refused(client: Client) -> None:
     with pytest.raises(TypeError, match="table posts is a int"):
-        client.sql(MEANS, posts=3)  # type: ignore[arg-type]
+        client.sql(MEANS, posts=3)
 
 
 def first_column(client: Client, query: str, parameters: Any = None, /, **tables: Any) -> Any:
@@ -144,3 +145,15 @@ def test_json_files_keep_nan_and_infinity(client: Client, tmp_path: Path, clause
     assert written == [0.1, "NaN", "Infinity", "-Infinity", None]
     for column in ("x", "list[1]"):
         assert str(first_column(client, f"SELECT {column} FROM t", t=tmp_path)) == "[0.1, nan, inf, -inf, None]"
+
+
+def test_the_types_of_a_csv_file_are_inferred_again_only_after_a_change(client: Client, tmp_path: Path) -> None:
+    path = tmp_path / "t.csv"
+
+    def type_of(content: str, modified: int, **options: Any) -> str:
+        path.write_text(content)
+        os.utime(path, (modified, modified))
+        return str(client.sql("SELECT * FROM t LIMIT 0", t=Table(path, **options)).to_arrow().schema[0].type)
+
+    assert type_of("n\n100\n", 1) == type_of("n\n1.5\n", 1) == "int64"
+    assert type_of("n\n1.5\n", 2) == type_of("n\n1.25\n", 1) == type_of("n\n1.5\n", 1, nulls="-") == "double"

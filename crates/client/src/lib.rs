@@ -40,7 +40,7 @@ pub use pinning::OutputPin;
 #[doc(hidden)]
 pub use python_answerer::PythonAnswerer;
 #[doc(hidden)]
-pub use query_answerer::QueryAnswerer;
+pub use query_answerer::{PartitionLayout, QueryAnswerer, QueryRows, StoredRows};
 #[doc(hidden)]
 pub use registration_listener::RegistrationListener;
 pub use report::ReportError;

@@ -1,14 +1,21 @@
 //! Connects the host of Python clients with the query engine, neither of which imports the other.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use serde::Deserialize;
+use starling_runtime::task::Future;
+use starling_runtime::value::Value;
 
 use crate::Cluster;
 
-/// Answers a query, which the Python package writes in JSON. Returns the rows in Arrow's stream format, or the message
-/// of the exception that the client raises.
+/// An error is the message of the exception that the client raises.
+type Answer<'a, T> = BoxFuture<'a, Result<T, String>>;
+
+/// Answers a query, which the Python package writes in JSON. The futures are the partitions of its tables.
 #[derive(Debug)]
-pub struct QueryAnswerer(pub fn(Cluster, Bytes) -> BoxFuture<'static, Result<Bytes, String>>);
+pub struct QueryAnswerer(pub fn(Cluster, Bytes, Vec<Future<Value>>) -> Answer<'static, QueryRows>);
 
 inventory::collect!(QueryAnswerer);
 
@@ -17,4 +24,33 @@ impl QueryAnswerer {
     pub fn linked() -> Option<&'static QueryAnswerer> {
         inventory::iter::<QueryAnswerer>.into_iter().next()
     }
+}
+
+/// The result of a query.
+pub enum QueryRows {
+    /// The rows in Arrow's stream format.
+    Fetched(Bytes),
+    /// The rows are on the workers.
+    Stored(Arc<dyn StoredRows>),
+}
+
+/// Rows that the workers keep until this is dropped.
+pub trait StoredRows: Send + Sync {
+    /// An Arrow stream without rows.
+    fn schema(&self) -> &[u8];
+
+    /// The rows in Arrow's stream format.
+    fn fetch(&self) -> Answer<'_, Bytes>;
+
+    /// The rows as outputs that Python tasks can take. There is at least one.
+    fn partitions(&self, layout: PartitionLayout) -> Answer<'_, Vec<Future<Value>>>;
+}
+
+/// What a client demands of the partitions of a result.
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+pub struct PartitionLayout {
+    /// The columns whose hash chooses the partition of a row, if any.
+    pub by: Vec<String>,
+    /// The number of partitions. By default it depends on the size of the result.
+    pub count: Option<usize>,
 }

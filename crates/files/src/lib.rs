@@ -51,6 +51,8 @@ use starling_actors as _;
 
 pub use error::FilesError;
 pub use listing::{Copy, FileEntry, Found, Listing, MeshFile};
+#[doc(hidden)]
+pub use mesh::list_files;
 pub use mesh::{list, read};
 pub use paths::Paths;
 pub use progress::CopyProgress;

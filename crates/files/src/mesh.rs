@@ -11,7 +11,7 @@ use starling_core::ids::NodeId;
 use starling_runtime::task::{Call, ClientError};
 
 use super::error::FilesError;
-use super::listing::{Copy, FileEntry, Listing, MeshFile, name_of};
+use super::listing::{Copy, FileEntry, Found, Listing, MeshFile, name_of};
 use super::paths::absolute;
 use super::read::READ_BYTES_MAX;
 use super::tasks;
@@ -58,11 +58,23 @@ pub async fn list(cluster: &Cluster, path: &str) -> Result<Listing, FilesError> 
 /// Does the work of [`list`], so that the crate that awaits it need not compile it.
 #[inline(never)]
 fn asking<'a>(cluster: &'a Cluster, path: &'a str) -> BoxFuture<'a, Result<Listing, FilesError>> {
-    Box::pin(ask_all(cluster, path))
+    Box::pin(async move {
+        let path = absolute(path);
+        ask_all(cluster, &path, || tasks::find::task(path.clone())).await
+    })
 }
 
-async fn ask_all(cluster: &Cluster, path: &str) -> Result<Listing, FilesError> {
-    let path = &absolute(path);
+/// As [`list`], for those of these absolute paths that are files. The listing has the name of the first one.
+pub fn list_files<'a>(cluster: &'a Cluster, paths: &'a [String]) -> BoxFuture<'a, Result<Listing, FilesError>> {
+    let name = paths.first().map_or("", String::as_str);
+    Box::pin(ask_all(cluster, name, move || tasks::find_files::task(paths.to_vec())))
+}
+
+async fn ask_all(
+    cluster: &Cluster,
+    path: &str,
+    question: impl Fn() -> Call<(Option<NodeId>, Found)>,
+) -> Result<Listing, FilesError> {
     let mut names = names(cluster).await?;
     if names.is_empty() {
         return Err(FilesError::NoWorkers);
@@ -70,7 +82,7 @@ async fn ask_all(cluster: &Cluster, path: &str) -> Result<Listing, FilesError> {
     let mut answers = BTreeMap::new();
     let mut unanswered: Vec<NodeId> = names.keys().copied().collect();
     for _ in 0..ROUNDS_MAX {
-        let requests = unanswered.iter().map(|&node| cluster.submit(on(node, tasks::find::task(path.clone()))));
+        let requests = unanswered.iter().map(|&node| cluster.submit(on(node, question())));
         let requests: Vec<_> = requests.collect();
         let answered = try_join_all(requests.iter().map(|answer| answer.result())).await?;
         answers.extend(answered.into_iter().filter_map(|(node, found)| Some((node?, found))));

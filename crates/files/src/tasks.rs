@@ -17,6 +17,18 @@ pub(super) fn find(path: &str) -> Result<(Option<NodeId>, Found), FilesError> {
     Ok((CurrentNode::get().map(|node| node.node()), read::find(path)?))
 }
 
+/// The id of the node that runs this, and those of `paths` that are files there.
+#[task(crate = starling_runtime, json = false)]
+pub(super) fn find_files(paths: &[String]) -> Result<(Option<NodeId>, Found), FilesError> {
+    let mut files = Vec::with_capacity(paths.len());
+    for path in paths {
+        if let Found::File(file) = read::find(path)? {
+            files.push(file);
+        }
+    }
+    Ok((CurrentNode::get().map(|node| node.node()), Found::Files(files)))
+}
+
 fn check_node(wanted: NodeId) -> Result<(), FilesError> {
     match CurrentNode::get() {
         Some(here) if here.node() != wanted => Err(FilesError::NodeGone(wanted.to_string())),

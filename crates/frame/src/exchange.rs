@@ -109,7 +109,7 @@ impl ExchangeSourceExec {
 }
 
 /// The batches in one part of an output.
-fn batches_of(output: &Parts, part: usize) -> Result<Arc<Batches>> {
+pub(super) fn batches_of(output: &Parts, part: usize) -> Result<Arc<Batches>> {
     let batches = output.get::<Batches>(part).map_err(|error| DataFusionError::External(Box::new(error)))?;
     batches.ok_or_else(|| DataFusionError::Internal(format!("part {part} of an output is missing")))
 }

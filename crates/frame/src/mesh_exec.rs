@@ -16,8 +16,9 @@ use datafusion::physical_plan::metrics::MetricsSet;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties};
 use datafusion::prelude::SessionConfig;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use starling_client::{Cluster, WeakCluster};
 use starling_core::ids::NodeId;
 use starling_macros::task;
@@ -39,7 +40,7 @@ use super::metrics::StageMetrics;
 use super::plan_methods::unchanging;
 use super::progress::{QueryProgress, StageProgress};
 use super::scan::config_of;
-use super::shown;
+use super::shown::{self, QueryMetrics};
 use super::skipped_rows::SkippedRows;
 use super::slice::{leaves, slice_leaf};
 use super::stage::{ExchangeInputs, StageCall, stage};
@@ -98,6 +99,19 @@ struct SubmittedStages {
     metrics: Vec<(u32, Future<StageMetrics>)>,
     /// The task that reports the progress, if somebody watches.
     watcher: Option<JoinHandle<()>>,
+}
+
+impl SubmittedStages {
+    /// Waits for the metrics of all stages, and puts them into `all`.
+    async fn collect_metrics(&self, all: &QueryMetrics) -> Result<SkippedRows> {
+        let mut skipped = SkippedRows::default();
+        for (stage, metrics) in &self.metrics {
+            let metrics = metrics.result().await.map_err(failed)?;
+            skipped.add(&metrics);
+            all.set(*stage, metrics);
+        }
+        Ok(skipped)
+    }
 }
 
 impl Drop for SubmittedStages {
@@ -181,14 +195,24 @@ impl MeshExec {
         &self.whole
     }
 
-    /// Submits all stages, and returns the outputs of the last one.
-    pub(super) async fn store(
+    /// Submits all stages, and returns the outputs of the last one. If the plan skips bad rows, the future waits for
+    /// its stages and logs these rows.
+    pub(super) async fn start(
         &self,
         options: &ConfigOptions,
         query: Option<Arc<QueryTitle>>,
-    ) -> Result<Vec<Future<Parts>>> {
+    ) -> Result<(Vec<Future<Parts>>, BoxFuture<'static, Result<()>>)> {
         let submitted = Submission { query, ..self.submission(options) }.submit().await?;
-        Ok(submitted.outputs.iter().filter_map(take).collect())
+        let outputs = submitted.outputs.iter().filter_map(take).collect();
+        let metrics = Arc::clone(&self.statement.metrics);
+        let logging = async move {
+            let skipped = submitted.collect_metrics(&metrics).await?;
+            if !skipped.is_nothing() {
+                skipped.log();
+            }
+            Ok(())
+        };
+        Ok((outputs, logging.boxed()))
     }
 
     fn submission(&self, options: &ConfigOptions) -> Submission {
@@ -453,12 +477,7 @@ impl MeshRun {
         let output = output.and_then(take);
         let output = output.ok_or_else(|| DataFusionError::Internal("a partition was read twice".to_owned()))?;
         let parts = output.result().await.map_err(failed)?;
-        let mut skipped = SkippedRows::default();
-        for (stage, metrics) in &submitted.metrics {
-            let metrics = metrics.result().await.map_err(failed)?;
-            skipped.add(&metrics);
-            submission.statement.metrics.set(*stage, metrics);
-        }
+        let skipped = submitted.collect_metrics(&submission.statement.metrics).await?;
         if !skipped.is_nothing() && !self.is_skipping_logged.swap(true, Ordering::Relaxed) {
             skipped.log();
         }

@@ -63,7 +63,10 @@ pub(super) fn no_cluster() -> DataFusionError {
 }
 
 /// Runs the plan's scalar subqueries, and returns the plan below them, which refers to their results.
-async fn with_subqueries_run(plan: Arc<dyn ExecutionPlan>, state: &SessionState) -> Result<Arc<dyn ExecutionPlan>> {
+pub(super) async fn with_subqueries_run(
+    plan: Arc<dyn ExecutionPlan>,
+    state: &SessionState,
+) -> Result<Arc<dyn ExecutionPlan>> {
     let Some(subqueries) = plan.downcast_ref::<ScalarSubqueryExec>() else { return Ok(plan) };
     let nothing = Arc::new(EmptyExec::new(plan.schema()));
     let run = ScalarSubqueryExec::new(nothing, subqueries.subqueries().to_vec(), subqueries.results().clone());
@@ -92,7 +95,8 @@ pub(super) async fn store(
     let whole = whole.data()?;
     if let Ok(placed) = MeshExec::try_new(&whole, &session, state.config_options(), &statement) {
         let query = state.config().get_extension::<QueryTitle>();
-        return Ok((placed.store(state.config_options(), query).await?, whole));
+        let (outputs, _) = placed.start(state.config_options(), query).await?;
+        return Ok((outputs, whole));
     }
     let cluster = session.cluster.upgrade().ok_or_else(no_cluster)?;
     let mut outputs = Vec::new();

@@ -16,9 +16,18 @@ use super::session::Frames;
 use super::{chains, cte_copies, deep, formulas, semantics};
 
 /// The frame of a statement. Statements such as `CREATE VIEW` take effect at once.
-pub(super) async fn plan_text(frames: &Frames, sql: &str, parameters: Option<&Parameters>) -> Result<DataFrame> {
+pub(super) async fn plan_text(frames: &Frames, sql: &str) -> Result<DataFrame> {
+    plan_text_in(frames, Box::new(frames.context().state()), sql, None).await
+}
+
+/// As [`plan_text`], with parameters and the tables of `state`.
+pub(super) async fn plan_text_in(
+    frames: &Frames,
+    state: Box<SessionState>,
+    sql: &str,
+    parameters: Option<&Parameters>,
+) -> Result<DataFrame> {
     let levels_max = deep::levels_max();
-    let state = Box::new(frames.context().state());
     let dialect = state.config_options().sql_parser.dialect;
     let planning = Box::pin(async {
         let mut statement = state.sql_to_statement(sql, &dialect)?;

@@ -97,7 +97,7 @@ impl Frames {
     /// [`FrameError::Query`] if the query is no SQL, or names tables or columns that do not exist. Also if an
     /// expression is nested more than 1,000 levels deep, or too deeply for the calling thread's stack.
     pub async fn sql(&self, query: &str) -> Result<DataFrame, FrameError> {
-        Ok(plan_text(self, query, None).await?)
+        Ok(plan_text(self, query).await?)
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::project_schema;
+use datafusion::common::{Statistics, project_schema};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::logical_expr::{Expr, TableType};
@@ -16,11 +16,12 @@ use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
 use datafusion::physical_plan::limit::LocalLimitExec;
 use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, StatisticsArgs};
 use futures::{TryStreamExt, stream};
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
+use super::failure::failed;
 use super::plan_methods::unchanging;
 use starling_frame_common::batches::Batches;
 
@@ -82,15 +83,25 @@ impl TableProvider for StoredTable {
 pub(super) struct StoredExec {
     pub(super) outputs: Arc<Vec<Future<Parts>>>,
     properties: Arc<PlanProperties>,
+    /// Those of all partitions together, if they were measured.
+    statistics: Option<Arc<Statistics>>,
 }
 
 impl StoredExec {
-    fn new(schema: SchemaRef, outputs: Arc<Vec<Future<Parts>>>, ordering: Option<LexOrdering>) -> StoredExec {
+    pub(super) fn new(
+        schema: SchemaRef,
+        outputs: Arc<Vec<Future<Parts>>>,
+        ordering: Option<LexOrdering>,
+    ) -> StoredExec {
         let equivalence = EquivalenceProperties::new_with_orderings(schema, ordering);
         let partitioning = Partitioning::UnknownPartitioning(outputs.len());
         let properties =
             PlanProperties::new(equivalence, partitioning, EmissionType::Incremental, Boundedness::Bounded);
-        StoredExec { outputs, properties: Arc::new(properties) }
+        StoredExec { outputs, properties: Arc::new(properties), statistics: None }
+    }
+
+    pub(super) fn with_statistics(self, statistics: Statistics) -> StoredExec {
+        StoredExec { statistics: Some(Arc::new(statistics)), ..self }
     }
 }
 
@@ -121,13 +132,18 @@ impl ExecutionPlan for StoredExec {
 
     unchanging!();
 
-    /// Reads the outputs in the client, for plans that cannot be sent to workers.
+    fn statistics_from_inputs(&self, _: &[Arc<Statistics>], args: &StatisticsArgs) -> Result<Arc<Statistics>> {
+        let known = self.statistics.clone().filter(|_| args.partition().is_none());
+        Ok(known.unwrap_or_else(|| Arc::new(Statistics::new_unknown(&self.schema()))))
+    }
+
+    /// Reads the outputs in the client.
     fn execute(&self, partition: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let missing =
             move || DataFusionError::Internal(format!("partition {partition} of a persisted table is missing"));
         let output = self.outputs.get(partition).cloned().ok_or_else(missing)?;
         let read = async move {
-            let parts = output.result().await.map_err(|error| DataFusionError::External(Box::new(error)))?;
+            let parts = output.result().await.map_err(failed)?;
             let batches = parts.get::<Batches>(0).map_err(|error| DataFusionError::External(Box::new(error)))?;
             let batches = batches.ok_or_else(missing)?;
             Ok::<_, DataFusionError>(stream::iter(

@@ -410,12 +410,16 @@ class Session:
         return tasks
 
     def _numbers_of(self, inputs: Sequence[Input]) -> bytes:
+        self.check_inputs(inputs)
+        return wire.pack_numbers([place.number for place in inputs])
+
+    def check_inputs(self, inputs: Sequence[Input]) -> None:
+        """Raises an error unless this session has all these tasks."""
         for place in inputs:
             if place._session is not self:
                 raise ValueError(f"{place.key} is a future of another client: get its result and pass that")
             if type(place) is Released:
                 raise errors.FutureCancelledError(f"{place.key} was released: submit it again")
-        return wire.pack_numbers([place.number for place in inputs])
 
     def scatter(self, key: Any, pieces: Sequence[Buffer], options: bytes = b"", is_listed: bool = True) -> Task:
         """Puts a value on workers without waiting."""
@@ -448,7 +452,7 @@ class Session:
         return self.request(wire.INVOKE, f"the call of {actor}", pieces, _SUBMIT.pack(len(options), 0) + options)
 
     def query(self, query: bytes) -> Task:
-        """Runs a query without waiting. Its value has one piece: the rows."""
+        """Runs a query without waiting. Its value has one piece: the rows, or nothing if they stay on workers."""
         task = self.new_task("query")
         self._connection.put(wire.QUERY, task.number, query)
         self._connection.wake()

@@ -297,6 +297,14 @@ impl<T> Future<T> {
     }
 }
 
+impl Future<Value> {
+    /// Undoes [`untyped`](Future::untyped). A wrong type is an error when the output is used.
+    #[doc(hidden)]
+    pub fn typed<T>(self) -> Future<T> {
+        Future { inner: self.inner, result: PhantomData }
+    }
+}
+
 impl<T: Data> Future<T> {
     /// Waits for the output, and fetches it. May be called often. Dropping the returned future ends the wait, and not
     /// the task.

@@ -86,6 +86,13 @@ impl OutputBatch {
         }
     }
 
+    fn rows(&self) -> u64 {
+        match self {
+            OutputBatch::InMemory(batch) => batch.num_rows() as u64,
+            OutputBatch::Spilled(spilled) => spilled.rows,
+        }
+    }
+
     fn nbytes(&self) -> u64 {
         match self {
             OutputBatch::InMemory(batch) => nbytes_of(batch),
@@ -119,11 +126,27 @@ impl Batches {
     }
 
     pub fn rows(&self) -> u64 {
-        let rows = |batch: &OutputBatch| match batch {
-            OutputBatch::InMemory(batch) => batch.num_rows() as u64,
-            OutputBatch::Spilled(spilled) => spilled.rows,
-        };
-        self.batches.iter().map(rows).sum()
+        self.batches.iter().map(OutputBatch::rows).sum()
+    }
+
+    /// Cuts the rows into `count` runs of equal length, wherever the batches end. Whole batches stay where they are.
+    pub fn split(&self, count: usize) -> Result<Vec<Batches>, ArrowError> {
+        let mut runs = vec![Vec::new(); count.max(1)];
+        let run_rows = (self.rows() as usize).div_ceil(runs.len());
+        let mut position = 0;
+        for batch in &self.batches {
+            let (rows, mut offset) = (batch.rows() as usize, 0);
+            while offset < rows {
+                let length = (rows - offset).min(run_rows - position % run_rows);
+                runs[position / run_rows].push(match length == rows {
+                    true => batch.clone(),
+                    false => OutputBatch::InMemory(batch.get()?.slice(offset, length)),
+                });
+                offset += length;
+                position += length;
+            }
+        }
+        Ok(runs.into_iter().map(Batches::with_spilled).collect())
     }
 
     /// Encodes the batches; `None` if there are none. If Arrow IPC cannot encode the types of the columns, these are

@@ -30,6 +30,9 @@ use super::source::{self, ScanMetrics};
 /// The name of the added column with file names. No table has such a column.
 const FILE_NAME_COLUMN: &str = "__starling_input_file_name";
 
+/// The byte that follows the encoding of a strict scan.
+const STRICT_MARK: u8 = 1;
+
 /// Scans CSV files. Its partitions are lists of byte ranges that contain whole records.
 #[derive(Debug)]
 pub struct CsvScanExec {
@@ -165,7 +168,9 @@ impl CsvScanExec {
             projection: self.projection.clone(),
             fetch: self.fetch,
         };
-        postcard::to_allocvec(&wire).map_err(|error| DataFusionError::External(Box::new(error)))
+        let mut bytes = postcard::to_allocvec(&wire).map_err(|error| DataFusionError::External(Box::new(error)))?;
+        bytes.extend(wire.format.is_strict.then_some(STRICT_MARK));
+        Ok(bytes)
     }
 
     /// Decodes a plan.
@@ -173,7 +178,9 @@ impl CsvScanExec {
     /// # Errors
     /// The bytes do not come from [`encode`](CsvScanExec::encode).
     pub fn decode(bytes: &[u8], _context: &TaskContext) -> Result<Arc<dyn ExecutionPlan>> {
-        let wire: Wire = postcard::from_bytes(bytes).map_err(|error| DataFusionError::External(Box::new(error)))?;
+        let (mut wire, rest) =
+            postcard::take_from_bytes::<Wire>(bytes).map_err(|error| DataFusionError::External(Box::new(error)))?;
+        wire.format.is_strict = rest == [STRICT_MARK];
         let schema: SchemaRef = StreamReader::try_new(wire.schema.as_slice(), None)?.schema();
         let columns = schema.fields().len();
         let out_of = |number: &usize| *number >= columns;

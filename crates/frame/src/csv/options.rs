@@ -60,7 +60,7 @@ pub struct CsvReadOptions {
     pub partition_columns: Option<Vec<(String, DataType)>>,
     /// The approximate smallest size of a scan's partition in bytes.
     pub partition_bytes_min: u64,
-    /// If set, the cuts that an earlier scan of this client found in a file are used again.
+    /// If set, the cuts and types that an earlier scan of this client found in a file are used again.
     pub reuse_cuts: bool,
 }
 
@@ -119,6 +119,9 @@ pub(super) struct Format {
     pub(super) null_values: Vec<String>,
     pub(super) truncated_rows: bool,
     pub(super) on_bad_row: OnBadRow,
+    /// If set, the rules of [`strict`](super::strict) apply. Stored calls have the encoding without this field.
+    #[serde(skip)]
+    pub(super) is_strict: bool,
 }
 
 impl Format {
@@ -147,6 +150,7 @@ impl Format {
             null_values: options.null_values.clone(),
             truncated_rows: options.truncated_rows,
             on_bad_row: options.on_bad_row,
+            is_strict: false,
         })
     }
 

@@ -14,6 +14,7 @@ use memchr::{memchr_iter, memmem};
 use super::columns::{TextColumn, TextColumnError, column, with_local_numbers};
 use super::fault::{RowFault, RowFaultKind};
 use super::options::{Format, OnBadRow};
+use super::strict::{StrictFields, is_blank_line};
 use starling_files::csv_parse::{
     BYTE_ORDER_MARK, FieldSpan, Form, FoundRecord, Splitter, fields_but_trailing, is_blank, respelled,
 };
@@ -23,6 +24,9 @@ const READ_BYTES: usize = 256 * 1024;
 
 /// A batch ends when the texts of a column have this many bytes. The offsets of a column allow far more.
 const TEXT_BYTES_MAX: usize = 64 << 20;
+
+/// An error shows this many bytes of a value.
+const SHOWN_BYTES_MAX: usize = 200;
 
 /// The source of an output column.
 #[derive(Clone, Debug)]
@@ -61,6 +65,8 @@ fn push_respelled(column: &mut dyn TextColumn, text: &[u8], null_values: &[Vec<u
 pub(super) struct BatchReader {
     splitter: Splitter,
     null_values: Vec<Vec<u8>>,
+    /// `None` if odd records and values are repaired where possible.
+    strict: Option<Box<StrictFields>>,
     skip_bad_rows: bool,
     truncated_rows: bool,
     /// The number of columns in the file.
@@ -143,7 +149,10 @@ impl BatchReader {
                 wanted.push(*place);
             }
         }
+        let types = outputs.iter().map(|output| schema.field(*output).data_type());
+        let strict = format.is_strict.then(|| Box::new(StrictFields::new(&format.null_values, types)));
         Ok(BatchReader {
+            strict,
             splitter: Splitter::new(format.marks(), format.escape, format.comment, &wanted),
             null_values: format.null_values.iter().map(|text| text.clone().into_bytes()).collect(),
             skip_bad_rows: format.on_bad_row == OnBadRow::Skip,
@@ -208,11 +217,15 @@ impl BatchReader {
 
     /// The next batch, as far as the buffer has the bytes for it.
     pub(super) fn next(&mut self) -> Result<BatchProgress, RowFault> {
-        if self.expected == 1 { self.next_batch::<true>() } else { self.next_batch::<false>() }
+        match (self.strict.is_some(), self.expected) {
+            (true, _) => self.next_batch::<false, true>(),
+            (false, 1) => self.next_batch::<true, false>(),
+            (false, _) => self.next_batch::<false, false>(),
+        }
     }
 
-    /// In a file of one column an empty line is a NULL. The constant keeps that check out of the loop of other files.
-    fn next_batch<const IS_ONE_COLUMN: bool>(&mut self) -> Result<BatchProgress, RowFault> {
+    /// In a file of one column an empty line is a NULL. The constants keep such checks out of the loop of other files.
+    fn next_batch<const IS_ONE_COLUMN: bool, const IS_STRICT: bool>(&mut self) -> Result<BatchProgress, RowFault> {
         loop {
             let rows = self.row_offsets.len();
             if rows >= self.batch_size
@@ -236,7 +249,11 @@ impl BatchReader {
             match found {
                 FoundRecord::Record { start, end, mut fields } => {
                     let record = self.start + start;
-                    if fields != self.expected {
+                    if IS_STRICT && fields == 1 && is_blank_line(&bytes[start..end]) {
+                        self.start += end;
+                        continue;
+                    }
+                    if !IS_STRICT && fields != self.expected {
                         let bytes = &self.buffer[record..self.start + end];
                         fields = fields_but_trailing(bytes, fields, self.expected, self.delimiter);
                         if fields != self.expected && is_blank(bytes) {
@@ -244,7 +261,8 @@ impl BatchReader {
                             continue;
                         }
                     }
-                    match self.append(fields) {
+                    let appended = if IS_STRICT { self.append_strictly(fields) } else { self.append(fields) };
+                    match appended {
                         Ok(()) => self.row_offsets.push(self.offset + record as u64),
                         Err(kind) => {
                             for column in &mut self.columns {
@@ -360,9 +378,31 @@ impl BatchReader {
                 if push_respelled(column.as_mut(), &self.scratch, &self.null_values) {
                     continue;
                 }
-                self.scratch.truncate(200);
+                self.scratch.truncate(SHOWN_BYTES_MAX);
                 let text = String::from_utf8_lossy(&self.scratch).into_owned();
                 return Err(RowFaultKind::Value { column: self.outputs[place], text });
+            }
+        }
+        Ok(())
+    }
+
+    /// As [`append`](BatchReader::append), without repairs.
+    #[inline(always)]
+    fn append_strictly(&mut self, fields: usize) -> Result<(), RowFaultKind> {
+        let Some(strict) = self.strict.as_mut().filter(|_| fields == self.expected) else {
+            return Err(RowFaultKind::FieldCount { expected: self.expected, found: fields });
+        };
+        let bytes = &self.buffer[self.start..self.end];
+        for (index, (column, span)) in self.columns.iter_mut().zip(&self.spans).enumerate() {
+            let mut text = &bytes[span.start..span.end];
+            if span.form == Form::Escaped {
+                self.scratch.clear();
+                self.splitter.unescape(text, span.form, &mut self.scratch);
+                text = &self.scratch;
+            }
+            if span.form == Form::Tailed || strict.push(index, column.as_mut(), text).is_err() {
+                let text = String::from_utf8_lossy(&text[..text.len().min(SHOWN_BYTES_MAX)]).into_owned();
+                return Err(RowFaultKind::Value { column: self.outputs[index], text });
             }
         }
         Ok(())

@@ -32,11 +32,13 @@ use super::cuts::{Cuts, cuts};
 use super::exec::CsvScanExec;
 use super::options::{Compression, CsvReadOptions, Format};
 use super::part::{FilePart, FilePlace, RemoteObject, TableFile, TableSpec, deal, partition_value};
+use super::sample_cache::{SampleCache, SampleKey};
 use super::source;
+use super::strict;
 use super::tasks::{self, Sample};
 use super::union;
 use crate::partitions::{self, PartitionPath};
-use crate::tables::{Declaration, Insertion, as_declared, is_hidden, list, relative_path, string_columns};
+use crate::tables::{Declaration, ExactFile, Insertion, as_declared, is_hidden, list, relative_path, string_columns};
 use starling_bag::csv_files::{CsvError, FileStamp};
 use starling_files::MeshFile;
 use starling_files::paths::absolute;
@@ -106,18 +108,56 @@ impl CsvTable {
             schema: Some(Arc::new(columns)),
             ..options
         };
-        Ok(CsvTable {
+        Ok(CsvTable { paths, records, warnings: Mutex::new(notes), ..CsvTable::of_spec(cluster, spec, options) })
+    }
+
+    /// A table of exactly these files, with the columns of `schema` by position, and the [strict rules](strict).
+    pub(crate) async fn strict(
+        cluster: &Cluster,
+        files: Vec<ExactFile>,
+        schema: SchemaRef,
+        delimiter: u8,
+        nulls: &[String],
+    ) -> Result<CsvTable, CsvTableError> {
+        let options = CsvReadOptions {
+            delimiter,
+            find_delimiter: false,
+            encoding: Some("utf-8".to_owned()),
+            null_values: nulls.to_vec(),
+            ..CsvReadOptions::default()
+        };
+        let format = Format { is_strict: true, ..Format::of(&options)? };
+        let found: Vec<FoundCsvFile> = files.into_iter().map(FoundCsvFile::of_exact).collect();
+        let headers = sample_all(cluster, &found, &format, &options, 0).await?;
+        let (columns, mut files) = (schema.fields().len(), Vec::with_capacity(found.len()));
+        for (FoundCsvFile { place, .. }, header) in found.into_iter().zip(&headers) {
+            files.push(TableFile {
+                compression: compression(&place, &options),
+                dialect: strict::checked_dialect(place.name(), header, &headers[0], &format, columns)?,
+                place,
+                data_start: header.data_start,
+                columns,
+                commas: Vec::new(),
+                mapping: None,
+                partition_values: Vec::new(),
+            });
+        }
+        Ok(CsvTable::of_spec(cluster, TableSpec { format, schema, file_columns: columns, files }, options))
+    }
+
+    fn of_spec(cluster: &Cluster, spec: TableSpec, options: CsvReadOptions) -> CsvTable {
+        CsvTable {
             cluster: cluster.downgrade(),
             schema: Arc::clone(&spec.schema),
             spec: Mutex::new(Arc::new(spec)),
-            paths,
+            paths: Vec::new(),
             options,
-            records,
-            warnings: Mutex::new(notes),
+            records: 0,
+            warnings: Mutex::default(),
             is_written: AtomicBool::new(false),
             declaration: Declaration::default(),
             inserted: None,
-        })
+        }
     }
 
     /// The table as this statement declares it.
@@ -134,16 +174,11 @@ impl CsvTable {
         records: usize,
     ) -> Result<(TableSpec, Vec<String>), CsvTableError> {
         let format = Format::of(options)?;
-        let context = Frames::of(cluster).context().task_ctx();
         let mut found = Vec::new();
         for path in paths {
             found.extend(find(cluster, path, options).await?);
         }
-        let mut samples = Vec::with_capacity(found.len());
-        for file in &found {
-            samples.push(sample(cluster, &context, file, &format, options, records).boxed());
-        }
-        let samples: Vec<Sample> = stream::iter(samples).buffered(FILES_AT_ONCE).try_collect().await?;
+        let samples = sample_all(cluster, &found, &format, options, records).await?;
         // Empty files have no rows, and do not show their columns.
         let first = found.first().map(|file| file.place.name());
         let (found, samples): (Vec<FoundCsvFile>, Vec<Sample>) =
@@ -402,6 +437,32 @@ pub(super) struct FoundCsvFile {
     partitions: PartitionPath,
 }
 
+impl FoundCsvFile {
+    fn of_exact(file: ExactFile) -> FoundCsvFile {
+        let place = match &file.on_disk {
+            Some(on_disk) => local_place(on_disk),
+            None => remote_place(&file.url, file.meta),
+        };
+        FoundCsvFile { place, partitions: PartitionPath::parse("") }
+    }
+}
+
+fn local_place(file: &MeshFile) -> FilePlace {
+    let modified = file.modified();
+    let or_older = file.copies.iter().any(|copy| copy.modified != modified);
+    FilePlace::Local(FileStamp { path: file.path.clone(), len: file.size(), modified, or_older })
+}
+
+fn remote_place(url: &ListingTableUrl, object: object_store::ObjectMeta) -> FilePlace {
+    FilePlace::Remote(RemoteObject {
+        store: url.object_store().as_str().to_owned(),
+        path: object.location.as_ref().to_owned(),
+        len: object.size,
+        modified_ms: object.last_modified.timestamp_millis(),
+        etag: object.e_tag,
+    })
+}
+
 async fn find(cluster: &Cluster, path: &str, options: &CsvReadOptions) -> Result<Vec<FoundCsvFile>, CsvTableError> {
     let local = match path.split_once("://") {
         Some(("file", path)) => path,
@@ -422,14 +483,9 @@ async fn find(cluster: &Cluster, path: &str, options: &CsvReadOptions) -> Result
             false => !is_pattern || !is_hidden(within, &path[root..]),
         }
     };
-    let found = listing.files.iter().filter(is_table_file).map(|file| {
-        let modified = file.modified();
-        let or_older = file.copies.iter().any(|copy| copy.modified != modified);
-        let stamp = FileStamp { path: file.path.clone(), len: file.size(), modified, or_older };
-        FoundCsvFile {
-            place: FilePlace::Local(stamp),
-            partitions: PartitionPath::parse(file.path.get(root..).unwrap_or_default()),
-        }
+    let found = listing.files.iter().filter(is_table_file).map(|file| FoundCsvFile {
+        place: local_place(file),
+        partitions: PartitionPath::parse(file.path.get(root..).unwrap_or_default()),
     });
     let found: Vec<FoundCsvFile> = found.collect();
     if found.is_empty() {
@@ -468,22 +524,29 @@ async fn find_objects(
         return Err(CsvError::NotFound { pattern: url.to_owned() }.into());
     }
     let found = |object: object_store::ObjectMeta| {
-        let path = object.location.as_ref().to_owned();
         let partitions = PartitionPath::parse(relative_path(&listed, &object));
-        let place = FilePlace::Remote(RemoteObject {
-            store: listed.object_store().as_str().to_owned(),
-            path,
-            len: object.size,
-            modified_ms: object.last_modified.timestamp_millis(),
-            etag: object.e_tag,
-        });
-        FoundCsvFile { place, partitions }
+        FoundCsvFile { place: remote_place(&listed, object), partitions }
     };
     Ok(objects.into_iter().map(found).collect())
 }
 
 fn compression(place: &FilePlace, options: &CsvReadOptions) -> Compression {
     options.compression.map_or_else(|| Compression::of_name(&place.name()), Compression::of)
+}
+
+async fn sample_all(
+    cluster: &Cluster,
+    files: &[FoundCsvFile],
+    format: &Format,
+    options: &CsvReadOptions,
+    records: usize,
+) -> Result<Vec<Sample>, CsvTableError> {
+    let context = Frames::of(cluster).context().task_ctx();
+    let mut samples = Vec::with_capacity(files.len());
+    for file in files {
+        samples.push(sample(cluster, &context, file, format, options, records).boxed());
+    }
+    stream::iter(samples).buffered(FILES_AT_ONCE).try_collect().await
 }
 
 async fn sample(
@@ -498,13 +561,22 @@ async fn sample(
     if file.place.len() == 0 {
         return Ok(Sample::default());
     }
-    match &file.place {
+    let cache = cluster.extension(SampleCache::default);
+    let key = SampleKey { place: file.place.clone(), format: format.clone(), compression, records };
+    if options.reuse_cuts
+        && let Some(sample) = cache.get(&key)
+    {
+        return Ok(sample);
+    }
+    let sample = match &file.place {
         FilePlace::Local(stamp) => {
             let task = tasks::sample_file::task(stamp.clone(), format.clone(), compression, records);
-            Ok(cluster.submit(where_it_is(cluster, task, stamp)).result().await?)
+            cluster.submit(where_it_is(cluster, task, stamp)).result().await?
         }
-        FilePlace::Remote(object) => sample_object(context, object, compression, format, records).await,
-    }
+        FilePlace::Remote(object) => sample_object(context, object, compression, format, records).await?,
+    };
+    cache.put(key, &sample);
+    Ok(sample)
 }
 
 /// Looks at the beginning of an object, and reads more of it until there are enough records.

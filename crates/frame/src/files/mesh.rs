@@ -206,6 +206,23 @@ impl MeshFiles {
         self.lock().files.get(&path).cloned().ok_or_else(|| absent(format!("{path} has disappeared")))
     }
 
+    /// Looks up the file at each location, with one question to each worker.
+    pub(crate) async fn find_each(&self, locations: Vec<Path>) -> Result<Vec<(ObjectMeta, MeshFile)>> {
+        let paths = locations.iter().map(|location| self.path_of(location)).collect::<Result<Vec<_>>>()?;
+        let cluster = self.cluster().map_err(of_files)?;
+        let listing = starling_files::list_files(&cluster, &paths).await.map_err(of_files)?;
+        let found = locations.into_iter().zip(paths).map(|(location, path)| {
+            let index = listing.files.binary_search_by(|file| file.path.cmp(&path));
+            let asked = || listing.name_of(listing.asked.keys().copied());
+            let file = &listing.files[index.map_err(|_| of_files(FilesError::Nowhere { path, asked: asked() }))?];
+            Ok((meta_of(location, file), file.clone()))
+        });
+        let found = found.collect::<Result<Vec<_>>>()?;
+        listing.check(self.shared.require_everywhere.load(Ordering::Relaxed)).map_err(of_files)?;
+        self.remember(&listing);
+        Ok(found)
+    }
+
     /// The file at a location, as it was last looked up.
     async fn known(&self, location: &Path) -> Result<Arc<KnownFile>> {
         let path = self.path_of(location)?;

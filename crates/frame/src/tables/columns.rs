@@ -19,7 +19,7 @@ use super::{TableError, TableFormat, parquet_types, widened};
 use crate::partitions::{self, PartitionColumns, PartitionPath};
 
 /// The number of files that are looked at at the same time.
-const FILES_AT_ONCE: usize = 32;
+pub(super) const FILES_AT_ONCE: usize = 32;
 
 /// The files that a table has when it is made.
 pub(super) struct TableFiles {
@@ -106,6 +106,7 @@ impl TableFiles {
         let schema = TableSchema::builder(read).with_table_partition_cols(partitions).build();
         Ok(FileTable {
             locations: self.locations,
+            exact_files: None,
             format,
             schema,
             has_canonical_paths,

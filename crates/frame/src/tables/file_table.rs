@@ -36,6 +36,8 @@ use crate::partitions::{self, PartitionPath};
 pub(crate) struct FileTable {
     /// At least one, all in one store.
     pub(super) locations: Vec<(ListingTableUrl, FileNames)>,
+    /// The files of a table for one query, whose scans list nothing.
+    pub(super) exact_files: Option<Vec<ObjectMeta>>,
     pub(super) format: Arc<dyn FileFormat>,
     pub(super) schema: TableSchema,
     /// True if a filter such as `month = 1` tells the name of the only directory to list: there is no `month=01`.
@@ -75,6 +77,9 @@ impl FileTable {
         store: &dyn ObjectStore,
         filters: &[Expr],
     ) -> Result<Vec<PartitionedFile>> {
+        if let Some(files) = &self.exact_files {
+            return Ok(files.iter().cloned().map(PartitionedFile::from).collect());
+        }
         let within = &self.directory_for(filters);
         let mut listings = Vec::with_capacity(self.locations.len());
         for (url, names) in &self.locations {

@@ -52,6 +52,17 @@ pub(super) fn urls_of(location: &str) -> Result<Vec<ListingTableUrl>, TableError
     Ok(urls)
 }
 
+/// The URL of a file in whose path no character has a special meaning.
+pub(super) fn literal_url(location: &str) -> Result<ListingTableUrl, TableError> {
+    let Some((scheme, rest)) = location.split_once("://") else { return local(location, location) };
+    let problem =
+        || TableError::Location { location: location.to_owned(), problem: "it is not the URL of a file".to_owned() };
+    let (authority, path) = rest.split_once('/').ok_or_else(problem)?;
+    let mut url = Url::parse(&format!("{scheme}://{authority}/")).map_err(|_| problem())?;
+    url.path_segments_mut().map_err(|()| problem())?.clear().extend(path.split('/'));
+    Ok(ListingTableUrl::try_new(url, None)?)
+}
+
 /// The URL of a local path that is not a glob.
 fn local(path: &str, location: &str) -> Result<ListingTableUrl, TableError> {
     let problem = |problem: &str| TableError::Location { location: location.to_owned(), problem: problem.to_owned() };

@@ -6,6 +6,7 @@
 
 mod columns;
 mod error;
+mod exact;
 mod file_table;
 mod found;
 mod insert;
@@ -18,6 +19,7 @@ mod parquet_types;
 mod quoted_paths;
 mod statement;
 mod statistics;
+mod temporary;
 #[cfg(test)]
 mod tests;
 mod widened;
@@ -30,6 +32,7 @@ use datafusion::common::TableReference;
 use datafusion::prelude::DataFrame;
 use starling_client::Cluster;
 
+pub(super) use self::exact::{ExactFile, find_exact, open_parquet};
 pub(super) use self::file_table::{Declaration, FileTable};
 use self::found::ResolvedSource;
 pub(super) use self::insert::Insertion;
@@ -42,6 +45,7 @@ pub(super) use self::quoted_paths::QuotedPaths;
 pub(super) use self::statement::{
     StatementTables, as_declared, create_file_table, declared_columns, is_unbounded, string_columns,
 };
+pub(super) use self::temporary::with_temporary_tables;
 use super::csv::{CsvTable, OnBadRow};
 use super::session::Frames;
 use starling_frame_common::FrameError;
@@ -158,7 +162,7 @@ impl Frames {
     }
 
     /// Makes the provider through which queries read the files.
-    async fn provider(&self, source: &TableSource) -> Result<Arc<dyn TableProvider>, FrameError> {
+    pub(super) async fn provider(&self, source: &TableSource) -> Result<Arc<dyn TableProvider>, FrameError> {
         open_table(&self.context().state(), self.cluster(), source).await
     }
 }

@@ -44,6 +44,7 @@ use self::keeping::Report;
 use self::lineage::{Budget, Lineage};
 use self::options::{Options, Request};
 use self::panics::catch_panic;
+use self::query::QueryResult;
 use self::replies::{Ends, Failure, REPLIES_MAX, Reply, write_replies};
 pub(crate) use self::suspension::watch_for_suspensions;
 use self::task_stream::StreamState;
@@ -101,8 +102,10 @@ struct Output {
 
 enum OutputState {
     Submitted(Future<PyValue>),
-    /// A value that goes to the client and nowhere else, such as the rows of a query.
+    /// A value that goes to the client and nowhere else.
     Answer,
+    /// A query, whose rows may stay on the workers.
+    Query(Arc<QueryResult>),
     /// A call or value that the cluster did not take.
     Refused(Failure),
 }
@@ -200,7 +203,7 @@ impl Session {
                 }
             }
             Kind::Ask => self.ask(number, frame.body),
-            Kind::Query => self.answer_with(number, query::rows(self.cluster(), frame.body)),
+            Kind::Query => self.query(number, frame.body),
             Kind::RunOn => self.run_on(frame)?,
             Kind::Invoke => self.invoke(frame)?,
             Kind::Order => self.order(frame)?,
@@ -282,7 +285,9 @@ impl Session {
             match output.map(|output| &output.state) {
                 None => return Err(Failure::other(format!("there is no task {number}, or it was released"))),
                 Some(OutputState::Submitted(future)) => futures.push(future.clone()),
-                Some(OutputState::Answer) => return Err(Failure::other(format!("{number} is an answer and no task"))),
+                Some(OutputState::Answer | OutputState::Query(_)) => {
+                    return Err(Failure::other(format!("{number} is an answer and no task")));
+                }
                 Some(OutputState::Refused(failure)) => return Err(failure.clone()),
             }
             lineages.extend(output.and_then(|output| output.lineage.clone()));
@@ -354,12 +359,22 @@ impl Session {
         number: u64,
         answering: impl std::future::Future<Output = Result<PyValue, Failure>> + Send + 'static,
     ) {
+        self.answer_as(number, OutputState::Answer, answering);
+    }
+
+    /// As [`answer_with`](Session::answer_with), for a request that leaves this state under its number.
+    fn answer_as(
+        &self,
+        number: u64,
+        state: OutputState,
+        answering: impl std::future::Future<Output = Result<PyValue, Failure>> + Send + 'static,
+    ) {
         let replies = self.replies.clone();
         let running = self.runtime.spawn(async move {
             // The client may have gone meanwhile.
             let _ = replies.send(Reply::of(number, catch_panic(answering).await.flatten().map(Arc::new))).await;
         });
-        self.keep(number, Output { state: OutputState::Answer, lineage: None, watch: Some(running.abort_handle()) });
+        self.keep(number, Output { state, lineage: None, watch: Some(running.abort_handle()) });
     }
 
     fn reply(&self, reply: Reply) {

@@ -1,22 +1,109 @@
-//! SQL queries of a client.
+//! SQL queries of a client. The engine reads their JSON; the session only resolves the numbers of tasks in it.
+
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use starling_client::{Cluster, QueryAnswerer};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use starling_client::{PartitionLayout, QueryAnswerer, QueryRows, StoredRows};
 #[cfg(feature = "frame")]
 use starling_frame as _;
+use starling_runtime::task::Future;
+use tokio::sync::OnceCell;
 
+use super::lineage::Lineage;
 use super::replies::Failure;
+use super::{Output, OutputState, Session};
+use crate::lock;
 use crate::value::PyValue;
 
-/// The rows of the query. A program without SQL refuses it, and names a program that answers it.
-pub(super) async fn rows(cluster: Cluster, query: Bytes) -> Result<PyValue, Failure> {
-    let Some(QueryAnswerer(answer)) = QueryAnswerer::linked() else {
-        let program = std::env::current_exe().unwrap_or_default();
-        return Err(Failure::other(format!(
-            "{} was built without SQL: name another program in STARLING_PROGRAM, such as the `node` that `cargo build \
-             --release -p node` builds",
-            program.display()
-        )));
-    };
-    answer(cluster, query).await.map(PyValue::of).map_err(Failure::other)
+/// The numbers in a query.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct QueryReferences {
+    /// The tasks whose outputs are partitions of its tables.
+    inputs: Vec<u64>,
+    /// In place of a statement: an earlier query, whose rows the client wants now.
+    rows_of: Option<u64>,
+}
+
+/// What a query has left on the workers.
+pub(super) struct QueryResult {
+    /// Filled when the query is done, unless its rows went to the client.
+    rows: OnceLock<Arc<dyn StoredRows>>,
+    /// Filled by the first question for them.
+    partitions: OnceCell<Vec<Future<PyValue>>>,
+    lineage: Option<Arc<Lineage>>,
+}
+
+impl Session {
+    /// Answers by the rows, or by an empty piece if they stay on the workers.
+    pub(super) fn query(&self, number: u64, query: Bytes) {
+        // The engine reports malformed JSON.
+        let references: QueryReferences = serde_json::from_slice(&query).unwrap_or_default();
+        if let Some(earlier) = references.rows_of {
+            let found = self.stored_rows(earlier);
+            let fetching = async move {
+                let (_result, rows) = found.map_err(Failure::other)?;
+                rows.fetch().await.map(PyValue::of).map_err(Failure::other)
+            };
+            return self.answer_with(number, fetching);
+        }
+        let (inputs, lineage) = match self.inputs(&references.inputs) {
+            Ok(inputs) => inputs,
+            Err(failure) => return self.refuse(number, failure),
+        };
+        let (cluster, inputs) = (self.cluster(), inputs.iter().map(Future::untyped).collect());
+        let result = Arc::new(QueryResult { rows: OnceLock::new(), partitions: OnceCell::new(), lineage });
+        self.answer_as(number, OutputState::Query(Arc::clone(&result)), async move {
+            let QueryAnswerer(answer) = QueryAnswerer::linked().ok_or_else(without_sql)?;
+            match answer(cluster, query, inputs).await.map_err(Failure::other)? {
+                QueryRows::Fetched(rows) => Ok(PyValue::of(rows)),
+                QueryRows::Stored(rows) => {
+                    result.rows.get_or_init(|| rows);
+                    Ok(PyValue::of(Bytes::new()))
+                }
+            }
+        });
+    }
+
+    /// The number and the schema of a query's partitions. If there are as many `numbers`, the partitions get these, as if
+    /// the client had submitted their tasks.
+    pub(super) async fn query_partitions(
+        &self,
+        query: u64,
+        layout: PartitionLayout,
+        numbers: Vec<u64>,
+    ) -> Result<Value, String> {
+        let (result, rows) = self.stored_rows(query)?;
+        let submit =
+            || async { Ok::<_, String>(rows.partitions(layout).await?.into_iter().map(Future::typed).collect()) };
+        let partitions = result.partitions.get_or_try_init(submit).await?;
+        if partitions.len() == numbers.len() {
+            for (number, future) in numbers.into_iter().zip(partitions) {
+                let state = OutputState::Submitted(future.clone());
+                self.keep(number, Output { state, lineage: result.lineage.clone(), watch: None });
+                self.watch_again(number, future.clone());
+            }
+        }
+        Ok(json!({"count": partitions.len(), "schema": rows.schema()}))
+    }
+
+    fn stored_rows(&self, query: u64) -> Result<(Arc<QueryResult>, Arc<dyn StoredRows>), String> {
+        if let Some(Output { state: OutputState::Query(result), .. }) = lock(&self.outputs).get(&query)
+            && let Some(rows) = result.rows.get()
+        {
+            return Ok((Arc::clone(result), Arc::clone(rows)));
+        }
+        Err(format!("query {query} has no rows on the workers"))
+    }
+}
+
+fn without_sql() -> Failure {
+    let program = std::env::current_exe().unwrap_or_default();
+    Failure::other(format!(
+        "{} was built without SQL: name another program in STARLING_PROGRAM, such as the `node` that `cargo build \
+         --release -p node` builds",
+        program.display()
+    ))
 }

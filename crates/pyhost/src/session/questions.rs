@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use starling_client::PartitionLayout;
 use starling_runtime::task::Future;
 
 use super::logs::{self, TopicRequest};
@@ -48,6 +49,7 @@ enum Question {
     Publish { name: String, tasks: Vec<u64> },
     DataSet { name: String, tasks: Vec<u64> },
     DataSets,
+    QueryPartitions { query: u64, layout: PartitionLayout, tasks: Vec<u64> },
     Unpublish { name: String },
     Share { request: ShareRequest },
     ReplaceVariable { name: String, value: Option<String> },
@@ -130,6 +132,7 @@ impl Session {
             Question::Publish { name, tasks } => self.publish(name, &tasks).await,
             Question::DataSet { name, tasks } => self.data_set(name, tasks).await.map_err(text),
             Question::DataSets => Ok(cluster.data_sets().await.map_err(text)?.into()),
+            Question::QueryPartitions { query, layout, tasks } => self.query_partitions(query, layout, tasks).await,
             Question::Unpublish { name } => self.unpublish(name).await.map_err(text),
             Question::Share { request } => self.share(request).await.map_err(|error| error.to_string()),
             Question::ReplaceVariable { name, value } => {

@@ -1,0 +1,164 @@
+//! Arranges the outputs of a query as partitions of sizes that suit pandas.
+//!
+//! An operator that is short of memory gives its rows in another order. If its output was cut by position and computed
+//! again after a loss, some rows would be in two partitions and others in none. So such outputs are cut by their values:
+//! by hash, or by [ranges](super::ranges) if they are sorted.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, Schema};
+use datafusion::common::plan_err;
+use datafusion::common::tree_node::TreeNode;
+use datafusion::error::Result;
+use datafusion::physical_expr::expressions::{Column, cast};
+use datafusion::physical_expr::{Partitioning, PhysicalExpr};
+use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
+use starling_bag::partition_size::partition_bytes_max;
+use starling_client::{Cluster, CurrentNode, PartitionLayout};
+use starling_macros::task;
+use starling_runtime::parts::Parts;
+use starling_runtime::task::Future;
+use starling_runtime::value::{Buffer, Value};
+
+use super::convert::export_call;
+use super::ranges::merge_by_ranges;
+use super::request::read_schema;
+use super::running::{StoredResult, wait_for_sizes};
+use crate::exchange::batches_of;
+use crate::memory::OutputRoom;
+use crate::persist::store;
+use crate::repeatable::is_repeatable;
+use crate::sink::OutputSink;
+use crate::stored::StoredExec;
+
+/// Larger outputs are split. Workers with little memory get smaller partitions.
+const PARTITION_BYTES_MAX: u64 = 128 << 20;
+/// Neighbouring outputs are joined up to this size.
+const PARTITION_BYTES_MIN: u64 = 1 << 20;
+/// The size of sorted rows from which another task is worth it.
+const RANGE_BYTES_MIN: u64 = 16 << 20;
+const BATCH_ROWS: usize = 8192;
+
+/// How a large output is split.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SplitRule {
+    Position,
+    Hash,
+}
+
+impl SplitRule {
+    /// By hash, if the plan has the same rows in every run, in an order that may vary and means nothing.
+    pub(super) fn of(plan: &Arc<dyn ExecutionPlan>) -> Result<SplitRule> {
+        let may_reorder =
+            plan.exists(|node| Ok(node.is::<AggregateExec>() || node.is::<SortExec>() || node.children().len() > 1))?;
+        // The root does not show an order whose keys are not selected.
+        let may_be_sorted = plan.output_partitioning().partition_count() == 1
+            && plan.exists(|node| Ok(node.output_ordering().is_some()))?;
+        Ok(if may_reorder && !may_be_sorted && is_repeatable(plan)? { SplitRule::Hash } else { SplitRule::Position })
+    }
+}
+
+/// Submits the tasks that make the partitions, of which there is at least one.
+pub(super) async fn export_partitions(result: &StoredResult, layout: PartitionLayout) -> Result<Vec<Future<Value>>> {
+    let StoredResult { cluster, state, gather, .. } = result;
+    let schema = gather.schema();
+    let keys = layout.by.iter().map(|name| schema.index_of(name)).collect::<Result<Vec<_>, _>>()?;
+    if layout.count.is_some_and(|count| count == 0 || count > 1 && keys.is_empty()) {
+        return plan_err!("count must be 1, or a larger number with columns in `by`");
+    }
+    let bytes_max = partition_bytes_max(cluster).unwrap_or(u64::MAX).clamp(PARTITION_BYTES_MIN, PARTITION_BYTES_MAX);
+    let exporter = Exporter { cluster, schema: Buffer(result.schema.clone()), bytes_max };
+    let nbytes: u64 = result.sizes.iter().sum();
+    let count_for = |bytes_min: u64| {
+        let in_parallel = (nbytes / bytes_min).min(result.outputs.len() as u64);
+        layout.count.unwrap_or(nbytes.div_ceil(bytes_max).max(in_parallel).max(1) as usize)
+    };
+    let is_prescribed = layout.count.is_some() || !keys.is_empty();
+    if gather.is::<StoredExec>() {
+        if is_prescribed {
+            return Ok(exporter.export(&result.outputs, &keys, count_for(PARTITION_BYTES_MIN)));
+        }
+        let keys = if result.split == SplitRule::Hash { flat_columns(&schema) } else { Vec::new() };
+        return Ok(exporter.export_by_size(&result.outputs, &result.sizes, &keys));
+    }
+    let ranged = merge_by_ranges(result, count_for(RANGE_BYTES_MIN)).await?;
+    let is_ranged = ranged.is_some();
+    let (outputs, _) = store(ranged.unwrap_or_else(|| Arc::clone(gather)), state).await?;
+    let sizes = wait_for_sizes(cluster, &outputs).await?;
+    if is_prescribed {
+        return Ok(exporter.export(&outputs, &keys, count_for(PARTITION_BYTES_MIN)));
+    }
+    // A large range consists of ties, whose order may vary.
+    let exporter = if is_ranged { Exporter { bytes_max: u64::MAX, ..exporter } } else { exporter };
+    Ok(exporter.export_by_size(&outputs, &sizes, &[]))
+}
+
+fn flat_columns(schema: &Schema) -> Vec<usize> {
+    (0..schema.fields().len()).filter(|index| !schema.field(*index).data_type().is_nested()).collect()
+}
+
+struct Exporter<'a> {
+    cluster: &'a Cluster,
+    schema: Buffer,
+    bytes_max: u64,
+}
+
+impl Exporter<'_> {
+    /// Joins small outputs, and splits large ones.
+    fn export_by_size(&self, outputs: &[Future<Parts>], sizes: &[u64], keys: &[usize]) -> Vec<Future<Value>> {
+        let (mut partitions, mut start, mut nbytes) = (Vec::new(), 0, 0);
+        let mut export = |group: &[Future<Parts>], nbytes: u64| {
+            let mut count = nbytes.div_ceil(self.bytes_max).max(1) as usize;
+            // The same hash may have chosen the output. With a common divisor some parts would stay empty.
+            let is_common =
+                |divisor, count: usize| count.is_multiple_of(divisor) && outputs.len().is_multiple_of(divisor);
+            while !keys.is_empty() && (2..=count).any(|divisor| is_common(divisor, count)) {
+                count += 1;
+            }
+            partitions.extend(self.export(group, keys, count));
+        };
+        for (index, size) in sizes.iter().enumerate() {
+            if index > start && nbytes + size > PARTITION_BYTES_MIN {
+                export(&outputs[start..index], nbytes);
+                (start, nbytes) = (index, 0);
+            }
+            nbytes += size;
+        }
+        export(&outputs[start..], nbytes);
+        partitions
+    }
+
+    /// Makes `count` partitions of all these outputs, as [`split_output`] divides them.
+    fn export(&self, outputs: &[Future<Parts>], keys: &[usize], count: usize) -> Vec<Future<Value>> {
+        let split = |output: &Future<Parts>| match count {
+            1 => output.clone(),
+            _ => self.cluster.submit(split_output::task(self.schema.clone(), keys.to_vec(), count, output)),
+        };
+        let outputs: Vec<_> = outputs.iter().map(split).collect();
+        (0..count).map(|part| self.cluster.submit(export_call(&self.schema, &outputs, part, count))).collect()
+    }
+}
+
+/// Splits an output into `count` parts by the hash of the columns `keys`, or without any by position.
+#[task(crate = starling_runtime, json = false)]
+fn split_output(schema: &Buffer, keys: &[usize], count: usize, output: &Parts) -> Result<Parts> {
+    let batches = batches_of(output, 0)?;
+    if keys.is_empty() {
+        return Ok(Parts::live(batches.split(count)?));
+    }
+    let schema = read_schema(schema)?;
+    let keys = keys.iter().map(|index| hash_key(&schema, *index)).collect::<Result<_>>()?;
+    let room = CurrentNode::get().and_then(|node| OutputRoom::of(node.memory(), node.store()));
+    let mut sink = OutputSink::new(&schema, Some(&Partitioning::Hash(keys, count)), BATCH_ROWS, 0, 1, room)?;
+    batches.iter().try_for_each(|batch| sink.push(batch?))?;
+    Ok(Parts::live(sink.finish()?))
+}
+
+/// Doubles are rounded, since the last digits of a sum depend on the order of its terms.
+fn hash_key(schema: &Schema, index: usize) -> Result<Arc<dyn PhysicalExpr>> {
+    let field = schema.field(index);
+    let column: Arc<dyn PhysicalExpr> = Arc::new(Column::new(field.name(), index));
+    if *field.data_type() == DataType::Float64 { cast(column, schema, DataType::Float32) } else { Ok(column) }
+}

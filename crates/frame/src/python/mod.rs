@@ -1,0 +1,135 @@
+//! SQL queries of Python clients. Rows pass between Python and a query as Arrow streams in shared memory.
+//!
+//! ```text
+//!  JSON (request) -> plan -> stages (running) -> the client
+//!                     ^                     `-> partitions (layout, ranges, convert) -> Python tasks
+//!  Python tasks -> a table (convert, input_table)
+//! ```
+
+mod convert;
+mod input_table;
+mod layout;
+mod ranges;
+mod request;
+mod running;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::error::{DataFusionError, Result};
+use datafusion::logical_expr::LogicalPlan;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use starling_client::{Cluster, QueryAnswerer, QueryRows};
+use starling_runtime::task::Future;
+use starling_runtime::value::Value;
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, Semaphore, oneshot};
+
+use self::input_table::MeasureInputs;
+use self::request::QueryRequest;
+use self::running::{run_plan, wait_for_all};
+use crate::{FrameExt, deep};
+
+inventory::submit! { QueryAnswerer(rows) }
+
+/// Held while a query's tables are registered and it is planned, so that another query with tables of the same names
+/// does not come between.
+static PLANNING: Mutex<()> = Mutex::const_new(());
+
+/// Limits the threads that plan. They come from the runtime's blocking pool, which they also need to read files.
+static PLANNERS: Semaphore = Semaphore::const_new(8);
+
+/// The rows of a query that the Python package has written in JSON.
+fn rows(cluster: Cluster, query: Bytes, inputs: Vec<Future<Value>>) -> BoxFuture<'static, Result<QueryRows, String>> {
+    Box::pin(async move {
+        let query: QueryRequest =
+            serde_json::from_slice(&query).map_err(|error| format!("this release cannot read the query: {error}"))?;
+        let (frames, destination) = (cluster.frames(), query.destination);
+        let planning = if query.is_isolated { None } else { Some(PLANNING.lock().await) };
+        let logical = on_planner_thread(Box::pin(async move {
+            let (state, plan) = query.plan(&frames, &inputs).await?.into_parts();
+            drop(planning);
+            let awaited = if may_join(&plan).map_err(message)? { inputs } else { Vec::new() };
+            Ok((Box::new(state), plan, awaited))
+        }));
+        let (mut state, plan, awaited) = logical.await?;
+        // The order of joins needs the sizes of their inputs. Other queries read each partition as it comes.
+        if !awaited.is_empty() {
+            wait_for_all(&awaited).await.map_err(message)?;
+            state.config_mut().set_extension(Arc::new(MeasureInputs));
+        }
+        drop(awaited);
+        let physical = on_planner_thread(Box::pin(async move {
+            let plan = state.create_physical_plan(&plan).await.map_err(message)?;
+            Ok((state, plan))
+        }));
+        let (state, plan) = physical.await?;
+        with_deep_stack(run_plan(cluster, state, plan, destination).boxed()).await
+    })
+}
+
+/// True if the plan has a join, or a subquery that may become one.
+fn may_join(plan: &LogicalPlan) -> Result<bool> {
+    let end = plan.apply_with_subqueries(|node| {
+        let combines = matches!(node, LogicalPlan::Join(_) | LogicalPlan::Subquery(_));
+        Ok(if combines { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    })?;
+    Ok(end == TreeNodeRecursion::Stop)
+}
+
+/// Runs `work` with the stack for any statement. On a thread of the runtime, a long statement would hold up the client's
+/// other requests and its keep-alives. Dropping the future cancels the work.
+async fn on_planner_thread<T: Send + 'static>(work: BoxFuture<'static, Result<T, String>>) -> Result<T, String> {
+    let permit = PLANNERS.acquire().await;
+    let (_wanted, unwanted) = oneshot::channel::<()>();
+    let thread = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        Handle::current().block_on(deep::statement(deep::LEVELS_MAX, async {
+            tokio::select! {
+                outcome = work => outcome,
+                _ = unwanted => Err("the query was cancelled".to_owned()),
+            }
+        }))
+    });
+    thread.await.unwrap_or_else(|error| match error.try_into_panic() {
+        Ok(panic) => std::panic::resume_unwind(panic),
+        Err(error) => Err(error.to_string()),
+    })
+}
+
+async fn with_deep_stack<T>(work: BoxFuture<'_, Result<T>>) -> Result<T, String> {
+    deep::statement(deep::LEVELS_MAX, work).await.map_err(message)
+}
+
+/// The message of the exception that the client raises.
+fn message(error: DataFusionError) -> String {
+    error.strip_backtrace()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn answer(sql: &str) -> Result<Bytes, String> {
+        let cluster = Cluster::local(1).await.unwrap();
+        let query = serde_json::json!({ "sql": sql }).to_string();
+        let rows = QueryAnswerer::linked().unwrap().0(cluster.clone(), query.into(), Vec::new()).await;
+        cluster.shutdown().await;
+        let QueryRows::Fetched(rows) = rows? else { panic!("the rows have stayed on the workers") };
+        Ok(rows)
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn rows_come_as_an_arrow_stream() {
+        let rows = answer("SELECT 1 AS one").await.unwrap();
+        // The marker with which a message begins.
+        assert_eq!(rows[..4], [0xFF; 4]);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_wrong_query_is_told() {
+        assert!(answer("SELEC 1").await.unwrap_err().contains("SELEC"));
+    }
+}

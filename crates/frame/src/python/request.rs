@@ -1,0 +1,147 @@
+//! A query as the Python package writes it in JSON, and its tables.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::arrow::ipc::reader::StreamReader;
+use datafusion::catalog::TableProvider;
+use datafusion::common::plan_datafusion_err;
+use datafusion::error::Result;
+use datafusion::execution::SessionState;
+use datafusion::prelude::DataFrame;
+use futures::FutureExt;
+use futures::future::try_join_all;
+use serde::Deserialize;
+use starling_runtime::task::Future;
+use starling_runtime::value::Value;
+
+use super::input_table::InputTable;
+use crate::csv::CsvTable;
+use crate::parameters::Parameters;
+use crate::planning::plan_text_in;
+use crate::tables::{find_exact, open_parquet, with_temporary_tables};
+use crate::{FrameError, Frames, TableFormat, TableSource};
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct QueryRequest {
+    sql: String,
+    /// The locations of the tables that stay in the session.
+    #[serde(default)]
+    tables: BTreeMap<String, Vec<String>>,
+    /// The options of those tables that have some.
+    #[serde(default)]
+    options: BTreeMap<String, BTreeMap<String, String>>,
+    /// The tables that only this query sees.
+    #[serde(default)]
+    temporary: BTreeMap<String, TemporaryTable>,
+    /// The client's numbers of the tasks that the host passes as futures.
+    #[serde(default, rename = "inputs")]
+    _inputs: Vec<u64>,
+    parameters: Option<Parameters>,
+    #[serde(default)]
+    pub(super) destination: Destination,
+    /// True if the query needs none of the session's tables, and so does not wait for earlier statements.
+    #[serde(default)]
+    pub(super) is_isolated: bool,
+}
+
+/// Where the rows go.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Destination {
+    #[default]
+    Client,
+    Workers,
+    /// The client has not decided yet. A small result goes to it, and a large one waits on the workers.
+    BySize,
+}
+
+/// Each schema is an Arrow stream without rows.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+enum TemporaryTable {
+    /// Whatever is found at these locations.
+    Locations { locations: Vec<String>, options: BTreeMap<String, String> },
+    /// Exactly these files.
+    Parquet { paths: Vec<String> },
+    /// Exactly these files, read strictly.
+    Csv { paths: Vec<String>, schema: Vec<u8>, delimiter: u8, nulls: Vec<String> },
+    /// Some of the query's inputs.
+    Partitions { inputs: Range<usize>, schema: Vec<u8> },
+}
+
+impl QueryRequest {
+    /// Opens the tables, and makes the logical plan.
+    pub(super) async fn plan(&self, frames: &Frames, inputs: &[Future<Value>]) -> Result<DataFrame, String> {
+        for (name, locations) in &self.tables {
+            let source = source_of(locations, self.options.get(name).unwrap_or(&BTreeMap::new()));
+            let source = source.map_err(|error| table_error(name, &error.into()))?;
+            frames.register(name, source).await.map_err(|error| table_error(name, &error))?;
+        }
+        let mut state = Box::new(frames.context().state());
+        let mut opening = Vec::new();
+        for (name, table) in &self.temporary {
+            let table = table.open(frames, &state, inputs).boxed();
+            opening.push(async move { table.await.map_err(|error| table_error(name, &error)) });
+        }
+        let opened = try_join_all(opening).await?;
+        let tables = self.temporary.keys().cloned().zip(opened).collect();
+        with_temporary_tables(&mut state, tables).await.map_err(super::message)?;
+        plan_text_in(frames, state, &self.sql, self.parameters.as_ref()).await.map_err(|error| text(&error.into()))
+    }
+}
+
+impl TemporaryTable {
+    async fn open(
+        &self,
+        frames: &Frames,
+        state: &SessionState,
+        inputs: &[Future<Value>],
+    ) -> Result<Arc<dyn TableProvider>, FrameError> {
+        match self {
+            TemporaryTable::Locations { locations, options } => frames.provider(&source_of(locations, options)?).await,
+            TemporaryTable::Parquet { paths } => {
+                let files = find_exact(state, frames.files(), paths).await?;
+                Ok(Arc::new(open_parquet(state, files).await?))
+            }
+            TemporaryTable::Csv { paths, schema, delimiter, nulls } => {
+                let files = find_exact(state, frames.files(), paths).await?;
+                Ok(Arc::new(CsvTable::strict(frames.cluster(), files, read_schema(schema)?, *delimiter, nulls).await?))
+            }
+            TemporaryTable::Partitions { inputs: range, schema } => {
+                let inputs = inputs.get(range.clone()).ok_or_else(|| plan_datafusion_err!("its inputs are missing"))?;
+                Ok(Arc::new(InputTable::new(frames.cluster(), read_schema(schema)?, inputs.to_vec())))
+            }
+        }
+    }
+}
+
+/// The schema of an Arrow stream.
+pub(super) fn read_schema(stream: &[u8]) -> Result<SchemaRef> {
+    Ok(StreamReader::try_new(stream, None)?.schema())
+}
+
+fn source_of(locations: &[String], options: &BTreeMap<String, String>) -> Result<TableSource> {
+    options.iter().try_fold(TableSource::of(locations), |source, (name, value)| {
+        if name != "format" {
+            return Ok(source.option(name, value));
+        }
+        let format = TableFormat::ALL.into_iter().find(|format| format.name().eq_ignore_ascii_case(value));
+        let known = TableFormat::ALL.map(TableFormat::name).join(", ");
+        Ok(source.format(format.ok_or_else(|| plan_datafusion_err!("format is {value}; it may be {known}"))?))
+    })
+}
+
+fn table_error(name: &str, error: &FrameError) -> String {
+    format!("table {name}: {}", text(error))
+}
+
+fn text(error: &FrameError) -> String {
+    match error {
+        FrameError::Query(error) => error.strip_backtrace(),
+        other => other.to_string(),
+    }
+}

@@ -1,0 +1,185 @@
+"""Queries whose tables and results are Arrow partitions on the workers, which Python tasks write and read."""
+
+from __future__ import annotations
+
+import json
+import os
+import uuid
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from starling._client.session import Question, Session, Task
+from starling._protocol.partitions import as_partition, load_table
+from starling.future import Future
+
+if TYPE_CHECKING:
+    import pyarrow
+
+    from starling.client import Client
+    from starling.query import Table
+
+__all__ = ["CsvFiles", "Partitions", "StoredRows", "as_partition", "fetch_rows", "store_rows"]
+
+
+class Partitions:
+    """A table of the outputs of tasks that return :func:`as_partition`, or of :func:`store_rows`.
+
+    Parameters
+    ----------
+    futures
+        The partitions, which may be unfinished. Only a query with joins or subqueries waits for all of them.
+    schema
+        The columns, which are found by name. Types must be equal but for their layout, as `string` and `large_string`.
+    release
+        True to drop the futures once a query has them. Unless others hold them, the workers then free each partition
+        when it is read. The table serves only that query.
+    """
+
+    def __init__(self, futures: Sequence[Future], schema: pyarrow.Schema, release: bool = False) -> None:
+        self._futures: list[Future] | None = list(futures)
+        self.schema, self.release = schema, release
+
+    @property
+    def futures(self) -> list[Future]:
+        if self._futures is None:
+            raise ValueError("an earlier query has released these partitions: give release=False to use them again")
+        return self._futures
+
+
+class CsvFiles:
+    """A table of CSV files in which nothing is inferred or repaired: a query gets pandas' values, or fails.
+
+    The files are in UTF-8, quote with `"`, and begin with the same header line. Blank lines are skipped. Values are
+    checked only in the columns that a query reads.
+
+    Parameters
+    ----------
+    paths
+        Exactly these files.
+    schema
+        The names and types of all columns, by position: int64, float64, bool, a string type, or ISO timestamps.
+    delimiter
+        One ASCII character.
+    nulls
+        The fields that are missing values in every column, quoted or not. The empty one counts only if it is listed.
+    """
+
+    def __init__(
+        self, paths: Iterable[str | os.PathLike[str]], schema: pyarrow.Schema, delimiter: str, nulls: Sequence[str]
+    ) -> None:
+        if len(delimiter) != 1 or not delimiter.isascii() or delimiter in '" \r\n':
+            raise ValueError(
+                f"the delimiter is {delimiter!r}: give one ASCII character, but no quote, space or newline"
+            )
+        self.paths = [os.fspath(path) for path in paths]
+        self.schema, self.delimiter, self.nulls = schema, delimiter, list(nulls)
+
+
+class StoredRows(list[Future]):
+    """The partitions of a result, each of which loads as a `pyarrow.Table` of `schema`."""
+
+    def __init__(self, futures: Iterable[Future], schema: pyarrow.Schema) -> None:
+        super().__init__(futures)
+        self.schema = schema
+
+
+TemporaryTable: TypeAlias = "list[str] | Table | Partitions | CsvFiles"
+"""A table for one query. A list has exactly its Parquet files: no globs, directories or partition columns."""
+
+
+def fetch_rows(client: Client, sql: str, tables: Mapping[str, TemporaryTable]) -> pyarrow.Table:
+    """Runs a query, and returns its rows. Raises `StarlingError` if it fails, or a task of its partitions does."""
+    return receive_rows(start_query(client._session, {"sql": sql, "is_isolated": True}, tables))
+
+
+def store_rows(
+    client: Client, sql: str, tables: Mapping[str, TemporaryTable], by: Sequence[str] = (), count: int | None = None
+) -> StoredRows:
+    """Runs a query, waits for it, and leaves its rows on the workers in at least one partition.
+
+    With `ORDER BY` the partitions follow each other in that order. One that is computed again has the same rows, as far
+    as the query determines them, but behind joins, groupings and ties perhaps in another order.
+
+    Parameters
+    ----------
+    client, sql, tables
+        As for :func:`fetch_rows`.
+    by
+        Columns whose hash chooses the partition of a row. NULLs are equal.
+    count
+        The number of partitions; more than one needs `by`. By default they have sizes that suit pandas.
+    """
+    query = start_query(client._session, {"sql": sql, "is_isolated": True, "destination": "workers"}, tables)
+    receive_rows(query)
+    return take_partitions(client, query, by, count)
+
+
+def start_query(session: Session, request: Mapping[str, Any], tables: Mapping[str, TemporaryTable]) -> Task:
+    """Sends a request with these tables, without waiting."""
+    inputs: list[Task] = []
+    temporary = {name: _describe_table(name, table, inputs) for name, table in tables.items()}
+    session.check_inputs(inputs)
+    whole = {**request, "temporary": temporary, "inputs": [task.number for task in inputs]}
+    query = session.query(json.dumps(whole).encode())
+    for table in tables.values():
+        if isinstance(table, Partitions) and table.release:
+            table._futures = None
+    return query
+
+
+def receive_rows(query: Task, timeout: float | None = None) -> pyarrow.Table | None:
+    """Waits for a query. Returns its rows, or `None` if they have stayed on the workers."""
+    query.wait(timeout)
+    (rows,) = query.fetch().pieces(query._session)
+    return load_table(rows) if len(rows) else None
+
+
+def request_rows(query: Task) -> Task:
+    """Asks for the rows that a query has left on the workers, without waiting."""
+    return query._session.query(json.dumps({"rows_of": query.number}).encode())
+
+
+def take_partitions(client: Client, query: Task, by: Sequence[str] = (), count: int | None = None) -> StoredRows:
+    """Makes partitions of the rows that a query has left on the workers."""
+    session, name = client._session, f"query-{uuid.uuid4().hex}"
+
+    def ask(tasks: list[Task]) -> Any:
+        details = {"query": query.number, "layout": {"by": list(by), "count": count}}
+        question = Question(session, "query_partitions", {**details, "tasks": [task.number for task in tasks]})
+        try:
+            return question.answer(flags=0)
+        except BaseException:
+            question.withdraw()
+            raise
+
+    tasks = [session.new_task((name, index)) for index in range(count or ask([])["count"])]
+    schema = load_table(bytes(ask(tasks)["schema"])).schema
+    for task in tasks:
+        session.name(task.key, task)
+    return StoredRows((Future(task, client) for task in tasks), schema)
+
+
+def _describe_table(name: str, table: TemporaryTable, inputs: list[Task]) -> dict[str, Any]:
+    """The JSON of a table. Its partitions are appended to `inputs`."""
+    if isinstance(table, Partitions):
+        start = len(inputs)
+        inputs += (future._task for future in table.futures)
+        return {"partitions": {"inputs": {"start": start, "end": len(inputs)}, "schema": _encode_schema(table.schema)}}
+    if isinstance(table, CsvFiles):
+        syntax = {"delimiter": ord(table.delimiter), "nulls": table.nulls}
+        return {"csv": {"paths": _absolute(table.paths), "schema": _encode_schema(table.schema), **syntax}}
+    if isinstance(table, list):
+        return {"parquet": {"paths": _absolute(table)}}
+    from starling.query import _paths
+
+    return {"locations": {"locations": _paths(name, table), "options": table.options}}
+
+
+def _absolute(paths: Iterable[str]) -> list[str]:
+    """The companion does not follow this process to another working directory."""
+    given = map(os.fspath, paths)
+    return [path if "://" in path or os.path.isabs(path) else os.path.join(os.getcwd(), path) for path in given]
+
+
+def _encode_schema(schema: pyarrow.Schema) -> list[int]:
+    return list(schema.remove_metadata().serialize().to_pybytes())
