@@ -5,13 +5,22 @@ from __future__ import annotations
 import datetime
 import numbers
 import os
+import threading
+import weakref
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from starling._client.arrow_exchange import StoredRows, receive_rows, request_rows, start_query, take_partitions
+from starling._client.arrow_exchange import (
+    StoredRows,
+    has_stored_rows,
+    receive_rows,
+    request_rows,
+    start_query,
+    take_partitions,
+)
 from starling._client.frame_tables import frame_to_table, is_frame, partitions_to_dask, scatter_table
 from starling._client.parameters import Parameters, encode_parameters
-from starling._client.session import FINISHED, Task
+from starling._client.session import FINISHED, PENDING, Task
 from starling.future import deadline
 
 if TYPE_CHECKING:
@@ -81,30 +90,51 @@ class Query:
         frames = {name: frame_to_table(client, name, given) for name, given in tables.items() if name not in files}
         self.sql = sql
         self._client = client
-        query = start_query(client._session, request, frames)
-        # The client may not be able to send its frames again, so the workers keep them while the query runs.
-        query.when_done(frames.clear)
+        self._lock = threading.RLock()
+        self._is_prefetched = not frames
         # What has the rows now. Each holder replaces the one before, whose memory is then freed.
-        self._rows: Task | StoredRows = query
+        self._rows: Task | StoredRows
+        self._follow(start_query(client._session, request, frames), frames)
+
+    def _follow(self, task: Task, sources: object) -> None:
+        """Expects the rows from this task, which must not keep the query alive."""
+        task.sources, self._rows = sources, task
+        advance = weakref.WeakMethod(self._advance)
+
+        def on_done() -> None:
+            if method := advance():
+                method()
+
+        task.when_done(on_done)
+
+    def _advance(self, is_wanted: bool = False) -> Task | StoredRows:
+        """Asks for rows that wait on the workers, if the client is to get them. Returns their holder at once."""
+        with self._lock:
+            rows = self._rows
+            if isinstance(rows, Task) and rows.status != PENDING:
+                if not has_stored_rows(rows):
+                    rows.sources = None
+                elif is_wanted or self._is_prefetched:
+                    self._follow(request_rows(rows), rows.sources)
+            return self._rows
 
     def to_arrow(self, timeout: float | str | None = None) -> pyarrow.Table:
         """Waits for the rows, and returns them as a table of pyarrow."""
         import pyarrow
 
-        left, rows = deadline(timeout), self._rows
-        if isinstance(rows, StoredRows):
-            for future in rows:
-                future._task.wait(left())
-            fetches = [future._task.fetch() for future in rows]
-            return pyarrow.concat_tables(fetch.load(self._client._session, left()) for fetch in fetches)
-        if (table := receive_rows(rows, left())) is not None:
-            return table
-        self._rows = fetching = request_rows(rows)
-        return receive_rows(fetching, left())
+        left = deadline(timeout)
+        while isinstance(rows := self._advance(is_wanted=True), Task):
+            if (table := receive_rows(rows, left())) is not None:
+                return table
+        for future in rows:
+            future._task.wait(left())
+        fetches = [future._task.fetch() for future in rows]
+        return pyarrow.concat_tables(fetch.load(self._client._session, left()) for fetch in fetches)
 
     def to_dask(self, **options: Any) -> dask.dataframe.DataFrame:
-        """Waits for the query, and returns its rows as a frame of Dask. A large result stays on the workers.
+        """Waits for the query, and returns its rows as a frame of Dask.
 
+        A large result stays on the workers. That of a query over only files does so if this is called before it ends.
         With `ORDER BY` the partitions follow each other in that order. The index of each counts from 0.
 
         Parameters
@@ -117,12 +147,16 @@ class Query:
         StarlingError
             The query has failed.
         """
-        rows = self._rows
+        with self._lock:
+            self._is_prefetched, rows = False, self._rows
         if isinstance(rows, Task):
             if (table := receive_rows(rows)) is not None:
                 rows = scatter_table(self._client, table)
             else:
-                self._rows = rows = take_partitions(self._client, rows)
+                partitions = take_partitions(self._client, rows)
+                for future in partitions:
+                    future._task.sources = rows.sources
+                self._rows = rows = partitions
         return partitions_to_dask(self._client, rows, options)
 
     def to_pandas(self, **options: Any) -> pandas.DataFrame:
@@ -139,7 +173,7 @@ class Query:
         return frame
 
     def __repr__(self) -> str:
-        rows = self._rows
+        rows = self._advance()
         return f"<Query: {rows.status if isinstance(rows, Task) else FINISHED}, {self.sql!r}>"
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from datetime import date
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,7 @@ import pandas as pd
 import polars as pl
 import pyarrow as pa
 import pytest
+from waiting import until
 
 from starling import Client, StarlingError
 
@@ -78,6 +80,22 @@ def test_a_result_is_the_same_in_dask_and_pandas(client: Client, rows: int) -> N
 def test_fetched_rows_are_not_computed_again(client: Client) -> None:
     query = client.sql("SELECT value, random() FROM range(200000)")
     assert query.to_pandas().equals(client.compute(query.to_dask()).result())
+
+
+def test_a_finished_query_over_files_outlasts_its_client() -> None:
+    with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
+        query = client.sql("SELECT * FROM range(200000)")
+        until(lambda: "finished" in repr(query))
+    assert len(query.to_arrow(timeout=0)) == 200_000
+
+
+def test_a_scattered_frame_stays_as_long_as_the_partitions_of_its_result() -> None:
+    with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
+        frame = client.sql("SELECT * FROM t", t=pa.table({"x": pa.repeat(0.5, 200_000)})).to_dask()
+        assert sum(key[0].startswith("table-") for key in client.who_has()) == 1
+        del frame
+        gc.collect()
+        until(lambda: not client.who_has())
 
 
 def test_a_statement_runs_once(client: Client, tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ import pytest
 from starling import Client, StarlingError
 from starling._client.arrow_exchange import CsvFiles, fetch_rows
 
-NULLS = ["", "NA", "nan", "-1"]
+NULLS = ["", "NA", "nan"]
 
 
 def read(client: Client, folder: Path, schema: Any, *contents: bytes, nulls: list[str] = NULLS) -> Any:
@@ -45,6 +45,11 @@ def test_values_are_those_of_pandas(client: Client, tmp_path: Path, content: byt
 def test_an_empty_field_is_missing_only_if_it_is_listed(client: Client, tmp_path: Path) -> None:
     rows = read(client, tmp_path, {"x": "string", "y": "string"}, b"a,b\n,NA\n", b"a,b\n", nulls=["NA"])
     assert rows.to_pylist() == [{"x": "", "y": None}]
+
+
+def test_numbers_are_refused_as_nulls() -> None:
+    with pytest.raises(ValueError, match="are numbers"):
+        CsvFiles([], pa.schema([]), ",", ["-1"])
 
 
 def test_a_large_file_is_strict_in_all_its_ranges(client: Client, tmp_path: Path) -> None:

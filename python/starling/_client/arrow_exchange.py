@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
+import math
 import os
 import uuid
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from starling._client.session import Question, Session, Task
+from starling._client.session import FINISHED, Question, Session, Task
 from starling._protocol.partitions import as_partition, load_table
 from starling.future import Future
 
@@ -50,7 +51,8 @@ class CsvFiles:
     """A table of CSV files in which nothing is inferred or repaired: a query gets pandas' values, or fails.
 
     The files are in UTF-8, quote with `"`, and begin with the same header line. Blank lines are skipped. Values are
-    checked only in the columns that a query reads.
+    checked only in the columns that a query reads. Floats are rounded correctly, as by pandas with
+    `float_precision="round_trip"`.
 
     Parameters
     ----------
@@ -71,6 +73,8 @@ class CsvFiles:
             raise ValueError(
                 f"the delimiter is {delimiter!r}: give one ASCII character, but no quote, space or newline"
             )
+        if numbers := list(filter(_is_number, nulls)):
+            raise ValueError(f"the nulls {numbers} are numbers, which pandas matches in any spelling: leave them out")
         self.paths = [os.fspath(path) for path in paths]
         self.schema, self.delimiter, self.nulls = schema, delimiter, list(nulls)
 
@@ -134,6 +138,15 @@ def receive_rows(query: Task, timeout: float | None = None) -> pyarrow.Table | N
     return load_table(rows) if len(rows) else None
 
 
+def has_stored_rows(query: Task) -> bool:
+    """True if a query has ended, and left its rows on the workers."""
+    try:
+        return query.status == FINISHED and not len(query.fetch().pieces(query._session)[0])
+    except (OSError, MemoryError):
+        # There are rows that cannot be mapped. Their reader gets this error.
+        return False
+
+
 def request_rows(query: Task) -> Task:
     """Asks for the rows that a query has left on the workers, without waiting."""
     return query._session.query(json.dumps({"rows_of": query.number}).encode())
@@ -173,6 +186,13 @@ def _describe_table(name: str, table: TemporaryTable, inputs: list[Task]) -> dic
     from starling.query import _paths
 
     return {"locations": {"locations": _paths(name, table), "options": table.options}}
+
+
+def _is_number(text: str) -> bool:
+    try:
+        return not math.isnan(float(text))
+    except ValueError:
+        return False
 
 
 def _absolute(paths: Iterable[str]) -> list[str]:

@@ -89,9 +89,12 @@ class Task:
         "is_named",
         "key",
         "number",
+        "sources",
         "status",
     )
 
+    sources: object
+    """Set for queries and their partitions: what keeps the scattered tables that they may be computed from again."""
     _successor: Task
     """The task that has taken over the key, if one has. Graphs with a future of this one find that."""
 
