@@ -16,6 +16,9 @@ from starling._client.session import Question
 from starling.client import Client, get_client
 from starling.future import seconds
 
+_TEXT_BYTES_MAX = 2**20
+"""The cluster refuses a longer value."""
+
 _T = TypeVar("_T")
 
 
@@ -56,7 +59,9 @@ class _Shared:
 
         def send() -> Any:
             text = shared_values.dump(value, client._session)
-            question = make_question(text).if_refused(lambda: shared_values.unlink_later(text, client._session))
+            question = make_question(text).if_refused(
+                lambda: shared_values.unlink_later(text, client._session), len(text) > _TEXT_BYTES_MAX
+            )
             # A write that is withdrawn may have happened all the same.
             question.runs_to_end = shared_values.has_futures(text) and not may_wait
             return ask(client, question, then)

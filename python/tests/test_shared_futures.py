@@ -62,7 +62,7 @@ def test_a_batch_has_so_many_values_or_all(client: Client) -> None:
     assert [client.gather(queue.get(batch=size)) for size in (2, True, True)] == [[1, None], [3], []]
 
 
-def test_a_refused_or_cancelled_write_keeps_nothing(client: Client) -> None:
+def test_a_refused_or_unsent_write_keeps_nothing(client: Client) -> None:
     queue: Any = Queue(client=client, maxsize=1)
     future = client.submit(abs, -1)
     for write in (queue.put, Variable(client=client).set):
@@ -71,9 +71,6 @@ def test_a_refused_or_cancelled_write_keeps_nothing(client: Client) -> None:
     queue.put("first")
 
     async def cancel_puts() -> None:
-        begun = asyncio.ensure_future(queue.put(future))
-        await asyncio.sleep(0)
-        begun.cancel()
         asyncio.ensure_future(queue.put(future)).cancel()
 
     client.sync(cancel_puts)

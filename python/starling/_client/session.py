@@ -241,6 +241,7 @@ class Question:
         "_details",
         "_failure",
         "_give_back",
+        "_is_too_large",
         "_name",
         "_number",
         "_session",
@@ -258,6 +259,7 @@ class Question:
         self._failure: Failure | None = None
         self._give_back: Callable[[Any], None] | None = None
         self._undo: Callable[[], None] | None = None
+        self._is_too_large = False
         self.runs_to_end = False
         """True if :meth:`withdraw` lets the cluster go on."""
         self.on_arrival: Callable[[], None] | None = None
@@ -301,13 +303,15 @@ class Question:
         if not is_open:
             self._return()
         elif not self.runs_to_end:
+            # The answer will be empty, also if the request has had its effect.
+            self._undo = None
             self._session._connection.put(wire.CANCEL, self._number)
             self._session._connection.wake()
 
-    def if_refused(self, undo: Callable[[], None]) -> Question:
-        """Has `undo` called if the answer is an error or empty, also if nobody waits for it any more. It must not
-        block."""
-        self._undo = undo
+    def if_refused(self, undo: Callable[[], None], is_too_large: bool) -> Question:
+        """Has `undo` called if the request has certainly had no effect, also if nobody waits for it any more. It must
+        not block. An error proves that only for a request that is too large."""
+        self._undo, self._is_too_large = undo, is_too_large
         return self
 
     def _arrive(self, body: bytes | None, failure: Failure | None = None) -> None:
@@ -319,7 +323,7 @@ class Question:
 
     def _return(self) -> None:
         """Gives back what came too late, if anything did, and undoes the preparations of a refused request."""
-        if self._undo is not None and json.loads(self._body or b"{}").get("ok") is None:
+        if self._undo is not None and (self._is_too_large or json.loads(self._body or b"{}") == {"ok": None}):
             self._undo()
         if self._give_back is not None and self._body is not None:
             answer = json.loads(self._body).get("ok")

@@ -38,6 +38,7 @@ class _Registration:
     pieces: Sequence[Buffer]
     """The pickled plugin, until it is set up."""
     error: Exception | None = None
+    numbered_steps: int = 0
 
 
 _registrations: Final[dict[str, _Registration]] = {}
@@ -82,7 +83,7 @@ def check(id: str) -> bool:
 
 def _set_up(registration: _Registration) -> bool:
     global _current
-    _current = registration
+    _current, registration.numbered_steps = registration, 0
     try:
         plugin = plugins[registration.name] = serialization.loads(registration.pieces)
         _call(plugin, "setup", registration.worker)
@@ -129,6 +130,14 @@ def wait_for(result: Any) -> None:
     """Awaits a result if it is awaitable. The loop goes on afterwards, and so do the tasks that were started on it."""
     if inspect.isawaitable(result):
         event_loop.run_on(event_loop.shared_loop(), lambda: result)
+
+
+def number_step(step: str) -> str:
+    """A name for a step that a plugin may take several times. It is the same in each process."""
+    if _current is None:
+        return step
+    _current.numbered_steps += 1
+    return f"{step}-{_current.numbered_steps}"
 
 
 def once_per_worker(step: str, action: Callable[[], Any]) -> Any:

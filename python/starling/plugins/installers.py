@@ -10,7 +10,6 @@ import os
 import subprocess
 import sys
 import tempfile
-import uuid
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
@@ -33,11 +32,9 @@ class InstallPlugin(WorkerPlugin):
 
     def __init__(self, install_fn: Callable[[], object], restart_workers: bool = False) -> None:
         self._install_fn, self.restart_workers = install_fn, restart_workers
-        # One plugin may set up several installers.
-        self._step = f"install-{uuid.uuid4().hex}"
 
     def setup(self, worker: Any) -> None:
-        _host.once_per_worker(self._step, self._install)
+        _host.once_per_worker(_host.number_step("install"), self._install)
         importlib.invalidate_caches()
 
     def _install(self) -> None:

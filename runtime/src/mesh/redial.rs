@@ -259,7 +259,7 @@ mod tests {
             now = redials.wake_at().expect("it is given up");
             assert_eq!(due(&mut redials, now), [LOW]);
             redials.failed(now, LOW);
-            membership.tick(now);
+            membership.tick(now, |_| false);
             tries += 1;
         }
         assert_eq!(membership.lost().count(), 0, "gossip remembers it");
