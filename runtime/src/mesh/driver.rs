@@ -464,8 +464,12 @@ impl MeshDriver {
         }
         // Two siblings without addresses depend on a relay, which may be gone.
         let can_connect = |ident: &Ident| self.shared.dialable || !ident.addrs().is_empty();
-        self.membership.tick(now, |ident| can_connect(ident) && self.siblings.contains(ident.node()));
+        let is_running = |ident: &Ident| can_connect(ident) && self.siblings.contains(ident.node());
+        self.membership.tick(now, is_running);
         let own_time = self.membership.own_time(now);
+        for missing in self.missing.values_mut().filter(|it| it.deadline <= own_time && is_running(&it.ident)) {
+            missing.deadline = own_time + GRACE;
+        }
         let over: Vec<_> =
             self.missing.iter().filter(|(_, missing)| missing.deadline <= own_time).map(|(node, _)| *node).collect();
         for node in over {
