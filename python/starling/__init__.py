@@ -26,6 +26,7 @@ from starling.errors import (
     ClusterLost,
     FutureCancelledError,
     KilledWorker,
+    NativeError,
     ProcessEnded,
     StarlingError,
     TaskError,
@@ -38,6 +39,7 @@ from starling.future import DoneAndNotDoneFutures, Future, as_completed, futures
 from starling.local_cluster import LocalCluster
 from starling.lock import Lock, Semaphore
 from starling.multi_lock import MultiLock
+from starling.native import explain
 from starling.plugins import Environ, InstallPlugin, NannyPlugin, PipInstall, UploadDirectory, UploadFile, WorkerPlugin
 from starling.query import Query, Table
 from starling.scheduler import Scheduler
@@ -89,6 +91,7 @@ __all__ = [
     "Lock",
     "MultiLock",
     "NannyPlugin",
+    "NativeError",
     "PBSCluster",
     "PipInstall",
     "ProcessEnded",
@@ -114,6 +117,7 @@ __all__ = [
     "as_completed",
     "as_distributed",
     "default_client",
+    "explain",
     "fire_and_forget",
     "futures_of",
     "get_client",

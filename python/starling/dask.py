@@ -1,4 +1,4 @@
-"""Dask's own collections on a cluster. This is the only module that knows Dask's internals.
+"""Dask's own collections on a cluster.
 
 Dask hands over an expression, which becomes a graph, and the keys that it wants. Each task of the graph becomes a task
 of the cluster, but for those that only name another one.
@@ -15,7 +15,7 @@ import uuid
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from starling._client import dask_config, graph_fusion, graph_order
+from starling._client import dask_config, graph_fusion, graph_order, native_hooks
 from starling._client.session import Question, Session, Task, has_token, with_suffix
 from starling._client.task_options import _options, _timeout_ms
 from starling._protocol import call_format, serialization
@@ -60,6 +60,8 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
 
     `optimize_graph` is accepted for Dask's sake, and has no effect.
     """
+    if isinstance(dsk, native_hooks.Unoptimized):
+        return dsk.compute(client, sync, options)
     is_named = _has_named_layer(dsk)
     graph, keys, annotations = _lower(dsk, keys)
     futures = _map(keys, _submit(client, graph, flatten([keys]), annotations, options, not sync, is_named).__getitem__)
@@ -79,8 +81,9 @@ def compute(
         expression = FinalizeCompute(expression).optimize()
         return _lower(expression, list(flatten(expression.__dask_keys__())))
 
-    for at, futures in _submit_together(client, given, optimize_graph, lower, options).items():
-        (given[at],) = futures.values()
+    with native_hooks.rewritten(client, given, options, is_persisted=False) as given:
+        for at, futures in _submit_together(client, given, optimize_graph, lower, options).items():
+            (given[at],) = futures.values()
     return given
 
 
@@ -94,8 +97,9 @@ def persist(client: Client, collections: Any, optimize_graph: bool = True, **opt
         expression = expression.optimize()
         return convert_legacy_graph(expression.__dask_graph__()), expression.__dask_keys__(), _annotations(expression)
 
-    for at, futures in _submit_together(client, given, optimize_graph, lower, options).items():
-        given[at] = _rebuild(given[at], futures)
+    with native_hooks.rewritten(client, given, options, is_persisted=True) as given:
+        for at, futures in _submit_together(client, given, optimize_graph, lower, options).items():
+            given[at] = _rebuild(given[at], futures)
     return given
 
 

@@ -127,3 +127,8 @@ def _traceback(places: list[tuple[str, int, str]]) -> types.TracebackType | None
         assert isinstance(frame, types.FrameType)
         following = types.TracebackType(following, frame, -1, line)
     return following
+
+
+class NativeError(StarlingError):
+    """With Dask's setting `starling.native` at `require`, a frame did not run on the engine. At `compare`, the engine's
+    result differs from that of Python's tasks."""

@@ -3,6 +3,7 @@
 python tests/dask_suites.py                     a selection of the tests of Dask, and those of xarray about Dask
 python tests/dask_suites.py --quick             a part of them that takes less than two minutes
 python tests/dask_suites.py --all               all tests of Dask's collections
+python tests/dask_suites.py --native [--quick]  those of frames, with even the smallest on the engine
 python tests/dask_suites.py --client FOLDER     those of Dask's client, whose sources are in this folder
 
 STARLING_PROGRAM names the program to test, unless the package is installed with its own.
@@ -62,6 +63,11 @@ QUICK = (
     "xarray.tests.test_dask::TestVariable",
 )
 
+FRAMES = "dask.dataframe.dask_expr.tests"
+# The tests, and the least number of their computations that must use the engine.
+NATIVE = [f"{FRAMES}.test_{name}" for name in ("collection", "groupby", "merge", "reductions", "shuffle")], 1
+NATIVE_QUICK = [f"{FRAMES}.test_reductions"], 1
+
 
 def main() -> int:
     """Returns pytest's exit code."""
@@ -70,7 +76,11 @@ def main() -> int:
     which.add_argument("--quick", action="store_const", dest="tests", const=QUICK, default=SELECTION)
     which.add_argument("--all", action="store_const", dest="tests", const=ALL)
     which.add_argument("--client", type=Path, metavar="FOLDER")
+    parser.add_argument("--native", action="store_true")
     given, options = parser.parse_known_args()
+    if given.native:
+        given.tests, floor = NATIVE_QUICK if given.tests is QUICK else NATIVE
+        options = ["-p", "native_plugin", f"--native-floor={floor}", *options]
     folder = Path(__file__).parent
     paths = [str(folder), str(folder.parent), os.environ.get("PYTHONPATH", "")]
     if given.client is None:

@@ -11,6 +11,7 @@ use datafusion::logical_expr::ScalarUDF;
 use datafusion::prelude::SessionConfig;
 
 use super::chains::chain_function;
+use super::nan_to_null::nan_to_null_function;
 use super::value_size::limit_functions;
 
 /// Functions that [`functions!`](crate::functions) links into the binary.
@@ -23,6 +24,7 @@ pub(super) fn register_linked(registry: &mut dyn FunctionRegistry) -> Result<()>
     super::semantics::register_aggregates(registry)?;
     limit_functions(registry)?;
     registry.register_udf(chain_function())?;
+    registry.register_udf(nan_to_null_function())?;
     starling_runtime::task::inventory::iter::<LinkedFunctions>().try_for_each(|linked| (linked.0)(registry))
 }
 

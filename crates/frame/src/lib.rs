@@ -46,6 +46,7 @@ mod mesh_exec;
 mod messages;
 mod metrics;
 mod movable;
+mod nan_to_null;
 mod node;
 #[doc(hidden)]
 pub mod outputs;

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
-from starling._client import file_locks, import_hooks, p2p
+from starling._client import file_locks, import_hooks, native_hooks, p2p
 from starling._client.base import ClientBase
 
 if TYPE_CHECKING:
@@ -27,7 +27,9 @@ _THRESHOLD_WANTED: Final = 16
 """Dask rechunks in several steps if one would cut more pieces than this for each block. Here the pieces are no tasks,
 while each step copies the whole array. A program's own threshold stays."""
 _HIDDEN: Final = "admin.traceback.shorten"
-_OWN_FRAMES: Final = r"starling[\\/](client|dask|_client[\\/](dask_config|event_loop))\.py"
+_OWN_FRAMES: Final = (
+    r"starling[\\/](client|dask|_client[\\/](dask_config|event_loop|native_hooks)|_frames[\\/]compute)\.py"
+)
 """Dask leaves the frames of these files out of the tracebacks of tasks, as it does with its own."""
 _PRE_SPAWN_ENVIRON: Final = "distributed.nanny.pre-spawn-environ"
 _ENVIRON: Final = "distributed.nanny.environ"
@@ -50,6 +52,7 @@ def want(scheduler: Client | _Scheduler | None, has_clients: bool) -> None:
         _wanted.update({} if scheduler is None else {"scheduler": scheduler})
     import_hooks.after_import("dask", _make)
     p2p.replace(has_clients)
+    native_hooks.enable(has_clients)
     if has_clients:
         file_locks.install()
 

@@ -1,0 +1,152 @@
+"""Catches dask.dataframe's expressions before Dask optimizes them, so that `_frames` can translate them.
+
+A scheduler gets them too late: they are lowered by then, and lowering a sort already runs tasks.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import sys
+import types
+from collections.abc import Callable, Iterator, Mapping
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from starling._client import import_hooks
+from starling._client.base import ClientBase
+
+if TYPE_CHECKING:
+    from starling.client import Client
+
+_FRAMES: Final = "dask.dataframe"
+_is_decided: Final = ContextVar("is_decided", default=False)
+"""True inside of a computation whose pieces are chosen. Dask's optimizer starts others, to sample for a sort."""
+
+
+_has_clients = False
+
+
+def enable(has_clients: bool) -> None:
+    global _has_clients
+    _has_clients = has_clients
+    if has_clients:
+        _install()
+
+
+@functools.cache
+def _install() -> None:
+    import_hooks.after_import(_FRAMES, _wrap)
+
+
+def _class(module: str, name: str) -> Any:
+    """An empty tuple, of which nothing is an instance, if the module is not imported or lacks the class."""
+    return getattr(sys.modules.get(f"{_FRAMES}.dask_expr.{module}"), name, ())
+
+
+def _wrap(_: types.ModuleType) -> None:
+    if finalize := getattr(sys.modules.get("dask._expr"), "FinalizeCompute", None):
+        finalize.optimize = _optimize_later(finalize)
+        import_hooks.wrap(_class("_collection", "FrameBase"), "persist", _persist)
+        import_hooks.wrap(_class("_reductions", "ApplyConcatApply"), "_lower", _lower_sorted)
+
+
+def _lower_sorted(lower: Callable[[Any], Any], expression: Any) -> Any:
+    """A program may pair groups from the engine with the same groups from tasks, as in `g.index` and `g.values`."""
+    if _has_clients and isinstance(expression, _class("_groupby", "GroupByApplyConcatApply")) and _is_on():
+        from starling._frames import compute
+
+        if compute.sorts_groups(expression):
+            expression = expression.substitute_parameters({"sort": True})
+    return lower(expression)
+
+
+def _optimize_later(kind: Any) -> Callable[..., Any]:
+    """Programs may have imported `dask.compute` by name, so this method of its first step is wrapped instead."""
+
+    def optimize(expression: Any, *args: Any, **kwargs: Any) -> Any:
+        caller = sys._getframe(1)
+        is_compute = (caller.f_globals.get("__name__"), caller.f_code.co_name) == ("dask.base", "compute")
+        if is_compute and _client_of(caller.f_locals.get("schedule")) and _is_wanted(expression.expr.operands):
+            return Unoptimized(expression.expr.operands)
+        return super(kind, expression).optimize(*args, **kwargs)
+
+    return optimize
+
+
+class Unoptimized:
+    """What `dask.compute` hands to a client in place of the optimized expressions."""
+
+    def __init__(self, roots: list[Any]) -> None:
+        self.roots = roots
+
+    def __dask_keys__(self) -> list[Any]:
+        return []
+
+    def compute(self, client: Client, sync: bool, options: Mapping[str, Any]) -> Any:
+        from dask._expr import FinalizeCompute, _ExprSequence
+        from dask.core import flatten
+
+        from starling._frames import compute
+
+        def by_tasks(roots: list[Any]) -> Any:
+            optimized = FinalizeCompute(_ExprSequence(*roots)).optimize()
+            return client.get(optimized, list(flatten(optimized.__dask_keys__())), sync=sync, **options)
+
+        with _deciding():
+            return compute.compute(client, self.roots, options, by_tasks) if sync else by_tasks(self.roots)
+
+
+@contextlib.contextmanager
+def rewritten(
+    client: Client | None, collections: list[Any], options: Mapping[str, Any], is_persisted: bool
+) -> Iterator[list[Any]]:
+    """Equal collections whose native pieces have run. They are to be submitted inside of the block."""
+    frame = _class("_collection", "FrameBase")
+    roots = [each.expr if isinstance(each, frame) else None for each in collections]
+    if client is None or client.asynchronous or not _is_wanted(roots):
+        yield collections
+        return
+    from starling._frames import compute
+
+    with _deciding():
+        yield compute.rewrite(client, collections, options, is_persisted)
+
+
+def _persist(persist: Callable[..., Any], frame: Any, /, *args: Any, **options: Any) -> Any:
+    from dask.base import get_scheduler
+
+    client = _client_of(get_scheduler(scheduler=options.get("scheduler"), collections=[frame]))
+    with rewritten(client, [frame], options, is_persisted=True) as (rest,):
+        return persist(rest, *args, **options)
+
+
+def _client_of(scheduler: Any) -> Client | None:
+    from starling._client.dask_config import _Scheduler
+
+    client = scheduler._choose_client() if isinstance(scheduler, _Scheduler) else getattr(scheduler, "__self__", None)
+    return cast("Client", client) if isinstance(client, ClientBase) and not client.asynchronous else None
+
+
+def _is_wanted(roots: list[Any]) -> bool:
+    kind = _class("_expr", "Expr")
+    if _is_decided.get() or not roots or not all(isinstance(root, kind) for root in roots):
+        return False
+    # The samples by which Dask finds divisions describe its own partitions.
+    return not any(type(root).__name__ == "RepartitionQuantiles" for root in roots) and _is_on()
+
+
+def _is_on() -> bool:
+    """Nothing of the translation is imported while it is off, since another release of Dask may lack what it needs."""
+    from starling._frames.settings import Mode, read_settings
+
+    return read_settings().mode is not Mode.OFF
+
+
+@contextlib.contextmanager
+def _deciding() -> Iterator[None]:
+    token = _is_decided.set(True)
+    try:
+        yield
+    finally:
+        _is_decided.reset(token)

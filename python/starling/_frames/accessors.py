@@ -1,0 +1,84 @@
+"""The parts of pandas' accessors `str` and `dt` that mean the same in SQL."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import pandas as pd
+
+from starling._frames import sql
+from starling._frames.column import Column, cast_to, dtype_in_pandas
+from starling._frames.decline import Decline, require
+from starling._frames.dtypes import Kind, holds_missing, is_numpy
+from starling._frames.operators import boolean
+
+_SPACES: Final = "".join(filter(str.isspace, map(chr, range(0x3001))))
+_TRIMS: Final = {"strip": "btrim", "lstrip": "ltrim", "rstrip": "rtrim"}
+_SEARCHES: Final = {"startswith": "starts_with", "endswith": "ends_with", "contains": "contains"}
+_PLAIN_PATTERN: Final = re.compile(r"\^?([\w #,:/@.-][*+?]?)+")
+"""What Python, RE2 and Rust read alike. They disagree about classes such as `\\d`, and about `$`."""
+_DATE_PARTS: Final = {
+    **{name: name for name in ("year", "quarter", "month", "day", "hour", "minute")},
+    **dict.fromkeys(("dayofyear", "day_of_year"), "doy"),
+    **dict.fromkeys(("dayofweek", "day_of_week", "weekday"), "dow"),
+}
+
+
+def date_part(name: str, column: Column) -> Column:
+    is_naive = column.kind is Kind.DATE or (column.kind is Kind.TIMESTAMP and is_numpy(column.dtype))
+    require(name in _DATE_PARTS and is_naive, f"dt.{name} of {column.dtype}")
+    # With NaT the parts are floats, so their dtype depends on the rows.
+    require(not column.may_be_null, f"dt.{name} of times that may be missing")
+    dtype = dtype_in_pandas(lambda series: getattr(series.dt, name), column)
+    part = f"date_part('{_DATE_PARTS[name]}', {column.sql})"
+    # pandas counts from Monday, and SQL from Sunday.
+    return Column(cast_to(f"({part} + 6) % 7" if _DATE_PARTS[name] == "dow" else part, dtype), dtype, may_be_null=False)
+
+
+def string_method(name: str, args: Sequence[Any], kwargs: Mapping[str, Any], column: Column) -> Column:
+    require(column.kind is Kind.STRING, f"str.{name} of {column.dtype}")
+    require(name in (*_TRIMS, *_SEARCHES, "match", "len", "slice", "__getitem__"), f"str.{name}")
+    dtype = dtype_in_pandas(lambda series: getattr(series.str, name)(*args, **kwargs), column)
+    given = inspect.signature(getattr(pd.Series.str, name)).bind(None, *args, **kwargs).arguments
+    if name in _TRIMS:
+        characters = given.get("to_strip")
+        text = f"{_TRIMS[name]}({column.sql}, {sql.string(_SPACES if characters is None else characters)})"
+    elif name == "len":
+        require(holds_missing(dtype) or not column.may_be_null, "str.len of strings that may be missing")
+        text = cast_to(f"character_length({column.sql})", dtype)
+    elif name in ("slice", "__getitem__"):
+        text = _slice(column, given.get("key", slice(given.get("start"), given.get("stop"), given.get("step"))))
+    else:
+        condition = _search(name, column, given)
+        if "na" not in given:
+            return boolean(condition, column.may_be_null, dtype)
+        require(type(given["na"]) is bool, f"str.{name} with this na")
+        return Column(f"({condition} IS {'NOT FALSE' if given['na'] else 'TRUE'})", dtype, may_be_null=False)
+    return Column(text, dtype, column.may_be_null)
+
+
+def _slice(column: Column, key: Any) -> str:
+    if not isinstance(key, slice) or key.step is not None:
+        raise Decline("this slice of strings")
+    start, stop = key.start or 0, key.stop
+    require(all(type(end) is int and 0 <= end < 2**31 for end in (start, stop or 0)), "this slice of strings")
+    length = "" if stop is None else f", {max(stop - start, 0)}"
+    return f"substr({column.sql}, {start + 1}{length})"
+
+
+def _search(name: str, column: Column, given: Mapping[str, Any]) -> str:
+    pattern = given["pat"]
+    is_plain = type(pattern) is str and given.get("case", True) is True and not given.get("flags")
+    require(is_plain, f"str.{name} with these arguments")
+    if name != "match" and (name != "contains" or not given.get("regex", True) or pattern.isalnum()):
+        # The engine makes `starts_with` a LIKE, for which a backslash is special.
+        require("\\" not in pattern, f"str.{name} with a backslash")
+        return f"{_SEARCHES[name]}({column.sql}, {sql.string(pattern)})"
+    choices = pattern.split("|") if name == "contains" else [pattern]
+    require(all(map(_PLAIN_PATTERN.fullmatch, choices)), "a regular expression that libraries may read differently")
+    # The engine simplifies `.*` to a test that is never NULL.
+    require(not re.match(pattern, ""), "a regular expression that matches every string")
+    return f"({column.sql} ~ {sql.string('^' + pattern.lstrip('^') if name == 'match' else pattern)})"

@@ -1,0 +1,167 @@
+"""An SQL expression with the dtype that it has in pandas."""
+
+from __future__ import annotations
+
+import datetime
+import functools
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final, TypeAlias
+
+import numpy as np
+import pandas as pd
+
+from starling._frames import sql
+from starling._frames.decline import Decline, Hole, require
+from starling._frames.dtypes import BOOL, FLOAT64, INT64, Dtype, Kind, arrow_type, holds_missing, kind_of, same_dtype
+
+_SQL_LENGTH_MAX: Final = 200_000
+"""An expression repeats those that it uses, so a loop such as `x = x * x` doubles the text each time."""
+_UNITS: Final = {"s": "Second", "ms": "Millisecond", "us": "Microsecond", "ns": "Nanosecond"}
+_SQL_TYPES: Final = {
+    "bool": "BOOLEAN",
+    "int8": "TINYINT",
+    "int16": "SMALLINT",
+    "int32": "INT",
+    "int64": "BIGINT",
+    "float": "REAL",
+    "double": "DOUBLE",
+}
+
+
+@dataclass(frozen=True, eq=False)
+class Column:
+    """A missing value is NULL, or in floats also NaN."""
+
+    sql: str
+    dtype: Dtype
+    may_be_null: bool = True
+    may_be_nan: bool = False
+    predicate: str | None = None
+    """A simpler form of a boolean for `WHERE`, where NULL counts as false."""
+    null_marker: str | None = None
+    """A cheaper expression that is NULL exactly where this one is missing."""
+    is_scalar: bool = False
+    constant: Any = None
+    """The program's own value, for a literal."""
+
+    def __post_init__(self) -> None:
+        require(len(self.sql) <= _SQL_LENGTH_MAX, "an expression of this length")
+
+    @functools.cached_property
+    def kind(self) -> Kind | None:
+        return kind_of(self.dtype)
+
+    @property
+    def may_be_missing(self) -> bool:
+        return self.may_be_null or self.may_be_nan
+
+    @property
+    def has_fixed_dtype(self) -> bool:
+        """False for the minimum of integers and the like, which is a float if there are none."""
+        return not self.may_be_null or holds_missing(self.dtype)
+
+    @property
+    def without_nan(self) -> str:
+        """The value, with NULL for NaN. The engine sorts, groups and compares NaN as a number."""
+        return f"nanvl({self.sql}, {cast_to('NULL', self.dtype)})" if self.may_be_nan else self.sql
+
+    @property
+    def marker(self) -> str:
+        return self.null_marker or self.without_nan
+
+    @property
+    def condition(self) -> str:
+        return self.predicate or self.sql
+
+
+Value: TypeAlias = "Column | Hole"
+
+
+def known(value: Value) -> Column:
+    """Declines for a hole."""
+    if isinstance(value, Hole):
+        raise Decline(value)
+    return value
+
+
+def attempt(function: Callable[..., Value], *values: Value) -> Value:
+    """The function's result, or a hole if it declines or an operand is a hole."""
+    try:
+        return function(*map(known, values))
+    except Decline as decline:
+        return decline.hole
+
+
+def stored(name: str, dtype: Dtype, may_be_null: bool = True) -> Value:
+    """A column of a table."""
+    if kind_of(dtype) is None:
+        return Hole(f"the dtype {dtype}", is_final=True)
+    return Column(name, dtype, may_be_null and holds_missing(dtype), kind_of(dtype) is Kind.FLOAT)
+
+
+def cast(column: Column, dtype: Dtype) -> Column:
+    """A number or boolean as another. The query fails for a value out of range."""
+    if same_dtype(column.dtype, dtype):
+        return column
+    return Column(cast_to(column.sql, dtype), dtype, column.may_be_null, column.may_be_nan)
+
+
+def cast_to(expression: str, dtype: Dtype) -> str:
+    require(kind_of(dtype), f"the dtype {dtype}")
+    arrow = arrow_type(dtype)
+    if kind_of(dtype) is Kind.TIMESTAMP:
+        return f"arrow_cast({expression}, 'Timestamp({_UNITS[arrow.unit]}, None)')"
+    require(str(arrow) in _SQL_TYPES, f"a cast to {dtype}")
+    return f"CAST({expression} AS {_SQL_TYPES[str(arrow)]})"
+
+
+def literal(value: object) -> Column:
+    text, dtype = _literal(value)
+    return Column(text, dtype, may_be_null=value != value, is_scalar=True, constant=value)
+
+
+def _literal(value: Any) -> tuple[str, Dtype]:
+    if isinstance(value, (bool, np.bool_)):
+        return str(bool(value)).upper(), BOOL
+    if (type(value) is int or (isinstance(value, np.generic) and value.dtype.kind == "i")) and abs(int(value)) < 2**63:
+        return f"({int(value)})", INT64
+    if type(value) in (float, np.float64):
+        return cast_to("NULL" if math.isnan(value) else f"'{float(value)!r}'", FLOAT64), FLOAT64
+    if type(value) in (str, np.str_):
+        return sql.string(value), pd.StringDtype()
+    if isinstance(value, (datetime.datetime, np.datetime64)) and not pd.isna(value):
+        times = pd.DatetimeIndex([value])
+        return cast_to(f"({times.asi8[0]})", times.dtype), times.dtype
+    if type(value) is datetime.date:
+        return f"DATE '{value.isoformat()}'", pd.api.types.pandas_dtype("date32[pyarrow]")
+    raise Decline(f"this value of type {type(value).__name__}")
+
+
+def dtype_in_pandas(operation: Callable[..., Any], *operands: Column) -> Dtype:
+    """The dtype that pandas gives an operation, found by trying it on one row. Dask's `meta` is often wrong."""
+    try:
+        with np.errstate(all="ignore"):
+            result = operation(*map(_example, operands))
+    except Exception as error:
+        raise Decline(f"an operation for which pandas raises {type(error).__name__}") from None
+    dtype = result.dtype if hasattr(result, "dtype") else np.dtype(type(result))
+    require(kind_of(dtype), f"the dtype {dtype}")
+    return dtype
+
+
+def _example(column: Column) -> Any:
+    if column.constant is not None:
+        return column.constant
+    series = _example_series(column.dtype)
+    return series.iloc[0] if column.is_scalar else series
+
+
+@functools.lru_cache(maxsize=256, typed=True)
+def _example_series(dtype: Dtype) -> pd.Series:
+    kind = kind_of(dtype)
+    if kind is Kind.CATEGORY:
+        return pd.Series(pd.Categorical.from_codes([0], dtype=dtype))
+    values: dict[Kind | None, object] = {Kind.STRING: "a", Kind.BOOLEAN: True, Kind.DATE: datetime.date(2000, 1, 1)}
+    return pd.Series([values.get(kind, 1)], dtype=dtype)

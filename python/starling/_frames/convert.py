@@ -1,0 +1,111 @@
+"""Converts partitions between pandas and Arrow. This runs on the workers, and for results in the client."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Final, Literal, NamedTuple
+
+import numpy as np
+import pandas as pd
+import pyarrow as pa
+
+from starling._client.arrow_exchange import as_partition
+from starling._frames.dtypes import Dtype, arrow_type, holds_missing, is_numpy, same_dtype
+
+_ROW_BITS: Final = 36
+"""A row's position is the number of its partition, followed by this many bits for its number there."""
+
+
+class MetaMismatch(Exception):
+    """A partition is not what Dask has announced. Dask's tasks do not mind, but a query is planned by its types."""
+
+
+class Field(NamedTuple):
+    """A column that Python hands to the engine."""
+
+    name: str
+    source: Literal["column", "index", "position"]
+    key: Any
+    """The label of the column, or the number of the level with the names of all."""
+    dtype: Dtype
+
+
+def schema_of(fields: Sequence[Field]) -> pa.Schema:
+    return pa.schema([(field.name, arrow_type(field.dtype)) for field in fields])
+
+
+def to_arrow(partition: Any, number: int, fields: Sequence[Field], ndim: int) -> object:
+    """The output of a task that queries can read."""
+    if type(partition) is not (pd.DataFrame if ndim == 2 else pd.Series):
+        raise MetaMismatch(f"partition {number} is a {type(partition).__name__}, against its meta")
+    return as_partition(pa.table([_array(partition, number, field) for field in fields], schema=schema_of(fields)))
+
+
+def _array(partition: Any, number: int, field: Field) -> Any:
+    if field.source == "position":
+        return pa.array(np.arange(len(partition)) + (number << _ROW_BITS))
+    if field.source == "index":
+        level, names = field.key
+        if list(partition.index.names) != names:
+            raise MetaMismatch(f"the index is {partition.index.names} in partition {number}, but {names} in meta")
+        values = partition.index.get_level_values(level)
+    else:
+        values = partition.get(field.key) if partition.ndim == 2 else partition
+    found = getattr(values, "dtype", "missing")
+    if not same_dtype(found, field.dtype):
+        raise MetaMismatch(f"{field.source} {field.key!r} is {found} in partition {number}, but {field.dtype} in meta")
+    if isinstance(field.dtype, pd.CategoricalDtype):
+        return pa.array(values.array.codes, pa.int64(), mask=values.array.codes < 0)
+    return pa.array(values.to_numpy() if is_numpy(found) else values.array).cast(arrow_type(field.dtype))
+
+
+@dataclass(frozen=True)
+class Shape:
+    """How the columns of a query make a result: first the values, then the levels of the index, then hidden ones."""
+
+    meta: Any
+    """Dask's example of the result, which has the names."""
+    dtypes: list[Dtype]
+    index_dtypes: list[Dtype]
+    row_labels: pd.Index | None = None
+    """For the reduction of a frame, whose only row becomes a series."""
+    sort_by: Sequence[tuple[str, str]] = ()
+    """For rows that the query has not sorted."""
+
+
+def to_pandas(table: pa.Table, shape: Shape) -> Any:
+    meta, count = shape.meta, len(shape.dtypes)
+    if shape.sort_by:
+        table = _sort(table, shape.sort_by)
+    arrays = [_values(table.column(at), dtype) for at, dtype in enumerate([*shape.dtypes, *shape.index_dtypes])]
+    if shape.row_labels is not None:
+        return pd.Series(np.concatenate(arrays), shape.row_labels, name=meta.name)
+    if not isinstance(meta, (pd.DataFrame, pd.Series)):
+        value = pd.Series(arrays[0]).iloc[0]
+        return int(value) if type(meta) is int else value
+    if len(levels := arrays[count:]) > 1:
+        index = pd.MultiIndex.from_arrays(levels, names=meta.index.names)
+    else:
+        index = pd.Index(levels[0] if levels else range(len(table)), name=meta.index.name, copy=False)
+    if meta.ndim == 1:
+        return pd.Series(arrays[0], index, name=meta.name, copy=False)
+    return pd.DataFrame(dict(enumerate(arrays[:count])), index).set_axis(meta.columns, axis=1)
+
+
+def _sort(table: pa.Table, keys: Sequence[tuple[str, str]]) -> pa.Table:
+    # pyarrow cannot sort views.
+    fields = [field.with_type(pa.large_string()) if field.type == pa.string_view() else field for field in table.schema]
+    return table.cast(pa.schema(fields)).sort_by(list(keys))
+
+
+def _values(column: pa.ChunkedArray, dtype: Dtype) -> Any:
+    column = column.cast(arrow_type(dtype))
+    if isinstance(dtype, pd.CategoricalDtype):
+        return pd.Categorical.from_codes(column.fill_null(-1).to_numpy(), dtype=dtype)
+    if not is_numpy(dtype):
+        return dtype.__from_arrow__(column).copy()
+    if column.null_count and not holds_missing(dtype):
+        column = column.cast(pa.float64())
+    # Arrow's memory is read-only, and programs write to their results.
+    return np.require(column.to_numpy(), requirements="W")

@@ -1,0 +1,103 @@
+"""Decides whether the engine would be faster than Python's tasks."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections import Counter
+from collections.abc import Iterable
+from typing import Final
+
+import numpy as np
+from fsspec.implementations.local import LocalFileSystem
+
+from starling._frames.decline import Decline, require
+from starling._frames.expressions import Expr, operation_of, walk
+from starling._frames.frame import Layout
+from starling._frames.piece import Delivery, Piece
+from starling._frames.rules.aggregates import GROUPINGS, REDUCTIONS
+from starling._frames.rules.csv import csv_files
+from starling._frames.translator import Translator
+from starling.future import Future
+
+_GROUPING: Final = {*GROUPINGS, "ValueCounts", "DropDuplicates", "Unique"}
+_REDUCING: Final = {*_GROUPING, *REDUCTIONS, "Len", "Size", "NLargest", "NSmallest", "NFirst", "Head"}
+HEAVY: Final = {*_REDUCING, "Merge", "SortValues", "SetIndex"}
+"""The operations for whose sake the engine is used."""
+_UNKNOWN_PARTITION_BYTES: Final = 2**20
+_SCANS_MAX: Final = 8
+
+
+class Costs:
+    """With a minimum size of 0, everything is worth running on the engine."""
+
+    def __init__(self, nbytes_min: int) -> None:
+        self._nbytes_min = nbytes_min
+        self._sizes: dict[str, int] = {}
+
+    def check_inputs(self, roots: list[Expr]) -> None:
+        """Declines before anything is translated."""
+        if self._nbytes_min:
+            require(any(operation_of(expr) in HEAVY for expr in walk(roots)), "no join, grouping, reduction or sort")
+        self.check_size(roots)
+
+    def check_size(self, roots: list[Expr]) -> None:
+        if self._nbytes_min:
+            require(self._input_bytes(roots) >= self._nbytes_min, "inputs below starling.native-min-size")
+
+    def check(self, piece: Piece, translate: Translator) -> None:
+        sources = {table.expr._name: table.expr for table in piece.python_tables.values()}
+        native = [expr for expr in walk([piece.expr], sources) if expr._name not in sources]
+        operations = set(map(operation_of, native))
+        require(operations & HEAVY or (not self._nbytes_min and piece.delivery is Delivery.CLIENT), "only a scan")
+        if not self._nbytes_min:
+            return
+        self.check_inputs([piece.expr])
+        shuffles = any(_shuffles(expr, translate) for expr in native)
+        reduces = bool(operations & _REDUCING)
+        require(shuffles or reduces, "too little work for the size of the result")
+        if 2 * self._input_bytes(sources.values()) > self._input_bytes([piece.expr]):
+            require(shuffles and reduces, "too little work for handing the partitions over")
+
+    def check_scans(self, pieces: Iterable[Piece], translate: Translator) -> None:
+        """Each query reads its tables itself, while Dask's tasks share one read."""
+        shared, wanted = translate.steps.statements([piece.select for piece in pieces])
+        scans = Counter(
+            name for statement in (*shared, *wanted) for name in statement.names if name in translate.tables
+        )
+        require(not self._nbytes_min or max(scans.values(), default=0) <= _SCANS_MAX, "many results of one table")
+
+    def _input_bytes(self, roots: Iterable[Expr]) -> int:
+        leaves = [expr for expr in walk(roots) if not expr.dependencies()]
+        leaves = [leaf.operand("_expr") if operation_of(leaf).startswith("Fused") else leaf for leaf in leaves]
+        self._sizes.update({leaf._name: _estimate_bytes(leaf) for leaf in leaves if leaf._name not in self._sizes})
+        return sum(self._sizes[leaf._name] for leaf in leaves)
+
+
+def _shuffles(expr: Expr, translate: Translator) -> bool:
+    """True if Dask would exchange rows between all partitions."""
+    with contextlib.suppress(Decline):
+        is_candidate = operation_of(expr) in ("Merge", *_GROUPING)
+        return is_candidate and translate(expr).layout in (Layout.SHUFFLED, Layout.GROUPS)
+    return False
+
+
+def _estimate_bytes(leaf: Expr) -> int:
+    operation = operation_of(leaf)
+    with contextlib.suppress(OSError, Decline):
+        if operation == "ReadParquetFSSpec" and type(leaf._dataset_info["fs"]) is LocalFileSystem:
+            return sum(map(os.path.getsize, leaf._dataset_info["ds"].files))
+        if operation == "FromMapProjectable":
+            return sum(map(os.path.getsize, csv_files(leaf)))
+    if operation in ("FromPandas", "FromPandasDivisions"):
+        return int(np.sum(leaf.operand("frame")._data.memory_usage()))
+    if (futures := persisted_futures(leaf)) and all(future.done() for future in futures):
+        keys = [future.key for future in futures]
+        return int(sum(futures[0].client.nbytes(keys, summary=False).values()))
+    return 0 if operation == "_DelayedExpr" else int(getattr(leaf, "npartitions", 1)) * _UNKNOWN_PARTITION_BYTES
+
+
+def persisted_futures(expr: Expr) -> list[Future]:
+    """Empty unless the expression is a persisted frame."""
+    values = list(expr.operand("layer").values()) if operation_of(expr) == "FromGraph" else []
+    return values if all(isinstance(value, Future) for value in values) else []

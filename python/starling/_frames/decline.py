@@ -1,0 +1,30 @@
+"""How a translation says that it cannot give pandas' answer."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Hole:
+    """A column without a translation. It declines a query only if the result needs it."""
+
+    reason: str
+    remedy: str | None = None
+    """The name of an expression: if Python computes that one, the engine gets the column."""
+    is_final: bool = False
+    """True if the engine cannot take the column from Python either."""
+
+
+class Decline(Exception):
+    """The meaning on the engine would not be pandas', or is not known."""
+
+    def __init__(self, cause: str | Hole) -> None:
+        self.hole = Hole(cause) if isinstance(cause, str) else cause
+        super().__init__(self.hole.reason)
+
+
+def require(condition: object, reason: str) -> None:
+    """Declines unless the condition holds. The reason names what has no translation."""
+    if not condition:
+        raise Decline(reason)

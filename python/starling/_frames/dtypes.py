@@ -1,0 +1,98 @@
+"""The dtypes of pandas that the engine can hold, and their Arrow types."""
+
+from __future__ import annotations
+
+import enum
+from typing import Any, Final, TypeAlias
+
+import numpy as np
+import pandas as pd
+import pyarrow as pa
+
+Dtype: TypeAlias = Any
+
+BOOL: Final = np.dtype(bool)
+INT64: Final = np.dtype("int64")
+FLOAT64: Final = np.dtype("float64")
+
+_MASKED: Final = (pd.arrays.IntegerArray, pd.arrays.BooleanArray)
+
+
+class Kind(enum.Enum):
+    """Dtypes that have the same operations."""
+
+    BOOLEAN = enum.auto()
+    INTEGER = enum.auto()
+    UNSIGNED = enum.auto()
+    FLOAT = enum.auto()
+    STRING = enum.auto()
+    TIMESTAMP = enum.auto()
+    DATE = enum.auto()
+    CATEGORY = enum.auto()
+    """The engine holds the codes."""
+
+
+NUMBERS: Final = frozenset({Kind.INTEGER, Kind.FLOAT})
+
+_KINDS: Final = {"b": Kind.BOOLEAN, "i": Kind.INTEGER, "u": Kind.UNSIGNED, "M": Kind.TIMESTAMP}
+_UNKNOWN_CATEGORIES: Final = "__UNKNOWN_CATEGORIES__"
+"""Dask's only category while each partition may have others."""
+
+
+def kind_of(dtype: Dtype) -> Kind | None:
+    """None for a dtype that stays in Python. Nullable floats do, since they can hold both NaN and NA."""
+    if isinstance(dtype, np.dtype):
+        return Kind.FLOAT if dtype.name in ("float32", "float64") else _KINDS.get(dtype.kind)
+    if type(dtype) is pd.StringDtype:
+        return Kind.STRING
+    if type(dtype) is pd.DatetimeTZDtype:
+        return Kind.TIMESTAMP
+    if type(dtype) is pd.CategoricalDtype:
+        is_known = dtype.categories is not None and len(dtype.categories) > 0
+        return Kind.CATEGORY if is_known and _UNKNOWN_CATEGORIES not in dtype.categories else None
+    if type(dtype) is pd.ArrowDtype:
+        return {pa.bool_(): Kind.BOOLEAN, pa.date32(): Kind.DATE}.get(dtype.pyarrow_dtype)
+    return _KINDS[dtype.kind] if dtype.construct_array_type() in _MASKED else None
+
+
+def arrow_type(dtype: Dtype) -> pa.DataType:
+    """The type in which Python hands the values over. Times with a zone go as UTC without one."""
+    kind = kind_of(dtype)
+    if kind is Kind.STRING:
+        return pa.large_string()
+    if kind is Kind.CATEGORY:
+        return pa.int64()
+    if isinstance(dtype, pd.DatetimeTZDtype):
+        return pa.timestamp(dtype.unit)
+    if isinstance(dtype, pd.ArrowDtype):
+        return dtype.pyarrow_dtype
+    return pa.from_numpy_dtype(getattr(dtype, "numpy_dtype", dtype))
+
+
+def is_numpy(dtype: Dtype) -> bool:
+    return isinstance(dtype, np.dtype)
+
+
+def holds_missing(dtype: Dtype) -> bool:
+    """False for NumPy's integers and booleans, which pandas gives another dtype once a value is missing."""
+    return not (is_numpy(dtype) and dtype.kind in "iub")
+
+
+def same_dtype(left: Dtype, right: Dtype) -> bool:
+    """Stricter than pandas for categoricals, whose codes must mean the same."""
+    if not pd.api.types.is_dtype_equal(left, right):
+        return False
+    return not isinstance(left, pd.CategoricalDtype) or bool(left.categories.equals(right.categories))
+
+
+def labels_of(data: Any) -> list[Any]:
+    """The names of a frame's columns, or the name of a series."""
+    return list(data.columns) if data.ndim == 2 else [data.name]
+
+
+def dtypes_of(data: Any) -> list[Dtype]:
+    return list(data.dtypes) if data.ndim == 2 else [data.dtype]
+
+
+def index_dtypes(index: pd.Index) -> list[Dtype]:
+    return list(index.dtypes) if isinstance(index, pd.MultiIndex) else [index.dtype]

@@ -1,0 +1,140 @@
+"""Runs the pieces of a plan, and puts their results into the expressions in their place."""
+
+from __future__ import annotations
+
+import itertools
+import uuid
+from collections import Counter
+from typing import TYPE_CHECKING, Any, ClassVar
+
+from dask._expr import _ExprSequence
+from dask._task_spec import Task, TaskRef
+from dask.dataframe.dask_expr._expr import Blockwise
+from dask.dataframe.dask_expr.io import BlockwiseIO
+
+from starling._client.arrow_exchange import Partitions, fetch_rows, store_rows
+from starling._frames import convert
+from starling._frames.expressions import Expr, substitute
+from starling._frames.piece import Delivery, Piece
+from starling._frames.planner import Plan, make_plan
+from starling._frames.sql import Statement, names_in
+from starling._frames.translator import FileTable
+
+if TYPE_CHECKING:
+    from starling.client import Client
+
+
+class FromEngine(BlockwiseIO):  # type: ignore[misc]
+    """The result of a piece: Arrow tables, or futures of them. Their conversion is fused with the next step."""
+
+    _parameters: ClassVar = ["tables", "result_shape", "example", "bounds"]
+    _funcname = "from_engine"
+
+    @property
+    def _meta(self) -> Any:
+        return self.example
+
+    def _divisions(self) -> tuple[Any, ...]:
+        return self.bounds or (None,) * (len(self.tables.items) + 1)
+
+    def __dask_tokenize__(self) -> str:
+        return str(self.tables.token)
+
+    def _task(self, name: Any, index: int) -> Any:
+        return Task(name, convert.to_pandas, self.tables.items[index], self.result_shape)
+
+
+class _Tables:
+    """Hides a list from Dask, which would search and hash it at each step of its optimizer."""
+
+    def __init__(self, items: list[Any]) -> None:
+        self.items, self.token = items, uuid.uuid4().hex
+
+    def __dask_tokenize__(self) -> str:
+        return self.token
+
+
+class ToEngine(Blockwise):  # type: ignore[misc]
+    """Makes Arrow of each partition, in the task that computes it."""
+
+    _parameters: ClassVar = ["frame", "fields", "token"]
+    _funcname = "to_engine"
+
+    @property
+    def _meta(self) -> Any:
+        return self.frame._meta
+
+    @property
+    def _name(self) -> str:
+        return f"{self._funcname}-{self.deterministic_token}"
+
+    def _task(self, name: Any, index: int) -> Any:
+        return Task(name, convert.to_arrow, TaskRef((self.frame._name, index)), index, self.fields, self.frame.ndim)
+
+
+def run_plan(client: Client, plan: Plan) -> list[Expr]:
+    """Waits for the pieces. Returns the roots, of which only Python's part is left."""
+    without_gaps: set[str] = set()
+    while plan.pieces:
+        outcome = _Run(client, plan).run()
+        if not isinstance(outcome, set):
+            return substitute(plan.roots, outcome)
+        without_gaps |= outcome
+        plan = make_plan(plan.request, without_gaps)
+    return plan.request.roots
+
+
+def local_result(expr: Expr) -> Any:
+    """The value of a root if the client has it already, or else the root."""
+    is_here = isinstance(expr, FromEngine) and hasattr(expr.tables.items[0], "schema")
+    return convert.to_pandas(expr.tables.items[0], expr.result_shape) if is_here else expr
+
+
+class _Run:
+    def __init__(self, client: Client, plan: Plan) -> None:
+        self._client, self._plan = client, plan
+        files = {name: it.source for name, it in plan.translator.tables.items() if isinstance(it, FileTable)}
+        self._tables: dict[str, Any] = files
+        self._readers_left: Counter[str] = Counter()
+
+    def run(self) -> dict[str, Expr] | set[str]:
+        """The results by the names of the pieces, or the sides of outer joins that turn out to have no gaps."""
+        translator, pieces = self._plan.translator, list(self._plan.pieces.values())
+        checks = dict(check for name, check in translator.gap_checks.items() if any(name in it.names for it in pieces))
+        shared, wanted = translator.steps.statements([*checks.values(), *(piece.select for piece in pieces)])
+        self._readers_left.update(name for statement in (*shared, *wanted) for name in statement.names)
+        self._submit_sources(names_in(itertools.chain(shared, wanted)))
+        for statement in shared:
+            rows = store_rows(*self._arguments(statement))
+            self._tables[statement.stored_as or ""] = Partitions(rows, rows.schema)
+        complete = {side for side, it in zip(checks, wanted, strict=False) if not len(fetch_rows(*self._arguments(it)))}
+        pairs = zip(pieces, wanted[len(checks) :], strict=True)
+        return complete or {piece.expr._name: self._deliver(piece, statement) for piece, statement in pairs}
+
+    def _submit_sources(self, names: set[str]) -> None:
+        """All in one graph, so that their common tasks run once."""
+        fields, request = self._plan.python_sources(names)
+        if not fields:
+            return
+        roots, token = run_plan(self._client, make_plan(request)), uuid.uuid4().hex
+        graph = _ExprSequence(*(ToEngine(*each, token) for each in zip(roots, fields.values(), strict=True))).optimize()
+        futures = self._client.get(graph, graph.__dask_keys__(), sync=False)
+        for name, partitions in zip(fields, futures, strict=True):
+            self._tables[name] = Partitions(partitions, convert.schema_of(fields[name]))
+
+    def _arguments(self, statement: Statement) -> tuple[Client, str, dict[str, Any]]:
+        """The last reader of partitions lets the workers free each one when it is read."""
+        tables = {name: table for name, table in self._tables.items() if name in statement.names}
+        self._readers_left.subtract(tables.keys())
+        for name, table in tables.items():
+            if isinstance(table, Partitions):
+                table.release = not self._readers_left[name]
+        return self._client, statement.sql, tables
+
+    def _deliver(self, piece: Piece, statement: Statement) -> Expr:
+        if piece.delivery is Delivery.CLIENT:
+            tables = [fetch_rows(*self._arguments(statement))]
+        else:
+            count = None if piece.delivery is Delivery.RANGES else piece.frame.partitions
+            tables = list(store_rows(*self._arguments(statement), piece.hash_by, count))
+        return FromEngine(_Tables(tables), piece.shape, piece.expr._meta, piece.divisions)

@@ -1,0 +1,38 @@
+"""Says in words what a plan runs where."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Iterable
+
+from starling._frames.expressions import Expr, operation_of, walk
+from starling._frames.planner import Plan, make_plan
+from starling._frames.translator import FileTable
+
+
+def describe(plan: Plan) -> str:
+    """From the result down to the sources."""
+    by_reason: dict[str, list[Expr]] = {}
+    for expr in walk(plan.roots, plan.pieces):
+        if expr._name in plan.reasons:
+            by_reason.setdefault(plan.reasons[expr._name], []).append(expr)
+    lines = [f"Python: {_operations(exprs)}\n  reason: {reason}" for reason, exprs in reversed(by_reason.items())]
+    for piece in plan.pieces.values():
+        sources = {table.expr._name for table in piece.python_tables.values()}
+        lines.append(f"engine: {_operations(it for it in walk([piece.expr], sources) if it._name not in sources)}")
+        for name, table in plan.translator.tables.items():
+            if name in piece.names and isinstance(table, FileTable):
+                more = f" and {len(table.paths) - 1} more" if len(table.paths) > 1 else ""
+                lines.append(f"  {name}: {table.paths[0]!r}{more}")
+        lines += [f"  {name}: from Python, for {table.reason}" for name, table in piece.python_tables.items()]
+        shared, (last,) = plan.translator.steps.statements([piece.select])
+        lines += [textwrap.indent(f"CREATE TABLE {it.stored_as} AS {it.sql};", "    ") for it in shared]
+        lines.append(textwrap.indent(f"{last.sql.rstrip()};", "    "))
+    fields, request = plan.python_sources({name for piece in plan.pieces.values() for name in piece.names})
+    text = "\n".join([*lines, describe(make_plan(request))] if fields else lines)
+    # Names and strings come from users' files, and this goes to a terminal.
+    return "".join(it if it.isprintable() or it == "\n" else repr(it)[1:-1] for it in text)
+
+
+def _operations(exprs: Iterable[Expr]) -> str:
+    return ", ".join(dict.fromkeys(name for name in map(operation_of, exprs) if not name.startswith("_")))

@@ -1,0 +1,93 @@
+"""Questions about Dask's expressions that never start a computation."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Any, Final, TypeAlias
+
+from dask._expr import Expr as _AnyExpr
+from dask._expr import _ExprSequence
+from dask.dataframe.dask_expr._expr import Expr as _FrameExpr
+
+Expr: TypeAlias = Any
+
+_SAMPLING: Final = {"SortValues", "SetIndex", "SetPartition", "RepartitionSize"}
+"""These compute their input to find their divisions."""
+
+
+def is_expr(value: object) -> bool:
+    return isinstance(value, _AnyExpr)
+
+
+def is_frame_expr(value: object) -> bool:
+    return isinstance(value, _FrameExpr)
+
+
+def operation_of(expr: Expr) -> str:
+    """Such as `Merge` or `groupby.Sum`. Classes of other libraries keep their modules, and so match no rule."""
+    return _class_name(expr.__class__)
+
+
+@functools.lru_cache(maxsize=1024)
+def _class_name(kind: type) -> str:
+    if not kind.__module__.startswith("dask.dataframe.dask_expr."):
+        return f"{kind.__module__}.{kind.__name__}"
+    return f"groupby.{kind.__name__}" if kind.__module__.endswith("._groupby") else kind.__name__
+
+
+def options_of(expr: Expr) -> dict[str, Any]:
+    """The named operands. An expression's attributes may be columns or methods of the same names."""
+    return dict(zip(expr._parameters, expr.operands, strict=False))
+
+
+def ndim_of(expr: Expr) -> int:
+    return 0 if operation_of(expr) in ("_DelayedExpr", "DelayedsExpr") else int(getattr(expr, "ndim", 0))
+
+
+def as_list(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value]
+
+
+def walk(roots: Iterable[Expr], stop_at: Collection[str] = ()) -> Iterator[Expr]:
+    """Each expression once, after its inputs. The inputs of those named in `stop_at` are left out."""
+    seen: set[str] = set()
+    stack = [(root, False) for root in roots]
+    while stack:
+        expr, is_expanded = stack.pop()
+        if is_expanded:
+            yield expr
+        elif expr._name not in seen:
+            seen.add(expr._name)
+            stack.append((expr, True))
+            stack += [] if expr._name in stop_at else [(each, False) for each in expr.dependencies()]
+
+
+def substitute(roots: list[Expr], replacements: Mapping[str, Expr]) -> list[Expr]:
+    """The roots, with other expressions in place of those of these names."""
+    new = dict(replacements)
+    for expr in walk(roots, replacements):
+        if expr._name not in new and any(each._name in new for each in expr.dependencies()):
+            new[expr._name] = type(expr)(*(new.get(it._name, it) if is_expr(it) else it for it in expr.operands))
+    return [new.get(root._name, root) for root in roots]
+
+
+def simplify(roots: list[Expr]) -> list[Expr]:
+    """Dask's logical optimization, of all together."""
+    return list(_ExprSequence(*roots).simplify().operands)
+
+
+def divisions_of(expr: Expr) -> tuple[Any, ...] | None:
+    """None if only a computation can tell."""
+    for each in walk([expr]):
+        operation = operation_of(each)
+        if operation in _SAMPLING or (operation == "Repartition" and each.operand("partition_size") is not None):
+            return None
+    return tuple(expr.divisions)
+
+
+def partition_count(expr: Expr) -> int:
+    """An estimate above 1 if only a computation can tell."""
+    if divisions_of(expr) is not None:
+        return int(expr.npartitions)
+    return int(max(2, *(each.npartitions for each in walk([expr]) if not each.dependencies())))

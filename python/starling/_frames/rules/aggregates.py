@@ -1,0 +1,213 @@
+"""Reductions, groupings, and distinct rows."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+from dask.dataframe.dask_expr._groupby import _adjust_split_out_for_group_keys
+
+from starling._frames import operators
+from starling._frames.column import Column, Value, attempt, cast, cast_to, dtype_in_pandas, known
+from starling._frames.decline import Hole, require
+from starling._frames.dtypes import FLOAT64, INT64, NUMBERS, Kind, holds_missing, is_numpy, labels_of
+from starling._frames.expressions import Expr, as_list, is_expr, operation_of, options_of, partition_count
+from starling._frames.frame import Frame, Layout, SortKey
+from starling._frames.translator import Translator, lookup, rule
+
+REDUCTIONS: Final = ("Sum", "Mean", "Min", "Max", "Count", "Var", "Any", "All")
+GROUPINGS: Final = tuple(
+    f"groupby.{name}"
+    for name in ("Sum", "Mean", "Min", "Max", "Count", "Size", "NUnique", "Var", "Std", "Median", "GroupbyAggregation")
+)
+_OF_FLOATS: Final = {"mean": "avg", "std": "stddev", "var": "var", "median": "median"}
+_ROW_COUNT: Final = Column("count(*)", INT64, may_be_null=False)
+
+
+def _aggregate(name: Any, is_grouped: bool, column: Column) -> Column:
+    require(type(name) is str, "an aggregation by a function")
+    reason = f"{name} of {column.dtype}"
+    if name in ("count", "size", "nunique"):
+        return _count(name, is_grouped, column)
+    if name in ("min", "max"):
+        require(column.kind is not Kind.CATEGORY and (is_grouped or is_numpy(column.dtype)), reason)
+        return Column(f"{name}({column.without_nan})", column.dtype, column.may_be_missing or not is_grouped)
+    if name in ("any", "all"):
+        require(column.kind is Kind.BOOLEAN and is_numpy(column.dtype), reason)
+        text = f"(bool_or({column.sql}) IS TRUE)" if name == "any" else f"(bool_and({column.sql}) IS NOT FALSE)"
+        return Column(text, column.dtype, may_be_null=False)
+    require(column.kind in (*NUMBERS, Kind.BOOLEAN), reason)
+    if name == "sum" and column.kind is not Kind.FLOAT:
+        return _integer_sum(is_grouped, column)
+    require(is_numpy(column.dtype) and name in ("sum", *_OF_FLOATS), reason)
+    values = cast(column, FLOAT64).without_nan
+    text = f"coalesce(sum({values}), 0)" if name == "sum" else f"{_OF_FLOATS[name]}({values})"
+    result = Column(text, FLOAT64, may_be_null=name != "sum", may_be_nan=True)
+    return cast(result, column.dtype) if column.kind is Kind.FLOAT else result
+
+
+def _count(name: str, is_grouped: bool, column: Column) -> Column:
+    # By group, pandas counts some extension dtypes in nullable integers.
+    is_plain = not is_grouped or is_numpy(column.dtype)
+    dtype = INT64 if is_plain else dtype_in_pandas(lambda series: series.groupby([0]).agg(name), column)
+    counted = column.marker if name == "count" and column.may_be_missing else "*"
+    return Column(f"count({f'DISTINCT {column.without_nan}' if name == 'nunique' else counted})", dtype, False)
+
+
+def _integer_sum(is_grouped: bool, column: Column) -> Column:
+    """Where pandas would wrap around or widen the dtype, the query fails and Python takes over."""
+    text = f"coalesce(sum({cast(column, INT64).sql}), 0)"
+    if not is_grouped or (column.kind is Kind.BOOLEAN and is_numpy(column.dtype)):
+        return Column(text, INT64, may_be_null=False)
+    require(column.kind is Kind.INTEGER and column.dtype.itemsize >= 4, f"sum of {column.dtype} by group")
+    return Column(cast_to(text, column.dtype), column.dtype, may_be_null=False)
+
+
+def _rounds(values: Sequence[Value]) -> bool:
+    """True if the last digits of an aggregate depend on the order of the rows."""
+    return any(isinstance(value, Column) and value.may_be_nan for value in values)
+
+
+def reduce_to_row(translate: Translator, expr: Expr) -> Frame:
+    """One row, with a column for each one that is reduced."""
+    options, frame = options_of(expr), translate.input(expr.frame)
+    is_plain = options.get("skipna", True) and options.get("axis", 0) == 0 and options.get("ddof", 1) == 1
+    require(is_plain, "a reduction with skipna, axis or ddof")
+    columns = frame.columns
+    if expr.frame.ndim == 2:
+        columns = tuple(lookup(frame, expr.frame._meta, label) for label in reduced_labels(expr))
+    values = tuple(_aggregate(operation_of(expr).lower(), False, known(column)) for column in columns)
+    if expr.frame.ndim == 2:
+        is_numeric = all(known(it).kind in NUMBERS and is_numpy(known(it).dtype) for it in columns)
+        require(values and (is_numeric or operation_of(expr) == "Count"), "a reduction of a frame with these dtypes")
+    return translate.select(Frame(None, values), frame.from_clause(), is_costly=True, is_unstable=_rounds(values))
+
+
+def reduced_labels(expr: Expr) -> Any:
+    """The index of the reduction of a frame."""
+    meta = expr.frame._meta
+    return meta.count(numeric_only=True).index if options_of(expr).get("numeric_only") else meta.columns
+
+
+def _scalar(row: Frame) -> Frame:
+    column = known(row.columns[0])
+    return Frame(None, (replace(column, sql=f"(SELECT {column.sql} {row.from_clause()})", is_scalar=True),))
+
+
+@rule(*REDUCTIONS)
+def _reduce(translate: Translator, expr: Expr) -> Frame:
+    require(expr.frame.ndim == 1, "further steps on the reduction of a frame")
+    return _scalar(reduce_to_row(translate, expr))
+
+
+@rule("Len", "Size")
+def _count_rows(translate: Translator, expr: Expr) -> Frame:
+    require(operation_of(expr) == "Len" or expr.frame.ndim == 1, "the size of a frame")
+    rows = expr.frame.frame if operation_of(expr.frame) == "Index" else expr.frame
+    return _scalar(translate.select(Frame(None, (_ROW_COUNT,)), translate.input(rows).from_clause(), is_costly=True))
+
+
+def _group(
+    translate: Translator, expr: Expr, frame: Frame, values: Sequence[Value], drops_missing: bool, partitions: int
+) -> Frame:
+    """Groups a frame that :func:`_keyed` has made. The groups are sorted by their keys, which are the index."""
+    keys = [known(key) for key in frame.index]
+    present = [operators.is_present(key).sql for key in keys if drops_missing and key.may_be_null]
+    index = tuple(Column(key.sql, key.dtype, key.may_be_null and not drops_missing) for key in keys)
+    layout = Layout.SINGLE if partitions == 1 else Layout.GROUPS
+    order = tuple(map(SortKey, index))
+    groups = Frame(None, tuple(values), (), index, order, len(order), layout, partitions, index, expr._name)
+    tail = f"{frame.from_clause(present)} GROUP BY {', '.join(dict.fromkeys(key.sql for key in keys))}"
+    return translate.select(groups, tail, is_costly=True, is_unstable=_rounds(values))
+
+
+def _keyed(translate: Translator, frame: Frame, keys: Sequence[Value]) -> Frame:
+    """The frame as a step, with these keys as its index."""
+    require(keys, "grouping without keys")
+    index = tuple(Column(key.without_nan, key.dtype, key.may_be_missing) for key in map(known, keys))
+    return translate.select(replace(frame, index=index))
+
+
+def _partitions(expr: Expr, frame: Frame, keys: Sequence[Any] = ()) -> int:
+    if operation_of(expr) == "groupby.Median":
+        return partition_count(expr)
+    if options_of(expr).get("sort"):
+        return 1
+    split_out = options_of(expr).get("split_out", True)
+    if split_out is None and len(keys) > 1:
+        return int(_adjust_split_out_for_group_keys(frame.partitions, keys))
+    require(not callable(split_out), "a function as split_out")
+    return frame.partitions if split_out is True else int(split_out or 1)
+
+
+@rule(*GROUPINGS)
+def _group_by(translate: Translator, expr: Expr) -> Frame:
+    options, meta = options_of(expr), expr.frame._meta
+    extras = {name for each in ("chunk_kwargs", "aggregate_kwargs", "kwargs") for name in options.get(each) or ()}
+    require(extras <= {"numeric_only"} and options.get("ddof", 1) == 1, "a grouping with these arguments")
+    frame = translate.input(expr.frame)
+    keys = [_series_key(translate, expr, frame, by) if is_expr(by) else lookup(frame, meta, by) for by in expr.by]
+    require(options["observed"] or all(known(key).kind is not Kind.CATEGORY for key in keys), "observed=False")
+    frame = _keyed(translate, frame, keys)
+    values = _group_values(expr, dict(zip(labels_of(meta), frame.columns, strict=True)))
+    groups = _group(translate, expr, frame, values, options["dropna"] is not False, _partitions(expr, frame, keys))
+    return _in_order_of_appearance(groups) if options.get("sort") is False else groups
+
+
+def _series_key(translate: Translator, expr: Expr, frame: Frame, by: Expr) -> Value:
+    key = translate(by)
+    is_aligned = by.ndim == 1 and key.step == frame.step and key.includes(translate(expr.frame))
+    require(is_aligned, "grouping by a series of other rows")
+    return key.columns[0]
+
+
+def _group_values(expr: Expr, columns: dict[Any, Value]) -> list[Value]:
+    name = operation_of(expr).removeprefix("groupby.").lower()
+    if name == "size" and expr.frame.ndim == 2 and expr._meta.name is None:
+        return [_ROW_COUNT]
+    if name == "groupbyaggregation":
+        wanted = [(function, label) for _, function, label in expr.spec]
+    else:
+        wanted = [(name, label) for label in labels_of(expr._meta)]
+    if expr.frame.ndim == 1:
+        wanted = [(function, expr.frame._meta.name) for function, _ in wanted]
+    require(all(label in columns for _, label in wanted), "a grouping of these columns")
+    return [attempt(partial(_aggregate, function, True), columns[label]) for function, label in wanted]
+
+
+def _in_order_of_appearance(groups: Frame) -> Frame:
+    """Dask keeps that order within a partition. A later sort still has the keys to break its ties."""
+    order = (SortKey(Hole("the order of first appearance", is_final=True)), *groups.order)
+    return replace(groups, order=order, promised_keys=len(order))
+
+
+@rule("ValueCounts")
+def _value_counts(translate: Translator, expr: Expr) -> Frame:
+    options, frame = options_of(expr), translate.input(expr.frame)
+    require(expr.frame.ndim == 1 and not options["normalize"], "value_counts with normalize")
+    require(known(frame.columns[0]).kind is not Kind.CATEGORY, "value_counts of a categorical")
+    counts = replace(_ROW_COUNT, dtype=expr._meta.dtype)
+    require(not holds_missing(counts.dtype) or counts.kind, f"the dtype {counts.dtype}")
+    frame = _keyed(translate, frame, frame.columns)
+    groups = _group(translate, expr, frame, [counts], options["dropna"] is not False, _partitions(expr, frame))
+    if options["sort"] is False:
+        return _in_order_of_appearance(groups)
+    return replace(groups, order=(SortKey(groups.columns[0], options["ascending"]), *groups.order), promised_keys=1)
+
+
+@rule("DropDuplicates", "Unique")
+def _distinct(translate: Translator, expr: Expr) -> Frame:
+    subset, frame = options_of(expr).get("subset"), translate.input(expr.frame)
+    labels = labels_of(expr.frame._meta)
+    keyed = labels if subset is None else as_list(subset)
+    by_label = dict(zip(labels, frame.columns, strict=True))
+    require(isinstance(subset, (list, str, type(None))) and by_label.keys() >= set(keyed), "this subset")
+    frame = _keyed(translate, frame, [by_label[label] for label in keyed])
+    groups = _group(translate, expr, frame, [], drops_missing=False, partitions=_partitions(expr, frame))
+    keys, others = dict(zip(keyed, groups.index, strict=True)), Hole("the first of duplicate rows")
+    distinct = replace(groups, columns=tuple(keys.get(label, others) for label in labels), index=(others,))
+    if operation_of(expr) == "Unique":
+        distinct = replace(distinct, index=())
+    return distinct if groups.partitions > 1 else _in_order_of_appearance(distinct)

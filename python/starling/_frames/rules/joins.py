@@ -1,0 +1,170 @@
+"""Expressions that combine the rows of several frames."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+from typing import Any, Final
+
+from starling._frames.column import Column, Value, attempt, cast, cast_to, known
+from starling._frames.decline import Hole, require
+from starling._frames.dtypes import FLOAT64, INT64, Kind, holds_missing, labels_of, same_dtype
+from starling._frames.expressions import Expr, as_list, divisions_of
+from starling._frames.frame import Frame, Layout, SortKey
+from starling._frames.rules.ordering import row_number
+from starling._frames.translator import Translator, lookup, rule
+
+_JOINS: Final = {"inner": "INNER", "left": "LEFT", "right": "RIGHT", "outer": "FULL", "leftsemi": "LEFT SEMI"}
+
+
+class _Side:
+    """An input of a join, as a step of its own, so that a frame can be joined with itself."""
+
+    def __init__(self, translate: Translator, expr: Expr, on: Any, on_index: bool) -> None:
+        require(expr.ndim == 2 and expr._meta.columns.nlevels == 1, "a merge of a series, or with levels of columns")
+        frame = translate.input(expr)
+        frame = translate.select(replace(frame, columns=(*frame.columns, Column("1", INT64, False))))
+        self.matched = known(frame.columns[-1])
+        """NULL in the rows of an outer join for which this side has none."""
+        self.frame = replace(frame, columns=frame.columns[:-1])
+        self.labels = labels_of(expr._meta)
+        self.on = [] if on_index else as_list(on)
+        keys = frame.index if on_index else [lookup(self.frame, expr._meta, label) for label in self.on]
+        require(keys and all(label in self.labels for label in self.on), "a merge on these levels of the index")
+        require(len(set(self.on)) == len(self.on), "a merge that names a key twice")
+        self.keys = [known(key) for key in keys]
+
+    def allow_gaps(self, translate: Translator, side_id: str, join: str) -> None:
+        """pandas makes integers floats if a row has no match. That is assumed here, and checked if it matters."""
+        if side_id in translate.without_gaps:
+            return
+        check = translate.steps.new_name("gaps")
+        translate.gap_checks[check] = side_id, f"SELECT 1 AS one {join} WHERE {self.matched.sql} IS NULL LIMIT 1"
+
+        def with_gaps(column: Column) -> Value:
+            if holds_missing(column.dtype):
+                return replace(column, may_be_null=True)
+            if column.kind is Kind.BOOLEAN:
+                return Hole("booleans with gaps, which become objects", is_final=True)
+            return Column(cast_to(f"{column.sql} /* {check} */", FLOAT64), FLOAT64, null_marker=column.sql)
+
+        self.frame = replace(self.frame, columns=tuple(attempt(with_gaps, value) for value in self.frame.columns))
+
+
+@rule("Merge")
+def _merge(translate: Translator, expr: Expr) -> Frame:
+    require(not expr.indicator, "a merge with indicator")
+    left = _Side(translate, expr.left, expr.left_on, expr.left_index)
+    right = _Side(translate, expr.right, expr.right_on, expr.right_index)
+    require(len(left.keys) == len(right.keys), "a merge on different numbers of keys")
+    if expr.left_index or expr.right_index:
+        _require_plain_index_join(expr, left, right)
+    tests = " AND ".join(map(_keys_match, left.keys, right.keys))
+    join = f"FROM {left.frame.step} {_JOINS[expr.how]} JOIN {right.frame.step} ON {tests}"
+    if expr.how in ("right", "outer"):
+        left.allow_gaps(translate, f"left of {expr._name}", join)
+    if expr.how in ("left", "outer"):
+        right.allow_gaps(translate, f"right of {expr._name}", join)
+
+    keys = [_merged_key(expr.how, *pair) for pair in zip(left.keys, right.keys, strict=True)]
+    shared = {label: key for label, other, key in zip(left.on, right.on, keys, strict=False) if label == other}
+    columns = [shared.get(label, value) for label, value in zip(left.labels, left.frame.columns, strict=True)]
+    columns += [value for label, value in zip(right.labels, right.frame.columns, strict=True) if label not in shared]
+    frame = replace(_arrange(expr, left.frame, right.frame, keys), columns=tuple(columns), origin=expr._name)
+    frame = translate.select(frame, join, is_costly=True)
+    if frame.layout is Layout.SINGLE and not frame.index:
+        return translate.select(replace(frame, index=(row_number(frame),)))
+    return frame
+
+
+def _require_plain_index_join(expr: Expr, left: _Side, right: _Side) -> None:
+    """In these cases the rows keep the labels and keys of the left side."""
+    require(expr.right_index and expr.how in ("inner", "left"), "this merge on an index")
+    require(all(same_dtype(a.dtype, b.dtype) for a, b in zip(left.keys, right.keys, strict=True)), "keys of two dtypes")
+    require(not (set(left.on) & set(right.labels)), "a merge on an index with the key in both frames")
+    if expr.left_index:
+        require(expr.left._meta.index.names == expr.right._meta.index.names, "a merge of indexes with other names")
+        divisions = divisions_of(expr)
+        require(divisions is not None and divisions[0] is None, "a merge of sorted indexes")
+
+
+def _keys_match(left: Column, right: Column) -> str:
+    is_alike = same_dtype(left.dtype, right.dtype) or {left.kind, right.kind} in ({Kind.INTEGER}, {Kind.STRING})
+    if {str(left.dtype), str(right.dtype)} == {"int64", "float64"}:
+        left, right, is_alike = cast(left, FLOAT64), cast(right, FLOAT64), True
+    require(is_alike, f"a merge of {left.dtype} with {right.dtype}")
+    # In pandas a missing key finds the missing keys of the other side.
+    if left.may_be_missing and right.may_be_missing:
+        return f"({left.without_nan} IS NOT DISTINCT FROM {right.without_nan})"
+    return f"({left.sql} = {right.sql})"
+
+
+def _merged_key(how: str, left: Column, right: Column) -> Value:
+    if not same_dtype(left.dtype, right.dtype):
+        return Hole(f"the common key of {left.dtype} and {right.dtype}", is_final=True)
+    if how != "outer":
+        return right if how == "right" else left
+    text = f"coalesce({left.without_nan}, {right.without_nan})"
+    return Column(text, left.dtype, left.may_be_missing or right.may_be_missing)
+
+
+def _arrange(expr: Expr, left: Frame, right: Frame, keys: list[Value]) -> Frame:
+    """The labels, order and partitions of a join."""
+    index = left.index if expr.right_index else ()
+    major, minor = (right, left) if expr.how == "right" else (left, right)
+    order = major.order if expr.how == "leftsemi" else (*major.order, *minor.order)
+    if minor.partitions == 1 and expr.how != "outer":
+        # Dask looks each partition up in the small side, and so keeps its order.
+        promised = min(major.promised_keys + minor.promised_keys * major.is_ordered, len(order))
+        return replace(major, index=index, order=order, promised_keys=promised)
+    if expr.how == "outer" and left.partitions == right.partitions == 1:
+        return replace(left, index=index, order=(*map(SortKey, keys), *order), promised_keys=len(keys))
+    if left.partitions == 1 and expr.how == "inner":
+        return replace(right, index=index, order=order, promised_keys=0)
+    count = expr.operand("_npartitions") or max(left.partitions, right.partitions)
+    if _is_broadcast(expr, *sorted((left.partitions, right.partitions))):
+        return Frame(None, (), (), index, order, 0, Layout.FIXED, count)
+    return Frame(None, (), (), index, order, 0, Layout.SHUFFLED, count, tuple(keys))
+
+
+def _is_broadcast(expr: Expr, fewer: int, more: int) -> bool:
+    """True if Dask may keep the partitions of the larger side. Asking it could start a computation."""
+    if expr.how == "outer" or isinstance(expr.broadcast, bool):
+        return expr.how != "outer" and bool(expr.broadcast)
+    return fewer < math.log2(more) * float(expr.broadcast or 0.5)
+
+
+@rule("Concat")
+def _concat(translate: Translator, expr: Expr) -> Frame:
+    parts = expr.dependencies()
+    require(expr.axis == 0 and not expr.interleave_partitions and not expr._kwargs, "concat with these arguments")
+    has_same_columns = all(it.ndim == expr.ndim and labels_of(it._meta) == labels_of(expr._meta) for it in parts)
+    require(has_same_columns, "concat of different columns")
+    frames = [_with_position(translate(part), number) for number, part in enumerate(parts)]
+    require(len({len(frame.index) for frame in frames}) == 1, "concat of different indexes")
+    rows = list(zip(*(frame.values() for frame in frames), strict=True))
+    united = [attempt(_unite, *row) for row in rows]
+    kept = [row for row, value in zip(rows, united, strict=True) if isinstance(value, Column)]
+    selects = [([known(row[at]).sql for row in kept], frame.from_clause()) for at, frame in enumerate(frames)]
+    step = translate.steps.add(selects, is_costly=False, is_unstable=False)
+    names = iter(step.columns)
+    values = (replace(value, sql=next(names)) if isinstance(value, Column) else value for value in united)
+    return replace(
+        frames[0].map_values(lambda _: next(values)),
+        step=step.name,
+        filters=(),
+        promised_keys=max(frame.promised_keys for frame in frames),
+        layout=Layout.FIXED,
+        partitions=sum(frame.partitions for frame in frames),
+        origin=expr._name,
+    )
+
+
+def _with_position(frame: Frame, number: int) -> Frame:
+    order = (SortKey(Column(f"({number})", INT64, False)), SortKey(row_number(frame)))
+    return replace(frame, order=order, promised_keys=2 if frame.promised_keys else 0, hash_keys=())
+
+
+def _unite(*columns: Column) -> Column:
+    require(all(same_dtype(column.dtype, columns[0].dtype) for column in columns), "concat of different dtypes")
+    return Column("", columns[0].dtype, any(it.may_be_null for it in columns), any(it.may_be_nan for it in columns))

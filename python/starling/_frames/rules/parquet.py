@@ -1,0 +1,171 @@
+"""`read_parquet` of local files. The engine reads exactly the files that Dask has listed."""
+
+from __future__ import annotations
+
+import functools
+import os
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
+
+import pyarrow as pa
+import pyarrow.dataset
+import pyarrow.parquet as pq
+from dask.dataframe.io.parquet.arrow import ArrowDatasetEngine
+from fsspec.implementations.local import LocalFileSystem
+
+from starling._frames import operators, sql
+from starling._frames.column import Column, Value, attempt, cast_to, known, literal, stored
+from starling._frames.decline import Decline, Hole, require
+from starling._frames.dtypes import (
+    FLOAT64,
+    INT64,
+    Dtype,
+    Kind,
+    arrow_type,
+    dtypes_of,
+    holds_missing,
+    index_dtypes,
+    is_numpy,
+    labels_of,
+)
+from starling._frames.expressions import Expr, options_of
+from starling._frames.frame import Frame
+from starling._frames.translator import FileTable, Translator, rule
+
+_FILES_MAX: Final = 2_000
+"""The client reads the footer of each file. Python's tasks read more files than this."""
+_FILTERS: Final = {"==": "eq", "=": "eq", "!=": "ne", "<": "lt", "<=": "le", ">": "gt", ">=": "ge"}
+
+
+class _Footer(NamedTuple):
+    types: dict[str, pa.DataType]
+    has_nulls: dict[str, bool | None]
+    """None without statistics."""
+    counts_from_zero: bool
+    """True if pandas labels the rows 0, 1, 2 and so on."""
+
+
+def _footer(path: str) -> _Footer:
+    try:
+        status = os.stat(path)
+        return _read_footer(path, status.st_size, status.st_mtime_ns)
+    except (OSError, pa.ArrowException):
+        raise Decline("a file that the client cannot read") from None
+
+
+@functools.lru_cache(maxsize=2 * _FILES_MAX)
+def _read_footer(path: str, nbytes: int, modified_ns: int) -> _Footer:
+    metadata = pq.read_metadata(path)
+    schema = metadata.schema.to_arrow_schema()
+    types, has_nulls = dict(zip(schema.names, schema.types, strict=True)), {}
+    groups = [group for at in range(metadata.num_row_groups) if (group := metadata.row_group(at)).num_rows]
+    for at, column in enumerate(metadata.schema):
+        if column.physical_type == "INT96":
+            types.pop(column.path, None)
+        counts = [getattr(it.column(at).statistics, "null_count", None) for it in groups if column.max_definition_level]
+        has_nulls[column.path] = True if any(counts) else None if None in counts else False
+    levels = (schema.pandas_metadata or {}).get("index_columns", [])
+    from_zero = all(isinstance(it, dict) and (it["start"], it["step"], it["name"]) == (0, 1, None) for it in levels)
+    return _Footer(types, has_nulls, from_zero)
+
+
+class _Dataset:
+    """The files of a `read_parquet`, in the order of its partitions."""
+
+    def __init__(self, expr: Expr) -> None:
+        self.info, self._is_filtered = expr._dataset_info, bool(expr.operand("filters"))
+        parts = [each for part in expr._plan["parts"] for each in (part if isinstance(part, list) else [part])]
+        self.paths = list(dict.fromkeys(part["piece"][0] for part in parts))
+        require(len(self.paths) <= _FILES_MAX, f"more than {_FILES_MAX} files")
+        require(len(set(self.info["ds"].files)) == len(self.info["ds"].files), "a file that is listed twice")
+        self.footers = [_footer(path) for path in self.paths]
+        self._is_file_by_file = len(parts) == len(self.paths) == expr.npartitions
+
+    def column(self, name: Any, dtype: Dtype) -> Value:
+        require(isinstance(name, str), "a column whose name is not a string")
+        has_nulls = {footer.has_nulls.get(name) for footer in self.footers}
+        column = known(stored(sql.identifier(name), dtype, has_nulls != {False}))
+        if name in self.info["partition_names"]:
+            require(column.kind is Kind.CATEGORY, "a partition column of this dtype")
+            return self._partition_column(name, column)
+        types = {_plain_type(footer.types.get(name)) for footer in self.footers}
+        require(types == {arrow_type(dtype)} and column.kind is not Kind.CATEGORY, "a column that pandas converts")
+        if column.kind is Kind.TIMESTAMP and not (is_numpy(dtype) and arrow_type(dtype).unit != "s"):
+            return replace(column, sql=cast_to(column.sql, dtype))
+        if holds_missing(dtype) or has_nulls == {False}:
+            return column
+        # pandas reads integers with nulls as floats, whatever Dask's meta says.
+        is_float = True in has_nulls and column.kind is Kind.INTEGER and not self._is_filtered
+        if not is_float:
+            return Hole(f"{dtype} that may have nulls", is_final=True)
+        return Column(cast_to(column.sql, FLOAT64), FLOAT64)
+
+    def _partition_column(self, name: str, column: Column) -> Column:
+        fragments = {fragment.path: fragment.partition_expression for fragment in self.info["ds"].get_fragments()}
+        values = [pyarrow.dataset.get_partition_keys(fragments[path]).get(name) for path in self.paths]
+        codes = list(column.dtype.categories.get_indexer(values))
+        require(min(codes) >= 0, "a partition column with missing values")
+        return Column(self._by_file(codes), column.dtype, may_be_null=False)
+
+    def _by_file(self, numbers: Sequence[int]) -> str:
+        """A number for each file. The query fails if the engine names a file otherwise."""
+        names = (sql.string(path.removeprefix("/")) for path in self.paths)
+        cases = " ".join(f"WHEN {name} THEN {number}" for name, number in zip(names, numbers, strict=True))
+        return operators.never_null(Column(f"(CASE input_file_name() {cases} END)", INT64)).sql
+
+    def index(self, meta: Any) -> list[Value]:
+        if names := self.info["index"]:
+            levels = zip(names, index_dtypes(meta.index), strict=True)
+            return [attempt(functools.partial(self.column, *level)) for level in levels]
+        is_plain = self._is_file_by_file and not self._is_filtered and all(it.counts_from_zero for it in self.footers)
+        return [_ROW if is_plain else Hole("the labels of these files")]
+
+    def order(self) -> list[Value]:
+        if len(self.paths) == 1:
+            return [_ROW]
+        return [attempt(lambda: Column(self._by_file(range(len(self.paths))), INT64, may_be_null=False)), _ROW]
+
+    def condition(self, filters: Any) -> str:
+        """pyarrow's filters: conjunctions, of which a row must meet one."""
+        require(isinstance(filters, list), "these filters")
+        choices = [filters] if isinstance(filters[0][0], str) else filters
+        return "(" + " OR ".join(" AND ".join(self._test(*each) for each in tests) for tests in choices) + ")"
+
+    def _test(self, name: str, comparison: str, value: Any) -> str:
+        meta = self.info["base_meta"]
+        require(name in meta.columns and comparison in (*_FILTERS, "in"), "these filters")
+        column = known(self.column(name, meta.dtypes[name]))
+        if comparison == "in":
+            return operators.is_in(value, column).condition
+        require(column.kind is not Kind.FLOAT or (column.dtype == FLOAT64 and comparison != "!="), "these filters")
+        test = operators.binary(_FILTERS[comparison], column, literal(value))
+        return f"{test.condition} AND {column.sql} IS NOT NULL"
+
+
+_ROW: Final = Column("file_row_index()", INT64, may_be_null=False)
+
+
+def _plain_type(arrow: pa.DataType | None) -> pa.DataType | None:
+    if arrow is not None and pa.types.is_timestamp(arrow):
+        return pa.timestamp(arrow.unit)
+    return pa.large_string() if arrow in (pa.string(), pa.string_view()) else arrow
+
+
+@rule("ReadParquetFSSpec")
+def _read_parquet(translate: Translator, expr: Expr) -> Frame:
+    options, meta = options_of(expr), expr._meta
+    require(type(expr._dataset_info["fs"]) is LocalFileSystem, "files in a store")
+    is_plain = expr.engine is ArrowDatasetEngine and set(options["kwargs"] or ()) <= {"dtype_backend"}
+    require(is_plain and options["_partitions"] is None, "read_parquet with these options")
+    require(not expr._plan["empty"], "an empty dataset")
+    dataset = _Dataset(expr)
+    named = zip(labels_of(meta), dtypes_of(meta), strict=True)
+    return translate.scan(
+        expr,
+        FileTable(dataset.paths, dataset.paths),
+        [attempt(functools.partial(dataset.column, *each)) for each in named],
+        dataset.index(meta),
+        dataset.order(),
+        filters=(dataset.condition(options["filters"]),) if options["filters"] else (),
+    )

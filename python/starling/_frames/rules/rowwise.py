@@ -1,0 +1,213 @@
+"""Expressions that compute columns or drop rows."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+import numpy as np
+
+from starling._frames import accessors, operators
+from starling._frames.column import Column, Value, attempt, cast, dtype_in_pandas, known, literal
+from starling._frames.decline import Decline, require
+from starling._frames.dtypes import NUMBERS, Kind, dtypes_of, labels_of, same_dtype
+from starling._frames.expressions import Expr, as_list, is_expr, ndim_of, operation_of, options_of
+from starling._frames.frame import Frame
+from starling._frames.translator import Translator, lookup, rule
+
+_BINARY: Final = {
+    **{name.upper() + suffix: name for name in operators.COMPARISONS for suffix in ("", "Series")},
+    **{name: name.lower() for name in ("Add", "Sub", "Mul", "FloorDiv", "Mod", "Pow", "XOr")},
+    "Div": "truediv",
+    "And": "and_",
+    "Or": "or_",
+}
+_ON_ALL_OPERANDS: Final[dict[str, Callable[..., Column]]] = {
+    "Invert": operators.invert,
+    "Neg": operators.negate,
+    "Abs": operators.absolute,
+    "IsNa": operators.is_missing,
+    "NotNull": operators.is_present,
+    "Where": operators.where,
+    "Mask": operators.mask,
+}
+_ALIGNMENT: Final = "alignment by the index"
+
+
+def _elementwise(translate: Translator, expr: Expr, function: Callable[..., Column], *operands: Any) -> Frame:
+    """Applies the function to each column of aligned operands, and to scalars."""
+    frames = [translate(operand) for operand in operands]
+    shaped = [(frame, operand) for frame, operand in zip(frames, operands, strict=True) if frame.step is not None]
+    if not shaped:
+        return Frame(None, (replace(function(*(known(frame.columns[0]) for frame in frames)), is_scalar=True),))
+    first = shaped[0][0]
+    for frame, operand in shaped:
+        require(frame.is_aligned_with(first) and operand.ndim == expr.ndim, _ALIGNMENT)
+        require(expr.ndim == 1 or labels_of(operand._meta) == labels_of(expr._meta), "alignment by column names")
+    columns = (
+        attempt(function, *(frame.columns[at if frame.step else 0] for frame in frames))
+        for at in range(len(first.columns))
+    )
+    return replace(first, columns=tuple(columns))
+
+
+def _by_column(translate: Translator, expr: Expr, function: Callable[[Any, Column], Column], argument: Any) -> Frame:
+    """For methods that take one argument for all columns, or a dict of them."""
+    if type(argument) is not dict:
+        return _elementwise(translate, expr, partial(function, argument), expr.frame)
+    require(expr.ndim == 2 and expr._meta.columns.nlevels == 1, f"{operation_of(expr)} with this dict")
+    frame = translate(expr.frame)
+    columns = (
+        attempt(partial(function, argument[label]), value) if label in argument else value
+        for label, value in zip(labels_of(expr._meta), frame.columns, strict=True)
+    )
+    return replace(frame, columns=tuple(columns))
+
+
+@rule(*_BINARY)
+def _binary(translate: Translator, expr: Expr) -> Frame:
+    options = options_of(expr)
+    require(options.get("level") is None and options.get("fill_value") is None, "level or fill_value")
+    return _elementwise(translate, expr, partial(operators.binary, _BINARY[operation_of(expr)]), expr.left, expr.right)
+
+
+@rule(*_ON_ALL_OPERANDS)
+def _on_all_operands(translate: Translator, expr: Expr) -> Frame:
+    return _elementwise(translate, expr, _ON_ALL_OPERANDS[operation_of(expr)], *expr.operands)
+
+
+@rule("Between")
+def _between(translate: Translator, expr: Expr) -> Frame:
+    return _elementwise(translate, expr, partial(operators.between, expr.inclusive), expr.frame, expr.left, expr.right)
+
+
+@rule("Clip")
+def _clip(translate: Translator, expr: Expr) -> Frame:
+    return _elementwise(translate, expr, partial(operators.clip, expr.lower, expr.upper), expr.frame)
+
+
+@rule("AsType")
+def _as_type(translate: Translator, expr: Expr) -> Frame:
+    wanted = expr.operand("dtypes")
+    return _by_column(translate, expr, operators.as_type, dict(wanted) if hasattr(wanted, "keys") else wanted)
+
+
+@rule("Round")
+def _round(translate: Translator, expr: Expr) -> Frame:
+    return _by_column(translate, expr, operators.round_half_even, expr.decimals)
+
+
+@rule("Fillna")
+def _fill_missing(translate: Translator, expr: Expr) -> Frame:
+    if is_expr(expr.value):
+        return _elementwise(translate, expr, operators.fill_missing, expr.frame, expr.value)
+    return _by_column(translate, expr, lambda value, it: operators.fill_missing(it, literal(value)), expr.value)
+
+
+@rule("Isin")
+def _is_in(translate: Translator, expr: Expr) -> Frame:
+    given = expr.operand("values")
+    if operation_of(given) == "_DelayedExpr":
+        nodes = list(given.obj.dask.values())
+        values = getattr(nodes[0], "value", None) if len(nodes) == 1 else None
+        if not isinstance(values, (list, tuple, set, np.ndarray)):
+            raise Decline("isin with these values")
+        return _elementwise(translate, expr, partial(operators.is_in, values), expr.frame)
+    other = translate.select(translate.input(given))
+    is_in_other = partial(operators.is_in_query, known(other.columns[0]), other.from_clause())
+    return _elementwise(translate, expr, is_in_other, expr.frame)
+
+
+@rule("PropertyMap")
+def _property(translate: Translator, expr: Expr) -> Frame:
+    require(expr.accessor == "dt", f"{expr.accessor}.{expr.attr}")
+    return _elementwise(translate, expr, partial(accessors.date_part, expr.attr), expr.frame)
+
+
+@rule("FunctionMap")
+def _method(translate: Translator, expr: Expr) -> Frame:
+    require(expr.accessor == "str" and expr.ndim == 1, f"{expr.accessor}.{expr.attr}")
+    method = partial(accessors.string_method, expr.attr, expr.operand("args"), expr.operand("kwargs"))
+    return _elementwise(translate, expr, method, expr.frame)
+
+
+@rule("RenameFrame", "ColumnsSetter", "ToFrame", "RenameAxis", "AddPrefix", "AddSuffix", "ClearDivisions", "_DeepCopy")
+def _rename(translate: Translator, expr: Expr) -> Frame:
+    return translate(expr.frame)
+
+
+@rule("RenameSeries")
+def _rename_series(translate: Translator, expr: Expr) -> Frame:
+    require(isinstance(expr.operand("index"), (str, int, type(None))), "renaming labels")
+    return translate(expr.frame)
+
+
+@rule("ArrowStringConversion")
+def _convert_strings(translate: Translator, expr: Expr) -> Frame:
+    frame = translate(expr.frame)
+    require(same_dtype(expr._meta.index.dtype, expr.frame._meta.index.dtype), "an index of objects")
+    columns = (
+        replace(value, dtype=dtype) if isinstance(value, Column) and value.kind is Kind.STRING else value
+        for value, dtype in zip(frame.columns, dtypes_of(expr._meta), strict=True)
+    )
+    return replace(frame, columns=tuple(columns))
+
+
+@rule("Projection", "Drop")
+def _project(translate: Translator, expr: Expr) -> Frame:
+    require(expr.frame.ndim == 2, "an item of a series")
+    frame = translate(expr.frame)
+    by_label = dict(zip(labels_of(expr.frame._meta), frame.columns, strict=True))
+    require(by_label.keys() >= set(labels := labels_of(expr._meta)), "selecting by a level of the columns")
+    if operation_of(expr) == "Projection":
+        require(not isinstance(expr.operand("columns"), slice), "a slice of rows")
+    return replace(frame, columns=tuple(by_label[label] for label in labels))
+
+
+@rule("Assign")
+def _assign(translate: Translator, expr: Expr) -> Frame:
+    frame = translate(expr.frame)
+    require(frame.columns, "assigning to a frame without columns")
+    columns = dict(zip(labels_of(expr.frame._meta), frame.columns, strict=True))
+    for label, value in zip(expr.keys, expr.vals, strict=True):
+        columns[label] = attempt(partial(_assigned, translate, frame, value))
+    require(list(columns) == labels_of(expr._meta), "assigning to a level of the columns")
+    return replace(frame, columns=tuple(columns.values()))
+
+
+def _assigned(translate: Translator, frame: Frame, value: Any) -> Value:
+    given = translate(value)
+    if given.step is not None:
+        require(given.is_aligned_with(frame) and len(given.columns) == 1, _ALIGNMENT)
+        return given.columns[0]
+    scalar = known(given.columns[0])
+    require(scalar.has_fixed_dtype, "a column of a reduction that may be missing")
+    require(scalar.constant is not None or scalar.kind in NUMBERS, f"a column of a reduction of {scalar.dtype}")
+    row = Column("", np.dtype(int))
+    dtype = dtype_in_pandas(lambda series, it: series.to_frame().assign(new=it).new, row, scalar)
+    scalar = cast(scalar, dtype) if scalar.kind in NUMBERS else scalar
+    require(scalar.kind is Kind.STRING or same_dtype(scalar.dtype, dtype), f"a constant column of {dtype}")
+    return Column(scalar.sql, dtype, scalar.may_be_null, scalar.may_be_nan)
+
+
+@rule("Filter")
+def _filter(translate: Translator, expr: Expr) -> Frame:
+    frame, mask = translate(expr.frame), translate(expr.predicate)
+    require(mask.includes(frame) and ndim_of(expr.predicate) == 1, _ALIGNMENT)
+    keep = known(mask.columns[0])
+    require(keep.kind is Kind.BOOLEAN, "a filter that is not boolean")
+    return replace(frame, filters=(*frame.filters, keep.condition))
+
+
+@rule("DropnaFrame", "DropnaSeries")
+def _drop_missing(translate: Translator, expr: Expr) -> Frame:
+    frame, options = translate(expr.frame), options_of(expr)
+    require(not isinstance(options.get("thresh"), (int, float, np.number)), "dropna with thresh")
+    subset = options.get("subset")
+    columns = frame.columns if subset is None else [lookup(frame, expr.frame._meta, it) for it in as_list(subset)]
+    require(columns, "dropna without columns")
+    tests = (operators.is_present(known(column)).sql for column in columns)
+    condition = (" OR " if options.get("how") == "all" else " AND ").join(tests)
+    return replace(frame, filters=(*frame.filters, f"({condition})"))

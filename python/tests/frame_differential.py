@@ -1,0 +1,88 @@
+"""Runs random dask.dataframe programs on the engine, and compares with pandas: `frame_differential.py SEED COUNT`.
+
+A program that is native as a whole must equal pandas' result, with order and labels where they are promised. If
+Python's tasks run a part, it may also equal what these give alone, since Dask differs from pandas in places.
+"""
+
+import sys
+import tempfile
+import warnings
+from collections import Counter
+from pathlib import Path
+
+import dask
+import pandas as pd
+from frame_programs import Generator, make_sources
+
+import starling
+from starling._frames.compare import difference
+
+
+def against_pandas(result, program):
+    expected = program.expected
+    if not program.has_order or not isinstance(expected, (pd.DataFrame, pd.Series)):
+        return difference(result, expected)
+    frames = [
+        pd.DataFrame(it).reset_index(drop=not program.has_labels, allow_duplicates=True) for it in (result, expected)
+    ]
+    try:
+        pd.testing.assert_frame_equal(*frames)
+    except AssertionError as error:
+        return str(error)
+    return difference(result, expected)
+
+
+def check(client, program, frames):
+    """The outcome, and the details."""
+    try:
+        lazy = program.on_dask(frames)
+    except Exception:
+        return "refused by Dask", ""
+    with dask.config.set({"starling.native": "require"}):
+        try:
+            plan = starling.explain(lazy)
+            if "engine:" not in plan:
+                return "declined", ""
+            result = lazy.compute(scheduler=client)
+        except starling.NativeError as error:
+            return "fell back", str(error)
+        except Exception as error:
+            plan, result = "", error
+    by_python = {line for line in plan.splitlines() if line.startswith("Python:")}
+    if plan and by_python <= {"Python: FromPandas", "Python: FromPandas, Projection"}:
+        problem = against_pandas(result, program)
+        return ("WRONG", problem) if problem else ("native", "")
+    if not (problem := difference(result, program.expected) if plan else repr(result)):
+        return "mixed", ""
+    try:
+        by_tasks = lazy.compute(scheduler="sync")
+    except Exception:
+        return "refused by Dask", ""
+    return ("mixed", "") if plan and not difference(result, by_tasks) else ("WRONG", problem)
+
+
+def run(client, folder, seeds):
+    """Prints the programs that are wrong or fall back, and counts the outcomes."""
+    outcomes = Counter()
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        for seed in seeds:
+            if not (data := folder / str(seed // 100)).exists():
+                data.mkdir()
+                frames, whole = make_sources(data, seed // 100)
+            program = Generator(seed, whole).generate()
+            outcome, details = check(client, program, frames)
+            outcomes[outcome] += 1
+            if details:
+                print(
+                    f"seed {seed}: {outcome}", *program.lines, " ".join(details.split())[:400], sep="\n  ", flush=True
+                )
+    return outcomes
+
+
+if __name__ == "__main__":
+    first, count = map(int, sys.argv[1:])
+    with starling.Client(n_workers=2, threads_per_worker=1) as client, tempfile.TemporaryDirectory() as folder:
+        found = run(client, Path(folder), range(first, first + count))
+    print(dict(found))
+    sys.exit(found["WRONG"] > 0)

@@ -1,0 +1,235 @@
+"""dask.dataframe on the engine: the modes, the cuts, and the fallback."""
+
+import os
+
+import dask
+import dask.dataframe as dd
+import frame_differential
+import numpy as np
+import pandas as pd
+import pytest
+from dask import compute
+from pandas.testing import assert_frame_equal, assert_series_equal
+
+import starling
+from starling._frames import settings
+from starling._frames.compare import difference
+from starling._frames.compute import outcomes
+
+SALES = pd.DataFrame({"item": np.arange(200) * 7 % 23, "price": np.arange(200) / 4})
+ITEMS = pd.DataFrame({"item": range(20), "kind": np.arange(20) % 3, "stock": range(100, 120)})
+JOINED = SALES.merge(ITEMS)
+
+
+@pytest.fixture(autouse=True)
+def _on_for_small_inputs(client):
+    outcomes.clear()
+    with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 0}):
+        yield
+
+
+def written(data, folder, partitions):
+    dd.from_pandas(data, partitions).to_parquet(folder, compute_kwargs={"scheduler": "sync"})
+    return dd.read_parquet(folder)
+
+
+@pytest.fixture(scope="module")
+def sales(tmp_path_factory):
+    return written(SALES, tmp_path_factory.mktemp("sales") / "ü 100% 'x'", 12)
+
+
+@pytest.fixture(scope="module")
+def items(tmp_path_factory):
+    return written(ITEMS, tmp_path_factory.mktemp("items"), 2)
+
+
+def mode(name):
+    return dask.config.set({"starling.native": name})
+
+
+def revenue(joined):
+    return joined.groupby("kind").price.sum()
+
+
+def test_random_programs_agree_with_pandas(client, tmp_path):
+    found = frame_differential.run(client, tmp_path, range(60))
+    assert found["WRONG"] == 0
+    assert found["native"] >= 22
+
+
+def test_every_way_to_compute_reaches_the_engine(client, sales, items):
+    lazy = revenue(sales.merge(items))
+    results = [lazy.compute(), *compute(lazy)]
+    with mode("require"):
+        results.append(client.compute(lazy).result())
+    kept = [lazy.persist(), client.persist(lazy), *dask.persist(lazy)]
+    assert outcomes == {"native": 6}
+    for result in [*results, *compute(*kept)]:
+        assert_series_equal(result, revenue(JOINED))
+
+
+def test_other_schedulers_and_off_do_not(sales):
+    assert sales.price.sum().compute(scheduler="sync") == SALES.price.sum()
+    with mode("off"):
+        assert sales.price.sum().compute() == SALES.price.sum()
+    assert not outcomes
+
+
+def test_the_default_depends_on_versions_and_size(sales, monkeypatch):
+    with dask.config.set(starling={}):
+        monkeypatch.setattr(pd, "__version__", settings.TESTED_VERSIONS["pandas"][0])
+        monkeypatch.setattr(dask, "__version__", settings.TESTED_VERSIONS["dask"][0])
+        assert "below starling.native-min-size" in starling.explain(sales.price.sum())
+        monkeypatch.setattr(dask, "__version__", "2099.1.0")
+        assert "off, as it is by default with dask 2099.1.0" in starling.explain(sales.price.sum())
+
+
+def test_a_wrong_setting_names_the_right_ones(sales):
+    with mode("yes"), pytest.raises(ValueError, match="use off, on, require or compare"):
+        sales.price.sum().compute()
+
+
+def test_require_says_why_nothing_is_native(sales):
+    with mode("require"):
+        with pytest.raises(starling.NativeError, match="reason: CumSum"):
+            sales.price.cumsum().compute()
+        with pytest.raises(starling.NativeError, match="queries have no retries"):
+            sales.price.sum().compute(retries=2)
+
+
+def test_compare_finds_a_difference(sales):
+    noisy = sales.map_partitions(lambda part: part.assign(price=np.random.default_rng().random()), meta=sales._meta)
+    with mode("compare"):
+        assert sales.price.sum().compute() == SALES.price.sum()
+        with pytest.raises(starling.NativeError, match="disagree"):
+            noisy.price.sum().compute()
+
+
+def test_order_and_labels_of_files_are_kept_and_results_are_writable(sales):
+    result = sales[sales.item > 3].compute()
+    assert outcomes == {"native": 1}
+    assert_frame_equal(result, SALES[SALES.item > 3])
+    result.iloc[0, 0] = 1
+
+
+def test_a_function_between_two_pieces_sees_equal_keys_together(sales, items):
+    def share(part):
+        return part.assign(price=part.price / part.groupby("item").price.transform("sum"))
+
+    lazy = revenue(sales.merge(items).map_partitions(share))
+    assert starling.explain(lazy).count("engine:") == 2
+    assert_series_equal(lazy.compute(), revenue(share(JOINED)))
+    assert outcomes == {"native": 1}
+
+
+def test_a_column_from_python_meets_its_own_rows(sales, items):
+    joined = sales.merge(items)
+    lazy = revenue(joined.assign(price=joined.price * joined.stock.map(abs, meta=("stock", "int64"))))
+    assert starling.explain(lazy).count("INNER JOIN") == 1
+    assert_series_equal(lazy.compute(), revenue(JOINED.assign(price=JOINED.price * JOINED.stock)))
+    assert outcomes == {"native": 1}
+
+
+def test_a_join_is_persisted_and_written_in_as_many_partitions(sales, items, tmp_path):
+    joined = sales.merge(items)
+    kept = joined.persist()
+    joined.to_parquet(tmp_path)
+    assert outcomes == {"native": 2}
+    assert kept.npartitions == len(os.listdir(tmp_path)) == joined.npartitions
+    assert difference(kept.compute(), JOINED) is None
+    assert difference(dd.read_parquet(tmp_path).compute(), JOINED) is None
+
+
+def test_separate_results_of_a_join_have_the_same_order(sales, items):
+    joined = sales.merge(items)
+    array = joined.price.to_dask_array(lengths=True)
+    rows = {"item": joined.item.compute().values, "price": array[1:].compute()}
+    assert set(zip(rows["item"][1:], rows["price"], strict=True)) < set(zip(JOINED.item, JOINED.price, strict=True))
+    assert "native" not in outcomes
+
+
+def test_groups_are_not_paired_with_those_of_python(sales):
+    groups, expected = sales.groupby("item").price, SALES.groupby("item").price
+    assert difference((groups.max() > groups.first()).compute(), expected.max() > expected.first()) is None
+
+
+def test_a_function_that_both_sides_need_runs_once(sales):
+    noisy = sales.price.map_partitions(lambda part: part + np.random.default_rng().random(), meta=sales.price._meta)
+    rows, total = compute(noisy, noisy.sum())
+    assert rows.sum() == pytest.approx(total)
+
+
+@pytest.mark.parametrize("items_max", [20, 23])
+def test_integers_become_floats_only_if_a_row_has_no_match(sales, items, items_max):
+    def program(sales, items):
+        return sales[sales.item < items_max].merge(items, how="left").fillna({"stock": 0}).groupby("item").stock.sum()
+
+    assert_series_equal(program(sales, items).compute(), program(SALES, ITEMS))
+    assert outcomes == {"native": 1}
+
+
+def test_a_wrong_meta_falls_back(sales):
+    halves = sales.item.map_partitions(lambda part: part / 2, meta=("item", "int64"))
+    assert halves.sum().compute() == SALES.item.sum() / 2
+    assert outcomes == {"failed": 1}
+
+
+def test_the_exceptions_are_those_of_python(sales, tmp_path):
+    with pytest.raises(KeyError, match="absent"):
+        sales.map_partitions(lambda part: part["absent"], meta=("x", "int64")).sum().compute()
+    (tmp_path / "late.csv").write_text("a,b\n" + "1,2\n" * 50 + ",3\n")
+    with pytest.raises(ValueError, match="Mismatched dtypes"):
+        dd.read_csv(tmp_path / "late.csv").a.sum().compute()
+    assert outcomes == {"failed": 2}
+
+
+def test_persist_does_not_wait_for_functions(client, sales):
+    def waiting(part):
+        assert starling.Event("native").wait(60)
+        return part
+
+    kept = client.persist(sales.partitions[0].map_partitions(waiting, meta=sales._meta).price.min())
+    starling.Event("native", client).set()
+    assert kept.compute() == 0
+
+
+def test_filters_and_partition_folders(tmp_path):
+    dd.from_pandas(JOINED, 2).to_parquet(tmp_path, partition_on="kind", compute_kwargs={"scheduler": "sync"})
+    lazy = revenue(dd.read_parquet(tmp_path, filters=[("kind", "in", [0, 2]), ("price", ">", 3)]))
+    assert lazy.compute().to_dict() == revenue(JOINED[(JOINED.kind != 1) & (JOINED.price > 3)]).to_dict()
+    assert outcomes == {"native": 1}
+
+
+def test_lost_partitions_come_back_with_the_same_labels(nodes, sales, items):
+    nodes.start_worker("first")
+    with nodes.client() as client:
+        client.wait_for_workers(1)
+        kept = client.persist(sales.merge(items))
+        assert outcomes == {"native": 1}
+        before = kept.compute(scheduler=client)
+        nodes.kill("first")
+        nodes.start_worker("second")
+        assert_frame_equal(kept.compute(scheduler=client), before)
+
+
+def test_tasks_give_groups_in_the_order_of_the_engine(sales):
+    groups = sales.groupby("item").agg({"price": "sum"}).price
+    assert dict(zip(groups.index.compute(), groups.values.compute(), strict=True)) == groups.compute().to_dict()
+
+
+def test_separate_columns_of_a_sorted_join_of_csv_belong_together(tmp_path):
+    SALES.assign(rest=-SALES.price).to_csv(tmp_path / "sales.csv", index=False)
+    rows = dd.read_csv(tmp_path / "sales.csv", blocksize=1000)
+    joined = rows.merge(rows[["item"]])
+    for price, rest in [(it.price, it.rest) for it in (joined, joined.sort_values("item"))]:
+        assert (price.compute().values == -rest.compute().values).all()
+        assert (price.persist().compute().values == -rest.persist().compute().values).all()
+
+
+def test_a_broadcast_join_keeps_its_partitions(sales, items):
+    kept = sales.merge(items, how="left", broadcast=True).persist()
+    assert list(kept.map_partitions(len).compute()) == list(sales.map_partitions(len).compute())
+
+
+def test_divisions_stay_known(items):
+    assert items.merge(items).set_index("stock").repartition(npartitions=1).persist().divisions == (100, 119)
