@@ -133,6 +133,8 @@ fn config(cluster: &Cluster) -> SessionConfig {
     // one. Each task builds its own hash table.
     options.optimizer.hash_join_single_partition_threshold = BROADCAST_BYTES_MAX;
     options.optimizer.hash_join_single_partition_threshold_rows = BROADCAST_ROWS_MAX;
+    // DataFusion's logical and physical plans disagree on whether `x IS TRUE` is nullable, and this check refuses that.
+    options.execution.skip_physical_aggregate_schema_check = true;
     // Errors then have their place in the statement.
     options.sql_parser.collect_spans = true;
     config
