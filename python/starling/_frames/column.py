@@ -65,7 +65,7 @@ class Column:
     @property
     def without_nan(self) -> str:
         """The value, with NULL for NaN. The engine sorts, groups and compares NaN as a number."""
-        return f"nanvl({self.sql}, {cast_to('NULL', self.dtype)})" if self.may_be_nan else self.sql
+        return f"nan_to_null({self.sql})" if self.may_be_nan else self.sql
 
     @property
     def marker(self) -> str:
