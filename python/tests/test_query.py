@@ -147,13 +147,16 @@ def test_json_files_keep_nan_and_infinity(client: Client, tmp_path: Path, clause
         assert str(first_column(client, f"SELECT {column} FROM t", t=tmp_path)) == "[0.1, nan, inf, -inf, None]"
 
 
-def test_the_types_of_a_csv_file_are_inferred_again_only_after_a_change(client: Client, tmp_path: Path) -> None:
+def test_a_csv_file_is_inferred_again_after_a_change_that_keeps_its_size_and_time(
+    client: Client, tmp_path: Path
+) -> None:
     path = tmp_path / "t.csv"
 
-    def type_of(content: str, modified: int, **options: Any) -> str:
-        path.write_text(content)
-        os.utime(path, (modified, modified))
-        return str(client.sql("SELECT * FROM t LIMIT 0", t=Table(path, **options)).to_arrow().schema[0].type)
+    def first_value(header: str, row: str) -> Any:
+        path.write_text(header + row * 5_000)
+        os.utime(path, (1, 1))
+        return first_column(client, "SELECT a FROM t LIMIT 1", t=path)[0]
 
-    assert type_of("n\n100\n", 1) == type_of("n\n1.5\n", 1) == "int64"
-    assert type_of("n\n1.5\n", 2) == type_of("n\n1.25\n", 1) == type_of("n\n1.5\n", 1, nulls="-") == "double"
+    assert first_value("a,b\n", "1,200\n") == first_value("a,b\n", "1,200\n") == 1
+    assert first_value("b,a\n", "1,200\n") == 200
+    assert first_value("b,a\n", "1,2.5\n") == 2.5

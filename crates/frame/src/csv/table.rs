@@ -32,7 +32,7 @@ use super::cuts::{Cuts, cuts};
 use super::exec::CsvScanExec;
 use super::options::{Compression, CsvReadOptions, Format};
 use super::part::{FilePart, FilePlace, RemoteObject, TableFile, TableSpec, deal, partition_value};
-use super::sample_cache::{SampleCache, SampleKey};
+use super::sample_cache::{CACHED_BYTES_MIN, SampleCache, SampleKey, fingerprint_file};
 use super::source;
 use super::strict;
 use super::tasks::{self, Sample};
@@ -562,10 +562,16 @@ async fn sample(
         return Ok(Sample::default());
     }
     let cache = cluster.extension(SampleCache::default);
-    let key = SampleKey { place: file.place.clone(), format: format.clone(), compression, records };
-    if options.reuse_cuts
-        && let Some(sample) = cache.get(&key)
-    {
+    let is_cached = options.reuse_cuts && file.place.len() >= CACHED_BYTES_MIN;
+    let fingerprint = match &file.place {
+        FilePlace::Local(stamp) if is_cached => {
+            let task = fingerprint_file::task(stamp.clone());
+            Some(cluster.submit(where_it_is(cluster, task, stamp)).result().await?)
+        }
+        _ => None,
+    };
+    let key = SampleKey { place: file.place.clone(), fingerprint, format: format.clone(), compression, records };
+    if is_cached && let Some(sample) = cache.get(&key) {
         return Ok(sample);
     }
     let sample = match &file.place {
@@ -575,7 +581,9 @@ async fn sample(
         }
         FilePlace::Remote(object) => sample_object(context, object, compression, format, records).await?,
     };
-    cache.put(key, &sample);
+    if is_cached {
+        cache.put(key, &sample);
+    }
     Ok(sample)
 }
 

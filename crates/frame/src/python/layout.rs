@@ -1,20 +1,15 @@
 //! Arranges the outputs of a query as partitions of sizes that suit pandas.
 //!
-//! An operator that is short of memory gives its rows in another order. If its output was cut by position and computed
-//! again after a loss, some rows would be in two partitions and others in none. So such outputs are cut by their values:
-//! by hash, or by [ranges](super::ranges) if they are sorted.
+//! A large output is split only by what is [stable](super::stability): by position, by hash, or by
+//! [ranges](super::ranges) if it is sorted. If nothing is, it stays whole.
 
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Schema};
 use datafusion::common::plan_err;
-use datafusion::common::tree_node::TreeNode;
 use datafusion::error::Result;
 use datafusion::physical_expr::expressions::{Column, cast};
 use datafusion::physical_expr::{Partitioning, PhysicalExpr};
-use datafusion::physical_plan::aggregates::AggregateExec;
-use datafusion::physical_plan::sorts::sort::SortExec;
-use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 use starling_bag::partition_size::partition_bytes_max;
 use starling_client::{Cluster, CurrentNode, PartitionLayout};
 use starling_macros::task;
@@ -29,7 +24,6 @@ use super::running::{StoredResult, wait_for_sizes};
 use crate::exchange::batches_of;
 use crate::memory::OutputRoom;
 use crate::persist::store;
-use crate::repeatable::is_repeatable;
 use crate::sink::OutputSink;
 use crate::stored::StoredExec;
 
@@ -41,28 +35,9 @@ const PARTITION_BYTES_MIN: u64 = 1 << 20;
 const RANGE_BYTES_MIN: u64 = 16 << 20;
 const BATCH_ROWS: usize = 8192;
 
-/// How a large output is split.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SplitRule {
-    Position,
-    Hash,
-}
-
-impl SplitRule {
-    /// By hash, if the plan has the same rows in every run, in an order that may vary and means nothing.
-    pub(super) fn of(plan: &Arc<dyn ExecutionPlan>) -> Result<SplitRule> {
-        let may_reorder =
-            plan.exists(|node| Ok(node.is::<AggregateExec>() || node.is::<SortExec>() || node.children().len() > 1))?;
-        // The root does not show an order whose keys are not selected.
-        let may_be_sorted = plan.output_partitioning().partition_count() == 1
-            && plan.exists(|node| Ok(node.output_ordering().is_some()))?;
-        Ok(if may_reorder && !may_be_sorted && is_repeatable(plan)? { SplitRule::Hash } else { SplitRule::Position })
-    }
-}
-
 /// Submits the tasks that make the partitions, of which there is at least one.
 pub(super) async fn export_partitions(result: &StoredResult, layout: PartitionLayout) -> Result<Vec<Future<Value>>> {
-    let StoredResult { cluster, state, gather, .. } = result;
+    let StoredResult { cluster, state, gather, stability, .. } = result;
     let schema = gather.schema();
     let keys = layout.by.iter().map(|name| schema.index_of(name)).collect::<Result<Vec<_>, _>>()?;
     if layout.count.is_some_and(|count| count == 0 || count > 1 && keys.is_empty()) {
@@ -80,23 +55,24 @@ pub(super) async fn export_partitions(result: &StoredResult, layout: PartitionLa
         if is_prescribed {
             return Ok(exporter.export(&result.outputs, &keys, count_for(PARTITION_BYTES_MIN)));
         }
-        let keys = if result.split == SplitRule::Hash { flat_columns(&schema) } else { Vec::new() };
-        return Ok(exporter.export_by_size(&result.outputs, &result.sizes, &keys));
+        let is_key = |index: &usize| stability.columns[*index] && !schema.field(*index).data_type().is_nested();
+        let hashed: Vec<usize> = (0..schema.fields().len()).filter(is_key).collect();
+        return Ok(if stability.keeps_order {
+            exporter.export_by_size(&result.outputs, &result.sizes, &[])
+        } else if stability.may_be_sorted || hashed.is_empty() {
+            exporter.without_splitting().export_by_size(&result.outputs, &result.sizes, &[])
+        } else {
+            exporter.export_by_size(&result.outputs, &result.sizes, &hashed)
+        });
     }
     let ranged = merge_by_ranges(result, count_for(RANGE_BYTES_MIN)).await?;
-    let is_ranged = ranged.is_some();
     let (outputs, _) = store(ranged.unwrap_or_else(|| Arc::clone(gather)), state).await?;
     let sizes = wait_for_sizes(cluster, &outputs).await?;
     if is_prescribed {
         return Ok(exporter.export(&outputs, &keys, count_for(PARTITION_BYTES_MIN)));
     }
-    // A large range consists of ties, whose order may vary.
-    let exporter = if is_ranged { Exporter { bytes_max: u64::MAX, ..exporter } } else { exporter };
+    let exporter = if stability.keeps_order { exporter } else { exporter.without_splitting() };
     Ok(exporter.export_by_size(&outputs, &sizes, &[]))
-}
-
-fn flat_columns(schema: &Schema) -> Vec<usize> {
-    (0..schema.fields().len()).filter(|index| !schema.field(*index).data_type().is_nested()).collect()
 }
 
 struct Exporter<'a> {
@@ -106,6 +82,10 @@ struct Exporter<'a> {
 }
 
 impl Exporter<'_> {
+    fn without_splitting(self) -> Self {
+        Exporter { bytes_max: u64::MAX, ..self }
+    }
+
     /// Joins small outputs, and splits large ones.
     fn export_by_size(&self, outputs: &[Future<Parts>], sizes: &[u64], keys: &[usize]) -> Vec<Future<Value>> {
         let (mut partitions, mut start, mut nbytes) = (Vec::new(), 0, 0);
@@ -156,7 +136,7 @@ fn split_output(schema: &Buffer, keys: &[usize], count: usize, output: &Parts) -
     Ok(Parts::live(sink.finish()?))
 }
 
-/// Doubles are rounded, since the last digits of a sum depend on the order of its terms.
+/// Doubles are rounded. A client may name a sum as a key, whose last digits depend on the order of its terms.
 fn hash_key(schema: &Schema, index: usize) -> Result<Arc<dyn PhysicalExpr>> {
     let field = schema.field(index);
     let column: Arc<dyn PhysicalExpr> = Arc::new(Column::new(field.name(), index));

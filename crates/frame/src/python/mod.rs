@@ -12,6 +12,7 @@ mod layout;
 mod ranges;
 mod request;
 mod running;
+mod stability;
 
 use std::sync::Arc;
 

@@ -18,6 +18,7 @@ use starling_macros::task;
 use starling_runtime::parts::Parts;
 
 use super::running::StoredResult;
+use super::stability::is_stable;
 use crate::exchange::batches_of;
 use crate::failure::failed;
 use crate::low_memory::owned::owned;
@@ -31,6 +32,8 @@ const SAMPLES_PER_RANGE: u64 = 32;
 pub(super) async fn merge_by_ranges(result: &StoredResult, count: usize) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let Some(merge) = divisible_merge(&result.gather).filter(|_| count > 1) else { return Ok(None) };
     let (schema, ordering) = (merge.schema(), merge.expr());
+    let stable_keys = ordering.iter().take_while(|key| is_stable(&key.expr, &result.stability.columns)).cloned();
+    let Some(keys) = LexOrdering::new(stable_keys) else { return Ok(None) };
     let total = result.sizes.iter().sum::<u64>().max(1);
     let mut tasks = Vec::new();
     for (output, nbytes) in result.outputs.iter().zip(&result.sizes) {
@@ -39,11 +42,11 @@ pub(super) async fn merge_by_ranges(result: &StoredResult, count: usize) -> Resu
     }
     let samples = result.cluster.gather(&tasks).await.map_err(failed)?;
     let samples = samples.iter().flat_map(Batches::iter).collect::<Result<Vec<_>, _>>()?;
-    let points = split_points(&concat_batches(&schema, &samples)?, ordering, count)?;
+    let points = split_points(&concat_batches(&schema, &samples)?, &keys, count)?;
     if points.is_empty() {
         return Ok(None);
     }
-    let ranges = Partitioning::Range(RangePartitioning::try_new(ordering.clone(), points)?);
+    let ranges = Partitioning::Range(RangePartitioning::try_new(keys, points)?);
     let sorted = Arc::new(StoredExec::new(schema, Arc::clone(&result.outputs), Some(ordering.clone())));
     let merged: Arc<dyn ExecutionPlan> = Arc::new(RepartitionExec::try_new(sorted, ranges)?.with_preserve_order());
     let replaced = Arc::clone(&result.gather).transform_up(|node| {

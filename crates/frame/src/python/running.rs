@@ -27,8 +27,9 @@ use starling_runtime::value::Value;
 use starling_runtime::value::shared::SharedWriter;
 
 use super::convert::schema_stream;
-use super::layout::{SplitRule, export_partitions};
+use super::layout::export_partitions;
 use super::request::Destination;
+use super::stability::Stability;
 use super::with_deep_stack;
 use crate::failure::failed;
 use crate::mesh_exec::MeshExec;
@@ -49,7 +50,7 @@ pub(super) struct StoredResult {
     pub(super) outputs: Arc<Vec<Future<Parts>>>,
     /// The size of each output in bytes.
     pub(super) sizes: Vec<u64>,
-    pub(super) split: SplitRule,
+    pub(super) stability: Stability,
     pub(super) schema: Bytes,
 }
 
@@ -74,17 +75,17 @@ pub(super) async fn run_plan(
     destination: Destination,
 ) -> Result<QueryRows> {
     let plan = with_subqueries_run(plan, &state).await?;
-    let (gather, outputs, split) = if let Some(placed) = gathered_stages(&plan) {
-        let split = SplitRule::of(placed.whole())?;
+    let (gather, outputs, stability) = if let Some(placed) = gathered_stages(&plan) {
+        let stability = Stability::of(placed.whole())?;
         let (outputs, skipped_rows) = placed.start(state.config_options(), state.config().get_extension()).await?;
         let outputs = Arc::new(outputs);
         let gather = reading_outputs(plan, &outputs)?;
         skipped_rows.await?;
-        (gather, outputs, split)
+        (gather, outputs, stability)
     } else if destination == Destination::Workers {
         let (outputs, plan) = store(plan, &state).await?;
         let outputs = Arc::new(outputs);
-        (scan_outputs(&plan, &outputs), outputs, SplitRule::Position)
+        (scan_outputs(&plan, &outputs), outputs, Stability::of(&plan)?)
     } else {
         return collect(plan, &state).await.map(QueryRows::Fetched);
     };
@@ -93,7 +94,7 @@ pub(super) async fn run_plan(
         let sizes = wait_for_sizes(&cluster, &outputs).await?;
         if destination == Destination::Workers || sizes.iter().sum::<u64>() > SMALL_BYTES_MAX {
             let schema = schema_stream(&gather.schema())?.0;
-            let result = StoredResult { cluster, state, gather, outputs, sizes, split, schema };
+            let result = StoredResult { cluster, state, gather, outputs, sizes, stability, schema };
             return Ok(QueryRows::Stored(Arc::new(result)));
         }
     }

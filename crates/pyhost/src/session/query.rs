@@ -33,7 +33,8 @@ pub(super) struct QueryResult {
     rows: OnceLock<Arc<dyn StoredRows>>,
     /// Filled by the first question for them.
     partitions: OnceCell<Vec<Future<PyValue>>>,
-    lineage: Option<Arc<Lineage>>,
+    /// Filled with `rows`.
+    lineage: OnceLock<Option<Arc<Lineage>>>,
 }
 
 impl Session {
@@ -54,12 +55,14 @@ impl Session {
             Err(failure) => return self.refuse(number, failure),
         };
         let (cluster, inputs) = (self.cluster(), inputs.iter().map(Future::untyped).collect());
-        let result = Arc::new(QueryResult { rows: OnceLock::new(), partitions: OnceCell::new(), lineage });
+        let result =
+            Arc::new(QueryResult { rows: OnceLock::new(), partitions: OnceCell::new(), lineage: OnceLock::new() });
         self.answer_as(number, OutputState::Query(Arc::clone(&result)), async move {
             let QueryAnswerer(answer) = QueryAnswerer::linked().ok_or_else(without_sql)?;
             match answer(cluster, query, inputs).await.map_err(Failure::other)? {
                 QueryRows::Fetched(rows) => Ok(PyValue::of(rows)),
                 QueryRows::Stored(rows) => {
+                    result.lineage.get_or_init(|| lineage);
                     result.rows.get_or_init(|| rows);
                     Ok(PyValue::of(Bytes::new()))
                 }
@@ -82,7 +85,7 @@ impl Session {
         if partitions.len() == numbers.len() {
             for (number, future) in numbers.into_iter().zip(partitions) {
                 let state = OutputState::Submitted(future.clone());
-                self.keep(number, Output { state, lineage: result.lineage.clone(), watch: None });
+                self.keep(number, Output { state, lineage: result.lineage.get().cloned().flatten(), watch: None });
                 self.watch_again(number, future.clone());
             }
         }
