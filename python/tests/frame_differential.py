@@ -4,6 +4,7 @@ A program that is native as a whole must equal pandas' result, with order and la
 Python's tasks run a part, it may also equal what these give alone, since Dask differs from pandas in places.
 """
 
+import contextlib
 import sys
 import tempfile
 import warnings
@@ -32,6 +33,12 @@ def against_pandas(result, program):
     return difference(result, expected)
 
 
+def by_tasks(lazy):
+    """None if Dask raises."""
+    with contextlib.suppress(Exception), dask.config.set({"scheduler": "sync", "starling.native": "off"}):
+        return lazy.compute()
+
+
 def check(client, program, frames):
     """The outcome, and the details."""
     try:
@@ -45,7 +52,7 @@ def check(client, program, frames):
                 return "declined", ""
             result = lazy.compute(scheduler=client)
         except starling.NativeError as error:
-            return "fell back", str(error)
+            return ("refused by Dask", "") if by_tasks(lazy) is None else ("fell back", str(error))
         except Exception as error:
             plan, result = "", error
     by_python = {line for line in plan.splitlines() if line.startswith("Python:")}
@@ -54,11 +61,9 @@ def check(client, program, frames):
         return ("WRONG", problem) if problem else ("native", "")
     if not (problem := difference(result, program.expected) if plan else repr(result)):
         return "mixed", ""
-    try:
-        by_tasks = lazy.compute(scheduler="sync")
-    except Exception:
+    if (alone := by_tasks(lazy)) is None:
         return "refused by Dask", ""
-    return ("mixed", "") if plan and not difference(result, by_tasks) else ("WRONG", problem)
+    return ("mixed", "") if plan and not difference(result, alone) else ("WRONG", problem)
 
 
 def run(client, folder, seeds):

@@ -189,7 +189,11 @@ class Generator:
             (f"f[{self.names('number', 3)}].{reduction}()", promised),
             (f"{self.groups()}[{column!r}].{self.one(*AGGREGATES, 'nunique')}()", promised),
             (f"f[{column!r}].value_counts(dropna={self.one(True, False)})", {"has_order": False}),
-            (f"f.set_index({column!r})", {"has_order": False}),
+            # pandas makes narrow integers a RangeIndex if they happen to be a range.
+            (
+                "f" if self.program.expected[column].dtype in ("int8", "int32") else f"f.set_index({column!r})",
+                {"has_order": False},
+            ),
         )
 
 

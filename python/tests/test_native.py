@@ -233,3 +233,8 @@ def test_a_broadcast_join_keeps_its_partitions(sales, items):
 
 def test_divisions_stay_known(items):
     assert items.merge(items).set_index("stock").repartition(npartitions=1).persist().divisions == (100, 119)
+
+
+def test_gaps_that_meta_does_not_announce_are_not_counted(sales):
+    gaps = sales.item.map_partitions(lambda part: part.where(part > 5), meta=("item", "int64"))
+    assert gaps.count().compute() == (SALES.item > 5).sum()

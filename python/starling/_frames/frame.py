@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from starling._frames.column import Column, Value, known
 from starling._frames.decline import Hole
+from starling._frames.dtypes import Kind
 
 
 class SortKey(NamedTuple):
@@ -19,7 +20,10 @@ class SortKey(NamedTuple):
     @property
     def sql(self) -> str:
         direction = "ASC" if self.is_ascending else "DESC"
-        return f"{known(self.value).without_nan} {direction} NULLS {'FIRST' if self.nulls_first else 'LAST'}"
+        column = known(self.value)
+        # The engine sorts -0.0 before 0.0, and the sum is never -0.0.
+        value = f"{column.without_nan} + 0" if column.kind is Kind.FLOAT else column.without_nan
+        return f"{value} {direction} NULLS {'FIRST' if self.nulls_first else 'LAST'}"
 
 
 class Layout(enum.Enum):

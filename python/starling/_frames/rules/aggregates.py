@@ -52,7 +52,8 @@ def _count(name: str, is_grouped: bool, column: Column) -> Column:
     # By group, pandas counts some extension dtypes in nullable integers.
     is_plain = not is_grouped or is_numpy(column.dtype)
     dtype = INT64 if is_plain else dtype_in_pandas(lambda series: series.groupby([0]).agg(name), column)
-    counted = column.marker if name == "count" and column.may_be_missing else "*"
+    # Integers from Python may turn out to have gaps, which only reading them shows.
+    counted = column.marker if name == "count" else "*"
     return Column(f"count({f'DISTINCT {column.without_nan}' if name == 'nunique' else counted})", dtype, False)
 
 
