@@ -65,8 +65,8 @@ QUICK = (
 
 FRAMES = "dask.dataframe.dask_expr.tests"
 # The tests, and the least number of their computations that must use the engine.
-NATIVE = [f"{FRAMES}.test_{name}" for name in ("collection", "groupby", "merge", "reductions", "shuffle")], 1
-NATIVE_QUICK = [f"{FRAMES}.test_reductions"], 1
+NATIVE = [f"{FRAMES}.test_{name}" for name in ("collection", "groupby", "merge", "reductions", "shuffle")], 500
+NATIVE_QUICK = [f"{FRAMES}.test_reductions", f"{FRAMES}.test_merge::test_merge"], 110
 
 
 def main() -> int:

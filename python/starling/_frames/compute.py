@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import dask
+from dask._expr import FinalizeCompute, _ExprSequence
 from dask.dataframe.dask_expr._collection import FrameBase, new_collection
 from dask.dataframe.dask_expr._repartition import Repartition
 
@@ -95,6 +96,7 @@ def _run(client: Client, request: Request, settings: Settings, options: Mapping[
         obstacle = _obstacle(client, request, options) if plan.pieces else describe(plan)
         if obstacle is None:
             rest = [local_result(root) if request.is_result else root for root in run_plan(client, plan)]
+            _check_rest(list(filter(is_expr, rest)), request)
             outcomes["native"] += 1
             return rest
     except ClusterLost:
@@ -109,6 +111,13 @@ def _run(client: Client, request: Request, settings: Settings, options: Mapping[
     if settings.mode is Mode.REQUIRE:
         raise NativeError(f"starling.native is require, but nothing runs on the engine:\n{obstacle}")
     return None
+
+
+def _check_rest(rest: list[Expr], request: Request) -> None:
+    """Raises if Dask's optimizer cannot cope with the pieces, while it is not too late to fall back."""
+    if rest:
+        together = _ExprSequence(*rest)
+        (together if request.exposure is Exposure.PERSISTED else FinalizeCompute(together)).optimize().__dask_keys__()
 
 
 def _obstacle(client: Client, request: Request, options: Mapping[str, Any]) -> str | None:
