@@ -437,10 +437,13 @@ async fn files_that_are_split_by_columns_are_replaced_too() {
 async fn lose_a_worker(number: i64, is_with_disk: bool) {
     let bench = Bench::new().await;
     let path = bench.path("lost");
+    let mut progress = bench.frames.progress();
     let query = format!("COPY (SELECT gate(n, {number}) AS n FROM t) TO '{path}/' STORED AS parquet");
     let written = tokio::spawn(bench.frames.sql(&query).await.unwrap().collect());
     let gate = tokio::task::spawn_blocking(move || wait_at_gate(number, |gate| gate.at.is_some())).await.unwrap();
     bench.wait_for_drafts("lost", 3).await;
+    // A task still uses its file for a moment after that has appeared.
+    progress.wait_for(|progress| progress.stages.iter().any(|stage| stage.done >= 3)).await.unwrap();
     let other = bench.cluster.nodes()[1..].iter().find(|node| Some(node.id()) != gate.at).unwrap();
     other.mesh().shutdown().await;
     if is_with_disk {
