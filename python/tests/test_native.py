@@ -238,3 +238,14 @@ def test_divisions_stay_known(items):
 def test_gaps_that_meta_does_not_announce_are_not_counted(sales):
     gaps = sales.item.map_partitions(lambda part: part.where(part > 5), meta=("item", "int64"))
     assert gaps.count().compute() == (SALES.item > 5).sum()
+
+
+def test_a_persisted_frame_is_measured_inside_of_the_event_loop(client, sales):
+    kept = sales.persist()
+    starling.wait(kept)
+
+    async def grouped():
+        return await client.compute(kept.groupby("item").agg({"price": "sum"}))
+
+    with dask.config.set({"starling.native-min-size": 1}):
+        assert_frame_equal(client.sync(grouped), SALES.groupby("item").agg({"price": "sum"}))

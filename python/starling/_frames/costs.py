@@ -92,8 +92,8 @@ def _estimate_bytes(leaf: Expr) -> int:
     if operation in ("FromPandas", "FromPandasDivisions"):
         return int(np.sum(leaf.operand("frame")._data.memory_usage()))
     if (futures := persisted_futures(leaf)) and all(future.done() for future in futures):
-        keys = [future.key for future in futures]
-        return int(sum(futures[0].client.nbytes(keys, summary=False).values()))
+        sizes = futures[0]._task._session.ask("nbytes", tasks=[future._task.number for future in futures])
+        return int(sum(size for _, size in sizes))
     return 0 if operation == "_DelayedExpr" else int(getattr(leaf, "npartitions", 1)) * _UNKNOWN_PARTITION_BYTES
 
 
