@@ -53,6 +53,9 @@ class Costs:
         if not self._nbytes_min:
             return
         self.check_inputs([piece.expr])
+        # Storing, hashing and sorting all rows of a join takes longer than pandas' merge, and more memory.
+        hands_join_over = piece.delivery is not Delivery.CLIENT and piece.frame.layout is Layout.SHUFFLED
+        require(not hands_join_over, "handing the rows of a join over is slower than joining in Python")
         shuffles = any(_shuffles(expr, translate) for expr in native)
         reduces = bool(operations & _REDUCING)
         require(shuffles or reduces, "too little work for the size of the result")
