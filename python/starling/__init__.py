@@ -1,8 +1,8 @@
 """Starling runs Python functions, and Dask's collections, on a cluster.
 
->>> from starling import Client                                              # doctest: +SKIP
->>> client = Client(n_workers=2)                                             # doctest: +SKIP
->>> client.submit(sum, client.map(lambda x: x * x, range(100))).result()     # doctest: +SKIP
+>>> from starling import Client
+>>> with Client(n_workers=2) as client:
+...     client.submit(sum, client.map(lambda x: x * x, range(100))).result()
 328350
 """
 

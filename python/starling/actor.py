@@ -73,9 +73,10 @@ class Actor:
 
     Examples
     --------
-    >>> numbers = client.submit(list, actor=True).result()      # doctest: +SKIP
-    >>> numbers.append(7)                                       # doctest: +SKIP
-    >>> numbers.pop().result()                                  # doctest: +SKIP
+    >>> numbers = client.submit(list, actor=True).result()
+    >>> numbers.append(7)
+    <ActorFuture>
+    >>> numbers.pop().result()
     7
     """
 
@@ -162,10 +163,22 @@ class Actor:
 
 
 class BaseActorFuture(Generic[_T]):
-    """The result of a call of an actor's method, to come. It can be awaited."""
+    """The future of a call of an actor's method. It can be awaited.
+
+    Examples
+    --------
+    >>> call = client.submit(list, [1, 2], actor=True).result().pop()
+    >>> call.result(), call.done()
+    (2, True)
+    """
 
     def result(self, timeout: float | str | None = None) -> _T:
         """Waits for the result, and returns it.
+
+        Parameters
+        ----------
+        timeout
+            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
 
         Raises
         ------
@@ -179,7 +192,7 @@ class BaseActorFuture(Generic[_T]):
         raise NotImplementedError
 
     def done(self) -> bool:
-        """True if the call has ended, well or not."""
+        """True if the call has returned or failed."""
         raise NotImplementedError
 
     def __repr__(self) -> str:
@@ -204,7 +217,14 @@ class EagerActorFuture(BaseActorFuture[_T]):
 
 
 class ActorFuture(BaseActorFuture[_T]):
-    """The result of a call that was sent to an actor. The call runs even if this object is dropped."""
+    """The result of a call that was sent to an actor. The call runs even if this object is dropped.
+
+    Examples
+    --------
+    >>> words = client.submit(list, ["a", "b", "a"], actor=True).result()
+    >>> sorted(call.result() for call in as_completed([words.count("a"), words.count("b")]))
+    [1, 2]
+    """
 
     def __init__(self, task: Task, actor: Actor) -> None:
         self._task, self._actor = task, actor

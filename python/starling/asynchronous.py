@@ -13,7 +13,24 @@ from starling.client import Client
 
 
 class AsyncClient(Client):
-    """A client whose methods and futures are awaited. It connects when it is awaited itself, or by `async with`."""
+    """A client whose methods and futures are awaited. It connects when it is awaited itself, or by `async with`.
+
+    Parameters
+    ----------
+    *args, **options
+        Those of :class:`Client`.
+    asynchronous
+        Has no effect: `Client(asynchronous=True)` returns this class.
+
+    Examples
+    --------
+    >>> import asyncio
+    >>> async def main():
+    ...     async with Client(cluster, asynchronous=True) as client:
+    ...         return await client.gather(client.map(abs, [-1, -2]))
+    >>> asyncio.run(main())
+    [1, 2]
+    """
 
     _is_async = True
 

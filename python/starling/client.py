@@ -53,19 +53,39 @@ class Client(
     LogMethods,
     StateMethods,
 ):
-    """A connection to a cluster: to the one of the node at `address`, such as `10.12.0.10:8786`, to the one in
-    `scheduler_file`, or without either to a new one on this machine, whose options are those of :class:`LocalCluster`.
-
-    In a task, the address of a node of its own cluster needs no secret: the client uses the worker's connection.
-
-    `loop`, `security=None` or `True`, `serializers`, `deserializers`, `extensions` and `connection_limit` are accepted
-    for Dask's sake, and have no effect. Neither have the options of Dask that :class:`LocalCluster` lists, but for
-    `name`, which names this client in a running cluster.
+    """A connection to a cluster. Without `address` or `scheduler_file`, it starts a new one on this machine.
 
     Each method that waits for the cluster takes `asynchronous=True`, and then returns an awaitable.
 
-    >>> client = Client(n_workers=2)                                         # doctest: +SKIP
-    >>> client.submit(sum, client.map(abs, [-1, 2, -3])).result()            # doctest: +SKIP
+    Parameters
+    ----------
+    address
+        The address of any node, such as `"10.12.0.10:8786"`, or a :class:`Cluster`. In a task, the address of a node of
+        its own cluster needs no secret: the client uses the worker's connection.
+    timeout
+        The longest wait for the cluster to answer: seconds, or a string like `"10s"`.
+    set_as_default
+        True to make this the default client, and Dask's scheduler, until it is closed.
+    asynchronous
+        True for an :class:`AsyncClient`.
+    name
+        The name of this client in a running cluster.
+    secret_file
+        The file with the secret of a running cluster. By default the client finds the secret as nodes do.
+    insecure
+        True to join a cluster that runs with `--insecure`.
+    scheduler_file
+        A file with the scheduler's address, as `starling --scheduler-file` writes it.
+    loop
+        Accepted for Dask's sake, and has no effect.
+    **options
+        The options of a new :class:`LocalCluster`. `security=None` or `True`, `serializers`, `deserializers`,
+        `extensions` and `connection_limit` are accepted for Dask's sake, and have no effect.
+
+    Examples
+    --------
+    >>> with Client(n_workers=1) as client:
+    ...     client.submit(sum, client.map(abs, [-1, 2, -3])).result()
     6
     """
 
@@ -95,14 +115,14 @@ class Client(
         self.cluster: Cluster | None = None
         self._owned: Companion | Cluster | None = None
         if address is not None and not isinstance(address, (str, Cluster)):
-            raise TypeError(f"a {type(address).__qualname__} is no cluster of Starling: give the address of a node")
+            raise TypeError(f"a {type(address).__qualname__} is not a Starling cluster: give a node's address")
         options = connecting.cluster_options(options)
         if address is None and scheduler_file is None and options.keys() <= _WITHOUT_EFFECT:
             address = connecting.configured_address()
         if address is not None and scheduler_file is not None:
             raise ValueError("both an address and a scheduler file are given: leave out one")
         if (running := address or scheduler_file) and (unknown := sorted(options.keys() - _WITHOUT_EFFECT)):
-            raise TypeError(f"{', '.join(unknown)}: the cluster at {running} runs already, and has its own options")
+            raise TypeError(f"{', '.join(unknown)}: the cluster at {running} is already running with its own options")
         if isinstance(address, Cluster):
             self.cluster = address
             self._session = address._companion.session
@@ -139,14 +159,29 @@ class Client(
     def current(cls, allow_global: bool = True) -> Client:
         """The client of the enclosing :meth:`as_current`, or else :func:`default_client`.
 
-        `allow_global` is accepted for Dask's sake, and has no effect.
+        Parameters
+        ----------
+        allow_global
+            Accepted for Dask's sake, and has no effect.
+
+        Examples
+        --------
+        >>> Client.current() is client
+        True
         """
         return open_clients.current.get() or default_client()
 
     @contextlib.contextmanager
     def as_current(self) -> Iterator[None]:
         """Inside of the block, :meth:`current` and :func:`get_client` give this client on this thread or asyncio task,
-        and Dask computes with it. As in Dask, other threads meanwhile compute with the default client."""
+        and Dask computes with it. As in Dask, other threads meanwhile compute with the default client.
+
+        Examples
+        --------
+        >>> with client.as_current():
+        ...     get_client() is client
+        True
+        """
         with open_clients.as_current(self):
             yield
 
@@ -169,14 +204,39 @@ class Client(
         task_timeout: float | str | None = None,
         **kwargs: Any,
     ) -> Future:
-        """Runs `func(*args, **kwargs)` on a worker. Futures among the arguments are replaced by their results, also
-        inside of lists and other values.
+        """Runs `func(*args, **kwargs)` on a worker, and returns its future at once.
 
-        Equal calls share one task, unless `pure` is false: use that for functions with effects or random results.
-        A task that runs longer than `task_timeout` seconds is ended, and fails with `TaskTimeout`.
-        With `actor` or `actors`, the result stays in a process of its own, and the future gives an :class:`Actor`.
+        Parameters
+        ----------
+        func, *args, **kwargs
+            The call. Futures among the arguments are replaced by their results, also inside lists and other values.
+        key
+            The task's key; by default the function's name with a hash of the call. If a future has this key already,
+            the new one shares its task.
+        workers
+            The names, hosts or addresses of the workers that may run the task. The default is all.
+        resources
+            What the task needs of its worker's resources while it runs, such as `{"gpu": 1}`.
+        retries
+            How often the task runs again after an exception; 0 by default.
+        priority
+            An integer. Tasks with a higher one run first.
+        allow_other_workers
+            True to make `workers` a preference.
+        actor, actors
+            True to keep the result in a process of its own. The future then gives an :class:`Actor`.
+        pure
+            True if equal calls may share one task. Give false for functions with side effects or random results.
+        task_timeout
+            Seconds, or a string like `"10s"`. A task that runs longer is stopped, and raises :class:`TaskTimeout`.
+        fifo_timeout
+            Accepted for Dask's sake, and has no effect.
 
-        `fifo_timeout` is accepted for Dask's sake, and has no effect.
+        Examples
+        --------
+        >>> power = client.submit(pow, 2, 10)
+        >>> client.submit(str, power).result()
+        '1024'
         """
         function = call_format.pickle_function(func)
         limit = _timeout_ms(task_timeout)
@@ -226,10 +286,27 @@ class Client(
         task_timeout: float | str | None = None,
         **kwargs: Any,
     ) -> list[Future]:
-        """Runs `func` on each item, or on the first items of all iterables, the second ones, and so on. Returns the
-        futures in the order of the items. `key` is the beginning of the keys, or a list of them.
+        """Runs `func` on each item, and returns the futures in the order of the items.
 
-        `fifo_timeout` and `batch_size` are accepted for Dask's sake, and have no effect.
+        Parameters
+        ----------
+        func
+            The function. It gets one argument from each iterable.
+        *iterables
+            The items, which may be futures. The shortest iterable decides the number of tasks.
+        key
+            The prefix of the keys, or a list with a key for each task.
+        workers, retries, resources, priority, allow_other_workers, actor, actors, pure, task_timeout
+            As for :meth:`submit`.
+        fifo_timeout, batch_size
+            Accepted for Dask's sake, and have no effect.
+        **kwargs
+            Keyword arguments for every call.
+
+        Examples
+        --------
+        >>> client.gather(client.map(pow, [2, 3, 4], [3, 2, 1]))
+        [8, 9, 4]
         """
         function = call_format.pickle_function(func)
         if isinstance(key, str):
@@ -308,13 +385,33 @@ class Client(
         timeout: float | str | None = None,
         asynchronous: bool | None = None,
     ) -> Any:
-        """Puts values on workers: each item of a list, tuple or set, each value of a dict, or else the value itself.
-        Returns futures in the same form. With `broadcast` each value goes to every worker.
+        """Puts values on workers, and returns their futures in the form of `data`.
 
-        Equal values share one future, unless `hash` is false. The futures of a dict have its keys, unless other futures
-        have these already. If a value's workers are lost, the client sends it again.
+        If a value's workers are lost, the client sends it again.
 
-        `direct` is accepted for Dask's sake, and has no effect.
+        Parameters
+        ----------
+        data
+            A list, tuple, set or dict of values, or else a single value. The futures of a dict have its keys, unless
+            other futures have these already.
+        workers
+            Names, hosts or addresses. The default is all workers.
+        broadcast
+            True to send each value to every worker.
+        hash
+            True if equal values may share one future.
+        timeout
+            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+        asynchronous
+            True to return an awaitable. The default is `client.asynchronous`.
+        direct
+            Accepted for Dask's sake, and has no effect.
+
+        Examples
+        --------
+        >>> [numbers] = client.scatter([[1, 2, 3]])
+        >>> client.submit(sum, numbers).result()
+        6
         """
         options = _options(workers, None, None, 0, False, broadcast=broadcast)
         if isinstance(data, dict):
@@ -353,17 +450,43 @@ class Client(
         return {key: Future(task, self, key) for key, task in self._session.listed().items()}
 
     def futures_of(self, futures: Any) -> list[Future]:
-        """As :func:`starling.futures_of`."""
+        """The futures in a value, as :func:`starling.futures_of` finds them.
+
+        Parameters
+        ----------
+        futures
+            Futures or persisted collections, also in nested lists and dicts.
+
+        Examples
+        --------
+        >>> len(client.futures_of({"parts": client.map(abs, [-1, -2])}))
+        2
+        """
         return futures_of(futures)
 
     def gather(
         self, futures: Any, errors: str = "raise", direct: bool | None = None, asynchronous: bool | None = None
     ) -> Any:
-        """The results of futures in lists, tuples, sets and dicts, however nested, in the same form.
+        """Waits for futures, and returns their results in the same form.
 
-        With `errors="skip"`, failed futures are left out of the outermost list, and become `None` elsewhere.
+        Parameters
+        ----------
+        futures
+            A future, or futures in lists, tuples, sets and dicts, however nested.
+        errors
+            `"raise"` raises the exception of a failed future. With `"skip"`, failed futures are left out of the
+            outermost list, and become `None` elsewhere.
+        asynchronous
+            True to return an awaitable. The default is `client.asynchronous`.
+        direct
+            Accepted for Dask's sake, and has no effect.
 
-        `direct` is accepted for Dask's sake, and has no effect.
+        Examples
+        --------
+        >>> client.gather({"total": client.submit(sum, [1, 2])})
+        {'total': 3}
+        >>> client.gather(client.map(int, ["1", "two", "3"]), errors="skip")
+        [1, 3]
         """
         if errors not in ("raise", "skip"):
             raise ValueError(f"errors is {errors!r}: give 'raise' or 'skip'")
@@ -384,15 +507,48 @@ class Client(
         reason: str | None = None,
         msg: str | None = None,
     ) -> None:
-        """Cancels the tasks of futures or persisted collections, and all that need them. Does not wait.
+        """Cancels tasks and their dependents. Does not wait.
 
-        `force`, `reason` and `msg` are accepted for Dask's sake, and have no effect.
+        Parameters
+        ----------
+        futures
+            Futures or persisted collections, also in nested lists and dicts.
+        asynchronous
+            True to return an awaitable. The default is `client.asynchronous`.
+        force, reason, msg
+            Accepted for Dask's sake, and have no effect.
+
+        Examples
+        --------
+        >>> future = client.submit(abs, -1, pure=False, resources={"gpu": 1})  # waits for a worker with a GPU
+        >>> client.cancel(future)
+        >>> future.status
+        'cancelled'
         """
         self._session.cancel([future._task for future in futures_of(futures)])
 
     @event_loop.awaitable_eagerly
     def retry(self, futures: Any, asynchronous: bool | None = None) -> None:
-        """Runs failed tasks again. Their futures are pending again when this returns."""
+        """Runs failed tasks again. Their futures are pending again when this returns.
+
+        Parameters
+        ----------
+        futures
+            Futures or persisted collections, also in nested lists and dicts.
+        asynchronous
+            True to return an awaitable. The default is `client.asynchronous`.
+
+        Examples
+        --------
+        >>> path = Path("late.txt").absolute()
+        >>> future = client.submit(path.read_text)
+        >>> future.exception()
+        FileNotFoundError(...)
+        >>> path.touch()
+        >>> client.retry(future)
+        >>> future.result()
+        ''
+        """
         failed = [future._task for future in futures_of(futures) if future.status in (ERROR, CANCELLED)]
         self._session.retry(failed)
 
@@ -418,12 +574,28 @@ class Client(
 
         Examples
         --------
-        >>> client.sql("SELECT * FROM posts WHERE score > ?", [10], posts="posts*.csv").to_pandas()  # doctest: +SKIP
+        >>> import pandas
+        >>> pandas.DataFrame({"id": [1, 2], "score": [5, 20]}).to_csv("posts.csv", index=False)
+        >>> client.sql("SELECT * FROM posts WHERE score > ?", [10], posts="posts.csv").to_pandas()
+           id  score
+        0   2     20
         """
         return Query(self, query, tables, parameters)
 
     def get_executor(self, **options: Any) -> ClientExecutor:
-        """An executor of `concurrent.futures` that runs its calls on the cluster, with options of :meth:`submit`."""
+        """An executor of `concurrent.futures` that runs its calls on the cluster.
+
+        Parameters
+        ----------
+        **options
+            Those of :class:`ClientExecutor`.
+
+        Examples
+        --------
+        >>> with client.get_executor(retries=2) as executor:
+        ...     list(executor.map(abs, [-1, -2]))
+        [1, 2]
+        """
         from starling.executor import ClientExecutor
 
         return ClientExecutor(self, **options)
@@ -437,8 +609,30 @@ class Client(
 
     @awaitable
     def publish_dataset(self, *args: Any, name: str | None = None, override: bool = False, **named: Any) -> None:
-        """Has the cluster keep values under names, also after this client has left: `publish_dataset(posts=frame)` or
-        `publish_dataset(frame, name="posts")`. They may contain futures and persisted collections."""
+        """Keeps values in the cluster under names, also after this client has left.
+
+        Parameters
+        ----------
+        *args
+            The value for `name`. It may contain futures and persisted collections. Several become a tuple.
+        name
+            The name of that value.
+        override
+            True to replace a data set of the same name.
+        **named
+            Further values by their names.
+
+        Raises
+        ------
+        KeyError
+            A name is taken.
+
+        Examples
+        --------
+        >>> client.publish_dataset(total=client.submit(sum, [1, 2]))
+        >>> client.get_dataset("total").result()  # in any client
+        3
+        """
         if (name is None) != (not args):
             raise ValueError("a data set needs a value and a name: write publish_dataset(value, name='posts')")
         if name is not None:
@@ -448,17 +642,51 @@ class Client(
 
     @awaitable
     def get_dataset(self, name: str, default: Any = _NO_DEFAULT) -> Any:
-        """The value that was published under this name. Raises `KeyError` if there is none, and no `default`."""
+        """The value that was published under a name.
+
+        Parameters
+        ----------
+        name
+            The data set's name.
+        default
+            What to return if there is no such data set. Without it, the call raises `KeyError`.
+
+        Examples
+        --------
+        >>> client.publish_dataset(limits=[0, 10])
+        >>> client.get_dataset("limits"), client.get_dataset("other", None)
+        ([0, 10], None)
+        """
         return self.datasets[name] if default is _NO_DEFAULT else self.datasets.get(name, default)
 
     @awaitable
     def list_datasets(self) -> tuple[str, ...]:
-        """The names of the published data sets, in alphabetical order."""
+        """The names of the published data sets, in alphabetical order.
+
+        Examples
+        --------
+        >>> client.publish_dataset(train=[1, 2], test=[3])
+        >>> client.list_datasets()
+        ('test', 'train')
+        """
         return tuple(iter(self.datasets))
 
     @awaitable
     def unpublish_dataset(self, name: str) -> None:
-        """Withdraws a data set, if there is one of this name."""
+        """Removes a data set.
+
+        Parameters
+        ----------
+        name
+            The data set's name. An unknown one is ignored.
+
+        Examples
+        --------
+        >>> client.publish_dataset(limits=[0, 10])
+        >>> client.unpublish_dataset("limits")
+        >>> "limits" in client.datasets
+        False
+        """
         with contextlib.suppress(KeyError):
             del self.datasets[name]
 
@@ -466,20 +694,70 @@ class Client(
 
     @awaitable
     def get(self, dsk: Any, keys: Any, **options: Any) -> Any:
-        """Computes the tasks `keys` of a Dask graph. Dask calls this for `scheduler=client`."""
+        """Computes tasks of a Dask graph. Dask calls this for `scheduler=client`.
+
+        Parameters
+        ----------
+        dsk
+            The graph.
+        keys
+            A key, or keys in nested lists. The results have the same form.
+        **options
+            The options for tasks that :meth:`compute` takes, and `sync=False` to get futures.
+
+        Examples
+        --------
+        >>> client.get({"x": 2, "y": (pow, "x", 3)}, "y")
+        8
+        """
         from starling import dask
 
         return dask.get(self, dsk, keys, **options)
 
     def compute(self, collections: Any, sync: bool = False, optimize_graph: bool = True, **options: Any) -> Any:
-        """Computes Dask's collections. Returns a future of each, or with `sync` the results."""
+        """Computes Dask's collections, and returns a future of each.
+
+        Parameters
+        ----------
+        collections
+            An array, bag, frame or delayed call, or a list of these. Other values in it are returned as they are.
+        sync
+            True to wait, and return the results.
+        optimize_graph
+            False to skip Dask's optimizations of the graph.
+        **options
+            `workers`, `resources`, `retries`, `priority`, `allow_other_workers` and `task_timeout`, as for
+            :meth:`submit`. `actors` is true, or the delayed calls that become actors. With `traverse=False`, nested
+            lists and dicts are not searched for collections.
+
+        Examples
+        --------
+        >>> import dask
+        >>> client.compute(dask.delayed(sum)([1, 2, 3])).result()
+        6
+        """
         from starling import dask
 
         futures = dask.compute(self, collections, optimize_graph, **options)
         return self.gather(futures) if sync else futures
 
     def persist(self, collections: Any, optimize_graph: bool = True, **options: Any) -> Any:
-        """Computes Dask's collections and keeps their parts on the workers. Returns equal collections of them."""
+        """Computes Dask's collections, and returns equal ones whose partitions stay on the workers.
+
+        Parameters
+        ----------
+        collections
+            An array, bag, frame or delayed call, or a list of these.
+        optimize_graph, **options
+            As for :meth:`compute`.
+
+        Examples
+        --------
+        >>> import dask.bag
+        >>> squares = client.persist(dask.bag.range(4, npartitions=2).map(lambda x: x * x))
+        >>> squares.sum().compute(), squares.max().compute()
+        (14, 9)
+        """
         from starling import dask
 
         return dask.persist(self, collections, optimize_graph, **options)
@@ -519,7 +797,13 @@ class Client(
 
         Returns
         -------
-        The results by the workers' addresses, or by what `workers` has.
+        dict
+            The results by the workers' addresses, or by the entries of `workers`.
+
+        Examples
+        --------
+        >>> client.run(lambda dask_worker: dask_worker.nthreads)
+        {'tcp://...': 1, 'tcp://...': 1}
         """
         if on_error not in ("raise", "return", "ignore"):
             raise ValueError(f"on_error is {on_error!r}: give 'raise', 'return' or 'ignore'")
@@ -530,16 +814,44 @@ class Client(
     def run_once(
         self, function: Callable[..., Any], *args: Any, workers: Iterable[str] | None = None, **kwargs: Any
     ) -> dict[str, Any]:
-        """As :meth:`run`, in one process of each worker and no other: for a call that deletes files, say."""
+        """As :meth:`run`, but in only one process of each worker: for a call that deletes files, say.
+
+        Parameters
+        ----------
+        function, *args, **kwargs
+            The call. A parameter named `dask_worker` gets the :class:`Worker`.
+        workers
+            Names or addresses. The default is all workers with this version of Python.
+
+        Examples
+        --------
+        >>> client.run_once(lambda dask_worker: Path(dask_worker.local_directory, "cache").mkdir())
+        {'tcp://...': None, 'tcp://...': None}
+        """
         call = everywhere.pickle_call(function, args, kwargs)
         return everywhere.results(self._session, everywhere.start(self._session, call, workers))
 
     @awaitable
     def restart(self, timeout: float | str | None = None, wait_for_workers: bool = True) -> Client:
-        """Cancels all tasks of this client, drops their results, and gives all later tasks new processes. These import
-        modules anew, and have nothing that tasks or :meth:`run` have set. Running tasks of other clients go on.
+        """Cancels all tasks of this client, drops their results, and gives all later tasks new processes.
 
-        `wait_for_workers` is accepted for Dask's sake, and has no effect.
+        These import modules again, and have nothing that tasks or :meth:`run` have set. Running tasks of other clients
+        continue.
+
+        Parameters
+        ----------
+        timeout
+            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+        wait_for_workers
+            Accepted for Dask's sake, and has no effect.
+
+        Examples
+        --------
+        >>> future = client.submit(abs, -1)
+        >>> client.restart()
+        <Client: 2 workers, 2 threads>
+        >>> future.status
+        'cancelled'
         """
         self._session.restart(seconds(timeout))
         if self.cluster is not None:
@@ -557,7 +869,17 @@ class Client(
     def close(self, timeout: float | str | None = None) -> None:
         """Leaves the cluster, and ends one that this client has started.
 
-        `timeout` is accepted for Dask's sake, and has no effect.
+        Parameters
+        ----------
+        timeout
+            Accepted for Dask's sake, and has no effect.
+
+        Examples
+        --------
+        >>> other = Client(cluster)
+        >>> other.close()
+        >>> other.status, cluster.status
+        ('closed', 'running')
         """
         open_clients.remove(self)
         self._subscriptions.close()
@@ -566,7 +888,20 @@ class Client(
 
     @awaitable
     def shutdown(self, timeout: float | str | None = None) -> None:
-        """As :meth:`close`, and also ends a batch or SSH cluster that this client was given. Other clusters go on."""
+        """As :meth:`close`, and also ends a batch or SSH cluster that this client was given. Other clusters go on.
+
+        Parameters
+        ----------
+        timeout
+            Accepted for Dask's sake, and has no effect.
+
+        Examples
+        --------
+        >>> other = Client()
+        >>> other.shutdown()
+        >>> other.cluster.status
+        'closed'
+        """
         self.close(timeout)
         if self.cluster is not None and not isinstance(self.cluster, LocalCluster):
             self.cluster.close()
@@ -643,17 +978,50 @@ def _client_of_task_at(address: str) -> Client | None:
 
 
 def default_client(c: Client | None = None) -> Client:
-    """The client `c`, or else the one that was made last and is open."""
+    """The newest open client that was made with `set_as_default`.
+
+    Parameters
+    ----------
+    c
+        A client to return instead.
+
+    Raises
+    ------
+    ValueError
+        There is none.
+
+    Examples
+    --------
+    >>> default_client() is client
+    True
+    """
     if client := c or open_clients.default():
         return client
     raise ValueError("there is no client: make one with starling.Client()")
 
 
 def get_client(address: str | None = None, timeout: float | None = None, resolve_address: bool = True) -> Client:
-    """The client of the enclosing :meth:`Client.as_current`. Otherwise, in a task, a client of its cluster, and
-    elsewhere :func:`default_client`. If there is none, it connects to `address` within `timeout` seconds.
+    """The client to use here, also in a task.
 
-    `resolve_address` is accepted for Dask's sake, and has no effect.
+    It is that of the enclosing :meth:`Client.as_current`. Otherwise it is a client of the task's cluster, or outside of
+    tasks :func:`default_client`.
+
+    Parameters
+    ----------
+    address
+        The cluster to connect to if there is no such client.
+    timeout
+        The longest wait for that connection in seconds; 60 by default.
+    resolve_address
+        Accepted for Dask's sake, and has no effect.
+
+    Examples
+    --------
+    >>> def total(numbers):
+    ...     client = get_client()
+    ...     return sum(client.gather(client.map(abs, numbers)))
+    >>> client.submit(total, [-1, -2]).result()
+    3
     """
     from starling._worker import slot
 

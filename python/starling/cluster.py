@@ -71,6 +71,16 @@ class Cluster:
         The longest wait for the scheduler.
     asynchronous
         True if :meth:`close` and :meth:`wait_for_workers` are awaited.
+
+    Examples
+    --------
+    >>> cluster = LocalCluster(n_workers=0)
+    >>> _ = cluster.scale(2)
+    >>> cluster.wait_for_workers(2)
+    >>> with cluster.get_client() as client:
+    ...     len(client.nthreads())
+    2
+    >>> cluster.close()
     """
 
     _jobs_max = _UNBOUNDED
@@ -165,9 +175,18 @@ class Cluster:
         return _Requested()
 
     def adapt(self, minimum: int | None = None, maximum: float | None = None, **options: Any) -> Adaptive:
-        """Lets the number of workers follow the load. :class:`Adaptive` describes the parameters.
+        """Lets the number of workers follow the load.
 
-        >>> cluster.adapt(minimum=0, maximum=8)                              # doctest: +SKIP
+        Parameters
+        ----------
+        minimum, maximum, **options
+            As for :class:`Adaptive`.
+
+        Examples
+        --------
+        >>> with LocalCluster(n_workers=0) as cluster:
+        ...     cluster.adapt(minimum=0, maximum=8)
+        <Adaptive: 0 to 8 workers>
         """
         return Adaptive(self, minimum=minimum, maximum=maximum, **options)
 
@@ -205,9 +224,21 @@ class Cluster:
 
     @awaitable
     def wait_for_workers(self, n_workers: int, timeout: float | str | None = None) -> None:
-        """Waits until there are at least `n_workers` workers.
+        """Waits until enough workers have joined.
 
-        Raises `TimeoutError` after `timeout`, or the exception with which a job could not be started.
+        Parameters
+        ----------
+        n_workers
+            The least number of workers.
+        timeout
+            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+
+        Raises
+        ------
+        TimeoutError
+            The wait has timed out.
+        Exception
+            That with which a job could not be started.
         """
         question, left = Question(self._companion.session, "wait_for_workers", {"count": n_workers}), deadline(timeout)
         try:
@@ -263,6 +294,11 @@ class Cluster:
             True for :meth:`Client.get_scheduler_logs`, under `"Scheduler"`.
         workers
             True for :meth:`Client.get_worker_logs` under each worker's address, or the names or addresses of some.
+
+        Examples
+        --------
+        >>> list(cluster.get_logs(workers=False))
+        ['Cluster', 'Scheduler']
         """
         session = self._companion.session
         logs = {"Scheduler": node_logs.of_scheduler(session)} if scheduler else {}
@@ -308,7 +344,10 @@ class Cluster:
     def close(self, timeout: float | None = None) -> None:
         """Stops all jobs and ends the cluster.
 
-        `timeout` is accepted for Dask's sake, and has no effect.
+        Parameters
+        ----------
+        timeout
+            Accepted for Dask's sake, and has no effect.
         """
         self._scaler.close()
         self._companion.close()
@@ -345,6 +384,8 @@ def _close_all() -> None:
 class Adaptive:
     """Lets the size of a cluster follow its load, until :meth:`stop`, `scale` or another `adapt`.
 
+    Dask's settings `distributed.adaptive.interval`, `wait-count` and `target-duration` replace the defaults.
+
     Parameters
     ----------
     cluster
@@ -363,7 +404,13 @@ class Adaptive:
     worker_key
         Accepted for Dask's sake, and has no effect: the workers of a job always leave together.
 
-    Dask's settings `distributed.adaptive.interval`, `wait-count` and `target-duration` replace the defaults.
+    Examples
+    --------
+    >>> with LocalCluster(n_workers=0) as cluster, Client(cluster) as client:
+    ...     adaptive = Adaptive(cluster, maximum=2, interval="100 ms")
+    ...     client.submit(sum, [1, 2]).result()  # a worker starts for this
+    ...     adaptive.stop()
+    3
     """
 
     def __init__(

@@ -28,7 +28,20 @@ _DURABLE: Final = b'{"durable": true}'
 
 
 class Datasets(MutableMapping[str, Any]):
-    """The published data sets of a cluster by their names."""
+    """The published data sets of a cluster by their names: the mapping :attr:`Client.datasets`.
+
+    Parameters
+    ----------
+    client
+        A client of the cluster.
+
+    Examples
+    --------
+    >>> client.datasets["limits"] = [0, 10]
+    >>> client.datasets.publish("limits", [0, 20], override=True)
+    >>> dict(client.datasets)
+    {'limits': [0, 20]}
+    """
 
     def __init__(self, client: Client) -> None:
         self._client, self._session = client, client._session
@@ -37,7 +50,17 @@ class Datasets(MutableMapping[str, Any]):
         self.publish(name, value, override=False)
 
     def publish(self, name: str, value: Any, override: bool) -> None:
-        """Publishes a value. With `override` it takes the place of another of this name."""
+        """Publishes a value.
+
+        Parameters
+        ----------
+        name
+            The data set's name.
+        value
+            Anything that can be pickled, also with futures and persisted collections.
+        override
+            True to replace a data set of this name. Otherwise that raises `KeyError`, as an assignment does.
+        """
         if not isinstance(name, str):
             raise TypeError(f"the name of a data set is {name!r}: give a string")
         if name.startswith(_RESERVED):

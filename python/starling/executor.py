@@ -14,7 +14,23 @@ _OPTIONS: Final = {"allow_other_workers", "priority", "pure", "resources", "retr
 
 
 class ClientExecutor(concurrent.futures.Executor):
-    """Runs calls on a client's cluster, with these options of :meth:`Client.submit`."""
+    """An executor of `concurrent.futures` that runs calls on a cluster.
+
+    Parameters
+    ----------
+    client
+        A client of the cluster.
+    **options
+        `workers`, `resources`, `retries`, `priority`, `allow_other_workers`, `pure` and `task_timeout`, as for
+        :meth:`Client.submit`.
+
+    Examples
+    --------
+    >>> executor = client.get_executor(pure=False)
+    >>> executor.submit(pow, 2, 3).result()
+    8
+    >>> executor.shutdown()
+    """
 
     def __init__(self, client: Client, **options: Any) -> None:
         if unknown := options.keys() - _OPTIONS:
@@ -24,7 +40,13 @@ class ClientExecutor(concurrent.futures.Executor):
         self._is_shut_down = False
 
     def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> concurrent.futures.Future[Any]:
-        """Runs `fn(*args, **kwargs)`. The future can be cancelled until the task has ended."""
+        """Runs `fn(*args, **kwargs)`. The future can be cancelled until the task has ended.
+
+        Parameters
+        ----------
+        fn, *args, **kwargs
+            The call. Keyword arguments of :meth:`Client.submit` are taken as options.
+        """
         if self._is_shut_down:
             raise RuntimeError("cannot schedule new futures after shutdown")
         future = self._client.submit(fn, *args, **{**self._options, **kwargs})
@@ -41,7 +63,15 @@ class ClientExecutor(concurrent.futures.Executor):
         future.release()
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Takes no more calls. Waits for the others, or cancels them if it is not to wait, as Dask's executor does."""
+        """Takes no more calls.
+
+        Parameters
+        ----------
+        wait
+            True to wait for the pending calls. False cancels them, as Dask's executor does.
+        cancel_futures
+            True to cancel them in any case.
+        """
         self._is_shut_down = True
         pending = self._pending.copy()
         if cancel_futures or not wait:

@@ -34,10 +34,27 @@ _UNITS: Final = {
 
 
 class Future:
-    """The result of a task, to come. It may be an argument of further tasks before it is there.
+    """The result of a task, which may not have run yet. It can be an argument of further tasks, and be awaited.
 
-    The cluster keeps the result as long as a future of it exists. `Future(key)` is another future of a task of which
-    the client has one.
+    The cluster keeps the result as long as a future of it exists. :meth:`Client.submit` and :meth:`Client.map` return
+    futures, and `Future(key)` makes another one of the same task.
+
+    Parameters
+    ----------
+    task
+        The key of one of the client's futures.
+    client
+        The default is that of :func:`starling.get_client`.
+    key
+        For internal use.
+
+    Examples
+    --------
+    >>> future = client.submit(pow, 2, 5)
+    >>> future.result()
+    32
+    >>> future.status, future.done(), future.cancelled()
+    ('finished', True, False)
     """
 
     # Libraries put attributes of their own on futures. The dict is made for the first one.
@@ -57,7 +74,22 @@ class Future:
         return getattr(sys.modules.get("dask._task_spec"), "TaskRef", Future)
 
     def substitute(self, subs: dict[Any, Any], key: Any = None) -> Any:
-        """Dask calls this for the futures in the graphs that it rewrites."""
+        """Dask calls this for the futures in the graphs that it rewrites.
+
+        Parameters
+        ----------
+        subs
+            The replacements by the keys that they replace.
+        key
+            The key of the replacement in the new graph.
+
+        Examples
+        --------
+        >>> import dask
+        >>> future = client.submit(abs, -1)
+        >>> future.substitute({future.key: "other"}).key
+        'other'
+        """
         return self.__class__.substitute(self, subs, key)
 
     @property
@@ -76,7 +108,7 @@ class Future:
             return self.client.submit(type, self).result()
 
     def done(self) -> bool:
-        """True if the task has ended, well or not."""
+        """True if the task has finished, failed or been cancelled."""
         return self._task.status != PENDING
 
     def cancelled(self) -> bool:
@@ -84,8 +116,25 @@ class Future:
         return self._task.status == CANCELLED
 
     def result(self, timeout: float | str | None = None) -> Any:
-        """Waits for the result, and returns it. Raises the task's exception if it failed, and `TimeoutError` after
-        `timeout` seconds."""
+        """Waits for the result, and returns it.
+
+        Parameters
+        ----------
+        timeout
+            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+
+        Raises
+        ------
+        Exception
+            That of the task, with its traceback.
+        TimeoutError
+            The wait has timed out. The task continues.
+
+        Examples
+        --------
+        >>> client.submit(divmod, 7, 2).result(timeout="5 minutes")
+        (3, 1)
+        """
         if self.client.asynchronous:
             return self._once_ended_async(self._load, timeout)
         left = deadline(timeout)
@@ -115,13 +164,24 @@ class Future:
         try:
             await asyncio.wait_for(called_back(self._task.when_done), left())
         except asyncio.TimeoutError:
-            raise TimeoutError(f"{self.key} has not ended in time: it goes on, and can be awaited again") from None
+            raise TimeoutError(f"{self.key} has not ended in time: it continues, and can be awaited again") from None
         if self._task._value is not None or self._task.failure is not None:
             return answer(left())
         return await event_loop.in_thread(answer, left())
 
     def exception(self, timeout: float | str | None = None) -> BaseException | None:
-        """Waits until the task has ended, and returns its exception; `None` if it has a result."""
+        """Waits until the task has ended, and returns its exception; `None` if it has a result.
+
+        Parameters
+        ----------
+        timeout
+            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+
+        Examples
+        --------
+        >>> client.submit(divmod, 1, 0).exception()
+        ZeroDivisionError(...)
+        """
         return self._once_ended(self._exception, timeout)  # type: ignore[no-any-return]
 
     def _exception(self, timeout: float | None = None) -> BaseException | None:
@@ -129,28 +189,91 @@ class Future:
         return None if self._task.failure is None else self._task.failure.exception()
 
     def traceback(self, timeout: float | str | None = None) -> types.TracebackType | None:
-        """The traceback of :meth:`exception`."""
+        """The traceback of :meth:`exception`.
+
+        Parameters
+        ----------
+        timeout
+            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+
+        Examples
+        --------
+        >>> import traceback
+        >>> def invert(x):
+        ...     return 1 / x
+        >>> traceback.extract_tb(client.submit(invert, 0).traceback())[-1].name
+        'invert'
+        """
         return self._once_ended(lambda _: getattr(self._exception(), "__traceback__", None), timeout)  # type: ignore[no-any-return]
 
     def cancel(self, reason: str | None = None, msg: str | None = None, asynchronous: bool | None = None) -> None:
-        """Cancels the task and all that need it, however many futures of them exist.
+        """Cancels the task and its dependents, however many futures of them exist.
 
-        `reason` and `msg` are accepted for Dask's sake, and have no effect.
+        Parameters
+        ----------
+        asynchronous
+            True to return an awaitable. The default is `client.asynchronous`.
+        reason, msg
+            Accepted for Dask's sake, and have no effect.
+
+        Examples
+        --------
+        >>> future = client.submit(abs, -1, pure=False, resources={"gpu": 1})  # waits for a worker with a GPU
+        >>> future.cancel()
+        >>> future.cancelled()
+        True
         """
         return self.client.cancel([self], asynchronous=asynchronous)
 
     def retry(self, asynchronous: bool | None = None) -> None:
-        """Runs a failed task again."""
+        """Runs a failed task again.
+
+        Parameters
+        ----------
+        asynchronous
+            True to return an awaitable. The default is `client.asynchronous`.
+
+        Examples
+        --------
+        >>> path = Path("input.txt").absolute()
+        >>> future = client.submit(path.read_text)
+        >>> future.exception()
+        FileNotFoundError(...)
+        >>> path.touch()
+        >>> future.retry()
+        >>> future.result()
+        ''
+        """
         return self.client.retry([self], asynchronous=asynchronous)
 
     def release(self) -> None:
-        """Lets go of the task, as deleting this future does. Afterwards this future counts as cancelled. Others of the
-        same task keep its result."""
+        """Releases the task, as deleting this future does. Other futures of the same task keep its result.
+
+        Examples
+        --------
+        >>> future = client.submit(bytes, 1_000)
+        >>> future.release()
+        >>> future.status
+        'cancelled'
+        """
         self._task = Released(self._task)
 
     def add_done_callback(self, function: Callable[[Future], Any]) -> None:
-        """Calls `function` with this future once the task has ended, on a thread for such calls. Until then the task
-        goes on, even if no future of it is left."""
+        """Calls a function once the task has ended. Until then the task is kept, even if no future of it is left.
+
+        Parameters
+        ----------
+        function
+            Gets this future, on the thread for callbacks. Its exceptions are printed.
+
+        Examples
+        --------
+        >>> import queue
+        >>> ended = queue.Queue()
+        >>> client.submit(abs, -3).add_done_callback(ended.put)
+        >>> ended.get().result()
+        3
+        """
         call_when_done(self._task, functools.partial(function, self))
 
     def __await__(self) -> Generator[Any, None, Any]:
@@ -262,7 +385,7 @@ def seconds(timeout: float | str | datetime.timedelta | None) -> float | None:
     written = re.fullmatch(r"(\d+\.?\d*|\.\d+)([a-z]*)", timeout.replace(" ", ""))
     if written and written[2] in _UNITS:
         return float(written[1]) * _UNITS[written[2]]
-    raise ValueError(f"{timeout!r} is no time: write a number of seconds, or such as '100 ms'")
+    raise ValueError(f"{timeout!r} is not a duration: use seconds, or a string like '100 ms'")
 
 
 def deadline(timeout: float | str | None) -> Callable[[], float | None]:
@@ -275,9 +398,20 @@ def deadline(timeout: float | str | None) -> Callable[[], float | None]:
 
 
 def futures_of(collections: Any, client: Client | None = None) -> list[Future]:
-    """The futures in persisted collections of Dask, and in lists, tuples, sets and dicts, however nested.
+    """The futures in a value, as a list.
 
-    `client` is accepted for Dask's sake, and has no effect.
+    Parameters
+    ----------
+    collections
+        Futures and persisted collections of Dask, also in lists, tuples, sets and dicts, however nested.
+    client
+        Accepted for Dask's sake, and has no effect.
+
+    Examples
+    --------
+    >>> import dask.bag
+    >>> len(futures_of(dask.bag.range(9, npartitions=3).persist()))
+    3
     """
     found: list[Future] = []
     collect(collections, found, in_graphs=True)
@@ -309,7 +443,20 @@ def _may_hold_futures(value: Any) -> bool:
 
 
 class DoneAndNotDoneFutures(NamedTuple):
-    """The outcome of :func:`wait`."""
+    """The outcome of :func:`wait`.
+
+    Parameters
+    ----------
+    done
+        The futures whose tasks have finished or failed.
+    not_done
+        The pending ones.
+
+    Examples
+    --------
+    >>> wait(client.submit(abs, -1)).not_done
+    set()
+    """
 
     done: set[Future]
     not_done: set[Future]
@@ -321,9 +468,30 @@ class DoneAndNotDoneFutures(NamedTuple):
 
 
 def wait(fs: Any, timeout: float | str | None = None, return_when: str = "ALL_COMPLETED") -> DoneAndNotDoneFutures:
-    """Waits until all futures have ended, or with `return_when="FIRST_COMPLETED"` until one has. They may be those of
-    persisted collections. Raises `TimeoutError` after `timeout` seconds, and `FutureCancelledError` if one was
-    cancelled. With an asynchronous client it is to be awaited."""
+    """Waits for futures, without fetching their results. With an asynchronous client, await it.
+
+    Parameters
+    ----------
+    fs
+        Futures or persisted collections, also in nested lists and dicts.
+    timeout
+        The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+    return_when
+        `"ALL_COMPLETED"` or `"FIRST_COMPLETED"`.
+
+    Raises
+    ------
+    TimeoutError
+        The wait has timed out.
+    FutureCancelledError
+        A future was cancelled.
+
+    Examples
+    --------
+    >>> done, not_done = wait(client.map(abs, [-1, -2]))
+    >>> len(done), len(not_done)
+    (2, 0)
+    """
     futures = futures_of(list(fs) if isinstance(fs, Iterator) else fs)
     if return_when not in ("ALL_COMPLETED", "FIRST_COMPLETED"):
         raise ValueError(f"return_when is {return_when!r}: give 'ALL_COMPLETED' or 'FIRST_COMPLETED'")
@@ -391,12 +559,32 @@ def _wake_all(wakers: deque[Callable[[], None]]) -> None:
 
 
 class as_completed:  # noqa: N801 - the name that Dask and the standard library give it
-    """An iterator over futures, each of which comes when its task has ended. More may be added at any time.
+    """An iterator, also for `async for`, that yields futures as their tasks end. More may be added at any time.
 
-    With `with_results` it gives pairs of the future and its result, and with `raise_errors=False` the type, exception
-    and traceback of a failed future in place of the result.
+    Parameters
+    ----------
+    futures
+        The first futures.
+    with_results
+        True to yield pairs of the future and its result.
+    raise_errors
+        False to yield the type, exception and traceback of a failed future in place of its result.
+    timeout
+        The time from now after which a wait raises `TimeoutError`: seconds, or a string like `"10s"`.
+    loop
+        Accepted for Dask's sake, and has no effect.
 
-    `loop` is accepted for Dask's sake, and has no effect.
+    Examples
+    --------
+    >>> pending = as_completed(client.map(abs, [-1, -2]))
+    >>> pending.add(client.submit(abs, -3))
+    >>> pending.update(client.map(abs, [-4, -5]))
+    >>> pending.count()
+    5
+    >>> sum(future.result() for future in pending)
+    15
+    >>> pending.is_empty(), pending.has_ready()
+    (True, False)
     """
 
     def __init__(
@@ -411,7 +599,7 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         self.futures: Counter[Future] = Counter()
         """The futures that have not ended, each with the number of times that it was added."""
         self.queue: queue.SimpleQueue[Future] = queue.SimpleQueue()
-        """Those that have ended, and have not come yet."""
+        """Those that have ended, and are still to be yielded."""
         self.lock = threading.RLock()
         """Is held while a future moves from one to the other. joblib takes it to empty both."""
         # What wakes those who await the next future.
@@ -424,9 +612,15 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         self.update(futures or ())
 
     def add(self, future: Future) -> None:
-        """Adds a future to wait for, which may be an :class:`ActorFuture`."""
+        """Adds a future to wait for.
+
+        Parameters
+        ----------
+        future
+            A :class:`Future` or an :class:`ActorFuture`.
+        """
         if not isinstance(getattr(future, "_task", None), Task):
-            raise TypeError(f"a {type(future).__qualname__} is no future: give what client.submit returns")
+            raise TypeError(f"a {type(future).__qualname__} is not a future: give what client.submit returns")
         self._session = future._task._session
         pending, ended, lock, wakers = self.futures, self.queue, self.lock, self._wakers
         # The caller may release its future meanwhile.
@@ -446,26 +640,40 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         own._task.when_done(come)
 
     def update(self, futures: Iterable[Future]) -> None:
-        """Adds futures to wait for."""
+        """Adds futures to wait for.
+
+        Parameters
+        ----------
+        futures
+            Futures of tasks, or of calls of actors.
+        """
         for future in futures:
             self.add(future)
 
     def count(self) -> int:
-        """The number of futures that have not come yet."""
+        """The number of futures that are still to be yielded."""
         with self.lock:
             return self.futures.total() + self.queue.qsize()
 
     def is_empty(self) -> bool:
-        """True if all futures have come."""
+        """True if all futures have been yielded."""
         with self.lock:
             return not self.futures and self.queue.empty()
 
     def has_ready(self) -> bool:
-        """True if a future has ended that has not come yet."""
+        """True if the next future can be yielded without waiting."""
         return not self.queue.empty()
 
     def clear(self) -> None:
-        """Forgets all futures."""
+        """Forgets all futures.
+
+        Examples
+        --------
+        >>> pending = as_completed(client.map(abs, [-1, -2]))
+        >>> pending.clear()
+        >>> list(pending)
+        []
+        """
         self.futures, self.queue = Counter(), queue.SimpleQueue()
         _wake_all(self._wakers)
 
@@ -492,7 +700,7 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         return future
 
     def _late(self) -> TimeoutError:
-        return TimeoutError(f"after {self._timeout} s, {self.count()} futures have not come")
+        return TimeoutError(f"after {self._timeout} s, {self.count()} futures are pending")
 
     def _result_of(self, future: Future) -> Any:
         if not self.with_results:
@@ -511,14 +719,31 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
             return future, (type(unpicklable), unpicklable, unpicklable.__traceback__)
 
     def next_batch(self, block: bool = True) -> list[Any]:
-        """All futures that have ended by now, and at least one if `block`."""
+        """Takes all futures that have ended by now.
+
+        Parameters
+        ----------
+        block
+            True to wait for at least one, if any is left.
+
+        Examples
+        --------
+        >>> as_completed([client.submit(abs, -1)]).next_batch()
+        [<Future: finished, key: abs-...>]
+        """
         batch = [next(self)] if block and not self.is_empty() else []
         while self.has_ready():
             batch.append(next(self))
         return batch
 
     def batches(self) -> Iterator[list[Any]]:
-        """The futures in lists of those that have ended at the same time."""
+        """Yields :meth:`next_batch` until no future is left.
+
+        Examples
+        --------
+        >>> sum(sum(client.gather(batch)) for batch in as_completed(client.map(abs, range(5))).batches())
+        10
+        """
         while not self.is_empty():
             yield self.next_batch()
 

@@ -1,7 +1,7 @@
 """A backend for joblib, which scikit-learn and others use. Importing this module registers it:
 
->>> import joblib, starling.joblib                                                # doctest: +SKIP
->>> with joblib.parallel_config(backend="starling"):                              # doctest: +SKIP
+>>> import joblib, starling.joblib
+>>> with joblib.parallel_config(backend="starling"):
 ...     joblib.Parallel()(joblib.delayed(abs)(x) for x in range(-3, 0))
 [3, 2, 1]
 """

@@ -69,15 +69,22 @@ class LocalCluster(Cluster):
     preload, preload_argv
         Scripts or modules that each process runs before its first task, and their arguments.
     name, host, interface, scheduler_port, dashboard_address, secret_file, timeout, asynchronous
-        As for :class:`Cluster`. `ip` is another name for `host`.
+        As for :class:`Cluster`.
     scheduler_kwargs
         Another place for `host`, `interface`, `port` and `dashboard_address`; or `{"dashboard": False}`.
-    dashboard
-        False for no dashboard.
+    ip
+        Another name for `host`.
+    **others
+        `dashboard=False` gives no dashboard. `death_timeout`, `direct_to_workers`, `heartbeat_interval`, `loop`,
+        `processes`, `protocol`, `scheduler_sync_interval`, `security=None` or `True`, `silence_logs` and
+        `worker_dashboard_address` are accepted for Dask's sake, and have no effect.
 
-    `death_timeout`, `direct_to_workers`, `heartbeat_interval`, `loop`, `processes`, `protocol`,
-    `scheduler_sync_interval`, `security=None` or `True`, `silence_logs` and `worker_dashboard_address` are accepted for
-    Dask's sake, and have no effect.
+    Examples
+    --------
+    >>> cluster = LocalCluster(n_workers=2, threads_per_worker=1, memory_limit="2 GB")
+    >>> cluster
+    <LocalCluster: tcp://127.0.0.1:..., 2 workers, 2 threads>
+    >>> cluster.close()
     """
 
     _replaces_jobs = False
@@ -193,7 +200,10 @@ class LocalCluster(Cluster):
     def close(self, timeout: float | None = None) -> None:
         """Ends the cluster.
 
-        `timeout` is accepted for Dask's sake, and has no effect.
+        Parameters
+        ----------
+        timeout
+            Accepted for Dask's sake, and has no effect.
         """
         super().close()
         shutil.rmtree(self._folder, ignore_errors=True)

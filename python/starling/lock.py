@@ -82,7 +82,7 @@ class _Leased:
             Question(self._client._session, "release", {"name": self.name, "token": token}).ask()
 
     def release(self) -> None:
-        """Gives it back."""
+        """Releases the lock, or one lease of the semaphore. Raises `RuntimeError` if this object holds none."""
         if not self._tokens or self._client is None:
             raise RuntimeError(f"the {type(self).__name__.lower()} {self.name} is not held: acquire it first")
         question = Question(self._client._session, "release", {"name": self.name, "token": self._tokens.pop()})
@@ -133,17 +133,41 @@ class _Leased:
 
 
 class Lock(_Leased):
-    """The lock of this name, which one program or task of the cluster holds at a time. Without a name it is a new one.
+    """A lock that one program or task of the cluster holds at a time. It can be sent to tasks.
 
-    It can be sent to tasks.
+    Parameters
+    ----------
+    name
+        The name in the whole cluster. The default is a new, unique one.
+    client
+        The default is that of :func:`starling.get_client`.
+
+    Examples
+    --------
+    >>> with Lock("index") as lock:
+    ...     lock.locked(), lock.get_value()
+    (True, 1)
+    >>> lock.acquire(timeout="1 minute")
+    True
+    >>> Lock("index").acquire(blocking=False)
+    False
+    >>> lock.release()
+    >>> lock.close()
     """
 
     def __init__(self, name: str | None = None, client: Client | None = None) -> None:
         super().__init__(name, client)
 
     def acquire(self, blocking: bool = True, timeout: float | str | None = None) -> bool:
-        """Waits until the lock is free, and takes it. Returns false if it was not free within `timeout` seconds, or at
-        once if not `blocking`."""
+        """Takes the lock, and returns true. Returns false if it was not free in time.
+
+        Parameters
+        ----------
+        blocking
+            False not to wait.
+        timeout
+            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+        """
         if self._tokens and self._thread == threading.get_ident() and not is_awaited(self._own_client()):
             raise RuntimeError(f"the lock {self.name} is held already: release it first")
         return self._acquire(seconds(timeout) if blocking else 0.0)
@@ -173,10 +197,25 @@ class _FileLock(Lock):
 
 
 class Semaphore(_Leased):
-    """The semaphore of this name, which up to `max_leases` programs and tasks of the cluster hold at a time. All its
-    users must give the same number. Without a name it is a new one.
+    """A semaphore that a limited number of programs and tasks hold at a time. It can be sent to tasks.
 
-    It can be sent to tasks.
+    Parameters
+    ----------
+    max_leases
+        That number. All users of a name must give the same one.
+    name
+        The name in the whole cluster. The default is a new, unique one.
+    client
+        The default is that of :func:`starling.get_client`.
+
+    Examples
+    --------
+    >>> database = Semaphore(4, "database")
+    >>> with database:
+    ...     database.acquire(), database.get_value()
+    ...     database.release()
+    (True, 2)
+    >>> database.close()
     """
 
     def __init__(self, max_leases: int = 1, name: str | None = None, client: Client | None = None) -> None:
@@ -186,7 +225,13 @@ class Semaphore(_Leased):
         self._leases: int = max_leases
 
     def acquire(self, timeout: float | str | None = None) -> bool:
-        """Waits for a lease, and takes it. Returns false if there was none within `timeout` seconds."""
+        """Takes a lease, and returns true. Returns false if none was free in time.
+
+        Parameters
+        ----------
+        timeout
+            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+        """
         return self._acquire(seconds(timeout))
 
     def __reduce__(self) -> tuple[Any, ...]:

@@ -27,6 +27,15 @@ class MultiLock:
         The names, in any order.
     client
         The default is that of :func:`starling.get_client`.
+
+    Examples
+    --------
+    >>> accounts = MultiLock(["savings", "checking"])
+    >>> accounts.acquire(), accounts.locked()
+    (True, True)
+    >>> MultiLock(["checking", "credit"]).acquire(blocking=False)
+    False
+    >>> accounts.release()
     """
 
     def __init__(self, names: Iterable[str] | None = None, client: Client | None = None) -> None:
@@ -50,7 +59,7 @@ class MultiLock:
         timeout
             The longest wait.
         num_locks
-            Takes any so many of the locks. Such a caller polls, and has no place in their queues.
+            The number of locks to take, whichever are free. Such a caller polls, and has no place in their queues.
         """
         names = sorted(set(map(str, self.names)))
         if not 0 <= (num_locks or 0) <= len(names):

@@ -26,6 +26,11 @@ def explain(*collections: Any) -> str:
     ------
     TypeError
         One is something else.
+
+    Examples
+    --------
+    >>> import dask.datasets
+    >>> plan = explain(dask.datasets.timeseries().groupby("name").x.mean())
     """
     from starling._frames.settings import Mode, read_settings, untested_package
 

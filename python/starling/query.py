@@ -70,7 +70,21 @@ class Table:
 
 
 class Query:
-    """The rows of a query, to come. The query runs already, and ends when this object is gone."""
+    """A running query, as :meth:`Client.sql` returns it. Deleting this object cancels the query.
+
+    Examples
+    --------
+    >>> query = client.sql("SELECT 6 * 7 AS answer")
+    >>> query.to_pandas()
+       answer
+    0      42
+    >>> query.to_arrow().to_pylist()
+    [{'answer': 42}]
+    >>> query.to_polars().item()
+    42
+    >>> query.to_dask().answer.compute().tolist()
+    [42]
+    """
 
     def __init__(
         self,
@@ -80,7 +94,7 @@ class Query:
         parameters: Parameters | None = None,
     ) -> None:
         if not isinstance(sql, str):
-            raise TypeError(f"the query is a text, and not a {type(sql).__qualname__}")
+            raise TypeError(f"the query is a {type(sql).__qualname__}: give a string")
         files = {name: _paths(name, given) for name, given in tables.items() if not is_frame(given)}
         request: dict[str, object] = {"sql": sql, "tables": files, "destination": "by_size"}
         if options := {name: given.options for name, given in tables.items() if isinstance(given, Table)}:
@@ -119,7 +133,13 @@ class Query:
             return self._rows
 
     def to_arrow(self, timeout: float | str | None = None) -> pyarrow.Table:
-        """Waits for the rows, and returns them as a table of pyarrow."""
+        """Waits for the rows, and returns them as a table of pyarrow.
+
+        Parameters
+        ----------
+        timeout
+            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+        """
         import pyarrow
 
         left = deadline(timeout)
@@ -160,8 +180,13 @@ class Query:
         return partitions_to_dask(self._client, rows, options)
 
     def to_pandas(self, **options: Any) -> pandas.DataFrame:
-        """Waits for the rows, and returns them as a frame of pandas. The options are those of
-        `pyarrow.Table.to_pandas`."""
+        """Waits for the rows, and returns them as a frame of pandas.
+
+        Parameters
+        ----------
+        **options
+            Those of `pyarrow.Table.to_pandas`.
+        """
         return self.to_arrow().to_pandas(**options)
 
     def to_polars(self) -> polars.DataFrame:

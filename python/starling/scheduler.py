@@ -35,6 +35,16 @@ class Scheduler:
         A dict for the state of libraries.
     plugins
         The plugins by their names.
+
+    Examples
+    --------
+    >>> def count_workers(dask_scheduler):
+    ...     dask_scheduler.log_event("sizes", dask_scheduler.identity()["n_workers"])
+    ...     return [size for time, size in dask_scheduler.get_events("sizes")]
+    >>> client.run_on_scheduler(count_workers)
+    [2]
+    >>> client.run_on_scheduler(lambda dask_scheduler: dask_scheduler.add_plugin(SchedulerPlugin(), name="empty"))
+    >>> client.run_on_scheduler(lambda dask_scheduler: dask_scheduler.remove_plugin("empty"))
     """
 
     def __init__(self, *args: Any, **options: Any) -> None:
@@ -45,7 +55,7 @@ class Scheduler:
 
         if args or options or slot._slot is None:
             raise TypeError(
-                "a scheduler is no Python object: use LocalCluster(n_workers=0), or `starling --role scheduler`"
+                "a scheduler is not a Python object: use LocalCluster(n_workers=0), or `starling --role scheduler`"
             )
         self.handlers: dict[str, Callable[..., Any]] = {}
         self.extensions: dict[str, Any] = {}
@@ -79,24 +89,52 @@ class Scheduler:
         return {address: types.SimpleNamespace(**{**its, "address": address}) for address, its in workers.items()}
 
     def log_event(self, topic: str | Collection[str], msg: Any) -> None:
-        """As :meth:`Client.log_event`."""
+        """Adds an event to a topic.
+
+        Parameters
+        ----------
+        topic, msg
+            As for :meth:`Client.log_event`.
+        """
         with event_loop.blocking():
             self._client.log_event(topic, msg)
 
     def get_events(self, topic: str | None = None) -> Any:
-        """As :meth:`Client.get_events`."""
+        """The last events of a topic.
+
+        Parameters
+        ----------
+        topic
+            As for :meth:`Client.get_events`.
+        """
         with event_loop.blocking():
             return self._client.get_events(topic)
 
     def add_plugin(self, plugin: Any, *, idempotent: bool = False, name: str | None = None) -> None:
-        """Adds a plugin to this process, without calling its `start`. If `idempotent`, one of the same name stays."""
+        """Adds a plugin to this process, without calling its `start`.
+
+        Parameters
+        ----------
+        plugin
+            A :class:`SchedulerPlugin`.
+        idempotent
+            True to keep a plugin of the same name, and false to replace it.
+        name
+            The default is `plugin.name`, or a new one.
+        """
         name = name or name_of(plugin)
         if not (idempotent and name in self.plugins):
             self.plugins[name] = plugin
             self._update_observer()
 
     def remove_plugin(self, name: str) -> None:
-        """Removes a plugin. Raises `ValueError` if there is none of this name."""
+        """Removes a plugin. Raises `ValueError` if there is none of this name.
+
+        Parameters
+        ----------
+        name
+            Its key in `plugins`.
+        """
         if name not in self.plugins and name not in self._registered:
             raise no_plugin(name)
         self._store({its: pickled for its, pickled in self._registered.items() if its != name})

@@ -18,32 +18,102 @@ class SchedulerPlugin:
 
     Override some methods, as plain functions or coroutines, and pass an instance to :meth:`Client.register_plugin`.
     They are called shortly after the fact, and cannot change what the scheduler does. Their exceptions are logged.
+
+    Examples
+    --------
+    >>> class Journal(SchedulerPlugin):
+    ...     async def start(self, scheduler):
+    ...         self.lines = []
+    ...     def add_worker(self, scheduler, worker):
+    ...         self.lines.append(f"{worker} joined")
+    ...     def remove_worker(self, scheduler, worker, **kwargs):
+    ...         self.lines.append(f"{worker} left")
+    ...     def transition(self, key, start, finish, *args, **kwargs):
+    ...         self.lines.append(f"{key}: {finish}")
+    ...     def log_event(self, topic, msg):
+    ...         self.lines.append(f"{topic}: {msg}")
+    ...     async def before_close(self):
+    ...         self.lines.append("closing")
+    ...     async def close(self):
+    ...         print(self.lines)
+    >>> client.register_plugin(Journal(), name="journal")
+    >>> _ = wait(client.submit(divmod, 2, 0))
+    >>> client.run_on_scheduler(lambda dask_scheduler: dask_scheduler.plugins["journal"].lines)
+    [...'divmod-...: erred'...]
+    >>> client.unregister_scheduler_plugin("journal")
     """
 
     idempotent: bool = False
     """True if a plugin of the same name stays when this one is registered."""
 
     async def start(self, scheduler: Scheduler) -> None:
-        """Called at the registration, which fails if this does, and after a restart of the process."""
+        """Called at the registration, which fails if this does, and after a restart of the process.
+
+        Parameters
+        ----------
+        scheduler
+            The stand-in for Dask's scheduler.
+        """
 
     def add_worker(self, scheduler: Scheduler, worker: str) -> Any:
-        """Called with the address of a worker that has joined."""
+        """Called when a worker has joined.
+
+        Parameters
+        ----------
+        scheduler
+            The stand-in for Dask's scheduler.
+        worker
+            The worker's address.
+        """
 
     def remove_worker(self, scheduler: Scheduler, worker: str, *, stimulus_id: str, **kwargs: Any) -> Any:
-        """Called with the address of a worker that has left or is lost."""
+        """Called when a worker has left or is lost.
+
+        Parameters
+        ----------
+        scheduler
+            The stand-in for Dask's scheduler.
+        worker
+            The worker's address.
+        stimulus_id
+            The id of the poll that has found the change.
+        **kwargs
+            Empty.
+        """
 
     def transition(self, key: Any, start: str, finish: str, *args: Any, stimulus_id: str, **kwargs: Any) -> Any:
-        """Called when a try of a task has gone from `processing` to `memory` or `erred`, with the keyword arguments
-        `worker`, `status`, `nbytes` and `startstops`. `key` is the task's label with its id in the cluster."""
+        """Called when an attempt of a task has ended.
+
+        Parameters
+        ----------
+        key
+            The task's label with its id in the cluster.
+        start
+            Always `"processing"`.
+        finish
+            `"memory"` or `"erred"`.
+        *args
+            Empty.
+        stimulus_id
+            The id of the poll that has found the change.
+        **kwargs
+            `worker`, `status`, `nbytes` and `startstops`, as in :meth:`Client.get_task_stream`.
+        """
 
     def log_event(self, topic: str, msg: Any) -> Any:
-        """Called with each event that a client or task has logged."""
+        """Called with each event that a client or task has logged.
+
+        Parameters
+        ----------
+        topic, msg
+            The arguments of :meth:`Client.log_event`.
+        """
 
     async def before_close(self) -> None:
         """Called before :meth:`close`."""
 
     async def close(self) -> None:
-        """Called when the process ends in order. The cluster cannot be used any more."""
+        """Called when the process exits normally. The cluster cannot be used any more."""
 
 
 def hooks_of(plugin: Any) -> set[str]:

@@ -104,10 +104,28 @@ def _in_time(then: Callable[[Any], _T], late: str) -> Callable[[Any], _T]:
 
 
 class Event(_Shared):
-    """An event, which is set or not."""
+    """A flag that all programs and tasks of the cluster can set and wait for. It can be sent to tasks.
+
+    Parameters
+    ----------
+    name
+        The name in the whole cluster. The default is a new, unique one.
+    client
+        The default is that of :func:`starling.get_client`.
+
+    Examples
+    --------
+    >>> loaded = Event("loaded")
+    >>> future = client.submit(lambda: loaded.set())
+    >>> loaded.wait()
+    True
+    >>> loaded.clear()
+    >>> loaded.is_set()
+    False
+    """
 
     def set(self) -> None:
-        """Sets the event. All who wait for it go on."""
+        """Sets the event, which wakes all who wait for it."""
         return self._ask("set_event", _nothing)
 
     def clear(self) -> None:
@@ -119,23 +137,58 @@ class Event(_Shared):
         return self.wait(0)
 
     def wait(self, timeout: float | str | None = None) -> bool:
-        """Waits until the event is set. Returns false if that took more than `timeout` seconds."""
+        """Waits until the event is set, and returns true. Returns false if it was not set in time.
+
+        Parameters
+        ----------
+        timeout
+            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+        """
         return self._ask("await_event", bool, wait_ms=_milliseconds(timeout))
 
 
 class Variable(_Shared):
-    """A value of at most 700 KB, which anybody can read and replace. It may be or contain futures, whose results the
-    cluster then keeps."""
+    """A value that all programs and tasks of the cluster can read and replace. It can be sent to tasks.
+
+    Parameters
+    ----------
+    name
+        The name in the whole cluster. The default is a new, unique one.
+    client
+        The default is that of :func:`starling.get_client`.
+
+    Examples
+    --------
+    >>> rate = Variable("rate")
+    >>> rate.set(0.1)
+    >>> client.submit(lambda: Variable("rate").get()).result()
+    0.1
+    >>> rate.delete()
+    """
 
     def set(self, value: Any, timeout: float | str | None = None) -> None:
-        """Replaces the value. `timeout` is accepted for Dask's sake, and has no effect."""
+        """Replaces the value.
+
+        Parameters
+        ----------
+        value
+            Up to 700 KB when pickled. It may be or contain futures, whose results the cluster then keeps.
+        timeout
+            Accepted for Dask's sake, and has no effect.
+        """
         return self._store(value, self._replacement, _nothing, may_wait=False)
 
     def _replacement(self, text: str | None) -> Question:
         return Question(self._resolved_client()._session, "replace_variable", {"name": self.name, "value": text})
 
     def get(self, timeout: float | str | None = None) -> Any:
-        """Waits until there is a value, and returns it. Raises `TimeoutError` after `timeout` seconds."""
+        """Waits until there is a value and returns it, or raises `TimeoutError`.
+
+        Parameters
+        ----------
+        timeout
+            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+        """
 
         def read(then: Callable[[str], Any]) -> Any:
             late = f"the variable {self.name} has had no value for {timeout} s"
@@ -159,25 +212,57 @@ class Variable(_Shared):
 
 
 class Queue(_Shared):
-    """A queue of values of at most 700 KB each. Each value goes to one caller. With `maxsize`, :meth:`put` waits while
-    there are so many. A value may be or contain futures, whose results the cluster then keeps."""
+    """A queue for all programs and tasks of the cluster. Each value goes to one caller. It can be sent to tasks.
+
+    Parameters
+    ----------
+    name
+        The name in the whole cluster. The default is a new, unique one.
+    client
+        The default is that of :func:`starling.get_client`.
+    maxsize
+        The number of values at which :meth:`put` waits; 0 for no such limit.
+
+    Examples
+    --------
+    >>> parts = Queue("parts")
+    >>> parts.put(client.submit(sum, range(10)))
+    >>> parts.qsize()
+    1
+    >>> parts.get().result()
+    45
+    >>> parts.close()
+    """
 
     def __init__(self, name: str | None = None, client: Client | None = None, maxsize: int = 0) -> None:
         super().__init__(name, client)
         self.maxsize = maxsize
 
     def put(self, value: Any, timeout: float | str | None = None) -> None:
-        """Adds a value at the end. Raises `TimeoutError` if the queue was full for `timeout` seconds."""
+        """Adds a value at the end, or raises `TimeoutError` if the queue stays full.
+
+        Parameters
+        ----------
+        value
+            Up to 700 KB when pickled. It may be or contain futures, whose results the cluster then keeps.
+        timeout
+            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+        """
         limits = {"maxsize": self.maxsize, "wait_ms": _milliseconds(timeout)}
         check = _in_time(_nothing, f"the queue {self.name} has been full for {timeout} s")
         return self._store(value, lambda text: self._question("put", value=text, **limits), check, self.maxsize > 0)
 
     def get(self, timeout: float | str | None = None, batch: bool | int = False) -> Any:
-        """Waits for a value, and takes it out. Raises `TimeoutError` after `timeout` seconds. A value that comes while
-        Ctrl-C ends the wait goes back to the end of the queue.
+        """Waits for a value and takes it out, or raises `TimeoutError`.
 
-        With `batch=True` it returns a list of the values that are there. With a number it waits for so many, without a
-        timeout.
+        A value that arrives while Ctrl-C ends the wait goes back to the end of the queue.
+
+        Parameters
+        ----------
+        timeout
+            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+        batch
+            True for a list of the values that are there. A number waits for that many, and allows no timeout.
         """
         if batch:
             if batch is not True and timeout is not None:

@@ -55,7 +55,11 @@ class SSHCluster(Cluster):
 
     Examples
     --------
-    >>> cluster = SSHCluster(["alpha", "beta", "gamma"], worker_options={"nthreads": 4})     # doctest: +SKIP
+    >>> here = {"host": "127.0.0.1"}  # with other machines, leave out both options
+    >>> cluster = SSHCluster(["localhost", "localhost"], scheduler_options=here, worker_options=here)
+    >>> len(cluster.workers)
+    1
+    >>> cluster.close()
     """
 
     def __init__(
@@ -140,7 +144,10 @@ class SSHCluster(Cluster):
     def close(self, timeout: float | None = None) -> None:
         """Ends the workers, and then the scheduler.
 
-        `timeout` is accepted for Dask's sake, and has no effect.
+        Parameters
+        ----------
+        timeout
+            Accepted for Dask's sake, and has no effect.
         """
         try:
             super().close()

@@ -208,7 +208,7 @@ def test_the_start_of_a_process_does_not_count_toward_a_time_limit(tmp_path: Pat
 
 
 def test_a_time_limit_of_nothing_is_refused(client: Client) -> None:
-    with pytest.raises(ValueError, match="give a time above 0"):
+    with pytest.raises(ValueError, match="give a duration above 0"):
         client.map(double, [1], task_timeout=0)
 
 

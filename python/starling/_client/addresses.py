@@ -18,7 +18,7 @@ _LOCATION: Final = r"(?:\[(?P<ipv6>[^]]+)\]|(?P<host>[^:/[\]]*))(?::(?P<port>\d+
 def parse_address(addr: str, strict: bool = False) -> tuple[str, str]:
     """The scheme of an address, and the rest. Without `strict`, a missing scheme is `tcp`."""
     if not isinstance(addr, str):
-        raise TypeError(f"an address is a string, and not a {type(addr).__qualname__}")
+        raise TypeError(f"the address is a {type(addr).__qualname__}: give a string")
     scheme, _, location = addr.rpartition("://")
     if strict and not scheme:
         raise ValueError(f"{addr!r} has no scheme: write tcp://{location}")

@@ -54,6 +54,13 @@ class ClientBase:
             True to return an awaitable at once. The default is :attr:`asynchronous`.
         callback_timeout
             The time after which the call is cancelled, and raises `TimeoutError`.
+
+        Examples
+        --------
+        >>> async def total():
+        ...     return await client.submit(sum, await client.scatter([1, 2, 3]))
+        >>> client.sync(total)
+        6
         """
         call = functools.partial(func, *args, **kwargs)
         limited = functools.partial(event_loop.call_within, call, seconds(callback_timeout))

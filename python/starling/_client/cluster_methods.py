@@ -28,11 +28,24 @@ class ClusterMethods(ClientBase):
         return dashboard.link(self._session)
 
     def scheduler_info(self, n_workers: int = -1) -> dict[str, Any]:
-        """The scheduler's `address` and `id`, the sums `n_workers`, `total_threads` and `total_memory`, and the
-        `workers` by address: all, or the first `n_workers`.
+        """Describes the scheduler and its workers.
 
-        Each worker has `id`, `name`, `host`, `nthreads`, `memory_limit`, `resources`, and `python`: its version, such
-        as `"3.11"`, or `None`.
+        Parameters
+        ----------
+        n_workers
+            The number of workers to list; -1 for all.
+
+        Returns
+        -------
+        dict
+            The scheduler's `address` and `id`, the sums `n_workers`, `total_threads` and `total_memory`, and the
+            `workers` by address. Each has `id`, `name`, `host`, `nthreads`, `memory_limit`, `resources`, and `python`:
+            its version, such as `"3.11"`, or `None`.
+
+        Examples
+        --------
+        >>> client.scheduler_info()["total_threads"]
+        2
         """
         workers, scheduler = self._select_workers(None), self._describe_scheduler()
         return {
@@ -53,21 +66,56 @@ class ClusterMethods(ClientBase):
         return addresses.select(self._session.ask("workers"), names)
 
     def write_scheduler_file(self, scheduler_file: str | os.PathLike[str]) -> None:
-        """Writes the scheduler's address for `Client(scheduler_file=)` and `starling --scheduler-file`."""
+        """Writes the scheduler's address for `Client(scheduler_file=)` and `starling --scheduler-file`.
+
+        Parameters
+        ----------
+        scheduler_file
+            The path of the JSON file to write.
+
+        Examples
+        --------
+        >>> client.write_scheduler_file("scheduler.json")
+        >>> Path("scheduler.json").read_text()
+        '{"address": "tcp://127.0.0.1:...}'
+        """
         address = self._describe_scheduler()["address"]
         with open(scheduler_file, "w") as file:
             json.dump({"address": address, "addresses": [addresses.to_join(address)]}, file)
 
     @awaitable
     def nthreads(self, workers: Collection[str] | None = None) -> dict[str, int]:
-        """The number of tasks that these workers, or all, run at a time, by their addresses."""
+        """The number of tasks that each worker runs at a time, by its address.
+
+        Parameters
+        ----------
+        workers
+            Names, hosts or addresses. The default is all workers.
+
+        Examples
+        --------
+        >>> client.nthreads()
+        {'tcp://...': 1, 'tcp://...': 1}
+        """
         return {worker["address"]: worker["nthreads"] for worker in self._select_workers(workers)}
 
     ncores = nthreads
 
     @awaitable
     def wait_for_workers(self, n_workers: int, timeout: float | str | None = None) -> None:
-        """Waits until there are at least `n_workers` workers."""
+        """Waits until enough workers have joined, or raises `TimeoutError`.
+
+        Parameters
+        ----------
+        n_workers
+            The least number of workers.
+        timeout
+            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+
+        Examples
+        --------
+        >>> client.wait_for_workers(2, timeout="5 minutes")
+        """
         if n_workers < 1:
             raise ValueError(f"n_workers is {n_workers}: give at least 1")
         question = Question(self._session, "wait_for_workers", {"count": n_workers})
@@ -79,10 +127,25 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def get_versions(self, check: bool = False, packages: Iterable[str] | None = ()) -> dict[str, Any]:
-        """The versions of Python, of the packages that matter for pickles, and of further `packages`: under `client`,
-        and under `workers` by address. With `check`, a difference raises `VersionMismatch`.
+        """The versions of Python and of the packages that matter for pickles.
 
-        The `scheduler` runs no Python, so all of its versions are `None`.
+        Parameters
+        ----------
+        check
+            True to raise :class:`VersionMismatch` if a worker differs from the client.
+        packages
+            The names of further packages.
+
+        Returns
+        -------
+        dict
+            The versions under `client`, and under `workers` by address. The `scheduler` runs no Python, so all of its
+            versions are `None`.
+
+        Examples
+        --------
+        >>> client.get_versions(check=True)["client"]["packages"]["python"]
+        '3...'
         """
         names = (*versions.PACKAGES, *(packages or ()))
         own, call = versions.here(names), everywhere.pickle_call(versions.here, (names,), {})
@@ -102,8 +165,22 @@ class ClusterMethods(ClientBase):
     def retire_workers(
         self, workers: Iterable[str] | None = None, close_workers: bool = True
     ) -> dict[str, dict[str, Any]]:
-        """Lets these workers leave, or all of them, once others hold their data. Returns their entries of
-        :meth:`scheduler_info`."""
+        """Stops workers once others hold their data, and returns their entries of :meth:`scheduler_info`.
+
+        Parameters
+        ----------
+        workers
+            Names, hosts or addresses. The default is all workers.
+        close_workers
+            Has to be true.
+
+        Examples
+        --------
+        >>> with Client(n_workers=2) as client:
+        ...     first, second = client.nthreads()
+        ...     list(client.retire_workers([first])) == [first]
+        True
+        """
         if not close_workers:
             raise ValueError("a worker that retires always ends: leave out close_workers")
         present = self._select_workers(None)
@@ -116,15 +193,39 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def who_has(self, futures: Any = None) -> dict[Any, tuple[str, ...]]:
-        """The addresses of the workers that hold each future's result, by its key. Without futures, it tells of all
-        that this client has."""
+        """The addresses of the workers that hold each future's result, by its key.
+
+        Parameters
+        ----------
+        futures
+            Futures or persisted collections. The default is all futures of this client.
+
+        Examples
+        --------
+        >>> futures = client.scatter({"weights": [1, 2]})
+        >>> client.who_has(futures)
+        {'weights': ('tcp://...',)}
+        """
         tasks = self._session.listed() if futures is None else {each.key: each._task for each in futures_of(futures)}
         held = dict(self._session.ask("who_has", tasks=list(_keys_by_number(tasks, FINISHED))))
         return {key: tuple(held.get(task.number, ())) for key, task in tasks.items()}
 
     @awaitable
     def has_what(self, workers: Collection[str] | None = None) -> dict[str, tuple[Any, ...]]:
-        """The keys of this client's futures whose results these workers, or all, hold, by their addresses."""
+        """The keys of this client's futures whose results each worker holds, by its address.
+
+        Parameters
+        ----------
+        workers
+            Names, hosts or addresses. The default is all workers.
+
+        Examples
+        --------
+        >>> first, second = client.nthreads()
+        >>> futures = client.scatter({"model": [1, 2]}, workers=[first])
+        >>> "model" in client.has_what()[first]
+        True
+        """
         keys: dict[str, list[Any]] = {address: [] for address in self.nthreads(workers)}
         for key, holders in self.who_has().items():
             for address in keys.keys() & holders:
@@ -133,8 +234,20 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def processing(self, workers: Collection[str] | None = None) -> dict[str, tuple[Any, ...]]:
-        """The keys of the tasks that run or wait on these workers, or on all, by their addresses. A task of which this
-        client has no future is named by its function and its id."""
+        """The keys of the tasks that run or wait on each worker, by its address.
+
+        A task of which this client has no future is named by its function and its id.
+
+        Parameters
+        ----------
+        workers
+            Names, hosts or addresses. The default is all workers.
+
+        Examples
+        --------
+        >>> client.processing()
+        {'tcp://...': (...), 'tcp://...': (...)}
+        """
         tasks = self._session.listed()
         keys = _keys_by_number(tasks, PENDING)
         assigned = self._session.ask("processing", tasks=list(keys))
@@ -149,7 +262,13 @@ class ClusterMethods(ClientBase):
         keys
             The keys of the futures. The default is all.
         summary
-            True for sums by the beginnings of the keys, which needs Dask. False for the size of each.
+            True for sums by the prefixes of the keys, which needs Dask. False for the size of each.
+
+        Examples
+        --------
+        >>> futures = client.scatter({"zeros": bytes(1_000_000)})
+        >>> client.nbytes(["zeros"], summary=False)
+        {'zeros': 1000...}
         """
         tasks = self._session.listed() if keys is None else self._session.find_all(keys)
         by_number = _keys_by_number(tasks, FINISHED)
@@ -165,9 +284,25 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def replicate(self, futures: Any, n: int | None = None, workers: None = None, branching_factor: int = 2) -> None:
-        """Waits for the results of futures, and until `n` workers hold each of them, or all workers.
+        """Copies results to several workers, and waits for that.
 
-        `workers` is refused. `branching_factor` is accepted for Dask's sake, and has no effect.
+        Parameters
+        ----------
+        futures
+            Futures or persisted collections, also in nested lists and dicts.
+        n
+            The number of workers that are to hold each result. The default is all.
+        workers
+            Has to be `None`: the scheduler chooses them.
+        branching_factor
+            Accepted for Dask's sake, and has no effect.
+
+        Examples
+        --------
+        >>> future = client.submit(bytes, 1_000_000)
+        >>> client.replicate(future, n=2)
+        >>> len(client.who_has(future)[future.key])
+        2
         """
         _refuse_workers(workers)
         if n is not None and n < 1:
@@ -176,9 +311,18 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def rebalance(self, futures: Any = None, workers: None = None) -> None:
-        """Waits for `futures`, and moves results from full workers to empty ones, also those of other futures.
+        """Moves results from full workers to empty ones.
 
-        `workers` is refused.
+        Parameters
+        ----------
+        futures
+            Futures to wait for first. The results of others are moved, too.
+        workers
+            Has to be `None`: the scheduler chooses them.
+
+        Examples
+        --------
+        >>> client.rebalance(client.map(bytes, [1_000_000, 2_000_000]))
         """
         _refuse_workers(workers)
         wait(futures)
@@ -186,12 +330,39 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def set_metadata(self, key: str | Iterable[str], value: Any) -> None:
-        """Stores a value that fits into JSON for all clients. A list of keys is a path into nested dicts."""
+        """Stores a value for all clients.
+
+        Parameters
+        ----------
+        key
+            A key, or a list of keys that is a path into nested dicts.
+        value
+            Anything that JSON can hold.
+
+        Examples
+        --------
+        >>> client.set_metadata(["run", "best"], 0.9)
+        >>> client.get_metadata("run")
+        {'best': 0.9}
+        """
         self._session.ask("set_metadata", path=_path(key), value=value)
 
     @awaitable
     def get_metadata(self, keys: str | Iterable[str], default: Any = _NO_DEFAULT) -> Any:
-        """The value of :meth:`set_metadata` at a key or path. Raises `KeyError` if there is none, and no `default`."""
+        """A value that :meth:`set_metadata` has stored.
+
+        Parameters
+        ----------
+        keys
+            A key, or a list of keys that is a path into nested dicts.
+        default
+            What to return if there is no value. Without it, the call raises `KeyError`.
+
+        Examples
+        --------
+        >>> client.get_metadata(["training", "epoch"], default=0)
+        0
+        """
         found = self._session.ask("get_metadata", path=_path(keys))
         if not found and default is _NO_DEFAULT:
             raise KeyError(keys)

@@ -31,6 +31,12 @@ class LogMethods(PluginMethods):
             A name, or several.
         msg
             Up to 48 KB of numbers, strings, bytes, `None`, and lists, tuples, sets and dicts of these.
+
+        Examples
+        --------
+        >>> client.log_event("loaded", {"rows": 100})
+        >>> client.get_events("loaded")
+        ((..., {'rows': 100}),)
         """
         message = event_format.encode(msg)
         for name in event_format.topics_of(topic):
@@ -38,7 +44,19 @@ class LogMethods(PluginMethods):
 
     @awaitable
     def get_events(self, topic: str | None = None) -> Any:
-        """The last 1,000 events of `topic` as pairs of time and message, or without one a dict of all topics."""
+        """The last 1,000 events of a topic, as pairs of time and message.
+
+        Parameters
+        ----------
+        topic
+            The name. Without one, the result is a dict of all topics.
+
+        Examples
+        --------
+        >>> client.log_event("stages", "cleaned")
+        >>> [message for time, message in client.get_events("stages")]
+        ['cleaned']
+        """
         if topic is None:
             return {name: events.read(self._session, name) for name in events.topics(self._session)}
         return events.read(self._session, topic)
@@ -52,6 +70,15 @@ class LogMethods(PluginMethods):
             The name. Its earlier handler in this client is replaced.
         handler
             A function, or a coroutine function, which runs on :attr:`loop`. Its exceptions are logged.
+
+        Examples
+        --------
+        >>> import queue
+        >>> alerts = queue.Queue()
+        >>> client.subscribe_topic("alerts", alerts.put)
+        >>> client.log_event("alerts", "the disk is full")
+        >>> alerts.get()
+        (..., 'the disk is full')
         """
         if not callable(handler):
             raise TypeError(f"the handler is {handler!r}: give a function that takes an event")
@@ -63,7 +90,17 @@ class LogMethods(PluginMethods):
         self._subscriptions.add(topic, handle)
 
     def unsubscribe_topic(self, topic: str) -> None:
-        """Removes the handler of `topic`. Raises `ValueError` if it has none."""
+        """Removes this client's handler of a topic. Raises `ValueError` if there is none.
+
+        Parameters
+        ----------
+        topic
+            The name. `"print"` and `"warn"` silence :func:`starling.print` and :func:`starling.warn`.
+
+        Examples
+        --------
+        >>> client.unsubscribe_topic("warn")
+        """
         if not self._subscriptions.remove(topic):
             raise ValueError(f"this client has not subscribed to the topic {topic!r}")
 
@@ -77,6 +114,12 @@ class LogMethods(PluginMethods):
             The logger to forward, with its children. The default is the root logger.
         level
             The lowest level to forward. The level of the logger on the workers applies, too.
+
+        Examples
+        --------
+        >>> import logging
+        >>> _ = client.forward_logging("etl", level="WARNING")
+        >>> client.submit(lambda: logging.getLogger("etl").warning("Monday has gaps")).result()
         """
         plugin = ForwardLogging(logger_name, level)
         self._subscriptions.add(plugin.name, handle_record)
@@ -84,7 +127,19 @@ class LogMethods(PluginMethods):
 
     @awaitable
     def unforward_logging(self, logger_name: str | None = None) -> dict[str, Any]:
-        """Ends :meth:`forward_logging` of the logger `logger_name`, for all clients."""
+        """Ends :meth:`forward_logging`, for all clients.
+
+        Parameters
+        ----------
+        logger_name
+            The logger that was forwarded. The default is the root logger.
+
+        Examples
+        --------
+        >>> _ = client.forward_logging("etl")
+        >>> client.unforward_logging("etl")
+        {'tcp://...': {'status': 'OK'}, ...}
+        """
         name = ForwardLogging(logger_name).name
         try:
             return self.unregister_worker_plugin(name)
@@ -107,12 +162,27 @@ class LogMethods(PluginMethods):
             Names, hosts or addresses. The default is all workers.
         nanny
             Accepted for Dask's sake, and has no effect.
+
+        Examples
+        --------
+        >>> client.get_worker_logs(n=10)
+        {'tcp://...': (...), 'tcp://...': (...)}
         """
         return node_logs.of_workers(self._session, workers, n)
 
     @awaitable
     def get_scheduler_logs(self, n: int | None = None) -> tuple[tuple[str, str], ...]:
-        """The last `n` warnings and errors of the scheduler's node, in the form of :meth:`get_worker_logs`."""
+        """The last warnings and errors of the scheduler's node, as pairs of level and text, newest first.
+
+        Parameters
+        ----------
+        n
+            The largest number of lines.
+
+        Examples
+        --------
+        >>> errors = [text for level, text in client.get_scheduler_logs(n=10) if level == "ERROR"]
+        """
         return node_logs.of_scheduler(self._session, n)
 
     @awaitable
@@ -140,7 +210,14 @@ class LogMethods(PluginMethods):
 
         Returns
         -------
-        A dict for each try of a task, with `key`, `worker`, `status`, `nbytes` and `startstops`.
+        list
+            A dict for each attempt of a task, with `key`, `worker`, `status`, `nbytes` and `startstops`.
+
+        Examples
+        --------
+        >>> _ = wait(client.submit(abs, -1, key="distance"))
+        >>> [task["status"] for task in client.get_task_stream(start="1h") if task["key"] == "distance"]
+        ['OK']
         """
         refuse_plot(plot)
         earliest, latest = _timestamp(start, -math.inf), _timestamp(stop, math.inf)

@@ -18,11 +18,20 @@ _EVERY_SECONDS: Final = 0.1
 
 
 def progress(*futures: Any, notebook: bool | None = None, **unused: Any) -> None:
-    """Shows how many tasks have ended: of futures, lists of them or persisted collections of Dask.
+    """Shows a progress bar. In a notebook it returns at once, and elsewhere it waits for the tasks.
 
-    In a notebook it returns at once, and the bar goes on. Elsewhere it waits for the tasks.
+    Parameters
+    ----------
+    *futures
+        Futures or persisted collections, also in nested lists and dicts.
+    notebook
+        True for a bar in HTML, false for one on standard error. The default is true in a Jupyter kernel.
+    **unused
+        Accepted for Dask's sake, and have no effect.
 
-    Further keyword arguments are accepted for Dask's sake, and have no effect.
+    Examples
+    --------
+    >>> progress(client.map(abs, range(100)), notebook=False)
     """
     found = [future for given in futures for future in futures_of(given)]
     if notebook is None:
@@ -69,11 +78,26 @@ def performance_report(
     *,
     client: Client | None = None,
 ) -> Iterator[None]:
-    """Writes a page in HTML about what the cluster did during the block: which worker ran which task at what time, the
-    tasks by function, and the failures. The cluster is that of `client`, or of :func:`starling.get_client`.
+    """Writes an HTML page about the block: which worker ran which task when, the tasks by function, and failures.
 
-    `stacklevel` and `mode` are accepted for Dask's sake, and have no effect: the page shows no source code, and needs
-    no other file. `storage_options` and URLs are refused.
+    Parameters
+    ----------
+    filename
+        A local path. URLs are refused.
+    client
+        The default is that of :func:`starling.get_client`.
+    storage_options
+        Has to be empty.
+    stacklevel, mode
+        Accepted for Dask's sake, and have no effect: the page shows no source code, and needs no other file.
+
+    Examples
+    --------
+    >>> with performance_report("report.html"):
+    ...     client.submit(sum, range(10)).result()
+    45
+    >>> Path("report.html").exists()
+    True
     """
     if storage_options or "://" in os.fspath(filename):
         raise ValueError("a report is written to a local file: give a path, and upload the file afterwards")

@@ -47,7 +47,8 @@ class PluginMethods(ClientBase):
 
         Returns
         -------
-        `{"status": "OK"}` by the addresses of the workers.
+        dict
+            `{"status": "OK"}` by the addresses of the workers.
 
         Raises
         ------
@@ -55,6 +56,14 @@ class PluginMethods(ClientBase):
             That of `setup` on a present worker. Then no plugin of this name is registered.
         StarlingError
             A present worker cannot fetch the plugin, with the same effect.
+
+        Examples
+        --------
+        >>> class Cache(WorkerPlugin):
+        ...     def setup(self, worker):
+        ...         worker.cache = {}
+        >>> client.register_plugin(Cache(), name="cache")
+        {'tcp://...': {'status': 'OK'}, ...}
         """
         if isinstance(plugin, type):
             raise TypeError(f"{plugin.__qualname__} is a class: give an instance of it")
@@ -91,7 +100,20 @@ class PluginMethods(ClientBase):
 
     @awaitable
     def register_worker_plugin(self, plugin: Any, name: str | None = None, nanny: bool | None = None) -> Any:
-        """As :meth:`register_plugin`. `nanny` is accepted for Dask's sake, and has no effect."""
+        """Dask's former name of :meth:`register_plugin`.
+
+        Parameters
+        ----------
+        plugin, name
+            As for :meth:`register_plugin`.
+        nanny
+            Accepted for Dask's sake, and has no effect.
+
+        Examples
+        --------
+        >>> client.register_worker_plugin(WorkerPlugin(), name="empty")
+        {'tcp://...': {'status': 'OK'}, ...}
+        """
         return self.register_plugin(plugin, name)
 
     @awaitable
@@ -111,6 +133,12 @@ class PluginMethods(ClientBase):
             There is no such plugin.
         Exception
             That of `teardown`. The plugin is removed all the same.
+
+        Examples
+        --------
+        >>> _ = client.register_plugin(WorkerPlugin(), name="empty")
+        >>> client.unregister_worker_plugin("empty")
+        {'tcp://...': {'status': 'OK'}, ...}
         """
         id = self._session.ask("unregister_plugin", name=name)
         if id is None:
@@ -128,6 +156,14 @@ class PluginMethods(ClientBase):
             The function. A parameter named `dask_worker` gets the :class:`Worker`.
         name
             The name for :meth:`unregister_worker_plugin`. By default, equal functions have the same one.
+
+        Examples
+        --------
+        >>> def load_model(dask_worker):
+        ...     dask_worker.model = {"slope": 2}
+        >>> _ = client.register_worker_callbacks(load_model)
+        >>> client.submit(lambda x: get_worker().model["slope"] * x, 21).result()
+        42
         """
         default_name = call_format.pickle_function(setup).key(())
         return self.register_plugin(Callback(everywhere.with_worker(setup)), name or default_name)
@@ -144,6 +180,16 @@ class PluginMethods(ClientBase):
             The path. It replaces an earlier upload with the same last part.
         load
             True to import a `.py` file or the modules of a `.zip`, `.egg` or `.pyz`, and to reload earlier versions.
+
+        Examples
+        --------
+        >>> _ = Path("rates.py").write_text("VAT = 0.2")
+        >>> _ = client.upload_file("rates.py")
+        >>> def tax(price):
+        ...     import rates
+        ...     return price * rates.VAT
+        >>> client.submit(tax, 50).result()
+        10.0
         """
         is_folder = os.path.isdir(os.path.expanduser(filename))
         upload = UploadDirectory(filename, skip_words=[".git"]) if is_folder else UploadFile(filename)

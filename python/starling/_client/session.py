@@ -138,7 +138,7 @@ class Task:
         ended = threading.Event()
         self.when_done(ended.set)
         if not self._session.wait_for(ended, timeout, flags):
-            raise TimeoutError(f"{self.key} has not ended in time: it goes on, and can be waited for again")
+            raise TimeoutError(f"{self.key} has not ended in time: it continues, and you can wait again")
 
     def wait_or_fail(self, failures: int) -> None:
         """Waits until the task has ended, or until the session has more than so many failures."""

@@ -52,6 +52,12 @@ class StateMethods(ClientBase):
             The name is taken.
         Exception
             That of the constructor. Then the name is free.
+
+        Examples
+        --------
+        >>> stack = client.start_actor("stack", list, [1, 2])
+        >>> stack.pop().result()
+        2
         """
         options = _options(workers, resources, None, 0, allow_other_workers, call_format.name_of(cls))
         if actor := named_actors.start(cast("Client", self), name, cls, args, kwargs, options):
@@ -60,14 +66,37 @@ class StateMethods(ClientBase):
 
     @awaitable
     def get_actor(self, name: str) -> Actor:
-        """The handle of an actor of :meth:`start_actor`, once it runs. Raises `KeyError` if there is none."""
+        """The handle of a named actor, once it runs. Raises `KeyError` if there is none.
+
+        Parameters
+        ----------
+        name
+            The name that :meth:`start_actor` was given.
+
+        Examples
+        --------
+        >>> _ = client.start_actor("settings", dict, rate=0.1)
+        >>> client.get_actor("settings").get("rate").result()  # in any client or task
+        0.1
+        """
         if actor := named_actors.find(cast("Client", self), name):
             return actor
         raise _no_actor(name)
 
     @awaitable
     def stop_actor(self, name: str) -> None:
-        """Ends an actor of :meth:`start_actor`, without waiting for its calls. Raises `KeyError` if there is none."""
+        """Stops a named actor, without waiting for its calls. Raises `KeyError` if there is none.
+
+        Parameters
+        ----------
+        name
+            The name that :meth:`start_actor` was given.
+
+        Examples
+        --------
+        >>> _ = client.start_actor("seen", set)
+        >>> client.stop_actor("seen")
+        """
         if not named_actors.stop(cast("Client", self), name):
             raise _no_actor(name)
 
@@ -83,12 +112,17 @@ class StateMethods(ClientBase):
             The call, also of a coroutine function. A parameter named `dask_scheduler` gets the :class:`Scheduler`.
         wait
             False to return `None` once the process has the call.
+
+        Examples
+        --------
+        >>> client.run_on_scheduler(lambda dask_scheduler: len(dask_scheduler.workers))
+        2
         """
         return scheduler_process.ensure(cast("Client", self))._run(function, args, kwargs, wait).result()
 
     @awaitable
     def register_scheduler_plugin(self, plugin: Any, name: str | None = None, idempotent: bool | None = None) -> None:
-        """Has a :class:`SchedulerPlugin` observe the cluster. Warns of hooks that are never called.
+        """Registers a :class:`SchedulerPlugin`, which observes the cluster. Warns of hooks that are never called.
 
         Parameters
         ----------
@@ -98,6 +132,12 @@ class StateMethods(ClientBase):
             The default is `plugin.name`, or a new one.
         idempotent
             True to keep a plugin of the same name, and false to replace it. The default is `plugin.idempotent`.
+
+        Examples
+        --------
+        >>> client.register_scheduler_plugin(SchedulerPlugin(), name="empty")
+        >>> client.run_on_scheduler(lambda dask_scheduler: "empty" in dask_scheduler.plugins)
+        True
         """
         if unused := sorted(scheduler_plugin.hooks_of(plugin).intersection(scheduler_plugin.NEVER_CALLED)):
             advice = "plugins observe only workers, ends of tasks and events"
@@ -108,7 +148,18 @@ class StateMethods(ClientBase):
 
     @awaitable
     def unregister_scheduler_plugin(self, name: str) -> None:
-        """Removes a scheduler plugin. Raises `ValueError` if there is none of this name."""
+        """Removes a scheduler plugin. Raises `ValueError` if there is none of this name.
+
+        Parameters
+        ----------
+        name
+            The name under which `dask_scheduler.plugins` has it.
+
+        Examples
+        --------
+        >>> client.register_scheduler_plugin(SchedulerPlugin(), name="empty")
+        >>> client.unregister_scheduler_plugin("empty")
+        """
         scheduler_process.ensure(cast("Client", self))._unregister(name).result()
 
 

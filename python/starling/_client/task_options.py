@@ -16,7 +16,7 @@ _PRIORITY_MAX: Final = 2**31 - 1
 def _timeout_ms(task_timeout: float | str | None) -> int | None:
     limit = seconds(task_timeout)
     if limit is not None and not 0 < limit < math.inf:
-        raise ValueError(f"task_timeout is {task_timeout!r}: give a time above 0, or None for no limit")
+        raise ValueError(f"task_timeout is {task_timeout!r}: give a duration above 0, or None for no limit")
     return None if limit is None else math.ceil(limit * 1000)
 
 
@@ -35,7 +35,7 @@ def _options(
     if named and not all(isinstance(worker, str) for worker in named):
         raise TypeError(f"workers is {workers!r}: give names or addresses, which scheduler_info() lists")
     if priority and priority != int(priority):
-        raise ValueError(f"priority is {priority!r}: give a whole number")
+        raise ValueError(f"priority is {priority!r}: give an integer")
     options = {
         "workers": named,
         "resources": dict(resources or {}),

@@ -77,6 +77,13 @@ class get_task_stream:  # noqa: N801
     ----------
     data
         After the block, the records as :meth:`starling.Client.get_task_stream` returns them.
+
+    Examples
+    --------
+    >>> with get_task_stream() as stream:
+    ...     _ = wait(client.submit(sum, [1, 2], key="subtotal"))
+    >>> "subtotal" in [task["key"] for task in stream.data]
+    True
     """
 
     def __init__(self, client: Client | None = None, plot: bool | str = False, filename: str | None = None) -> None:

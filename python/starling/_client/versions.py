@@ -60,7 +60,7 @@ def runs_here(worker: Mapping[str, Any]) -> bool:
 def other_python(worker: Mapping[str, Any]) -> str:
     """The message about a worker that cannot."""
     if worker["python"] is None:
-        return f"the worker {worker['name']} runs no Python: start it with `--python PATH`, and look into its log"
+        return f"the worker {worker['name']} runs no Python: start it with `--python PATH`, and check its log"
     return (
         f"the worker {worker['name']} runs Python {worker['python']} and this client {_PYTHON}, so it gets none of its "
         "tasks: start both with the same version"

@@ -29,6 +29,13 @@ def as_distributed() -> None:
     ------
     ImportError
         The real `distributed` is imported already.
+
+    Examples
+    --------
+    >>> as_distributed()
+    >>> import dask.distributed
+    >>> dask.distributed.Client is Client
+    True
     """
     present = sys.modules.get("distributed")
     if present is not None and not getattr(present, "__starling__", False):

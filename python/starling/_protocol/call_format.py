@@ -178,7 +178,7 @@ def pickle_function(function: Callable[..., Any]) -> PickledFunction:
     """Pickles a function. One that is not constant is loaded anew for each task, so that no task sees what another
     has changed."""
     if not callable(function):
-        raise TypeError(f"the first argument is the function to call, and a {type(function).__qualname__} is none")
+        raise TypeError(f"a {type(function).__qualname__} is not callable: the first argument is the function to call")
     pickled, is_constant = function_pickles.dumps(function)
     return PickledFunction(name_of(function), pickled, is_constant and len(pickled) <= _KEPT_BYTES_MAX)
 

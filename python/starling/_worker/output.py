@@ -15,12 +15,23 @@ from starling._worker.events import to_node
 def print(
     *args: object, sep: str | None = " ", end: str | None = "\n", file: TextIO | None = None, flush: bool = False
 ) -> None:
-    """As the built-in `print`, with its parameters. On a worker, all connected clients print the text, too.
+    """As the built-in `print`. On a worker, all connected clients print the text, too.
+
+    Parameters
+    ----------
+    *args, sep, end, file, flush
+        Those of the built-in `print`.
 
     Raises
     ------
     TypeError
         On a worker, if `file` is neither `sys.stdout` nor `sys.stderr`.
+
+    Examples
+    --------
+    >>> import starling
+    >>> starling.print("loading", "Monday")
+    loading Monday
     """
     if to_node.is_open:
         if file not in (None, sys.stdout, sys.stderr):
@@ -35,9 +46,18 @@ def print(
 def warn(
     message: str | Warning, category: type[Warning] | None = UserWarning, stacklevel: int = 1, source: Any = None
 ) -> None:
-    """As `warnings.warn`, with its parameters. On a worker, all connected clients warn, too.
+    """As `warnings.warn`. On a worker, all connected clients warn, too.
 
-    A client that has not imported the category uses the nearest base class that it has.
+    Parameters
+    ----------
+    message, stacklevel, source
+        Those of `warnings.warn`.
+    category
+        The warning's class. A client that has not imported it uses the nearest base class that it has.
+
+    Examples
+    --------
+    >>> client.submit(lambda: warn("Monday has gaps")).result()
     """
     if to_node.is_open:
         kind = type(message) if isinstance(message, Warning) else category or UserWarning

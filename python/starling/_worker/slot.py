@@ -336,7 +336,13 @@ def is_waiting_for_tasks() -> bool:
 
 
 def get_worker() -> Worker:
-    """The node that runs this task: an object with `name`, `address`, `id` and `local_directory`."""
+    """The :class:`Worker` that runs this task. Raises `ValueError` outside of tasks.
+
+    Examples
+    --------
+    >>> client.submit(lambda: get_worker().name).result()
+    'worker-...'
+    """
     if _slot is None:
         raise ValueError("no task runs in this process: call get_worker in a task")
     return _slot.worker

@@ -24,8 +24,18 @@ _wanted: set[Task] = set()
 
 
 def secede() -> None:
-    """In a task: lets another one run in its place, until :func:`rejoin` or the end of the task. A task that waits for
-    futures does so by itself."""
+    """In a task: frees its slot for another task, until :func:`rejoin` or the end of the task.
+
+    A task that waits for futures does so by itself.
+
+    Examples
+    --------
+    >>> import time
+    >>> def pause():
+    ...     secede()
+    ...     time.sleep(0.01)
+    >>> client.submit(pause).result()
+    """
     before_waiting = get_client()._session.before_waiting
     if before_waiting is None:
         raise ValueError("no task runs here: call secede in a task")
@@ -34,7 +44,19 @@ def secede() -> None:
 
 
 def rejoin() -> None:
-    """In a task that has called :func:`secede`: takes its place again."""
+    """In a task that has called :func:`secede`: takes a slot again.
+
+    Examples
+    --------
+    >>> import time
+    >>> def pause_and_add(numbers):
+    ...     secede()
+    ...     time.sleep(0.01)
+    ...     rejoin()
+    ...     return sum(numbers)
+    >>> client.submit(pause_and_add, [1, 2]).result()
+    3
+    """
     take_back, _place.take_back = _place.take_back, None
     if take_back is not None:
         take_back()
@@ -44,14 +66,38 @@ def rejoin() -> None:
 def worker_client(timeout: float | None = None, separate_thread: bool = True) -> Iterator[Client]:
     """In a task: the client of :func:`starling.get_client`.
 
-    `timeout` and `separate_thread` are accepted for Dask's sake, and have no effect.
+    Parameters
+    ----------
+    timeout, separate_thread
+        Accepted for Dask's sake, and have no effect.
+
+    Examples
+    --------
+    >>> def total(numbers):
+    ...     with worker_client() as client:
+    ...         return sum(client.gather(client.map(abs, numbers)))
+    >>> client.submit(total, [-1, -2]).result()
+    3
     """
     yield get_client()
 
 
 def fire_and_forget(futures: Any) -> None:
-    """Has tasks run to their end, even if no future of them is left. They still end with the program, or if
-    a task has submitted them, with its process."""
+    """Lets tasks run to their end, even if no future of them is left.
+
+    They still end with the program, or if a task has submitted them, with its process.
+
+    Parameters
+    ----------
+    futures
+        Futures or persisted collections, also in nested lists and dicts.
+
+    Examples
+    --------
+    >>> fire_and_forget(client.submit(lambda: Event("saved").set()))
+    >>> Event("saved").wait()
+    True
+    """
     for future in futures_of(futures):
         _wanted.add(future._task)
         future._task.when_done(functools.partial(_wanted.discard, future._task))

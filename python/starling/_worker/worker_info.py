@@ -23,6 +23,12 @@ class Worker:
 
     It has `name`, `address`, `id`, `nthreads`, `total_resources` and `memory_limit`, the last three also where Dask has
     them: in `state` and `memory_manager`. Each process of the worker has an object of its own.
+
+    Examples
+    --------
+    >>> client.submit(lambda: get_worker().log_event("cleaned", {"rows": 7})).result()
+    >>> client.get_events("cleaned")
+    ((..., {'rows': 7, 'worker': 'tcp://...'}),)
     """
 
     _instances: ClassVar[weakref.WeakSet[Worker]] = weakref.WeakSet()
@@ -31,7 +37,7 @@ class Worker:
 
     def __init__(self, hello: dict[str, Any]) -> None:
         if not isinstance(hello, dict):
-            raise TypeError("a worker is no Python object: start `starling --join ADDRESS`, or use LocalCluster")
+            raise TypeError("a worker is not a Python object: start `starling --join ADDRESS`, or use LocalCluster")
         self.name: str = hello.get("name", "")
         self.address: str = hello.get("address", "")
         self.id: str = hello.get("node", "")
@@ -85,7 +91,13 @@ class Worker:
         return plugin_host.plugins
 
     def log_event(self, topic: str | Iterable[str], msg: Any) -> None:
-        """As :meth:`Client.log_event`, from any thread. A dict gets the worker's address under `worker`."""
+        """Adds an event to a topic, from any thread.
+
+        Parameters
+        ----------
+        topic, msg
+            As for :meth:`Client.log_event`. A dict gets the worker's address under `worker`.
+        """
         to_node.log_event(topic, {**msg, "worker": self.address} if isinstance(msg, dict) else msg)
 
     def __getattr__(self, name: str) -> Any:

@@ -60,12 +60,24 @@ class JobQueueCluster(Cluster):
         The section of the configuration; by default `slurm`, `pbs`, `sge` or `lsf`.
     loop, nanny, protocol, security, silence_logs
         Accepted for Dask's sake, and have no effect. Links are always encrypted, and certificates are refused.
+    **options
+        Most of the above, and the parameters of the subclass.
 
     Raises
     ------
     TypeError, ValueError
         For an unknown option or a wrong value. A job that the batch system refuses is logged, and raised by
         :meth:`wait_for_workers`.
+
+    Examples
+    --------
+    >>> cluster = SLURMCluster(cores=8, memory="32 GB", job_script_prologue=["module load python"])
+    >>> print(cluster.job_script())
+    #!/usr/bin/env bash
+    ...
+    module load python
+    ...
+    >>> cluster.close()
     """
 
     _system: ClassVar[_systems.BatchSystem]
@@ -136,7 +148,10 @@ class JobQueueCluster(Cluster):
     def close(self, timeout: float | None = None) -> None:
         """Cancels all jobs and ends the cluster.
 
-        `timeout` is accepted for Dask's sake, and has no effect.
+        Parameters
+        ----------
+        timeout
+            Accepted for Dask's sake, and has no effect.
         """
         try:
             super().close()
@@ -178,8 +193,9 @@ class SLURMCluster(JobQueueCluster):
 
     Examples
     --------
-    >>> cluster = SLURMCluster(cores=8, memory="32 GB", walltime="01:00:00")     # doctest: +SKIP
-    >>> cluster.adapt(maximum_jobs=20)                                           # doctest: +SKIP
+    >>> with SLURMCluster(cores=8, memory="32 GB", walltime="01:00:00") as cluster:
+    ...     cluster.adapt(maximum_jobs=20)
+    <Adaptive: 0 to 80 workers>
     """
 
     _system = _systems.Slurm()
@@ -194,6 +210,12 @@ class PBSCluster(JobQueueCluster):
         The account to charge; by default that in `PBS_ACCOUNT`.
     resource_spec
         The value of `-l`; by default one chunk with `cores` and `memory`.
+
+    Examples
+    --------
+    >>> with PBSCluster(cores=8, memory="32 GB", account="climate") as cluster:
+    ...     "#PBS -A climate" in cluster.job_header
+    True
     """
 
     _system = _systems.Pbs()
@@ -208,6 +230,12 @@ class SGECluster(JobQueueCluster):
         The project to charge.
     resource_spec
         The value of `-l`. Sites name their resources themselves, so `cores` and `memory` reserve nothing.
+
+    Examples
+    --------
+    >>> with SGECluster(cores=8, memory="32 GB", resource_spec="h_vmem=32G") as cluster:
+    ...     "#$ -l h_vmem=32G" in cluster.job_header
+    True
     """
 
     _system = _systems.GridEngine()
@@ -226,6 +254,12 @@ class LSFCluster(JobQueueCluster):
         The site's unit of memory, such as `"mb"`; by default `LSF_UNIT_FOR_LIMITS` of `lsf.conf`.
     use_stdin
         False to give `bsub` the script's path instead of its text.
+
+    Examples
+    --------
+    >>> with LSFCluster(cores=8, memory="32 GB", lsf_units="mb") as cluster:
+    ...     "#BSUB -n 8" in cluster.job_header
+    True
     """
 
     _system = _systems.Lsf()

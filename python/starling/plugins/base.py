@@ -14,24 +14,57 @@ class WorkerPlugin:
 
     Override any of the methods. `setup` and `teardown` may be coroutine functions. An attribute `name` is the default
     name of the registration.
+
+    Examples
+    --------
+    >>> class Tracker(WorkerPlugin):
+    ...     def setup(self, worker):
+    ...         self.states = {}
+    ...     def transition(self, key, start, finish, **kwargs):
+    ...         self.states[key] = finish
+    ...     def teardown(self, worker):
+    ...         self.states.clear()
+    >>> _ = client.register_plugin(Tracker(), name="tracker")
+    >>> client.submit(lambda: get_worker().plugins["tracker"].states["probe"], key="probe").result()
+    'executing'
+    >>> _ = client.unregister_worker_plugin("tracker")
     """
 
     idempotent: bool = False
     """True if a registered plugin of the same name stays, and is not replaced by this one."""
 
     def setup(self, worker: Any) -> Awaitable[None] | None:
-        """Runs before the next task of the process."""
+        """Runs before the next task of the process.
+
+        Parameters
+        ----------
+        worker
+            The process's :class:`Worker`.
+        """
         return None
 
     def teardown(self, worker: Any) -> Awaitable[None] | None:
-        """Runs when the plugin is unregistered or replaced, or the process ends in order."""
+        """Runs when the plugin is unregistered or replaced, or the process exits normally.
+
+        Parameters
+        ----------
+        worker
+            The process's :class:`Worker`.
+        """
         return None
 
     def transition(self, key: Any, start: str, finish: str, **kwargs: Any) -> None:
-        """Runs on a task's thread when the task with this `key` goes from the state `start` to `finish`.
+        """Runs on a task's thread when the task changes its state.
 
-        The states are `released`, `waiting`, `ready`, `executing`, and then `memory` or `error`. With `error`,
-        `worker.state.tasks[key]` has the `exception` and its `traceback`. `kwargs` is empty.
+        Parameters
+        ----------
+        key
+            The task's key.
+        start, finish
+            The old and the new state: `released`, `waiting`, `ready`, `executing`, and then `memory` or `error`. With
+            `error`, `worker.state.tasks[key]` has the `exception` and its `traceback`.
+        **kwargs
+            Empty.
         """
 
 
@@ -58,7 +91,20 @@ class Nanny:
 
 
 class NannyPlugin:
-    """Code that runs once on each worker, in one of its processes, while the others wait."""
+    """Code that runs once on each worker, in one of its processes, while the others wait.
+
+    Examples
+    --------
+    >>> class Scratch(NannyPlugin):
+    ...     def setup(self, nanny):
+    ...         Path(nanny.local_directory, "scratch").mkdir()
+    ...     def teardown(self, nanny):
+    ...         Path(nanny.local_directory, "scratch").rmdir()
+    >>> _ = client.register_plugin(Scratch(), name="scratch")
+    >>> client.submit(lambda: Path(get_worker().local_directory, "scratch").is_dir()).result()
+    True
+    >>> _ = client.unregister_worker_plugin("scratch")
+    """
 
     idempotent: bool = False
     """True if a registered plugin of the same name stays, and is not replaced by this one."""
@@ -66,11 +112,24 @@ class NannyPlugin:
     """True if later tasks get new processes. Workers keep their results, and running tasks go on."""
 
     def setup(self, nanny: Nanny) -> Awaitable[None] | None:
-        """Runs before the next task of the worker."""
+        """Runs before the next task of the worker.
+
+        Parameters
+        ----------
+        nanny
+            Has the worker's `name`, `address` and `local_directory`. Every process sets the environment variables that
+            this method puts into the dict `nanny.env`.
+        """
         return None
 
     def teardown(self, nanny: Nanny) -> Awaitable[None] | None:
-        """Runs when the plugin is unregistered or replaced."""
+        """Runs when the plugin is unregistered or replaced.
+
+        Parameters
+        ----------
+        nanny
+            As for :meth:`setup`.
+        """
         return None
 
 
@@ -81,6 +140,13 @@ class Environ(NannyPlugin):
     ----------
     environ
         The variables. Values are converted to strings.
+
+    Examples
+    --------
+    >>> import os
+    >>> _ = client.register_plugin(Environ({"STAGE": "test"}))
+    >>> client.submit(os.getenv, "STAGE").result()
+    'test'
     """
 
     def __init__(self, environ: Mapping[str, Any] | None = None) -> None:

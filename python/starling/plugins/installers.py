@@ -28,6 +28,11 @@ class InstallPlugin(WorkerPlugin):
         The function that installs.
     restart_workers
         True if later tasks get new processes, which a new version of an imported package needs.
+
+    Examples
+    --------
+    >>> import subprocess
+    >>> plugin = InstallPlugin(lambda: subprocess.check_call(["conda", "install", "--yes", "gdal"]))
     """
 
     def __init__(self, install_fn: Callable[[], object], restart_workers: bool = False) -> None:
@@ -59,6 +64,11 @@ class PipInstall(InstallPlugin):
         Further arguments of `pip install`.
     restart_workers
         True if later tasks get new processes, which a new version of an imported package needs.
+
+    Examples
+    --------
+    >>> client.register_plugin(PipInstall(["numpy"], pip_options=["--quiet"]))
+    {'tcp://...': {'status': 'OK'}, ...}
     """
 
     def __init__(

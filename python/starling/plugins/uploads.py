@@ -70,6 +70,13 @@ class UploadFile(_Upload):
         The file, which is read at once.
     load
         True to import or reload a `.py` file, or the modules of a `.zip`, `.egg` or `.pyz`.
+
+    Examples
+    --------
+    >>> _ = Path("stop-words.txt").write_text("a the")
+    >>> _ = client.register_plugin(UploadFile("stop-words.txt"))
+    >>> client.submit(lambda: Path(get_worker().local_directory, "stop-words.txt").read_text()).result()
+    'a the'
     """
 
     def __init__(self, filepath: str | os.PathLike[str], load: bool = True) -> None:
@@ -120,6 +127,17 @@ class UploadDirectory(_Upload):
         Accepted for Dask's sake, and has no effect: `run_on_scheduler` runs on a worker, too.
     restart
         Dask's former name of `restart_workers`.
+
+    Examples
+    --------
+    >>> Path("src").mkdir()
+    >>> _ = Path("src/units.py").write_text("INCH = 2.54")
+    >>> _ = client.register_plugin(UploadDirectory("src", update_path=True))
+    >>> def to_cm(inches):
+    ...     import units
+    ...     return inches * units.INCH
+    >>> client.submit(to_cm, 2).result()
+    5.08
     """
 
     def __init__(
