@@ -1,6 +1,6 @@
 """Has Dask's own tests compute on a cluster of two slots: `pytest -p dask_plugin --pyargs dask.bag`.
 
-Those tests name Dask's schedulers, so each of these becomes the client's. `docs/python.md` has the command.
+Those tests name Dask's schedulers, so each of these becomes the client's. `CONTRIBUTING.md` has the command.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Runs the tests of Dask's own client on this one: `python tests/dask_suites.py --client FOLDER`.
 
 These are the tests that need nothing but a client, and no inside of Dask's scheduler or workers. In their modules, the
-names of Dask's client stand for Starling's. `docs/python.md` has the command.
+names of Dask's client stand for Starling's. `CONTRIBUTING.md` has the command.
 """
 
 from __future__ import annotations

@@ -72,3 +72,12 @@ def test_the_notebook_runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> N
     nbclient.NotebookClient(notebook, timeout=120, resources={"metadata": {"path": str(tmp_path)}}).execute()
     means = {cell.id: cell.outputs[0].data["text/plain"] for cell in notebook.cells if cell.id in ("frame", "query")}
     assert ["3.5" in text for text in means.values()] == [True, True]
+
+
+def test_getting_started_prints_what_it_shows(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    page = (PACKAGE.parent / "docs" / "getting-started-python.md").read_text().partition("## Start three nodes")[0]
+    script = "".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL))
+    monkeypatch.setenv("PYTHONPATH", str(PACKAGE))
+    link, *printed = subprocess.check_output([sys.executable, "-c", script], cwd=tmp_path, text=True).splitlines()
+    assert link.startswith("http://")
+    assert printed == re.findall(r"# prints (.+)", script)

@@ -1,0 +1,39 @@
+"""An extension of Griffe that turns the roles in docstrings, such as `:meth:`, into links of the API reference."""
+
+from __future__ import annotations
+
+import functools
+import re
+from typing import Any
+
+import griffe
+
+ROLE = re.compile(r":(?:attr|class|func|meth):`([\w.]+)`")
+
+
+class DocstringLinks(griffe.Extension):  # type: ignore[misc]
+    """A link to something that the reference lacks fails the build."""
+
+    def on_function_instance(self, *, func: Any, **_: Any) -> None:
+        """Shows an `assignable_property` as a property."""
+        if any(decorator.callable_path.endswith(".assignable_property") for decorator in func.decorators):
+            attribute = griffe.Attribute(func.name, annotation=func.returns, docstring=func.docstring)
+            attribute.labels.add("property")
+            func.parent.set_member(func.name, attribute)
+
+    def on_object(self, *, obj: Any, **_: Any) -> None:
+        if obj.docstring is not None and not obj.is_module:
+            obj.docstring.value = ROLE.sub(functools.partial(link_from, obj), obj.docstring.value)
+
+
+def link_from(obj: Any, role: re.Match[str]) -> str:
+    """The name is a member of the object's own class, a public name, or else a member of `Client`."""
+    name, package = role[1].removeprefix("starling."), obj.package
+    owner = obj if obj.is_class else obj.parent
+    # In a class, `:func:` means the function even if a method has the same name.
+    scopes = [package] if role[0].startswith(":func:") else [owner, package, package["Client"], obj.module]
+    for scope in scopes:
+        if name.partition(".")[0] in scope.all_members:
+            target = scope[name]
+            return f"[`{role[1]}`][{target.target_path if target.is_alias else target.path}]"
+    return f"[`{role[1]}`][]"

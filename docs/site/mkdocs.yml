@@ -1,0 +1,104 @@
+site_name: Starling
+docs_dir: ..
+site_dir: ../../target/site
+exclude_docs: /site/
+hooks: [outside_pages.py]
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+theme:
+  name: material
+  # The site loads nothing from other hosts.
+  font: false
+  features: [content.code.copy, navigation.footer, navigation.tabs, search.highlight, toc.follow]
+  palette:
+    - { media: "(prefers-color-scheme: light)", scheme: default }
+    - { media: "(prefers-color-scheme: dark)", scheme: slate }
+
+markdown_extensions:
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc: { permalink: true }
+
+plugins:
+  - search:
+      # Dots separate words, so that `scatter` finds `client.scatter`.
+      separator: '[\s\-.,:()]+'
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [../../python]
+          options:
+            extensions: [docstring_links.py]
+            docstring_style: numpy
+            # python/tests/test_docstrings.py checks the parameters.
+            docstring_options: { warn_unknown_params: false, warn_missing_types: false }
+            docstring_section_style: list
+            filters: ["!^_"]
+            merge_init_into_class: true
+            separate_signature: true
+            show_bases: false
+            show_root_full_path: false
+            show_root_heading: true
+            show_source: false
+
+nav:
+  - Start:
+      - Overview: index.md
+      - getting-started-python.md
+      - getting-started.md
+      - troubleshooting.md
+      - glossary.md
+      - changelog.md
+  - Python:
+      - python.md
+      - native-frames.md
+      - libraries.md
+      - python-state.md
+      - python-setup.md
+      - python-logs.md
+  - Rust:
+      - tasks.md
+      - bags.md
+      - arrays.md
+      - jobs.md
+      - actors.md
+      - coordination.md
+      - from-dask.md
+  - SQL and files:
+      - sql.md
+      - files.md
+      - lakes.md
+  - Clusters:
+      - cluster.md
+      - deployment.md
+      - ansible.md
+      - batch-systems.md
+      - scaling.md
+      - dashboard.md
+      - command-line.md
+  - API:
+      - api/index.md
+      - api/client.md
+      - api/futures.md
+      - api/clusters.md
+      - api/sql.md
+      - api/coordination.md
+      - api/tasks.md
+      - api/plugins.md
+      - api/errors.md
+  - Development:
+      - contributing.md
+      - benchmarks.md
+      - internals/architecture.md
+      - internals/recovery.md
+      - internals/mesh.md
+      - internals/queries.md
+      - internals/arrays.md
+      - internals/python.md
+      - internals/native-frames.md
+      - internals/decisions.md
