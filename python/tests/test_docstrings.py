@@ -97,7 +97,7 @@ def test_the_reference_has_every_public_name() -> None:
 
 @pytest.fixture(scope="module")
 def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[starling.Client]:
-    """The default client of all examples. Batch clusters, `ssh` and pip stay on this machine."""
+    """The default client of all examples. Batch clusters and `ssh` stay on this machine."""
     folder = tmp_path_factory.mktemp("examples")
     (folder / "ssh").write_text(LOCAL_SSH)
     (folder / "ssh").chmod(0o700)
@@ -106,7 +106,6 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[starling.Client
         patch.chdir(folder)
         patch.setenv("PATH", str(folder), prepend=os.pathsep)
         patch.setenv("PYTHONPATH", str(PACKAGE))
-        patch.setenv("PIP_NO_INDEX", "1")
         with (
             dask.config.set(jobqueue=dict.fromkeys(("slurm", "pbs", "sge", "lsf"), batch)),
             starling.Client(n_workers=2, threads_per_worker=1) as client,

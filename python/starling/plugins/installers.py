@@ -67,8 +67,7 @@ class PipInstall(InstallPlugin):
 
     Examples
     --------
-    >>> client.register_plugin(PipInstall(["numpy"], pip_options=["--quiet"]))
-    {'tcp://...': {'status': 'OK'}, ...}
+    >>> plugin = PipInstall(["scikit-learn"], pip_options=["--upgrade"])  # for client.register_plugin
     """
 
     def __init__(
