@@ -33,7 +33,7 @@ plugins:
         python:
           paths: [../../python]
           options:
-            extensions: [docstring_links.py]
+            extensions: [docstrings.py]
             docstring_style: numpy
             # python/tests/test_docstrings.py checks the parameters.
             docstring_options: { warn_unknown_params: false, warn_missing_types: false }
@@ -44,6 +44,7 @@ plugins:
             show_bases: false
             show_root_full_path: false
             show_root_heading: true
+            show_signature_annotations: true
             show_source: false
 
 nav:

@@ -41,6 +41,8 @@ def on_files(files: Any, config: Any) -> None:
 def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     """Points relative links to the site's pages. A link to source code becomes its path."""
     source = Path(page.file.abs_src_path).resolve()
+    if source.parent.name == "internals":
+        page.meta["search"] = {"boost": 0.1}
 
     def rewrite(link: re.Match[str]) -> str:
         if link["path"] is None:

@@ -1,8 +1,9 @@
-"""An extension of Griffe that turns the roles in docstrings, such as `:meth:`, into links of the API reference."""
+"""An extension of Griffe that adapts the package's docstrings to the API reference."""
 
 from __future__ import annotations
 
 import functools
+import itertools
 import re
 from typing import Any
 
@@ -11,8 +12,8 @@ import griffe
 ROLE = re.compile(r":(?:attr|class|func|meth):`([\w.]+)`")
 
 
-class DocstringLinks(griffe.Extension):  # type: ignore[misc]
-    """A link to something that the reference lacks fails the build."""
+class Docstrings(griffe.Extension):  # type: ignore[misc]
+    """Turns roles such as `:meth:` into links. One to something that the reference lacks fails the build."""
 
     def on_function_instance(self, *, func: Any, **_: Any) -> None:
         """Shows an `assignable_property` as a property."""
@@ -24,6 +25,17 @@ class DocstringLinks(griffe.Extension):  # type: ignore[misc]
     def on_object(self, *, obj: Any, **_: Any) -> None:
         if obj.docstring is not None and not obj.is_module:
             obj.docstring.value = ROLE.sub(functools.partial(link_from, obj), obj.docstring.value)
+            for section in obj.docstring.parsed:
+                if section.kind is griffe.DocstringSectionKind.parameters:
+                    section.value = regroup(section.value)
+
+
+def regroup(parameters: list[Any]) -> list[Any]:
+    """Joins those that share a description. Griffe would repeat it, each time with the first one's type and default."""
+    return [
+        griffe.DocstringParameter(", ".join(parameter.name for parameter in group), description=description)
+        for description, group in itertools.groupby(parameters, lambda parameter: parameter.description)
+    ]
 
 
 def link_from(obj: Any, role: re.Match[str]) -> str:
