@@ -40,14 +40,13 @@ pub(crate) struct LinkAcceptor {
 impl LinkAcceptor {
     /// Handles the events of the mesh until it ends.
     pub(crate) async fn watch(self, mut events: mpsc::Receiver<MeshEvent>) {
+        let mut members_changed = false;
         while let Some(event) = events.recv().await {
+            members_changed |= matches!(event, MeshEvent::MemberUp(_) | MeshEvent::MemberDown { .. });
             match event {
                 MeshEvent::MemberUp(member) => {
                     tracing::info!(node = %member.node, name = %member.info.name, role = ?member.info.role, "member up");
                     self.leaders.is_up(&member);
-                    if let Some(quorum_member) = &self.quorum_member {
-                        quorum_member.tell_members();
-                    }
                     if member.info.role != Role::Client {
                         self.registry.inbox.push(registry_actor::RegistryInput::NodeUp(member.node));
                     }
@@ -57,7 +56,6 @@ impl LinkAcceptor {
                     self.leaders.is_down(node, reason);
                     if let Some(quorum_member) = &self.quorum_member {
                         quorum_member.quorum.is_down(node);
-                        quorum_member.tell_members();
                     }
                     self.registry.inbox.push(registry_actor::RegistryInput::NodeDown(node));
                     if let Some(inboxes) = &self.inboxes {
@@ -72,6 +70,13 @@ impl LinkAcceptor {
                 }
                 MeshEvent::Link { link, hello } => drop(spawn(self.clone().accept(link, hello))),
                 MeshEvent::Refused { addr, refusal } => tracing::warn!(%addr, %refusal, "a peer was not admitted"),
+            }
+            // This reads all members, so it is done once for the events that have come together.
+            if events.is_empty()
+                && std::mem::take(&mut members_changed)
+                && let Some(quorum_member) = &self.quorum_member
+            {
+                quorum_member.tell_members();
             }
         }
     }

@@ -1,10 +1,11 @@
 //! The actor of the registry. It exchanges the places of outputs with other nodes, and keeps a registry that any thread
 //! may read.
 //!
-//! In each round it asks a few nodes for changes that it lacks, more often while there are new ones. Nodes report only
+//! In each round it compares its registry with a few peers, more often while there are changes. Nodes report only
 //! outputs that the scheduler has listed, since most outputs of a running job are never looked for here.
 
 use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -42,6 +43,16 @@ pub(crate) enum Gossip {
     Ask { digest: Digest, answer: bool },
     /// The changes that the peer lacks.
     News(Vec<Delta>),
+    /// The hash of the sender's digest, which itself grows with the mesh. A peer with another one answers with `Ask`.
+    Compare(u64),
+}
+
+/// One of the two links that there may be with a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct PeerLink {
+    node: NodeId,
+    /// True if this node has opened the link, and so decides when it ends.
+    is_own: bool,
 }
 
 /// The inputs of [`RegistryActor`].
@@ -53,14 +64,14 @@ pub(crate) enum RegistryInput {
     Own(Vec<(TaskId, Option<Holding>)>),
     /// A link to a peer is open.
     Link {
-        peer: NodeId,
+        peer: PeerLink,
         outbox: Outbox<Gossip>,
     },
     LinkClosed {
-        peer: NodeId,
+        peer: PeerLink,
     },
     FromPeer {
-        peer: NodeId,
+        peer: PeerLink,
         messages: Vec<Gossip>,
     },
 }
@@ -120,9 +131,8 @@ pub(crate) struct RegistryActor {
     mesh: Mesh,
     /// Runs the links.
     runtime: Handle,
-    peers: Vec<NodeId>,
-    /// The peers with an open link, and `None` for those to which a link is being opened.
-    links: HashMap<NodeId, Option<Outbox<Gossip>>>,
+    /// The open links, and `None` for those that are being opened or closed.
+    links: HashMap<PeerLink, Option<Outbox<Gossip>>>,
     last_news: Instant,
     last_round: Instant,
 }
@@ -136,14 +146,13 @@ impl RegistryActor {
             inbox,
             mesh,
             runtime,
-            peers: Vec::new(),
             links: HashMap::new(),
             last_news: now,
             last_round: now,
         }
     }
 
-    fn on_message(&mut self, peer: NodeId, message: Gossip) {
+    fn on_message(&mut self, peer: PeerLink, message: Gossip) {
         match message {
             Gossip::Ask { digest, answer } => {
                 let registry = self.locations.read();
@@ -153,6 +162,12 @@ impl RegistryActor {
                 let news = (!deltas.is_empty()).then_some(Gossip::News(deltas));
                 let ask = own.map(|digest| Gossip::Ask { digest, answer: false });
                 self.say(peer, news.into_iter().chain(ask).collect());
+            }
+            Gossip::Compare(hash) => {
+                let digest = self.locations.read().digest();
+                if hash != hash_digest(&digest) {
+                    self.say(peer, vec![Gossip::Ask { digest, answer: true }]);
+                }
             }
             Gossip::News(deltas) => {
                 let mut registry = self.locations.write();
@@ -185,7 +200,7 @@ impl RegistryActor {
         self.last_news = Instant::now();
     }
 
-    fn say(&mut self, peer: NodeId, messages: Vec<Gossip>) {
+    fn say(&mut self, peer: PeerLink, messages: Vec<Gossip>) {
         let Some(Some(outbox)) = self.links.get(&peer) else { return };
         let size = |message| postcard::serialize_with_flavor(message, postcard::ser_flavors::Size::default());
         let bytes: usize = messages.iter().map(|message| size(message).unwrap_or(0)).sum();
@@ -195,18 +210,23 @@ impl RegistryActor {
         }
     }
 
-    fn open(&mut self, peer: NodeId) {
+    fn close_links(&mut self, is_needless: impl Fn(&PeerLink) -> bool) {
+        let needless = self.links.iter_mut().filter(|(peer, _)| is_needless(peer));
+        needless.filter_map(|(_, outbox)| outbox.take()).for_each(|outbox| outbox.close());
+    }
+
+    fn open(&mut self, peer: PeerLink) {
         self.links.insert(peer, None);
         let (mesh, inbox) = (self.mesh.clone(), self.inbox.clone());
         spawn_on(&self.runtime, async move {
             let Ok(hello) = encode_one(&Hello::Registry) else { return };
-            let opened = mesh.open_link(peer, hello).await;
+            let opened = mesh.open_link(peer.node, hello).await;
             // The link lasts until the mesh ends, so it must not keep the mesh alive.
             drop(mesh);
             match opened {
-                Ok(link) => serve(link, inbox).await,
+                Ok(link) => read_link(link, peer, inbox).await,
                 Err(error) => {
-                    tracing::debug!(%peer, %error, "a link about the places of data could not be opened");
+                    tracing::debug!(peer = %peer.node, %error, "a link about the places of data could not be opened");
                     inbox.push(RegistryInput::LinkClosed { peer });
                 }
             }
@@ -224,24 +244,21 @@ impl NodeActor for RegistryActor {
         match input {
             RegistryInput::NodeUp(node) => {
                 self.locations.write().node_up(node);
-                if !self.peers.contains(&node) {
-                    self.peers.push(node);
-                }
                 self.last_news = Instant::now();
             }
             RegistryInput::NodeDown(node) => {
                 self.locations.write().node_down(node);
-                self.peers.retain(|peer| *peer != node);
-                if let Some(Some(outbox)) = self.links.remove(&node) {
-                    outbox.close();
-                }
+                self.close_links(|peer| peer.node == node);
             }
             RegistryInput::Own(changes) => self.hold(changes),
             RegistryInput::Link { peer, outbox } => {
                 self.links.insert(peer, Some(outbox));
             }
             RegistryInput::LinkClosed { peer } => {
-                self.links.remove(&peer);
+                // A later link may have taken the place of the closed one. Its peer opens another.
+                if let Some(Some(outbox)) = self.links.remove(&peer) {
+                    outbox.close();
+                }
             }
             RegistryInput::FromPeer { peer, messages } => {
                 for message in messages {
@@ -255,34 +272,48 @@ impl NodeActor for RegistryActor {
     fn tick(&mut self) {
         let now = Instant::now();
         let pause = if now - self.last_news < NEWS_FRESH { ROUND } else { QUIET_ROUND };
-        if self.peers.is_empty() || now - self.last_round < pause {
+        if now - self.last_round < pause {
             return;
         }
         self.last_round = now;
-        for _ in 0..ASKED.min(self.peers.len()) {
-            let peer = self.peers[rand::random_range(0..self.peers.len())];
-            match self.links.get(&peer) {
-                Some(Some(_)) => {
-                    let ask = Gossip::Ask { digest: self.locations.read().digest(), answer: true };
-                    self.say(peer, vec![ask]);
-                }
-                Some(None) => {}
-                // This peer is asked in a later round.
-                None => self.open(peer),
+        let chosen = self.mesh.gossip_peers();
+        // A link to any other node would keep a connection open.
+        self.close_links(|peer| peer.is_own && !chosen.contains(&peer.node));
+        for node in chosen {
+            if [true, false].into_iter().all(|is_own| !self.links.contains_key(&PeerLink { node, is_own })) {
+                self.open(PeerLink { node, is_own: true });
             }
+        }
+        let mut open: Vec<_> =
+            self.links.iter().filter(|(_, outbox)| outbox.is_some()).map(|(peer, _)| *peer).collect();
+        let hash = hash_digest(&self.locations.read().digest());
+        for _ in 0..ASKED.min(open.len()) {
+            let peer = open.swap_remove(rand::random_range(0..open.len()));
+            self.say(peer, vec![Gossip::Compare(hash)]);
         }
     }
 }
 
-/// Reads a link until it is closed.
+/// Builds by different compilers may disagree on this hash. They then exchange their digests in each round.
+fn hash_digest(digest: &Digest) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    digest.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Reads a link that a peer has opened, until it is closed.
 pub(crate) async fn serve(link: Link, inbox: Inbox<RegistryInput>) {
-    let peer = link.peer;
+    let peer = PeerLink { node: link.peer, is_own: false };
+    read_link(link, peer, inbox).await;
+}
+
+async fn read_link(link: Link, peer: PeerLink, inbox: Inbox<RegistryInput>) {
     let outbox = Outbox::new();
     outbox.start(link.tx, OF_NO_TERM);
-    inbox.extend_when_free([RegistryInput::Link { peer, outbox }]).await;
+    inbox.extend_when_free([RegistryInput::Link { peer, outbox: outbox.clone() }]).await;
     let mut messages = MessageReceiver::new(link.rx, OF_NO_TERM);
     loop {
-        match messages.recv(peer).await {
+        match messages.recv(peer.node).await {
             Ok(Some(messages)) => inbox.extend_when_free([RegistryInput::FromPeer { peer, messages }]).await,
             Ok(None) => break,
             Err(error) => {
@@ -291,5 +322,6 @@ pub(crate) async fn serve(link: Link, inbox: Inbox<RegistryInput>) {
             }
         }
     }
+    outbox.close();
     inbox.push(RegistryInput::LinkClosed { peer });
 }

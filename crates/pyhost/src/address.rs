@@ -91,7 +91,7 @@ async fn await_gossip(mesh: &Mesh, nodes: &[NodeId]) {
 
 /// The addresses that a node advertises.
 pub(crate) fn addrs_of(mesh: &Mesh, node: NodeId) -> Vec<Multiaddr> {
-    mesh.members().into_iter().find(|member| member.node == node).map(|member| member.addrs).unwrap_or_default()
+    mesh.member(node).map(|member| member.addrs).unwrap_or_default()
 }
 
 /// The address of a worker. One that cannot be dialed has the name of its machine, and no port.

@@ -415,6 +415,11 @@ impl Actors {
 
     /// Returns whether the node is a live member of the mesh.
     pub(crate) fn is_member(&self, node: NodeId) -> bool {
-        self.shared.mesh.members().iter().any(|member| member.node == node)
+        self.shared.mesh.member(node).is_some()
+    }
+
+    /// Returns whether the node is a member, or may be a client that is connected only with other nodes.
+    pub(crate) fn may_be_up(&self, node: NodeId) -> bool {
+        self.shared.mesh.may_be_up(node)
     }
 }

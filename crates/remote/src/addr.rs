@@ -465,7 +465,7 @@ impl AddrInner {
             let is_there = matches!(location.route, ActorRoute::Local(_));
             return if is_there { Ok(location.route.clone()) } else { Err(self.stopped()) };
         }
-        if !actors.is_member(node) {
+        if !actors.may_be_up(node) {
             let reason = "it has left the mesh, or does not answer".to_owned();
             return Err(RemoteError::NodeLost { actor: self.label_in(&location), node, reason });
         }

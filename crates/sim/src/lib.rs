@@ -17,6 +17,7 @@
 //! - [`client`]: a client that submits and asks; `node`: a store and threads around the worker machine.
 //! - `check`: the promises that a run must keep, one file each; `report`: counts of the events of a run.
 //! - [`elastic`]: another simulation, in which the autoscaler follows bursty and steady loads.
+//! - [`mesh`]: another simulation, of the membership of up to thousands of nodes.
 //! - `election`: another simulation, in which real quorums elect leaders under faults. It needs the feature of that name.
 //! - [`mod@bench`]: the time that the scheduler machine takes, for `sim bench` and the crate `bench`.
 
@@ -33,6 +34,7 @@ mod ending;
 mod failover;
 mod faults;
 mod keep;
+pub mod mesh;
 mod node;
 pub mod plan;
 mod report;

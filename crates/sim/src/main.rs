@@ -37,6 +37,19 @@ enum SimCommand {
         #[arg(long)]
         trace: bool,
     },
+    /// Simulate the membership of meshes under faults, then healed.
+    Mesh {
+        /// Measure meshes of these sizes instead, such as 10,100,1000. The memory grows with the square of the size.
+        #[arg(long, value_delimiter = ',', conflicts_with = "seeds")]
+        #[arg(value_parser = clap::value_parser!(u32).range(4..=10_000))]
+        nodes: Vec<u32>,
+        /// The number of seeds to run [default: 100, or 1 with --seed].
+        #[arg(long)]
+        seeds: Option<u64>,
+        /// The first seed, such as one that has failed before.
+        #[arg(long)]
+        seed: Option<u64>,
+    },
     /// Simulate clusters that grow and shrink with bursty and steady loads.
     Elastic {
         /// The number of seeds to run [default: 100, or 1 with --seed].
@@ -68,6 +81,10 @@ fn main() -> ExitCode {
     match args.command {
         None => simulate(args.seed, args.seeds, args.trace),
         Some(SimCommand::Election { seeds, seed, trace }) => elect(seed, seeds, trace),
+        Some(SimCommand::Mesh { nodes, seeds, seed }) if nodes.is_empty() => {
+            SeedRuns::run(seed, seeds, "cargo run -p sim -- mesh", sim::mesh::run_seed).report("mesh", "ms to heal", "")
+        }
+        Some(SimCommand::Mesh { nodes, seed, .. }) => measure_meshes(seed.unwrap_or(0), nodes),
         Some(SimCommand::Elastic { seeds, seed }) => {
             let one = |seed| sim::elastic::run_seed(seed).map(|swings| swings as u64);
             SeedRuns::run(seed, seeds, "cargo run -p sim -- elastic", one).report("elastic", "swings/seed", "")
@@ -108,6 +125,23 @@ fn measure(tasks: u32, workers: u32, runs: usize, is_recorded: bool) {
         "cpu_s": cpu_seconds(), "peak_rss_mb": peak_rss_mb(), "ok": problem.is_empty(),
         "note": format!("{bytes:.0} bytes a task in the first run{problem}"),
     }));
+}
+
+fn measure_meshes(seed: u64, mut sizes: Vec<u32>) -> ExitCode {
+    // The peak of the memory is that of the largest mesh so far.
+    sizes.sort_unstable();
+    for nodes in sizes {
+        match sim::mesh::measure(seed, nodes) {
+            Ok(figures) => say(&json!({
+                "bench": "sim", "case": "mesh", "figures": figures, "cpu_s": cpu_seconds(), "peak_rss_mb": peak_rss_mb(),
+            })),
+            Err(error) => {
+                eprintln!("{nodes} nodes: {error}");
+                return ExitCode::FAILURE;
+            }
+        }
+    }
+    ExitCode::SUCCESS
 }
 
 fn simulate(first: Option<u64>, count: Option<u64>, is_traced: bool) -> ExitCode {

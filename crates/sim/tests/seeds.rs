@@ -19,3 +19,8 @@ fn clusters_keep_their_promises_under_faults() {
 fn quorums_elect_and_keep_what_they_acknowledged() {
     holds(&["election", "--seeds", "50"]);
 }
+
+#[test]
+fn the_members_of_healed_meshes_agree() {
+    holds(&["mesh", "--seeds", "30"]);
+}

@@ -11,7 +11,6 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use libp2p::Stream;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::{Attempt, NodeId, TaskId};
 
@@ -22,6 +21,7 @@ use super::net::Conn;
 #[cfg(target_os = "linux")]
 use super::same_host;
 use super::shared::MeshShared;
+use super::usage::CountedStream;
 use super::{BlockStore, MeshError};
 use crate::value::Encoded;
 
@@ -236,7 +236,7 @@ pub(crate) async fn put(shared: &Arc<MeshShared>, node: NodeId, task: TaskId, va
 
 /// Serves a bulk stream that `peer` opened, until the peer closes it. `conn` is its connection, unless a third node
 /// relays the stream.
-pub(crate) async fn serve(shared: Arc<MeshShared>, peer: NodeId, conn: Option<Conn>, stream: Stream) {
+pub(crate) async fn serve(shared: Arc<MeshShared>, peer: NodeId, conn: Option<Conn>, stream: CountedStream) {
     let mut blocks = Blocks::on(BulkIo::Mesh(stream), shared.limits.stall_timeout);
     loop {
         let outcome = match next_request(&mut blocks).await {

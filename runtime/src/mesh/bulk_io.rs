@@ -6,12 +6,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::{AsyncRead, AsyncWrite};
-use libp2p::Stream;
 
 use super::block::{BlockShape, BlockStream, Received};
 use super::direct::CipherStream;
 #[cfg(target_os = "linux")]
 use super::same_host::{self, FileSocket};
+use super::usage::CountedStream;
 use crate::value::Encoded;
 
 /// A stream of requests and blocks.
@@ -20,7 +20,7 @@ pub(crate) type Blocks = BlockStream<BulkIo>;
 /// The bytes below a stream of blocks.
 pub(crate) enum BulkIo {
     /// A stream of an admitted connection, or one that a third node relays.
-    Mesh(Stream),
+    Mesh(CountedStream),
     /// A connection for blocks alone.
     Direct(Box<CipherStream>),
     /// A socket to a process of the same host.

@@ -20,6 +20,7 @@ pub(crate) async fn pump(
     me: NodeId,
 ) {
     let mut reported = BTreeMap::new();
+    let mut compared = Arc::default();
     loop {
         let arrival = tokio::select! {
             changed = view.changed() => match changed {
@@ -33,7 +34,9 @@ pub(crate) async fn pump(
             () = events.closed() => return,
         };
         let now = view.borrow_and_update().clone();
-        for event in news(&mut reported, &now, me).into_iter().chain(arrival) {
+        let news = if Arc::ptr_eq(&now, &compared) { Vec::new() } else { news(&mut reported, &now, me) };
+        compared = now;
+        for event in news.into_iter().chain(arrival) {
             if events.send(event).await.is_err() {
                 return;
             }
@@ -42,7 +45,7 @@ pub(crate) async fn pump(
 }
 
 /// The events that lead from the reported members to the current ones.
-fn news(reported: &mut BTreeMap<NodeId, Member>, now: &MembersView, me: NodeId) -> Vec<MeshEvent> {
+fn news(reported: &mut BTreeMap<NodeId, Arc<Member>>, now: &MembersView, me: NodeId) -> Vec<MeshEvent> {
     let gone: Vec<_> = reported.keys().filter(|node| !now.members.contains_key(node)).copied().collect();
     let mut events = Vec::new();
     for node in gone {
@@ -53,7 +56,7 @@ fn news(reported: &mut BTreeMap<NodeId, Member>, now: &MembersView, me: NodeId) 
     for (node, member) in &now.members {
         if *node != me && reported.get(node) != Some(member) {
             reported.insert(*node, member.clone());
-            events.push(MeshEvent::MemberUp(member.clone()));
+            events.push(MeshEvent::MemberUp(Member::clone(member)));
         }
     }
     events
@@ -72,11 +75,11 @@ mod tests {
     }
 
     fn reported(
-        reported: &mut BTreeMap<NodeId, Member>,
+        reported: &mut BTreeMap<NodeId, Arc<Member>>,
         members: &[(NodeId, Member)],
         down: &[(u8, DownReason)],
     ) -> String {
-        let members = members.iter().cloned().collect();
+        let members = members.iter().map(|(node, member)| (*node, Arc::new(member.clone()))).collect();
         let down = down.iter().map(|(id, reason)| (NodeId([*id; 32]), Down { reason: *reason, has_ended: false }));
         let down = down.collect();
         let events = news(reported, &MembersView { members, down }, NodeId([1; 32]));

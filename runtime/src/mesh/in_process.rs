@@ -9,7 +9,9 @@ use starling_core::ids::NodeId;
 use tokio::runtime::Handle;
 use tokio_util::compat::TokioAsyncReadCompatExt;
 
+use super::admission::Plane;
 use super::shared::MeshShared;
+use super::usage::ConnUsage;
 use super::{Link, MeshEvent};
 
 /// The number of bytes that are on their way in each direction.
@@ -62,5 +64,7 @@ pub(super) async fn connect(own: &MeshShared, peer: &MeshShared, runtime: &Handl
         peer.link(far.compat(), own.node)
     };
     peer.arrivals.send(MeshEvent::Link { link, hello }).await.ok()?;
-    Some(own.link(near.compat(), peer.node))
+    // The link needs the connection, by which the two nodes know each other.
+    let usage = own.table().conn(peer.node, Plane::Control).map_or_else(ConnUsage::new, |conn| conn.usage);
+    Some(own.link(usage.count(near.compat()), peer.node))
 }

@@ -1,9 +1,11 @@
 //! The mesh: nodes that know each other, and send each other frames and blocks.
 //!
 //! libp2p gives identity, encryption and streams. The mesh adds admission (`admission`), the list of members
-//! (`membership`), ordered frames between two nodes ([`Link`]), and blocks that go from store to store
+//! (`starling_membership`), ordered frames between two nodes ([`Link`]), and blocks that go from store to store
 //! ([`Mesh::fetch`], [`Mesh::put`]). It knows nothing of tasks beyond their ids and decides nothing about them; its
 //! owner decides what follows when a member is down.
+//!
+//! A node stays connected with a few members, and connects with any other for as long as it has streams to it.
 //!
 //! Two nodes are joined by up to two connections, control and bulk, each admitted by the proof of the cluster's secret.
 //! Both are under the node's one identity: the admission handshake names the plane, and binds the connection to it. If
@@ -31,10 +33,10 @@ mod huge_pages;
 mod in_process;
 mod link;
 mod listen;
-mod membership;
 mod muxer;
 mod net;
 mod pool;
+mod profile;
 mod redial;
 mod relay;
 #[cfg(target_os = "linux")]
@@ -44,6 +46,7 @@ mod shared;
 mod siblings;
 mod sockets;
 mod traffic;
+mod usage;
 mod wire;
 
 use std::fmt;
@@ -55,6 +58,7 @@ use futures::future::BoxFuture;
 use libp2p::identity::Keypair;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::{Attempt, NodeId, TaskId};
+use starling_membership::{GOSSIP_PEERS, Ident, Membership};
 use tokio::sync::{mpsc, oneshot};
 
 pub use addr::{DEFAULT_PORT, node_of, parse_addr, peer_of};
@@ -66,7 +70,7 @@ pub use libp2p::multiaddr::Protocol;
 pub use libp2p::{Multiaddr, identity};
 pub use link::{Link, LinkError, LinkReceiver, LinkSender};
 
-use membership::{Ident, Membership, NAME_BYTES_MAX};
+use profile::{MemberProfile, NAME_BYTES_MAX};
 use shared::{Cmd, MeshShared};
 
 use crate::secret::ClusterSecret;
@@ -109,7 +113,7 @@ pub struct Member {
     pub info: MemberInfo,
     /// The addresses at which the member can be dialed; empty if there are none.
     pub addrs: Vec<Multiaddr>,
-    /// A number that grows whenever the node starts anew, or comes back after others took it for down.
+    /// A number that grows whenever the node starts anew, or learns that others took it for down.
     pub incarnation: u64,
 }
 
@@ -121,6 +125,8 @@ pub enum DownReason {
     Left,
     /// The member answers neither this node nor others, or its process is gone.
     Silent,
+    /// The member is a client whose idle connection with this node was closed. It may still use the cluster.
+    Disconnected,
 }
 
 /// The limits of a mesh, the same on every node of a cluster.
@@ -150,7 +156,7 @@ pub struct MeshLimits {
     pub shared_bytes_min: u64,
     /// The largest number of bulk streams to one node.
     pub bulk_streams_per_node: usize,
-    /// The time for which a transfer may stand still before it fails.
+    /// The time for which a transfer may stand still before it fails, and for which an unneeded connection stays open.
     pub stall_timeout: Duration,
     /// The time for which a node is not dialed again for bulk after a failed dial.
     pub redial_after: Duration,
@@ -169,7 +175,7 @@ impl Default for MeshLimits {
             strangers_max: 256,
             handshake_timeout: Duration::from_secs(5),
             join_timeout: Duration::from_secs(10),
-            peers_max: 512,
+            peers_max: 8192,
             shared_bytes_min: 256 * 1024,
             bulk_streams_per_node: 8,
             stall_timeout: Duration::from_secs(30),
@@ -291,7 +297,8 @@ impl Mesh {
         let (listening, early) = listen::listen(&mut swarm, &listen).await?;
         let advertised = addr::advertised(&listening);
         let dialable = !advertised.is_empty();
-        let membership = Membership::new(Ident::new(node, listen::incarnation(), member, advertised), rand::make_rng());
+        let profile = MemberProfile { info: member, addrs: advertised };
+        let membership = Membership::new(Ident::new(node, listen::incarnation(), profile));
         let (cmds, commands) = mpsc::channel(COMMANDS_WAITING);
         let (arrivals, arrived) = mpsc::channel(16);
         let (events, received) = mpsc::channel(limits.event_queue.max(1));
@@ -342,7 +349,7 @@ impl Mesh {
         let mut view = self.shared().view.subscribe();
         loop {
             if let Some(member) = view.borrow_and_update().members.values().find(|member| is_such(member)) {
-                return member.clone();
+                return Member::clone(member);
             }
             // This cannot fail, since `self` holds the sender.
             let _ = view.changed().await;
@@ -358,7 +365,41 @@ impl Mesh {
 
     /// The live members, this node among them, as of the latest gossip.
     pub fn members(&self) -> Vec<Member> {
-        self.shared().view.borrow().members.values().cloned().collect()
+        self.shared().view.borrow().members.values().map(|member| Member::clone(member)).collect()
+    }
+
+    /// A live member.
+    pub fn member(&self, node: NodeId) -> Option<Member> {
+        self.shared().member(node)
+    }
+
+    /// True for a member, and for a node that may be a client which this node has not met. Clients connect by themselves
+    /// only with the nodes of a small mesh that can be dialed.
+    pub fn may_be_up(&self, node: NodeId) -> bool {
+        let view = self.shared().view.borrow();
+        let knows_all_clients = self.shared().dialable && view.members.len() <= GOSSIP_PEERS;
+        view.members.contains_key(&node)
+            || !knows_all_clients && view.down.get(&node).is_none_or(|down| down.reason == DownReason::Disconnected)
+    }
+
+    /// The nodes to which a link needs no new connection at the moment.
+    pub fn peers(&self) -> Vec<NodeId> {
+        self.shared().table().neighbours().map(|(node, _)| node).collect()
+    }
+
+    /// A few peers with which this node stays connected. What every node passes on to these, in both directions,
+    /// reaches all members but clients.
+    pub fn gossip_peers(&self) -> Vec<NodeId> {
+        let shared = self.shared();
+        let mut peers = shared.overlay.borrow().gossip_peers.clone();
+        let chosen = peers.len();
+        peers.retain(|peer| shared.table().has_control(*peer));
+        if peers.len() < chosen {
+            // Behind a firewall, only a relay may lead to the others.
+            let relay = shared.relay_candidates(shared.node).first().copied();
+            peers.extend(relay.filter(|relay| !peers.contains(relay)));
+        }
+        peers
     }
 
     /// True if a node that is not a member is known to be gone: it has left, or its process has ended in some way, so

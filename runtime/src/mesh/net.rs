@@ -29,6 +29,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::direct::AwaitedConnections;
+use super::usage::{ConnUsage, CountedStream};
 use super::{MeshError, MeshLimits, muxer, sockets};
 
 /// The protocol of the admission handshake. On the control connection, its stream then carries the nodes' own messages.
@@ -111,6 +112,7 @@ pub(crate) struct Conn {
     pub(crate) remote: Multiaddr,
     /// Cancelled once the connection is closed.
     pub(crate) closed: CancellationToken,
+    pub(crate) usage: ConnUsage,
     admitted: Arc<AtomicBool>,
     opens: mpsc::Sender<OpenRequest>,
 }
@@ -130,10 +132,10 @@ impl Conn {
     }
 
     /// Opens a stream on this connection, and on no other one to the same peer.
-    pub(crate) async fn open(&self, protocol: StreamProtocol) -> Result<Stream, OpenError> {
+    pub(crate) async fn open(&self, protocol: StreamProtocol) -> Result<CountedStream, OpenError> {
         let (reply, answer) = oneshot::channel();
         self.opens.send(OpenRequest { protocol, reply }).await.map_err(|_| OpenError::Closed)?;
-        answer.await.map_err(|_| OpenError::Closed)?
+        answer.await.map_err(|_| OpenError::Closed)?.map(|stream| self.usage.count(stream))
     }
 }
 
@@ -216,8 +218,8 @@ impl Behaviour {
     fn connected(&mut self, id: ConnectionId, peer: PeerId, remote: &Multiaddr, dialer: bool) -> Handler {
         let (opens, requests) = mpsc::channel(OPENS_WAITING);
         let admitted = if dialer { Arc::default() } else { self.arrivals.take(remote) };
-        let closed = CancellationToken::new();
-        let conn = Conn { id, peer, dialer, remote: remote.clone(), closed, admitted: admitted.clone(), opens };
+        let (closed, usage) = (CancellationToken::new(), ConnUsage::new());
+        let conn = Conn { id, peer, dialer, remote: remote.clone(), closed, usage, admitted: admitted.clone(), opens };
         self.conns.push(conn);
         Handler { admitted, requests, waiting: VecDeque::new() }
     }
@@ -327,7 +329,7 @@ impl ConnectionHandler for Handler {
     }
 
     fn connection_keep_alive(&self) -> bool {
-        // The driver closes connections that are not admitted; the others are needed even when they are idle.
+        // The driver closes connections that are not admitted or not needed.
         true
     }
 

@@ -10,8 +10,6 @@ use std::time::{Duration, Instant};
 use libp2p::Multiaddr;
 use starling_core::ids::NodeId;
 
-use super::membership::Membership;
-
 /// The largest number of dials in progress.
 const UNDER_WAY_MAX: usize = 8;
 
@@ -98,10 +96,6 @@ impl Redials {
         }
     }
 
-    pub(crate) fn clear(&mut self) {
-        self.nodes.clear();
-    }
-
     pub(crate) fn wake_at(&self) -> Option<Instant> {
         let room = self.under_way() < UNDER_WAY_MAX;
         // A dial in progress is looked at again when it is overdue.
@@ -139,16 +133,6 @@ impl Redials {
     }
 }
 
-/// The nodes that should be connected: the members, those that went silent, and those that are always dialed, whatever
-/// gossip says of them.
-pub(crate) fn wanted<'a>(
-    membership: &'a Membership,
-    always_dialed: &'a [(NodeId, Vec<Multiaddr>)],
-) -> impl Iterator<Item = (NodeId, &'a [Multiaddr])> {
-    let known = membership.live().chain(membership.lost()).map(|ident| (ident.node(), ident.addrs()));
-    known.chain(always_dialed.iter().map(|(node, addrs)| (*node, addrs.as_slice())))
-}
-
 /// The time to wait after a failure that `failures` others have preceded.
 pub(crate) fn backoff(failures: u32) -> Duration {
     let base = BACKOFF_MIN.saturating_mul(1 << failures.min(10)).min(BACKOFF_MAX);
@@ -157,8 +141,6 @@ pub(crate) fn backoff(failures: u32) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use super::super::membership::Ident;
-    use super::super::{MemberInfo, Role};
     use super::*;
 
     const ME: NodeId = NodeId([5; 32]);
@@ -240,30 +222,6 @@ mod tests {
         redials.connected(LOW);
         want(&mut redials, now, &[]);
         assert_eq!(redials.wake_at(), None);
-    }
-
-    #[test]
-    fn a_voter_is_dialed_on_for_hours_after_gossip_has_forgotten_it() {
-        let info = MemberInfo { name: String::new(), role: Role::Auto, room: 0, keeps: true };
-        let ident = |node| Ident::new(node, 1, info.clone(), addrs());
-        let (mut now, always_dialed) = (Instant::now(), [(LOW, addrs())]);
-        let end = now + Duration::from_secs(4 * 3600);
-        let mut membership = Membership::new(ident(ME), rand::make_rng());
-        membership.apply_sync(now, Some(ident(LOW)), Vec::new());
-        membership.declare_down(now, &ident(LOW));
-        assert_eq!(membership.lost().count(), 1);
-        let mut redials = Redials::new(ME, false);
-        let mut tries = 0;
-        while now < end {
-            redials.want(now, wanted(&membership, &always_dialed));
-            now = redials.wake_at().expect("it is given up");
-            assert_eq!(due(&mut redials, now), [LOW]);
-            redials.failed(now, LOW);
-            membership.tick(now, |_| false);
-            tries += 1;
-        }
-        assert_eq!(membership.lost().count(), 0, "gossip remembers it");
-        assert!(tries > 300, "{tries} tries");
     }
 
     #[test]

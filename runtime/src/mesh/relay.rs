@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use futures::io::{AsyncWriteExt, BufReader, copy_buf};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite};
-use libp2p::Stream;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
 
 use super::admission::Plane;
 use super::net::{BULK, Conn, LINK, OpenError, RELAY};
 use super::shared::MeshShared;
+use super::usage::CountedStream;
 use super::{MeshError, MeshEvent, bulk};
 
 /// The purpose of a relayed stream.
@@ -66,7 +66,7 @@ pub(crate) async fn open(
     shared: &MeshShared,
     node: NodeId,
     service: StreamService,
-) -> Result<(Stream, Conn), MeshError> {
+) -> Result<(CountedStream, Conn), MeshError> {
     let broken = |error: OpenError| MeshError::Broken { node, source: io::Error::other(error) };
     let protocol = match service {
         StreamService::Link => LINK,
@@ -104,7 +104,7 @@ async fn through(
     relay: NodeId,
     target: NodeId,
     service: StreamService,
-) -> Result<(Stream, Conn), MeshError> {
+) -> Result<(CountedStream, Conn), MeshError> {
     let conn = shared.connection(relay, service.plane()).await?;
     let broken = |source: io::Error| MeshError::Broken { node: relay, source };
     let mut stream = conn.open(RELAY).await.map_err(|error| broken(io::Error::other(error)))?;
@@ -124,7 +124,7 @@ async fn through(
 }
 
 /// Serves a relay stream that `peer` opened: passes it on, or serves it if it ends here.
-pub(crate) async fn serve(shared: Arc<MeshShared>, peer: NodeId, mut stream: Stream) {
+pub(crate) async fn serve(shared: Arc<MeshShared>, peer: NodeId, mut stream: CountedStream) {
     let header = tokio::time::timeout(OPENING_TIMEOUT, read_header(&mut stream)).await;
     match header.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
         Ok(RelayHeader::From { origin, service: StreamService::Link }) => accept_link(shared, origin, stream).await,
@@ -137,14 +137,20 @@ pub(crate) async fn serve(shared: Arc<MeshShared>, peer: NodeId, mut stream: Str
 }
 
 /// Accepts a link that `peer` opened.
-pub(crate) async fn accept_link(shared: Arc<MeshShared>, peer: NodeId, stream: Stream) {
+pub(crate) async fn accept_link(shared: Arc<MeshShared>, peer: NodeId, stream: CountedStream) {
     let mut link = shared.link(stream, peer);
     if let Ok(Some(hello)) = tokio::time::timeout(OPENING_TIMEOUT, link.rx.recv()).await {
         drop(shared.arrivals.send(MeshEvent::Link { link, hello }).await);
     }
 }
 
-async fn pass_on(shared: &MeshShared, origin: NodeId, target: NodeId, service: StreamService, mut stream: Stream) {
+async fn pass_on(
+    shared: &MeshShared,
+    origin: NodeId,
+    target: NodeId,
+    service: StreamService,
+    mut stream: CountedStream,
+) {
     let onward = async {
         let permit = shared.relays.clone().try_acquire_owned().ok()?;
         // An unconnected target is refused at once. A connected one may have to be asked to dial this node.
@@ -176,12 +182,12 @@ async fn copy(from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> 
     to.close().await
 }
 
-async fn answer(stream: &mut Stream, answer: u8) -> io::Result<()> {
+async fn answer(stream: &mut CountedStream, answer: u8) -> io::Result<()> {
     stream.write_all(&[answer]).await?;
     stream.flush().await
 }
 
-async fn write_header(stream: &mut Stream, header: &RelayHeader) -> io::Result<()> {
+async fn write_header(stream: &mut CountedStream, header: &RelayHeader) -> io::Result<()> {
     let body = postcard::to_stdvec(header).map_err(io::Error::other)?;
     let length = u8::try_from(body.len()).map_err(io::Error::other)?;
     stream.write_all(&[length]).await?;
@@ -189,7 +195,7 @@ async fn write_header(stream: &mut Stream, header: &RelayHeader) -> io::Result<(
     stream.flush().await
 }
 
-async fn read_header(stream: &mut Stream) -> io::Result<RelayHeader> {
+async fn read_header(stream: &mut CountedStream) -> io::Result<RelayHeader> {
     let mut length = [0];
     stream.read_exact(&mut length).await?;
     let mut body = [0; HEADER_BYTES_MAX];

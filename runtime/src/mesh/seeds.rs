@@ -110,8 +110,9 @@ impl SeedAddresses {
         times.min()
     }
 
-    pub(crate) fn clear(&mut self) {
-        self.0.clear();
+    /// True if this node has answered last at one of the addresses.
+    pub(crate) fn contains(&self, node: NodeId) -> bool {
+        self.0.iter().any(|seed| seed.node == Some(node))
     }
 }
 

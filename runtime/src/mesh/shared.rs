@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use libp2p::swarm::ConnectionId;
 use libp2p::{Multiaddr, PeerId, Stream};
 use starling_core::ids::NodeId;
+use starling_membership::Overlay;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -21,17 +22,23 @@ use super::pool::StreamPool;
 use super::seeds::JoinOutcome;
 use super::traffic::BlockTraffic;
 use super::wire::PeerMsg;
-use super::{BlockStore, DownReason, Member, MemberInfo, MeshError, MeshEvent, MeshLimits, Role};
+use super::{BlockStore, DownReason, Member, MemberInfo, MeshError, MeshEvent, MeshLimits};
 use crate::secret::ClusterSecret;
 
-/// The time that a node has to make a control connection that this node could not make.
+/// The time that a node has to dial back, if it was asked through a relay.
 const ARRIVAL_WAIT: Duration = Duration::from_millis(500);
 
-/// The time that a dial for bulk has before the node is asked to dial back as well.
+/// The time that a dial has before the node is asked to dial back as well.
 const DIAL_BACK_AFTER: Duration = Duration::from_millis(500);
 
-/// Carries the answer to a dial: the node at the other end, once it is admitted and, on the control plane, has reported
-/// its members.
+/// The number of relays that pass on a request to dial back.
+const DIAL_BACK_RELAYS: usize = 2;
+
+/// The number of members that are remembered with the reason why they are down.
+const DOWN_REMEMBERED: usize = 8192;
+
+/// Carries the answer to a dial: the node at the other end, once it is admitted and, on the control plane, has
+/// introduced itself.
 pub(crate) type DialReply = oneshot::Sender<Result<NodeId, MeshError>>;
 
 /// A command to the driver.
@@ -95,9 +102,14 @@ impl ConnTable {
         }
     }
 
-    /// The sender of messages to a connected node.
+    /// The sender of messages to a connected node, on the latest connection: earlier ones may have died silently.
     pub(crate) fn sender_to(&self, node: NodeId) -> Option<&LinkSender> {
-        self.peers.get(&node)?.control.iter().find(|(conn, _)| conn.is_open()).map(|(_, tx)| tx)
+        self.peers.get(&node)?.control.iter().rfind(|(conn, _)| conn.is_open()).map(|(_, tx)| tx)
+    }
+
+    /// The sender of messages on one control connection.
+    pub(crate) fn sender_on(&self, node: NodeId, id: ConnectionId) -> Option<&LinkSender> {
+        self.peers.get(&node)?.control.iter().find(|(conn, _)| conn.id == id).map(|(_, tx)| tx)
     }
 
     pub(crate) fn has_control(&self, node: NodeId) -> bool {
@@ -106,9 +118,7 @@ impl ConnTable {
 
     /// The nodes with a control connection, and the senders to them.
     pub(crate) fn neighbours(&self) -> impl Iterator<Item = (NodeId, &LinkSender)> {
-        self.peers
-            .iter()
-            .filter_map(|(node, peer)| peer.control.iter().find(|(conn, _)| conn.is_open()).map(|(_, tx)| (*node, tx)))
+        self.peers.keys().filter_map(|node| Some((*node, self.sender_to(*node)?)))
     }
 
     /// All connections with a node.
@@ -116,6 +126,16 @@ impl ConnTable {
         self.peers.get(&node).map_or_else(Vec::new, |peer| {
             peer.control.iter().map(|(conn, _)| conn).chain(&peer.bulk).cloned().collect()
         })
+    }
+
+    /// The connections that this node has dialed.
+    pub(crate) fn dialed(&self) -> Vec<(NodeId, ConnectionId)> {
+        let all = self.peers.keys().flat_map(|node| self.conns(*node).into_iter().map(|conn| (*node, conn)));
+        all.filter(|(_, conn)| conn.dialer).map(|(node, conn)| (node, conn.id)).collect()
+    }
+
+    pub(crate) fn has_room_for(&self, node: NodeId, peers_max: usize) -> bool {
+        self.peers.len() < peers_max || self.peers.contains_key(&node)
     }
 
     pub(crate) fn peer_count(&self) -> usize {
@@ -127,9 +147,20 @@ impl ConnTable {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MembersView {
     /// The live members, this node among them.
-    pub(crate) members: BTreeMap<NodeId, Member>,
+    pub(crate) members: BTreeMap<NodeId, Arc<Member>>,
     /// The members that went down lately.
     pub(crate) down: BTreeMap<NodeId, Down>,
+}
+
+impl MembersView {
+    /// Records that a node is down. Returns true if it was a member until now.
+    pub(crate) fn remove(&mut self, node: NodeId, down: Down) -> bool {
+        if self.down.len() >= DOWN_REMEMBERED {
+            self.down.clear();
+        }
+        self.down.insert(node, down);
+        self.members.remove(&node).is_some()
+    }
 }
 
 /// The end of a member.
@@ -152,6 +183,7 @@ pub(crate) struct MeshShared {
     /// Carries links that peers opened, and refusals, to the owner.
     pub(crate) arrivals: mpsc::Sender<MeshEvent>,
     pub(crate) view: watch::Sender<Arc<MembersView>>,
+    pub(crate) overlay: watch::Sender<Overlay>,
     /// The nodes that are dialed whenever they are not connected, whatever gossip says of them, and their addresses.
     pub(crate) always_dialed: watch::Sender<Vec<(NodeId, Vec<Multiaddr>)>>,
     table: Mutex<ConnTable>,
@@ -195,6 +227,7 @@ impl MeshShared {
             cmds,
             arrivals,
             view: watch::Sender::new(Arc::default()),
+            overlay: watch::Sender::default(),
             always_dialed: watch::Sender::default(),
             table: Mutex::default(),
             table_changed: watch::Sender::new(()),
@@ -238,7 +271,7 @@ impl MeshShared {
     /// Ends the links with a node that is down. A node that leaves ends them itself.
     pub(crate) fn end_links(&self, node: NodeId, reason: DownReason) {
         let drain = self.node_drains.lock().unwrap_or_else(PoisonError::into_inner).remove(&node);
-        if let Some(drain) = drain.filter(|_| reason != DownReason::Left) {
+        if let Some(drain) = drain.filter(|_| reason == DownReason::Silent) {
             drain.cancel();
         }
     }
@@ -249,7 +282,7 @@ impl MeshShared {
     }
 
     pub(crate) fn member(&self, node: NodeId) -> Option<Member> {
-        self.view.borrow().members.get(&node).cloned()
+        self.view.borrow().members.get(&node).map(|member| Member::clone(member))
     }
 
     /// A connection with the node on the plane: an existing one, or else a new one.
@@ -300,22 +333,30 @@ impl MeshShared {
         conn.ok_or_else(|| refused.unwrap_or_else(|| no_route(why)))
     }
 
-    /// Waits for a connection that the node makes to this one. It is asked for a bulk connection; it may be about to
-    /// make a control connection anyhow.
+    /// Asks the node to make the connection, and waits for it.
     async fn arrival(&self, node: NodeId, plane: Plane, at_once: bool) -> Option<Conn> {
-        let mut changes = self.table_changed.subscribe();
-        let mut patience = ARRIVAL_WAIT;
-        if plane == Plane::Bulk {
-            if !at_once {
-                // A node that can be dialed answers before that.
-                tokio::time::sleep(DIAL_BACK_AFTER).await;
-            }
-            let sender = self.table().sender_to(node).cloned()?;
-            sender.try_send(PeerMsg::DialBack.encode()).ok()?;
-            patience = self.limits.handshake_timeout;
+        // A node that can be dialed answers before that.
+        if !at_once && let Some(conn) = self.wait_for_conn(node, plane, DIAL_BACK_AFTER).await {
+            return Some(conn);
         }
+        let (through, timeout) = if self.table().has_control(node) {
+            (vec![node], self.limits.handshake_timeout)
+        } else if self.dialable {
+            (self.relay_candidates(node), ARRIVAL_WAIT)
+        } else {
+            return None;
+        };
+        let request = PeerMsg::DialBack { from: self.node, to: node, plane }.encode();
+        for peer in through.into_iter().take(DIAL_BACK_RELAYS) {
+            self.table().sender_to(peer).and_then(|sender| sender.try_send(request.clone()).ok());
+        }
+        self.wait_for_conn(node, plane, timeout).await
+    }
+
+    async fn wait_for_conn(&self, node: NodeId, plane: Plane, timeout: Duration) -> Option<Conn> {
+        let mut changes = self.table_changed.subscribe();
         let arrived = changes.wait_for(|()| self.table().conn(node, plane).is_some());
-        drop(tokio::time::timeout(patience, arrived).await);
+        drop(tokio::time::timeout(timeout, arrived).await);
         self.table().conn(node, plane)
     }
 
@@ -349,16 +390,17 @@ impl MeshShared {
     }
 
     /// The nodes that may relay to an unconnected node, the likeliest first: connected nodes that others can dial, and
-    /// the scheduler before others.
+    /// the hubs before others.
     pub(crate) fn relay_candidates(&self, target: NodeId) -> Vec<NodeId> {
         let view = self.view.borrow().clone();
+        let hubs = self.overlay.borrow().hubs.clone();
         let table = self.table();
         let mut found: Vec<_> = table
             .neighbours()
             .filter(|&(node, _)| node != target)
             .filter_map(|(node, _)| {
                 let member = view.members.get(&node)?;
-                let last = (member.addrs.is_empty(), member.info.role != Role::Scheduler);
+                let last = (member.addrs.is_empty(), hubs.iter().position(|hub| *hub == node).unwrap_or(usize::MAX));
                 Some((last, node))
             })
             .collect();

@@ -3,39 +3,29 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
+use starling_membership::Message;
 
+use super::admission::Plane;
 use super::link::LinkLimits;
-use super::membership::{Ident, MemberReport};
+use super::profile::MemberProfile;
 
 /// The limits of the stream of these messages. Gossip that finds the queue full is dropped, which gossip can bear.
 pub(crate) const LIMITS: LinkLimits =
-    LinkLimits { frame_bytes_max: 1024 * 1024, queue_frames: 256, queue_bytes: 4 * 1024 * 1024 };
-
-/// The largest number of members in one message, so that it stays within the frame limit.
-pub(crate) const REPORTS_MAX: usize = 256;
+    LinkLimits { frame_bytes_max: 1024 * 1024, queue_frames: 512, queue_bytes: 8 * 1024 * 1024 };
 
 /// A message from a node to a connected one. A peer's message is input, and is not trusted.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum PeerMsg {
-    /// The sender, and the members that it knows. Each side sends this first on a connection, and again when its
-    /// identity changes.
-    Sync {
-        /// The sender; `None` if it only reports others, or that it leaves.
-        me: Option<Ident>,
-        /// The members that it knows.
-        reports: Vec<MemberReport>,
-    },
-    /// A gossip packet, for the receiver or for a node that the receiver is connected with.
-    Packet {
-        /// The node that made the packet.
-        from: NodeId,
-        /// The node that the packet is for.
-        to: NodeId,
-        /// The packet.
-        data: Bytes,
-    },
-    /// Asks the receiver to make a bulk connection, since the sender cannot dial it.
-    DialBack,
+    /// A message of the membership machine.
+    Gossip(Message<MemberProfile>),
+    /// Asks `to` to make a connection, since `from` cannot dial it. A peer of both passes it on.
+    DialBack { from: NodeId, to: NodeId, plane: Plane },
+    /// Asks whether this idle connection may be closed.
+    Release,
+    /// Agrees to `Release`.
+    Released,
+    /// The only message of a node that has reached its limit of peers.
+    Full,
 }
 
 impl PeerMsg {
@@ -55,10 +45,10 @@ mod tests {
 
     #[test]
     fn messages_survive_the_wire_and_rubbish_is_an_error() {
-        let msg = PeerMsg::Packet { from: NodeId([1; 32]), to: NodeId([2; 32]), data: Bytes::from_static(b"xyz") };
-        let PeerMsg::Packet { data, .. } = PeerMsg::decode(&msg.encode()).unwrap() else { panic!("another message") };
-        assert_eq!(&data[..], b"xyz");
+        let msg = PeerMsg::DialBack { from: NodeId([1; 32]), to: NodeId([2; 32]), plane: Plane::Bulk };
+        let PeerMsg::DialBack { to, .. } = PeerMsg::decode(&msg.encode()).unwrap() else { panic!("another message") };
+        assert_eq!(to, NodeId([2; 32]));
         assert!(PeerMsg::decode(&[]).is_err());
-        assert!(PeerMsg::decode(&[0, 1, 255, 255, 255, 255, 15]).is_err());
+        assert!(PeerMsg::decode(&[0, 2, 255, 255, 255, 255, 15]).is_err());
     }
 }

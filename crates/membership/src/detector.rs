@@ -1,0 +1,154 @@
+//! The timeouts of failure detection: when a silent member is probed, when it is suspected, and when a suspect is down.
+//! All times are the node's own (see `health`).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use starling_core::ids::NodeId;
+
+use crate::health::stretch;
+use crate::{Departure, State};
+
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The silence after which a peer is probed through others.
+const PROBE_AFTER: Duration = Duration::from_millis(1400);
+
+/// The silence after which a peer is suspected.
+const SUSPECT_AFTER: Duration = Duration::from_millis(2400);
+
+/// The factor on both for a member that is not connected, and so sends no heartbeats.
+const UNCONNECTED_FACTOR: u32 = 3;
+
+/// The time that a suspect has to refute a confirmed suspicion, in a mesh of up to ten nodes.
+const SUSPICION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The same for a suspect that has hung up.
+const HANG_UP_TIMEOUT: Duration = Duration::from_millis(800);
+
+/// The number of accusers that confirm a suspicion. Each one that is lacking adds the timeout once more.
+const ACCUSERS_MAX: usize = 3;
+
+#[derive(Default)]
+pub(crate) struct FailureDetector {
+    watches: BTreeMap<NodeId, Watch>,
+    /// Has only live members, and holds for their present versions.
+    suspicions: BTreeMap<NodeId, Suspicion>,
+}
+
+/// A member from which this node expects to hear.
+struct Watch {
+    heard_at: Duration,
+    probed_at: Duration,
+    /// As in the member's last heartbeat.
+    slowness: u8,
+}
+
+struct Suspicion {
+    since: Duration,
+    /// Never empty.
+    accusers: Vec<u64>,
+    hung_up: bool,
+    /// True if no other accuser is waited for.
+    is_conclusive: bool,
+}
+
+/// The watched members that have been silent for too long.
+#[derive(Default)]
+pub(crate) struct Overdue {
+    pub(crate) to_probe: Vec<NodeId>,
+    pub(crate) to_suspect: Vec<NodeId>,
+    /// The number of peers whose heartbeat is late.
+    pub(crate) late_peers: usize,
+}
+
+impl FailureDetector {
+    /// Watches these members and no others.
+    pub(crate) fn watch(&mut self, now: Duration, nodes: impl Iterator<Item = NodeId>) {
+        let mut before = std::mem::take(&mut self.watches);
+        for node in nodes {
+            let new = Watch { heard_at: now, probed_at: now, slowness: 0 };
+            self.watches.entry(node).or_insert_with(|| before.remove(&node).unwrap_or(new));
+        }
+    }
+
+    /// Notes a message of a member. That does not refute a suspicion, but starts its timeout again.
+    pub(crate) fn hear(&mut self, now: Duration, node: NodeId) {
+        if let Some(watch) = self.watches.get_mut(&node) {
+            watch.heard_at = now;
+        }
+        if let Some(suspicion) = self.suspicions.get_mut(&node) {
+            (suspicion.since, suspicion.hung_up, suspicion.is_conclusive) = (now, false, false);
+        }
+    }
+
+    pub(crate) fn set_slowness(&mut self, node: NodeId, slowness: u8) {
+        if let Some(watch) = self.watches.get_mut(&node) {
+            watch.slowness = slowness;
+        }
+    }
+
+    /// Begins or confirms a suspicion. Returns true if that is news for others.
+    pub(crate) fn accuse(&mut self, now: Duration, node: NodeId, accuser: u64, hung_up: bool) -> bool {
+        let new = Suspicion { since: now, accusers: Vec::new(), hung_up, is_conclusive: false };
+        let suspicion = self.suspicions.entry(node).or_insert(new);
+        suspicion.hung_up |= hung_up;
+        let is_news = suspicion.accusers.len() < ACCUSERS_MAX && !suspicion.accusers.contains(&accuser);
+        if is_news {
+            suspicion.accusers.push(accuser);
+        }
+        is_news
+    }
+
+    /// Lets a suspicion do without further accusers.
+    pub(crate) fn conclude(&mut self, node: NodeId) {
+        if let Some(suspicion) = self.suspicions.get_mut(&node) {
+            suspicion.is_conclusive = true;
+        }
+    }
+
+    pub(crate) fn drop_suspicion(&mut self, node: NodeId) {
+        self.suspicions.remove(&node);
+    }
+
+    /// The state of a live member.
+    pub(crate) fn state(&self, node: NodeId) -> State {
+        let suspicion = self.suspicions.get(&node);
+        suspicion.map_or(State::Alive, |it| State::Suspect { accuser: it.accusers[0], hung_up: it.hung_up })
+    }
+
+    pub(crate) fn overdue(&mut self, now: Duration, slowness: u8, is_peer: impl Fn(NodeId) -> bool) -> Overdue {
+        let mut overdue = Overdue::default();
+        for (&node, watch) in self.watches.iter_mut().filter(|(_, watch)| now >= watch.heard_at + PROBE_AFTER) {
+            overdue.late_peers += usize::from(is_peer(node));
+            let factor = if is_peer(node) { 1 } else { UNCONNECTED_FACTOR };
+            let slowness = slowness.max(watch.slowness);
+            if now >= watch.heard_at.max(watch.probed_at) + stretch(PROBE_AFTER * factor, slowness) {
+                watch.probed_at = now;
+                overdue.to_probe.push(node);
+            }
+            if now >= watch.heard_at + stretch(SUSPECT_AFTER * factor, slowness) {
+                overdue.to_suspect.push(node);
+            }
+        }
+        overdue
+    }
+
+    /// The suspects whose time is over, in a mesh of `nodes` nodes.
+    pub(crate) fn expired(&self, now: Duration, slowness: u8, nodes: usize) -> Vec<(NodeId, Departure)> {
+        let size_factor = (nodes as f64).log10().max(1.0);
+        let accusers_expected = ACCUSERS_MAX.min(nodes.saturating_sub(1));
+        let verdict = |(&node, suspicion): (&NodeId, &Suspicion)| {
+            let (timeout, departure) = if suspicion.hung_up {
+                (stretch(HANG_UP_TIMEOUT, slowness), Departure::Ended)
+            } else {
+                let theirs = self.watches.get(&node).map_or(0, |watch| watch.slowness);
+                (stretch(SUSPICION_TIMEOUT, slowness.max(theirs)), Departure::Silent)
+            };
+            let lacking =
+                if suspicion.is_conclusive { 0 } else { accusers_expected.saturating_sub(suspicion.accusers.len()) };
+            (now >= suspicion.since + timeout.mul_f64(size_factor * (1 + lacking) as f64)).then_some((node, departure))
+        };
+        self.suspicions.iter().filter_map(verdict).collect()
+    }
+}

@@ -1,0 +1,266 @@
+//! The machine's inputs and effects, and its messages. `reports` changes the table, and `timers` has the periodic work.
+
+mod reports;
+#[cfg(test)]
+mod tests;
+mod timers;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use starling_core::ids::NodeId;
+
+use crate::detector::FailureDetector;
+use crate::health::LocalHealth;
+use crate::message::REPORTS_MAX;
+use crate::news::NewsQueue;
+use crate::table::{Entry, MemberTable};
+use crate::{Departure, Ident, Message, Overlay, Profile, Report, State};
+
+/// The time without changes and without another sync after which a differing checksum means that news was lost.
+const SETTLED_AFTER: Duration = Duration::from_secs(1);
+
+/// The number of differing checksums in a row after which a settled table is synced.
+const MISMATCHES_MIN: u8 = 2;
+
+/// The number after which it is synced even though it keeps changing.
+const MISMATCHES_MAX: u8 = 20;
+
+/// The time for which a peer's report that this node is down explains that the peer hangs up.
+const VERDICT_VALID: Duration = Duration::from_secs(3);
+
+/// One node's knowledge of the members. Each input has the time since the machine was created, and the caller takes the
+/// [effects](Membership::take_effects) after it.
+pub struct Membership<P> {
+    me: Entry<P>,
+    table: MemberTable<P>,
+    /// All and only the connected nodes.
+    peers: BTreeMap<NodeId, Peer>,
+    overlay: Overlay,
+    /// The same choice among the members that are lost.
+    lost: Overlay,
+    /// True if members or peers have changed since the overlay and the watched members were chosen.
+    is_overlay_stale: bool,
+    detector: FailureDetector,
+    health: LocalHealth,
+    news: NewsQueue<P>,
+    /// The own time of the present input. All other times are own times, too.
+    now: Duration,
+    check_at: Duration,
+    heartbeat_at: Duration,
+    settled_at: Duration,
+    effects: Vec<Effect<P>>,
+}
+
+#[derive(Default)]
+struct Peer {
+    /// The time from which on only the end of the peer's process explains that it hangs up. `None` before its `Hello`,
+    /// since it may have given up the handshake.
+    committed_from: Option<Duration>,
+    /// The number of its last heartbeats whose checksums differed from this node's.
+    mismatches: u8,
+}
+
+/// Something that the caller has to do or to know.
+#[derive(Debug)]
+pub enum Effect<P> {
+    /// Send a message, or drop it if a queue is full.
+    Send {
+        /// The peers.
+        to: Vec<NodeId>,
+        /// The message for each of them.
+        message: Message<P>,
+    },
+    /// A member, which may be this node, has joined, come back, or changed its identity.
+    Up(Ident<P>),
+    /// A member is down. This comes a second time if it turns out to have left.
+    Down(NodeId, Departure),
+    /// A client is no longer known here, because its idle connection was closed.
+    ClientReleased(NodeId),
+    /// This node is the first that it knows of to suspect a member.
+    Suspected(NodeId),
+    /// This node was taken for down, and has a new incarnation.
+    Rejoined,
+    /// [`Membership::wanted`] may have changed.
+    OverlayChanged,
+}
+
+/// The reason why the last connection with a peer has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Disconnect {
+    /// The other side has closed it without notice.
+    HungUp,
+    /// Both sides have agreed that they do not need it.
+    Released,
+    /// The network has failed, or this side has closed it. That says nothing about the peer.
+    Broken,
+}
+
+impl<P: Profile> Membership<P> {
+    /// Creates the machine of a node that is alone.
+    pub fn new(me: Ident<P>) -> Membership<P> {
+        let mut membership = Membership {
+            me: Entry { ident: me.clone(), version: 0, departure: None },
+            table: MemberTable::new(),
+            peers: BTreeMap::new(),
+            overlay: Overlay::default(),
+            lost: Overlay::default(),
+            is_overlay_stale: false,
+            detector: FailureDetector::default(),
+            health: LocalHealth::default(),
+            news: NewsQueue::new(),
+            now: Duration::ZERO,
+            check_at: Duration::ZERO,
+            heartbeat_at: Duration::ZERO,
+            settled_at: Duration::ZERO,
+            effects: Vec::new(),
+        };
+        membership.announce(me, 0);
+        membership
+    }
+
+    /// This node, as others know it.
+    pub fn me(&self) -> &Ident<P> {
+        &self.me.ident
+    }
+
+    /// A live member.
+    pub fn member(&self, node: NodeId) -> Option<&Ident<P>> {
+        self.table.get_live(node).map(|entry| &entry.ident)
+    }
+
+    /// The number of live members without clients.
+    pub fn node_count(&self) -> usize {
+        self.table.live_nodes()
+    }
+
+    /// The live members with which this node stays connected.
+    pub fn overlay(&self) -> &Overlay {
+        &self.overlay
+    }
+
+    /// The nodes to dial: those of the overlay, and a few that may be alive behind a cut network. Some come twice.
+    pub fn wanted(&self) -> impl Iterator<Item = &Ident<P>> {
+        let others = self.overlay.nodes().chain(self.lost.nodes()).filter(|node| *node != self.me().node());
+        let entries = others.filter_map(|node| self.table.get(node));
+        entries.filter(|entry| entry.departure != Some(Departure::Left)).map(|entry| &entry.ident)
+    }
+
+    /// The effects of the inputs since the last call, in order.
+    pub fn take_effects(&mut self) -> Vec<Effect<P>> {
+        std::mem::take(&mut self.effects)
+    }
+
+    /// Takes in a new connection. If this node joins by it, the peer is always asked for its members.
+    pub fn connected(&mut self, time: Duration, peer: NodeId, is_join: bool) {
+        self.advance(time);
+        let was_apart = self.peers.is_empty() || self.table.get(peer).is_some_and(|entry| entry.departure.is_some());
+        self.peers.entry(peer).or_default();
+        self.is_overlay_stale = true;
+        let hubs = self.overlay.hubs.iter().filter_map(|hub| self.table.get_live(*hub));
+        let hello = std::iter::once(&self.me).chain(hubs).map(|entry| self.report(entry)).collect();
+        self.send(peer, Message::Hello(hello));
+        if is_join || was_apart {
+            self.request_sync(peer);
+        }
+    }
+
+    /// Takes in the end of the last connection with a peer.
+    pub fn disconnected(&mut self, time: Duration, node: NodeId, reason: Disconnect) {
+        self.advance(time);
+        let Some(peer) = self.peers.remove(&node) else { return };
+        self.is_overlay_stale = true;
+        match reason {
+            Disconnect::HungUp if peer.committed_from.is_some_and(|from| from <= self.now) => self.suspect(node, true),
+            Disconnect::Released if self.member(node).is_some_and(Ident::is_client) => {
+                self.detector.drop_suspicion(node);
+                self.table.remove(node);
+                self.effects.push(Effect::ClientReleased(node));
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes in a message. It may come after the end of its connection.
+    pub fn receive(&mut self, time: Duration, sender: NodeId, message: &Message<P>) {
+        self.advance(time);
+        if let Some(peer) = self.peers.get_mut(&sender) {
+            peer.committed_from.get_or_insert(self.now);
+            self.hear(sender);
+        }
+        let me = self.me().node();
+        match *message {
+            Message::Hello(ref reports) | Message::News(ref reports) => {
+                let corrections: Vec<_> = reports.iter().filter_map(|report| self.merge(sender, report)).collect();
+                self.send_reports(sender, &corrections);
+            }
+            Message::Heartbeat { checksum, slowness } => self.on_heartbeat(sender, checksum, slowness),
+            Message::Sync(ref digest) => {
+                let reports: Vec<_> = self.table.differing(digest).map(|entry| self.report(entry)).collect();
+                self.send_reports(sender, &reports);
+                self.send(sender, Message::Synced);
+            }
+            Message::Ping { from, to } if to == me => self.send(sender, Message::Ack { from: me, to: from }),
+            Message::Ack { from, to } if to == me => self.hear(from),
+            Message::Ping { from, to } | Message::Ack { from, to } if from == sender => self.send(to, message.clone()),
+            Message::Ping { .. } | Message::Ack { .. } | Message::Synced => {}
+        }
+    }
+
+    /// Changes the data that this node announces about itself.
+    pub fn introduce(&mut self, time: Duration, profile: P) {
+        self.advance(time);
+        self.announce(Ident::new(self.me().node(), self.me().incarnation() + 1, profile), 0);
+    }
+
+    /// The message for all peers that this node leaves. The machine must get no input after it is sent.
+    pub fn farewell(&self) -> Message<P> {
+        Message::News(vec![Report { version: self.me.version + 1, ..self.me.report(State::Down(Departure::Left)) }])
+    }
+
+    fn advance(&mut self, time: Duration) {
+        self.now = self.health.own_time(time, self.check_at);
+    }
+
+    fn hear(&mut self, node: NodeId) {
+        self.detector.hear(self.now, node);
+        // No other node knows of a suspicion of a client, so it needs no refutation.
+        if self.detector.state(node) != State::Alive && self.member(node).is_some_and(Ident::is_client) {
+            self.detector.drop_suspicion(node);
+        }
+    }
+
+    fn on_heartbeat(&mut self, sender: NodeId, checksum: u64, slowness: u8) {
+        self.detector.set_slowness(sender, slowness);
+        // The sender may have missed what it has to refute.
+        let report = self.table.get(sender).map(|entry| self.report(entry));
+        self.send_reports(sender, report.filter(|report| report.state != State::Alive).as_slice());
+        let Some(peer) = self.peers.get_mut(&sender) else { return };
+        peer.mismatches = if checksum == self.table.checksum() { 0 } else { peer.mismatches + 1 };
+        if peer.mismatches >= if self.now >= self.settled_at { MISMATCHES_MIN } else { MISMATCHES_MAX } {
+            peer.mismatches = 0;
+            self.request_sync(sender);
+        }
+    }
+
+    fn request_sync(&mut self, peer: NodeId) {
+        self.settled_at = self.now + SETTLED_AFTER;
+        self.send(peer, Message::Sync(self.table.digest()));
+    }
+
+    fn send_reports(&mut self, peer: NodeId, reports: &[Report<P>]) {
+        for reports in reports.chunks(REPORTS_MAX) {
+            self.send(peer, Message::News(reports.to_vec()));
+        }
+    }
+
+    fn send(&mut self, peer: NodeId, message: Message<P>) {
+        if self.peers.contains_key(&peer) {
+            self.effects.push(Effect::Send { to: vec![peer], message });
+        }
+    }
+
+    fn send_to_all(&mut self, message: Message<P>) {
+        self.effects.push(Effect::Send { to: self.peers.keys().copied().collect(), message });
+    }
+}

@@ -1,0 +1,142 @@
+//! Changes the table, by the reports of peers and by this node's own findings.
+
+use std::cmp::Ordering;
+
+use starling_core::ids::NodeId;
+
+use super::{Effect, Membership, SETTLED_AFTER, VERDICT_VALID};
+use crate::hash::hash_node;
+use crate::table::Entry;
+use crate::{Departure, Ident, Message, Profile, Report, State};
+
+impl<P: Profile> Membership<P> {
+    pub(super) fn report(&self, entry: &Entry<P>) -> Report<P> {
+        entry.report(entry.departure.map_or_else(|| self.detector.state(entry.ident.node()), State::Down))
+    }
+
+    /// Takes in a peer's report. Returns a correction for the peer, if it needs one.
+    pub(super) fn merge(&mut self, sender: NodeId, report: &Report<P>) -> Option<Report<P>> {
+        let node = report.ident.node();
+        if !report.is_valid() {
+            return None;
+        }
+        if node == self.me().node() {
+            return self.refute(sender, report);
+        }
+        if report.ident.is_client() && node != sender {
+            return None;
+        }
+        let known = self.table.get(node);
+        let is_live = known.is_some_and(|known| known.departure.is_none());
+        let order = known.map_or(Ordering::Greater, |known| report.stamp().cmp(&known.stamp()));
+        let state = match report.state {
+            // Another node's verdict is only a suspicion here.
+            State::Down(Departure::Silent | Departure::Ended) if is_live => {
+                State::Suspect { accuser: hash_node(sender), hung_up: false }
+            }
+            State::Down(Departure::Silent | Departure::Ended) => return None,
+            state => state,
+        };
+        match order {
+            Ordering::Greater if known.is_none() && !self.table.has_room_for(&report.ident) => return None,
+            Ordering::Greater => {
+                let departure = if let State::Down(departure) = state { Some(departure) } else { None };
+                self.store(Entry { ident: report.ident.clone(), version: report.version, departure });
+            }
+            Ordering::Equal if is_live => {}
+            Ordering::Equal | Ordering::Less => {
+                let disagrees = is_live != (state == State::Alive);
+                return known.filter(|_| disagrees || node == sender).map(|known| self.report(known));
+            }
+        }
+        let is_news = match state {
+            State::Suspect { accuser, hung_up } => {
+                // A process that ends hangs up on this node, too.
+                self.detector.accuse(self.now, node, accuser, hung_up && !self.peers.contains_key(&node))
+            }
+            State::Alive | State::Down(_) => order == Ordering::Greater,
+        };
+        if is_news {
+            self.spread(sender, Report { state, ..report.clone() });
+        }
+        None
+    }
+
+    /// Takes in a report about this node. Returns a correction if it was refuted before.
+    fn refute(&mut self, sender: NodeId, report: &Report<P>) -> Option<Report<P>> {
+        let is_verdict = matches!(report.state, State::Down(_));
+        if is_verdict && let Some(peer) = self.peers.get_mut(&sender) {
+            peer.committed_from = Some(self.now + VERDICT_VALID);
+        }
+        let (me, incarnation) = (self.me().clone(), report.ident.incarnation());
+        // A later incarnation is from an earlier run under the same key, whose clock was ahead.
+        if incarnation > me.incarnation() || is_verdict && incarnation == me.incarnation() {
+            self.announce(Ident::new(me.node(), incarnation + 1, me.profile().clone()), 0);
+            self.effects.push(Effect::Rejoined);
+        } else if report.state != State::Alive {
+            if report.stamp() < self.me.stamp() {
+                return Some(self.me.report(State::Alive));
+            }
+            self.health.note_trouble(self.now);
+            self.announce(me, report.version + 1);
+        }
+        None
+    }
+
+    /// Changes this node's own entry, and tells the peers at once.
+    pub(super) fn announce(&mut self, ident: Ident<P>, version: u32) {
+        self.me = Entry { ident, version, departure: None };
+        self.store(self.me.clone());
+        self.send_to_all(Message::News(vec![self.me.report(State::Alive)]));
+    }
+
+    /// Suspects a member that this node misses itself.
+    pub(super) fn suspect(&mut self, node: NodeId, hung_up: bool) {
+        let Some(entry) = self.table.get_live(node) else { return };
+        let (me, accuser) = (self.me().node(), hash_node(self.me().node()));
+        let report = entry.report(State::Suspect { accuser, hung_up });
+        if self.detector.state(node) == State::Alive {
+            self.effects.push(Effect::Suspected(node));
+        }
+        let is_news = self.detector.accuse(self.now, node, accuser, hung_up);
+        if hung_up || report.ident.is_client() {
+            self.detector.conclude(node);
+        }
+        if is_news {
+            self.spread(me, report);
+        }
+    }
+
+    /// Takes a member for down, and tells only the member itself.
+    pub(super) fn declare_down(&mut self, node: NodeId, departure: Departure) {
+        let Some(entry) = self.table.get_live(node).cloned() else { return };
+        self.send_reports(node, &[entry.report(State::Down(departure))]);
+        self.store(Entry { departure: Some(departure), ..entry });
+    }
+
+    fn store(&mut self, entry: Entry<P>) {
+        let node = entry.ident.node();
+        let before = self.table.get(node).map(|before| (before.ident.incarnation(), before.departure));
+        let effect = match entry.departure {
+            _ if before == Some((entry.ident.incarnation(), entry.departure)) => None,
+            None => Some(Effect::Up(entry.ident.clone())),
+            Some(departure) => before.map(|_| Effect::Down(node, departure)),
+        };
+        self.is_overlay_stale |= effect.is_some();
+        self.effects.extend(effect);
+        self.detector.drop_suspicion(node);
+        self.detector.hear(self.now, node);
+        if !entry.ident.is_client() {
+            self.settled_at = self.now + SETTLED_AFTER;
+        }
+        self.table.insert(self.now, entry);
+    }
+
+    fn spread(&mut self, source: NodeId, report: Report<P>) {
+        // So a newcomer does not pass on the whole table that it gets from its first peer.
+        let has_audience = self.peers.keys().any(|peer| *peer != source);
+        if has_audience && !report.ident.is_client() {
+            self.news.push(source, report);
+        }
+    }
+}

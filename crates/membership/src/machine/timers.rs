@@ -1,0 +1,89 @@
+//! The machine's periodic work: heartbeats, probes, verdicts, batches of news, and the choice of the overlay.
+
+use std::time::Duration;
+
+use starling_core::ids::NodeId;
+
+use super::{Effect, Membership};
+use crate::detector::HEARTBEAT_INTERVAL;
+use crate::hash::distance;
+use crate::overlay::keep_least;
+use crate::{Ident, Message, Overlay, Profile, State};
+
+/// The time between two checks of the timeouts.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The number of peers through which a silent member is probed.
+const INDIRECT_PROBES: usize = 3;
+
+/// The least number of late peers that make a node doubt itself.
+const LATE_PEERS_MIN: usize = 3;
+
+impl<P: Profile> Membership<P> {
+    /// The time at which [`Membership::tick`] has to be called next. It may be in the past.
+    pub fn wake_at(&self) -> Duration {
+        self.health.real_time(if self.has_changes() { self.check_at.min(self.news.due) } else { self.check_at })
+    }
+
+    /// Does the work that is due. A suspect that `is_running` for certain is not taken for down.
+    pub fn tick(&mut self, time: Duration, is_running: impl Fn(&Ident<P>) -> bool) {
+        self.advance(time);
+        if self.now >= self.check_at {
+            self.check_at = self.now + CHECK_INTERVAL;
+            self.check_silence();
+            for (node, departure) in self.detector.expired(self.now, self.health.slowness(), self.node_count()) {
+                if !self.member(node).is_some_and(&is_running) {
+                    self.declare_down(node, departure);
+                }
+            }
+        }
+        if self.now >= self.heartbeat_at {
+            self.heartbeat_at = self.now + HEARTBEAT_INTERVAL;
+            self.send_to_all(Message::Heartbeat { checksum: self.table.checksum(), slowness: self.health.slowness() });
+            self.is_overlay_stale |= self.table.forget_expired(self.now);
+        }
+        if self.has_changes() && self.now >= self.news.due {
+            if std::mem::take(&mut self.is_overlay_stale) {
+                self.choose_overlay();
+            }
+            let peers: Vec<_> = self.peers.keys().copied().collect();
+            self.news.flush(self.now, self.table.live_nodes(), &self.overlay.hubs, &peers, &mut self.effects);
+        }
+    }
+
+    fn has_changes(&self) -> bool {
+        self.is_overlay_stale || !self.news.is_empty()
+    }
+
+    fn check_silence(&mut self) {
+        let overdue = self.detector.overdue(self.now, self.health.slowness(), |node| self.peers.contains_key(&node));
+        if overdue.late_peers >= LATE_PEERS_MIN && 2 * overdue.late_peers > self.peers.len() {
+            self.health.note_deafness(self.now);
+        }
+        overdue.to_probe.into_iter().for_each(|node| self.probe(node));
+        overdue.to_suspect.into_iter().for_each(|node| self.suspect(node, false));
+    }
+
+    /// Probes a member through the peers that are most likely connected with it: the hubs, and those nearest to it.
+    fn probe(&mut self, target: NodeId) {
+        let mut best = Vec::new();
+        for &peer in self.peers.keys().filter(|peer| **peer != target && self.detector.state(**peer) == State::Alive) {
+            keep_least(&mut best, INDIRECT_PROBES, (!self.overlay.hubs.contains(&peer), distance(peer, target), peer));
+        }
+        let to = best.into_iter().map(|(.., peer)| peer).collect();
+        self.effects.push(Effect::Send { to, message: Message::Ping { from: self.me().node(), to: target } });
+    }
+
+    fn choose_overlay(&mut self) {
+        let me = self.me().node();
+        self.overlay = Overlay::choose(self.me(), self.table.live());
+        self.lost = Overlay::choose(self.me(), self.table.lost());
+        // Somebody has to miss a member whose peers have all gone with it.
+        let watches_all = self.overlay.hubs.contains(&me) || self.peers.is_empty();
+        let near = self.overlay.nodes().chain(self.peers.keys().copied());
+        let near = near.filter(|node| self.table.get_live(*node).is_some());
+        let far = self.table.live().filter(|member| watches_all || member.is_client()).map(Ident::node);
+        self.detector.watch(self.now, near.chain(far).filter(|node| *node != me));
+        self.effects.push(Effect::OverlayChanged);
+    }
+}

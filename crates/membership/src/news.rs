@@ -1,0 +1,56 @@
+//! Gathers news, so that a thousand nodes that join together cause few messages.
+
+use std::time::Duration;
+
+use starling_core::ids::NodeId;
+
+use crate::message::REPORTS_MAX;
+use crate::{Effect, Message, Profile, Report};
+
+/// The time between two batches, for each node of the mesh.
+const INTERVAL_PER_NODE: Duration = Duration::from_millis(2);
+
+/// The longest time between two batches.
+const INTERVAL_MAX: Duration = Duration::from_millis(250);
+
+/// The reports that wait for the next batch, each with the node that it came from.
+pub(crate) struct NewsQueue<P> {
+    reports: Vec<(NodeId, Report<P>)>,
+    /// The earliest time of the next batch.
+    pub(crate) due: Duration,
+}
+
+impl<P: Profile> NewsQueue<P> {
+    pub(crate) fn new() -> NewsQueue<P> {
+        NewsQueue { reports: Vec::new(), due: Duration::ZERO }
+    }
+
+    pub(crate) fn push(&mut self, source: NodeId, report: Report<P>) {
+        self.reports.push((source, report));
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.reports.is_empty()
+    }
+
+    /// Sends all reports to the peers. Those from a hub do not go back to it, or it would get each from everybody.
+    pub(crate) fn flush(
+        &mut self,
+        now: Duration,
+        nodes: usize,
+        hubs: &[NodeId],
+        peers: &[NodeId],
+        effects: &mut Vec<Effect<P>>,
+    ) {
+        self.due = now + (INTERVAL_PER_NODE * nodes as u32).min(INTERVAL_MAX);
+        let mut reports = std::mem::take(&mut self.reports);
+        let hub_of = |source: &NodeId| hubs.iter().position(|hub| hub == source);
+        reports.sort_by_key(|(source, _)| hub_of(source));
+        let groups = reports.chunk_by(|(one, _), (other, _)| hub_of(one) == hub_of(other));
+        for batch in groups.flat_map(|group| group.chunks(REPORTS_MAX)) {
+            let to = peers.iter().copied().filter(|peer| batch.iter().any(|(source, _)| source != peer)).collect();
+            let message = Message::News(batch.iter().map(|(_, report)| report.clone()).collect());
+            effects.push(Effect::Send { to, message });
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Chooses the members with which a node stays connected. The choice depends on the members alone, so nodes agree on
+//! it without a message, and a new member changes it for few of them.
+
+use starling_core::ids::NodeId;
+
+use crate::hash::distance;
+use crate::{Ident, MemberKind, Profile};
+
+/// The number of gossip peers that a node chooses.
+pub const GOSSIP_PEERS: usize = 6;
+
+/// The largest number of hubs.
+const HUBS_MAX: usize = 3;
+
+/// The members with which a node stays connected.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Overlay {
+    /// The members with which everybody is connected, so that they can relay between any two: the oldest that may lead,
+    /// or else the one oldest node. This node may be among them.
+    pub hubs: Vec<NodeId>,
+    /// The nearest members by rendezvous hashing. They make a random graph, which stays connected without the hubs. A
+    /// client has none, unless they would be the whole mesh.
+    pub gossip_peers: Vec<NodeId>,
+}
+
+impl Overlay {
+    pub(crate) fn choose<'a, P: Profile + 'a>(me: &Ident<P>, members: impl Iterator<Item = &'a Ident<P>>) -> Overlay {
+        let (mut oldest, mut nearest, mut others) = (Vec::new(), Vec::new(), 0);
+        for member in members.filter(|member| member.profile().is_dialable() && !member.is_client()) {
+            let node = member.node();
+            keep_least(&mut oldest, HUBS_MAX, (member.profile().kind(), member.incarnation(), node));
+            if node != me.node() {
+                others += 1;
+                keep_least(&mut nearest, GOSSIP_PEERS, (distance(me.node(), node), node));
+            }
+        }
+        let may_lead = oldest.iter().filter(|(kind, ..)| *kind < MemberKind::Follower).count();
+        oldest.truncate(may_lead.max(1));
+        if me.is_client() && others > GOSSIP_PEERS {
+            nearest.clear();
+        }
+        Overlay {
+            hubs: oldest.into_iter().map(|(.., node)| node).collect(),
+            gossip_peers: nearest.into_iter().map(|(_, node)| node).collect(),
+        }
+    }
+
+    /// The hubs and the gossip peers. A member that is both comes twice.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.hubs.iter().chain(&self.gossip_peers).copied()
+    }
+}
+
+/// Adds an item to a sorted list of the `count` least ones.
+pub(crate) fn keep_least<T: Ord>(least: &mut Vec<T>, count: usize, item: T) {
+    if least.len() < count || least.last().is_some_and(|last| item < *last) {
+        least.insert(least.partition_point(|other| *other < item), item);
+        least.truncate(count);
+    }
+}

@@ -1,0 +1,142 @@
+//! The members that a node knows, itself included, and their checksums.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use starling_core::ids::NodeId;
+
+use crate::hash::{hash_node, mix};
+use crate::{Departure, Digest, Ident, Profile, Report, State};
+
+/// The largest number of members that are remembered, those that went down lately included, and also the largest
+/// number of clients. Reports about more are ignored.
+pub const MEMBERS_MAX: usize = 32_768;
+
+/// The number of checksums in a digest.
+const BUCKETS: usize = 64;
+
+/// The time for which a node that is down is remembered, and so is dialed after a cut.
+const NODE_REMEMBERED: Duration = Duration::from_secs(600);
+
+/// The time for which a client that is down is remembered: until its last messages have arrived.
+const CLIENT_REMEMBERED: Duration = Duration::from_secs(5);
+
+pub(crate) struct MemberTable<P> {
+    entries: BTreeMap<NodeId, Entry<P>>,
+    /// All and only the members that are down.
+    forget_at: BTreeMap<NodeId, Duration>,
+    /// The XOR of the hashes of each bucket's live nodes.
+    buckets: [u64; BUCKETS],
+    live_nodes: usize,
+    clients: usize,
+}
+
+#[derive(Clone)]
+pub(crate) struct Entry<P> {
+    pub(crate) ident: Ident<P>,
+    pub(crate) version: u32,
+    /// `None` while the member is alive or suspect.
+    pub(crate) departure: Option<Departure>,
+}
+
+impl<P: Profile> MemberTable<P> {
+    pub(crate) fn new() -> MemberTable<P> {
+        let (entries, forget_at) = Default::default();
+        MemberTable { entries, forget_at, buckets: [0; BUCKETS], live_nodes: 0, clients: 0 }
+    }
+
+    pub(crate) fn get(&self, node: NodeId) -> Option<&Entry<P>> {
+        self.entries.get(&node)
+    }
+
+    pub(crate) fn get_live(&self, node: NodeId) -> Option<&Entry<P>> {
+        self.get(node).filter(|entry| entry.departure.is_none())
+    }
+
+    pub(crate) fn live(&self) -> impl Iterator<Item = &Ident<P>> {
+        self.entries.values().filter(|entry| entry.departure.is_none()).map(|entry| &entry.ident)
+    }
+
+    /// The members that went down without a farewell.
+    pub(crate) fn lost(&self) -> impl Iterator<Item = &Ident<P>> {
+        let down = self.forget_at.keys().filter_map(|node| self.get(*node));
+        down.filter(|entry| entry.departure != Some(Departure::Left)).map(|entry| &entry.ident)
+    }
+
+    /// The number of live members without clients.
+    pub(crate) fn live_nodes(&self) -> usize {
+        self.live_nodes
+    }
+
+    pub(crate) fn has_room_for(&self, ident: &Ident<P>) -> bool {
+        let alike = if ident.is_client() { self.clients } else { self.entries.len() - self.clients };
+        alike < MEMBERS_MAX
+    }
+
+    pub(crate) fn insert(&mut self, now: Duration, entry: Entry<P>) {
+        let node = entry.ident.node();
+        let remembered = if entry.ident.is_client() { CLIENT_REMEMBERED } else { NODE_REMEMBERED };
+        match entry.departure {
+            Some(_) => self.forget_at.insert(node, now + remembered),
+            None => self.forget_at.remove(&node),
+        };
+        self.count(&entry, 1);
+        if let Some(before) = self.entries.insert(node, entry) {
+            self.count(&before, -1);
+        }
+    }
+
+    pub(crate) fn remove(&mut self, node: NodeId) {
+        self.forget_at.remove(&node);
+        if let Some(entry) = self.entries.remove(&node) {
+            self.count(&entry, -1);
+        }
+    }
+
+    fn count(&mut self, entry: &Entry<P>, change: isize) {
+        if entry.ident.is_client() {
+            self.clients = self.clients.saturating_add_signed(change);
+        } else if entry.departure.is_none() {
+            let node = entry.ident.node();
+            self.live_nodes = self.live_nodes.saturating_add_signed(change);
+            self.buckets[bucket_of(node)] ^=
+                mix(mix(hash_node(node) ^ entry.ident.incarnation()) ^ u64::from(entry.version));
+        }
+    }
+
+    /// Forgets the members that have been down for long. Returns true if there were any.
+    pub(crate) fn forget_expired(&mut self, now: Duration) -> bool {
+        let expired: Vec<_> = self.forget_at.iter().filter(|(_, at)| **at <= now).map(|(node, _)| *node).collect();
+        expired.iter().for_each(|node| self.remove(*node));
+        !expired.is_empty()
+    }
+
+    pub(crate) fn checksum(&self) -> u64 {
+        self.buckets.iter().fold(0, |all, bucket| all ^ bucket)
+    }
+
+    pub(crate) fn digest(&self) -> Digest {
+        Digest(self.buckets.to_vec())
+    }
+
+    /// The live nodes of the buckets in which another table differs.
+    pub(crate) fn differing(&self, other: &Digest) -> impl Iterator<Item = &Entry<P>> {
+        let differs = move |bucket: usize| other.0.get(bucket) != Some(&self.buckets[bucket]);
+        let entries = self.entries.iter().filter(move |(node, _)| differs(bucket_of(**node))).map(|(_, entry)| entry);
+        entries.filter(|entry| entry.departure.is_none() && !entry.ident.is_client())
+    }
+}
+
+impl<P: Profile> Entry<P> {
+    pub(crate) fn stamp(&self) -> (u64, u32) {
+        (self.ident.incarnation(), self.version)
+    }
+
+    pub(crate) fn report(&self, state: State) -> Report<P> {
+        Report { ident: self.ident.clone(), version: self.version, state }
+    }
+}
+
+fn bucket_of(node: NodeId) -> usize {
+    (hash_node(node) % BUCKETS as u64) as usize
+}

@@ -1,0 +1,72 @@
+//! The tasks that run the admission handshake on a new connection, and report its outcome to the driver.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use libp2p::Stream;
+
+use crate::mesh::admission::{AdmitError, Parties, Plane, dial, listen};
+use crate::mesh::net::{self, Conn, OpenError};
+use crate::mesh::shared::{Cmd, DialReply, MeshShared};
+use crate::mesh::{MeshError, MeshEvent, node_of};
+
+/// The time that a refused peer has to read the reason.
+const REFUSAL_LINGER: Duration = Duration::from_secs(1);
+
+pub(super) async fn admit_dialed(shared: Arc<MeshShared>, conn: Conn, plane: Plane, reply: Option<DialReply>) {
+    let timeout = shared.limits.handshake_timeout;
+    let handshake = async {
+        let node = node_of(&conn.peer).ok_or_else(|| not_starling(&conn, "its key is not an ed25519 key"))?;
+        let mut stream = conn
+            .open(net::ADMIT)
+            .await
+            .map_err(|error| match error {
+                OpenError::Unsupported(_) => not_starling(&conn, "it does not know starling's admission protocol"),
+                error => MeshError::Broken { node, source: std::io::Error::other(error) },
+            })?
+            .uncounted();
+        let parties = Parties { secret: shared.secret.as_ref(), me: shared.node, peer: node };
+        let outcome = dial(&mut stream, &parties, plane, || conn.admit()).await;
+        outcome.map(|()| stream).map_err(|error| match error {
+            AdmitError::Refused(refusal) => MeshError::Refused { at: conn.remote.to_string(), refusal },
+            AdmitError::Io(source) => MeshError::Broken { node, source },
+        })
+    };
+    let late = || MeshError::Timeout { what: format!("admission at {}", conn.remote), ms: timeout.as_millis() as u64 };
+    let outcome = tokio::time::timeout(timeout, handshake).await.unwrap_or_else(|_| Err(late()));
+    match outcome {
+        Ok(stream) => drop(shared.cmds.send(Cmd::Admitted { conn, plane, stream, reply }).await),
+        Err(error) => {
+            tracing::debug!(addr = %conn.remote, %error, "a connection was not admitted");
+            drop(shared.cmds.send(Cmd::Close { conn: conn.id }).await);
+            drop(reply.map(|reply| reply.send(Err(error))));
+        }
+    }
+}
+
+fn not_starling(conn: &Conn, why: &str) -> MeshError {
+    MeshError::NotStarling { addr: conn.remote.clone(), why: why.to_owned() }
+}
+
+pub(super) async fn admit_inbound(shared: Arc<MeshShared>, conn: Conn, mut stream: Stream) {
+    // The whole connection has a deadline, so a handshake that begins late has less time.
+    let Some(node) = node_of(&conn.peer) else {
+        drop(shared.cmds.send(Cmd::Close { conn: conn.id }).await);
+        return;
+    };
+    let parties = Parties { secret: shared.secret.as_ref(), me: shared.node, peer: node };
+    let error = match listen(&mut stream, &parties, || conn.admit()).await {
+        Ok(plane) => {
+            drop(shared.cmds.send(Cmd::Admitted { conn, plane, stream, reply: None }).await);
+            return;
+        }
+        Err(error) => error,
+    };
+    tracing::info!(addr = %conn.remote, %error, "a connection was refused");
+    if let AdmitError::Refused(refusal) = error {
+        drop(shared.arrivals.try_send(MeshEvent::Refused { addr: conn.remote.clone(), refusal }));
+        // The peer closes the connection once it has read the reason.
+        drop(tokio::time::timeout(REFUSAL_LINGER, conn.closed.cancelled()).await);
+    }
+    drop(shared.cmds.send(Cmd::Close { conn: conn.id }).await);
+}

@@ -1,0 +1,93 @@
+//! Performs the effects of the membership machine.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use starling_core::ids::NodeId;
+use starling_membership::{Departure, Effect};
+
+use super::{FAREWELL_LINGER, MeshDriver, close_later};
+use crate::mesh::DownReason;
+use crate::mesh::profile::member_of;
+use crate::mesh::shared::{Down, MembersView};
+use crate::mesh::wire::PeerMsg;
+
+impl MeshDriver {
+    pub(super) fn perform(&mut self) {
+        let effects = self.membership.take_effects();
+        if self.leaving {
+            return;
+        }
+        // The changes of one input are published together.
+        let mut changed: Option<MembersView> = None;
+        let shared = self.shared.clone();
+        let published = || MembersView::clone(&shared.view.borrow());
+        for effect in effects {
+            match effect {
+                Effect::Send { to, message } => self.send(&to, &PeerMsg::Gossip(message)),
+                Effect::Up(ident) => {
+                    let view = changed.get_or_insert_with(published);
+                    view.members.insert(ident.node(), Arc::new(member_of(&ident)));
+                }
+                Effect::Down(node, departure) => {
+                    let reason = if departure == Departure::Left { DownReason::Left } else { DownReason::Silent };
+                    let down = Down { reason, has_ended: departure != Departure::Silent };
+                    if changed.get_or_insert_with(published).remove(node, down) {
+                        self.forget(node, reason);
+                    }
+                }
+                Effect::ClientReleased(node) => {
+                    let reason = DownReason::Disconnected;
+                    changed.get_or_insert_with(published).remove(node, Down { reason, has_ended: false });
+                    shared.pool.forget(node);
+                    shared.end_links(node, reason);
+                }
+                Effect::Suspected(node) => tracing::debug!(%node, "a member is suspected"),
+                Effect::Rejoined => tracing::warn!("another member took this node for down, and it joins again"),
+                Effect::OverlayChanged => {
+                    shared.overlay.send_replace(self.membership.overlay().clone());
+                    self.plan_dials();
+                }
+            }
+        }
+        if let Some(view) = changed {
+            shared.view.send_replace(Arc::new(view));
+        }
+    }
+
+    /// Sends a message to those of the nodes that are connected. A full queue drops it, as a network would.
+    pub(super) fn send(&self, to: &[NodeId], msg: &PeerMsg) {
+        let (frame, table) = (msg.encode(), self.shared.table());
+        for sender in to.iter().filter_map(|node| table.sender_to(*node)) {
+            sender.try_send(frame.clone()).ok();
+        }
+    }
+
+    /// Ends everything that depends on a node that is down, without waiting for the network to notice. A node that
+    /// leaves ends its links itself, once it has written their frames. A silent node keeps its connections if it comes
+    /// back at once: on an overloaded machine, making them again would only add to the load.
+    fn forget(&mut self, node: NodeId, reason: DownReason) {
+        self.shared.pool.forget(node);
+        self.shared.end_links(node, reason);
+        if reason == DownReason::Left {
+            self.redials.postpone(node, Instant::now() + FAREWELL_LINGER);
+        }
+        let conns = self.shared.table().conns(node);
+        for conn in conns {
+            self.shared.spawn(close_later(self.shared.clone(), conn, reason));
+        }
+    }
+
+    /// Has the nodes dialed that should be connected and are not.
+    pub(super) fn plan_dials(&mut self) {
+        let now = Instant::now();
+        let table = self.shared.table();
+        let always_dialed = self.shared.always_dialed.borrow();
+        let chosen = self.membership.wanted().map(|ident| (ident.node(), ident.profile().addrs.as_slice()));
+        let wanted = chosen.chain(always_dialed.iter().map(|(node, addrs)| (*node, addrs.as_slice())));
+        self.redials.want(now, wanted.filter(|(node, _)| *node != self.shared.node && !table.has_control(*node)));
+        // Without any peer, the known members may be out of date.
+        let alone = table.neighbours().next().is_none();
+        self.seeds.update(now, |node| table.has_control(node) || !alone && self.membership.member(node).is_some());
+    }
+}

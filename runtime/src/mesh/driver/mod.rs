@@ -1,0 +1,515 @@
+//! The task that drives a mesh: it runs the swarm and the membership machine, and decides who is dialed when.
+//!
+//! It never waits for another task: its messages go into queues that have room, or are dropped. Handshakes, links and
+//! transfers run in tasks of their own, which report how they ended.
+
+mod handshake;
+mod idle;
+mod members;
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use futures::future::join_all;
+use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
+use libp2p::swarm::{ConnectionError, ConnectionId, DialError, Swarm, SwarmEvent};
+use libp2p::{Multiaddr, PeerId, Stream, StreamProtocol};
+use starling_core::ids::NodeId;
+use starling_membership::{Departure, Disconnect, Membership, Message, Profile, State};
+use tokio::sync::{Semaphore, mpsc};
+
+use self::handshake::{admit_dialed, admit_inbound};
+use super::admission::Plane;
+use super::listen::EarlyEvents;
+use super::net::{self, Behaviour, BehaviourEvent, Conn};
+use super::profile::MemberProfile;
+use super::redial::Redials;
+use super::seeds::{self, SeedAddresses};
+use super::shared::{Cmd, DialReply, MeshShared};
+use super::siblings::Siblings;
+use super::wire::{self, PeerMsg};
+use super::{DownReason, MeshError, bulk, dialing, link, node_of, peer_of, relay};
+
+/// The largest number of inbound streams that are served on one connection.
+const STREAMS_SERVED: usize = 256;
+
+/// The time that a peer that leaves has to close the connection.
+const FAREWELL_LINGER: Duration = Duration::from_secs(3);
+
+/// The time that a silent node has to come back before its connections are closed.
+const RETURN_LINGER: Duration = Duration::from_secs(1);
+
+/// The time that all connections have to close in order when the mesh ends.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+const OWN_LIMIT: &str = "this node has reached its limit of peers: raise --peers-max";
+
+/// A dial in progress.
+struct Dialing {
+    plane: Plane,
+    /// The node to reach; `None` if a person gave only the address.
+    node: Option<NodeId>,
+    addr: Multiaddr,
+    reply: Option<DialReply>,
+}
+
+pub(crate) struct MeshDriver {
+    shared: Arc<MeshShared>,
+    swarm: Swarm<Behaviour>,
+    membership: Membership<MemberProfile>,
+    /// The beginning of the machine's time.
+    started: Instant,
+    dials: HashMap<ConnectionId, Dialing>,
+    /// Inbound connections whose admission stream has not come yet.
+    unadmitted: HashMap<ConnectionId, Conn>,
+    /// The connections by which this node joins.
+    joins: HashSet<ConnectionId>,
+    /// Dials whose connection is admitted. They wait for the hello of the node there, and joins for its members.
+    syncing: HashMap<ConnectionId, (NodeId, DialReply)>,
+    streams: HashMap<ConnectionId, Arc<Semaphore>>,
+    redials: Redials,
+    /// The time of the next search for idle connections.
+    sweep_at: Instant,
+    seeds: SeedAddresses,
+    siblings: Siblings,
+    leaving: bool,
+}
+
+impl MeshDriver {
+    pub(crate) fn new(
+        shared: Arc<MeshShared>,
+        swarm: Swarm<Behaviour>,
+        membership: Membership<MemberProfile>,
+    ) -> MeshDriver {
+        let redials = Redials::new(shared.node, shared.dialable);
+        MeshDriver {
+            siblings: Siblings::join(shared.node),
+            shared,
+            swarm,
+            membership,
+            dials: HashMap::new(),
+            unadmitted: HashMap::new(),
+            syncing: HashMap::new(),
+            streams: HashMap::new(),
+            redials,
+            started: Instant::now(),
+            joins: HashSet::new(),
+            sweep_at: Instant::now(),
+            seeds: SeedAddresses::default(),
+            leaving: false,
+        }
+    }
+
+    pub(crate) async fn run(mut self, mut cmds: mpsc::Receiver<Cmd>, early: EarlyEvents) {
+        let cancel = self.shared.cancel.clone();
+        let mut always_dialed = self.shared.always_dialed.subscribe();
+        self.perform();
+        for event in early {
+            self.on_event(event);
+        }
+        loop {
+            let wake = self.wake_at();
+            tokio::select! {
+                event = self.swarm.select_next_some() => self.on_event(event),
+                Some(cmd) = cmds.recv() => self.on_cmd(cmd),
+                // `shared` holds the sender, so the channel stays open.
+                Ok(()) = always_dialed.changed() => self.plan_dials(),
+                // A node that leaves probes, dials and declares down nobody.
+                () = tokio::time::sleep_until(wake.into()), if !self.leaving => {}
+                () = cancel.cancelled() => break,
+            }
+            // A timer that is made anew after each input might never fire under a flood of them.
+            let now = Instant::now();
+            if !self.leaving && wake <= now {
+                self.on_time(now);
+            }
+            self.perform();
+        }
+        cmds.close();
+        self.close().await;
+    }
+
+    fn on_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
+        match event {
+            SwarmEvent::Behaviour(BehaviourEvent::Up(conn)) => self.on_up(conn),
+            SwarmEvent::Behaviour(BehaviourEvent::Stream { id, protocol, stream }) => {
+                self.on_stream(id, &protocol, stream)
+            }
+            SwarmEvent::OutgoingConnectionError { connection_id, error, .. } => {
+                self.on_dial_error(connection_id, &error)
+            }
+            SwarmEvent::ConnectionClosed { peer_id, connection_id, cause, .. } => {
+                self.on_closed(peer_id, connection_id, cause.as_ref());
+            }
+            SwarmEvent::ListenerClosed { addresses, reason, .. } => {
+                tracing::error!(?addresses, ?reason, "a listener closed: no new node can dial this one there");
+            }
+            SwarmEvent::ListenerError { error, .. } => tracing::warn!(%error, "an inbound connection was not accepted"),
+            _ => {}
+        }
+    }
+
+    fn on_cmd(&mut self, cmd: Cmd) {
+        match cmd {
+            Cmd::Join { addr, peer, reply } => {
+                let node = peer.as_ref().and_then(node_of);
+                let dialing = Dialing { plane: Plane::Control, node, addr: addr.clone(), reply: Some(reply) };
+                let id = self.dial(dialing, vec![addr]);
+                self.joins.extend(id);
+            }
+            Cmd::JoinEnded { addr, outcome } => {
+                self.seeds.join_ended(Instant::now(), &addr, outcome);
+                self.plan_dials();
+            }
+            Cmd::Dial { node, addrs, plane, reply } => {
+                let addr = addrs.first().cloned().unwrap_or_else(Multiaddr::empty);
+                self.dial(Dialing { plane, node: Some(node), addr, reply: Some(reply) }, addrs);
+            }
+            Cmd::Admitted { conn, plane, stream, reply } => self.on_admitted(conn, plane, stream, reply),
+            Cmd::Message { conn, node, msg } => self.on_message(conn, node, msg),
+            Cmd::Close { conn } => {
+                self.swarm.close_connection(conn);
+            }
+            Cmd::Introduce { info, done } => {
+                let addrs = self.membership.me().profile().addrs.clone();
+                self.membership.introduce(self.started.elapsed(), MemberProfile { info, addrs });
+                self.perform();
+                done.send(()).ok();
+            }
+            Cmd::Leave { done } => {
+                self.leaving = true;
+                let farewell = self.farewell().encode();
+                let neighbours: Vec<_> = self.shared.table().neighbours().map(|(_, sender)| sender.clone()).collect();
+                // Unlike gossip, a farewell waits for room in a full queue. Nothing would replace it.
+                self.shared.spawn(async move {
+                    let telling = neighbours.into_iter().map(|sender| {
+                        let farewell = farewell.clone();
+                        async move { sender.send(farewell).await.ok() }
+                    });
+                    drop(join_all(telling).await);
+                    done.send(()).ok();
+                });
+            }
+        }
+    }
+
+    // ---- connections
+
+    /// Begins a dial. Returns the id of its connection, unless it has failed at once.
+    fn dial(&mut self, dialing: Dialing, addrs: Vec<Multiaddr>) -> Option<ConnectionId> {
+        let opts = match dialing.node {
+            None => DialOpts::unknown_peer_id().address(dialing.addr.clone()).allocate_new_port().build(),
+            Some(node) => {
+                let Some(peer) = peer_of(&node) else {
+                    self.dialed(dialing, Err(MeshError::NoRoute { node, why: "no such key exists".to_owned() }));
+                    return None;
+                };
+                DialOpts::peer_id(peer).condition(PeerCondition::Always).addresses(addrs).allocate_new_port().build()
+            }
+        };
+        let id = opts.connection_id();
+        if let Err(error) = self.swarm.dial(opts) {
+            let error = dialing::error(&dialing.addr, &error);
+            self.dialed(dialing, Err(error));
+            return None;
+        }
+        self.dials.insert(id, dialing);
+        Some(id)
+    }
+
+    /// Handles the end of a dial that led to no admitted connection.
+    fn dialed(&mut self, dialing: Dialing, outcome: Result<NodeId, MeshError>) {
+        if let (Some(node), Plane::Control, Err(error)) = (dialing.node, dialing.plane, &outcome) {
+            tracing::debug!(%node, %error, "a dial failed");
+            self.redials.failed(Instant::now(), node);
+        }
+        if let Some(reply) = dialing.reply {
+            drop(reply.send(outcome));
+        }
+    }
+
+    fn on_dial_error(&mut self, id: ConnectionId, error: &DialError) {
+        self.joins.remove(&id);
+        if let Some(dialing) = self.dials.remove(&id) {
+            let error = dialing::error(&dialing.addr, error);
+            self.dialed(dialing, Err(error));
+        }
+    }
+
+    /// Handles a new connection, which is closed if it is not admitted in time.
+    fn on_up(&mut self, conn: Conn) {
+        self.streams.insert(conn.id, Arc::new(Semaphore::new(STREAMS_SERVED)));
+        if conn.dialer {
+            match self.dials.remove(&conn.id) {
+                Some(dialing) => {
+                    self.shared.spawn(admit_dialed(self.shared.clone(), conn, dialing.plane, dialing.reply))
+                }
+                None => drop(self.swarm.close_connection(conn.id)),
+            }
+            return;
+        }
+        self.unadmitted.insert(conn.id, conn.clone());
+        let shared = self.shared.clone();
+        self.shared.spawn(async move {
+            tokio::select! {
+                () = conn.closed.cancelled() => {}
+                () = tokio::time::sleep(shared.limits.handshake_timeout) => {
+                    if !conn.is_admitted() {
+                        tracing::debug!(addr = %conn.remote, "a connection was not admitted in time");
+                        drop(shared.cmds.send(Cmd::Close { conn: conn.id }).await);
+                    }
+                }
+            }
+        });
+    }
+
+    fn on_stream(&mut self, id: ConnectionId, protocol: &StreamProtocol, stream: Stream) {
+        let shared = self.shared.clone();
+        if *protocol == net::ADMIT {
+            // A connection has one handshake; another stream for it is dropped.
+            if let Some(conn) = self.unadmitted.remove(&id) {
+                self.shared.spawn(admit_inbound(shared, conn, stream));
+            }
+            return;
+        }
+        let Some(conn) = self.swarm.behaviour().conn(id).filter(|conn| conn.is_admitted()) else { return };
+        let Some(node) = node_of(&conn.peer) else { return };
+        let Some(Ok(permit)) = self.streams.get(&id).map(|streams| streams.clone().try_acquire_owned()) else {
+            tracing::debug!(%node, "a stream was dropped: too many are being served");
+            return;
+        };
+        let (link, bulk, conn) = (*protocol == net::LINK, *protocol == net::BULK, conn.clone());
+        let stream = conn.usage.count(stream);
+        self.shared.spawn(async move {
+            match (link, bulk) {
+                (true, _) => relay::accept_link(shared, node, stream).await,
+                (_, true) => bulk::serve(shared, node, Some(conn), stream).await,
+                _ => relay::serve(shared, node, stream).await,
+            }
+            drop(permit);
+        });
+    }
+
+    fn on_admitted(&mut self, conn: Conn, plane: Plane, stream: Stream, reply: Option<DialReply>) {
+        let Some(node) = node_of(&conn.peer) else { return };
+        if self.leaving {
+            if plane == Plane::Control {
+                self.send_last(stream, node, &self.farewell());
+            }
+            drop(reply.map(|reply| reply.send(Err(MeshError::Closed))));
+            return;
+        }
+        let full = !self.shared.table().has_room_for(node, self.shared.limits.peers_max);
+        if full || !conn.is_open() {
+            if full && plane == Plane::Control {
+                tracing::warn!(%node, "a node was turned away: {OWN_LIMIT}");
+                self.send_last(stream, node, &PeerMsg::Full);
+                self.shared.spawn(close_later(self.shared.clone(), conn, DownReason::Left));
+            } else {
+                self.swarm.close_connection(conn.id);
+            }
+            let why = if full { OWN_LIMIT } else { "the connection closed at once" };
+            drop(reply.map(|reply| reply.send(Err(MeshError::NoRoute { node, why: why.to_owned() }))));
+            return;
+        }
+        tracing::debug!(%node, %plane, addr = %conn.remote, dialer = conn.dialer, "connected");
+        match plane {
+            Plane::Bulk => {
+                self.shared.table().insert_bulk(node, conn);
+                drop(reply.map(|reply| reply.send(Ok(node))));
+            }
+            Plane::Control => {
+                let drain = self.shared.drain.clone();
+                let link::Link { tx, rx, .. } = link::spawn(stream, node, wire::LIMITS, drain, &self.shared.links);
+                self.redials.connected(node);
+                self.syncing.extend(reply.map(|reply| (conn.id, (node, reply))));
+                self.membership.connected(self.started.elapsed(), node, self.joins.contains(&conn.id));
+                self.shared.spawn(forward_messages(self.shared.clone(), conn.clone(), node, rx));
+                self.shared.table().insert_control(node, conn, tx);
+            }
+        }
+        self.shared.table_changed.send_replace(());
+    }
+
+    /// Sends the only message of a control connection. Its link is not among those that a leaving mesh ends.
+    fn send_last(&self, stream: Stream, node: NodeId, msg: &PeerMsg) {
+        let link = link::spawn(stream, node, wire::LIMITS, self.shared.cancel.child_token(), &self.shared.links);
+        link.tx.try_send(msg.encode()).ok();
+    }
+
+    fn on_closed(&mut self, peer: PeerId, id: ConnectionId, cause: Option<&ConnectionError>) {
+        self.unadmitted.remove(&id);
+        self.streams.remove(&id);
+        self.joins.remove(&id);
+        let Some(node) = node_of(&peer) else { return };
+        if let Some((_, reply)) = self.syncing.remove(&id) {
+            let source = std::io::Error::from(std::io::ErrorKind::UnexpectedEof);
+            drop(reply.send(Err(MeshError::Broken { node, source })));
+        }
+        let plane = self.shared.table().remove(node, id);
+        match plane {
+            Some(_) => self.shared.table_changed.send_replace(()),
+            None => self.redials.failed(Instant::now(), node),
+        }
+        if plane != Some(Plane::Control) || self.connected(node) || self.leaving {
+            return;
+        }
+        tracing::debug!(%node, ?cause, "disconnected");
+        // Without a cause, this node has closed the connection.
+        let hung_up = cause.is_some_and(|cause| !dialing::is_network_failure(cause));
+        let reason = if hung_up { Disconnect::HungUp } else { Disconnect::Broken };
+        self.membership.disconnected(self.started.elapsed(), node, reason);
+        self.plan_dials();
+        match self.membership.member(node) {
+            Some(_) if hung_up => self.redials.dial_now(Instant::now(), node),
+            Some(_) => {}
+            None => self.redials.postpone(node, Instant::now() + FAREWELL_LINGER),
+        }
+    }
+
+    fn connected(&self, node: NodeId) -> bool {
+        self.shared.table().has_control(node)
+    }
+
+    // ---- messages of peers
+
+    fn on_message(&mut self, conn: ConnectionId, sender: NodeId, msg: PeerMsg) {
+        match msg {
+            _ if self.leaving => {}
+            PeerMsg::Gossip(message) => self.on_gossip(conn, sender, &message),
+            PeerMsg::DialBack { from, to, plane } if to == self.shared.node => self.dial_back(from, plane),
+            PeerMsg::DialBack { from, to, .. } if from == sender => self.send(&[to], &msg),
+            PeerMsg::DialBack { .. } => {}
+            PeerMsg::Release => self.on_release_request(sender, conn),
+            PeerMsg::Released => self.release(sender, conn),
+            PeerMsg::Full => {
+                self.fail_dial(conn, "it has reached its limit of peers: start it with a larger --peers-max");
+            }
+        }
+    }
+
+    fn on_gossip(&mut self, conn: ConnectionId, sender: NodeId, message: &Message<MemberProfile>) {
+        self.membership.receive(self.started.elapsed(), sender, message);
+        // The members are published before a dial is answered.
+        self.perform();
+        match message {
+            Message::Hello(_) | Message::Synced => {
+                let is_done = |id: &ConnectionId| matches!(message, Message::Synced) || !self.joins.contains(id);
+                for (_, (node, reply)) in self.syncing.extract_if(|id, (node, _)| *node == sender && is_done(id)) {
+                    drop(reply.send(Ok(node)));
+                }
+            }
+            Message::News(reports)
+                if reports.iter().any(|it| it.ident.node() == sender && it.state == State::Down(Departure::Left)) =>
+            {
+                self.fail_dial(conn, "it is leaving the cluster");
+            }
+            _ => {}
+        }
+    }
+
+    fn fail_dial(&mut self, conn: ConnectionId, why: &str) {
+        if let Some((node, reply)) = self.syncing.remove(&conn) {
+            drop(reply.send(Err(MeshError::NoRoute { node, why: why.to_owned() })));
+        }
+    }
+
+    /// Makes a connection to a member that cannot dial this node.
+    fn dial_back(&mut self, node: NodeId, plane: Plane) {
+        let is_known = self.membership.member(node).is_some() || self.connected(node);
+        let under_way = || self.shared.pool.gate(node, plane).try_lock().is_err();
+        if !is_known || under_way() || self.shared.table().conn(node, plane).is_some() {
+            return;
+        }
+        let shared = self.shared.clone();
+        self.shared.spawn(async move {
+            if let Err(error) = shared.connection(node, plane).await {
+                tracing::debug!(%node, %error, "a node could not be dialed back");
+            }
+        });
+    }
+
+    // ---- time
+
+    fn wake_at(&self) -> Instant {
+        let dials = self.redials.wake_at().into_iter().chain(self.seeds.wake_at());
+        dials.fold(self.started + self.membership.wake_at(), Instant::min)
+    }
+
+    fn on_time(&mut self, now: Instant) {
+        // Two siblings without addresses depend on a relay, which may be gone.
+        self.membership.tick(now - self.started, |ident| {
+            (self.shared.dialable || ident.profile().is_dialable()) && self.siblings.contains(ident.node())
+        });
+        if now >= self.sweep_at {
+            self.sweep_idle(now);
+        }
+        let room = self.shared.limits.peers_max.saturating_sub(self.shared.table().peer_count());
+        for (node, addrs) in self.redials.due(now, room) {
+            let addr = addrs.first().cloned().unwrap_or_else(Multiaddr::empty);
+            self.dial(Dialing { plane: Plane::Control, node: Some(node), addr, reply: None }, addrs);
+        }
+        for (addr, node) in self.seeds.due(now) {
+            let shared = self.shared.clone();
+            // A node of another cluster may answer there. Only a node without any peer joins it, since it has nothing
+            // to lose.
+            let only = node.filter(|_| shared.table().peer_count() > 0);
+            self.shared.spawn(async move {
+                if let Err(error) = seeds::join(&shared, &addr, only).await {
+                    tracing::debug!(%addr, %error, "no node answers where this node once joined");
+                }
+            });
+        }
+    }
+
+    fn farewell(&self) -> PeerMsg {
+        PeerMsg::Gossip(self.membership.farewell())
+    }
+
+    /// Closes all connections in order, within [`CLOSE_TIMEOUT`].
+    async fn close(mut self) {
+        let open: Vec<_> = self.swarm.behaviour().ids().collect();
+        for id in open {
+            self.swarm.close_connection(id);
+        }
+        let closing = async {
+            while self.swarm.behaviour().ids().next().is_some() {
+                self.swarm.select_next_some().await;
+            }
+        };
+        drop(tokio::time::timeout(CLOSE_TIMEOUT, closing).await);
+    }
+}
+
+/// Forwards the messages of a peer to the driver until the peer sends no more, and then closes the connection.
+async fn forward_messages(shared: Arc<MeshShared>, conn: Conn, node: NodeId, mut rx: link::LinkReceiver) {
+    let id = conn.id;
+    loop {
+        let Some(frame) = rx.recv().await else {
+            return close_later(shared, conn, DownReason::Left).await;
+        };
+        match PeerMsg::decode(&frame) {
+            Ok(msg) => drop(shared.cmds.send(Cmd::Message { conn: id, node, msg }).await),
+            Err(error) => {
+                tracing::warn!(%node, %error, "a node sent a message that this release does not know");
+                break;
+            }
+        }
+    }
+    drop(shared.cmds.send(Cmd::Close { conn: id }).await);
+}
+
+/// Closes the connection with a node that is down. A node that leaves has some time to close it itself, and a silent
+/// node has some time to come back.
+async fn close_later(shared: Arc<MeshShared>, conn: Conn, reason: DownReason) {
+    let patience = if reason == DownReason::Left { FAREWELL_LINGER } else { RETURN_LINGER };
+    if tokio::time::timeout(patience, conn.closed.cancelled()).await.is_ok() {
+        return;
+    }
+    let back = reason != DownReason::Left && node_of(&conn.peer).is_some_and(|node| shared.member(node).is_some());
+    if !back {
+        drop(shared.cmds.send(Cmd::Close { conn: conn.id }).await);
+    }
+}

@@ -1,0 +1,61 @@
+//! Meshes in which not every node is connected with every other, and the limit of peers.
+
+use std::time::Duration;
+
+use starling_runtime::mesh::{MeshEvent, MeshLimits, Role};
+
+use crate::blocks::fetch;
+use crate::common::{Node, Setup, cluster, task, until, value, within};
+
+fn is_connected(node: &Node, other: &Node) -> bool {
+    node.mesh.peers().contains(&other.id())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_connect_on_demand_and_part_when_idle_without_being_taken_for_down() {
+    let limits = MeshLimits { stall_timeout: Duration::from_secs(2), ..Setup::default().limits };
+    let setups = [Setup::scheduler(), Setup::dial_out_only()].into_iter().chain((0..12).map(|_| Setup::default()));
+    let mut nodes = cluster(setups.map(|setup| Setup { limits: limits.clone(), ..setup }).collect()).await;
+    // Nobody chooses a node without an address, so it has only its own six gossip peers and the hub.
+    let mut hidden = nodes.remove(1);
+    until("few peers", || hidden.mesh.gossip_peers().len() == 6 && hidden.mesh.peers().len() <= 7).await;
+    let far: Vec<_> = nodes.iter().filter(|node| !is_connected(&hidden, node)).collect();
+
+    let kept = far[0].mesh.open_link(hidden.id(), "kept".into()).await.unwrap();
+    let (mut kept_end, _) = hidden.link().await;
+    hidden.store.blocks.lock().unwrap().insert(task(1), value(1, 10, &[]));
+    for node in &far {
+        drop(node.mesh.open_link(hidden.id(), "short".into()).await.unwrap());
+        drop(hidden.link().await);
+        until("the dial back", || is_connected(&hidden, node)).await;
+    }
+    until("idle connections to close", || hidden.mesh.peers().len() <= 8).await;
+
+    kept.tx.send("still".into()).await.unwrap();
+    assert_eq!(within("a frame", kept_end.rx.recv()).await.unwrap(), "still");
+    assert!(fetch(&far[1].mesh, hidden.id(), &[task(1)]).await.unwrap() == [(task(1), Some(value(1, 10, &[])))]);
+    for node in &mut nodes {
+        while let Ok(event) = node.events.try_recv() {
+            assert!(!matches!(event, MeshEvent::MemberDown { .. }), "{event:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_of_a_large_mesh_reaches_a_client_that_it_has_not_met() {
+    let nodes = cluster([Setup::scheduler()].into_iter().chain((0..7).map(|_| Setup::default())).collect()).await;
+    let mut client = Setup { role: Role::Client, ..Setup::dial_out_only() }.start().await;
+    client.join(&nodes[0]).await;
+    assert_eq!(client.mesh.members().len(), 9);
+    assert!(nodes[1].mesh.member(client.id()).is_none() && nodes[1].mesh.may_be_up(client.id()));
+    let _link = nodes[1].mesh.open_link(client.id(), "hi".into()).await.unwrap();
+    assert_eq!(client.link().await.0.peer, nodes[1].id());
+}
+
+#[tokio::test]
+async fn a_node_at_its_limit_of_peers_names_the_option() {
+    let full = Setup { limits: MeshLimits { peers_max: 1, ..MeshLimits::default() }, ..Setup::scheduler() };
+    let nodes = cluster(vec![full, Setup::default()]).await;
+    let error = Setup::default().start().await.mesh.join(&nodes[0].addr()).await.unwrap_err();
+    assert!(error.to_string().ends_with("start it with a larger --peers-max"), "{error}");
+}
