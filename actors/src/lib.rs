@@ -16,7 +16,7 @@ mod order_tests;
 pub use data_dir::DataDir;
 pub use node::spawning::ActorDef;
 pub use node::{Node, NodeHandle};
-pub use node_config::{NodeConfig, NodeRole, RecordConfig, Stopped};
+pub use node_config::{MeshOptions, NodeConfig, NodeRole, RecordConfig, Stopped};
 pub use starling_client::{
     ActorEnv, ActorsError, BoxError, Cluster, ClusterError, ConnectOptions, CurrentNode, DataError, Detached,
     LocalOptions, NodeError, ProcessesError, ProfileError, RemoteActor, ReportError, ScatterOptions, SchedulerInfo,

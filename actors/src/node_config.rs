@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use starling_client::embed::TASKS_MAX;
 use starling_core::spec::Resources;
-use starling_runtime::mesh::Multiaddr;
+use starling_runtime::mesh::{MeshLimits, Multiaddr};
 use starling_runtime::secret::ClusterSecret;
 use starling_runtime::store::MemoryConfig;
 
@@ -79,6 +79,30 @@ pub struct NodeConfig {
     pub data_dir: Option<DataDir>,
     /// The largest number of nodes that vote for the leader: 1, 3 or 5.
     pub voters: usize,
+}
+
+/// The way in which a node joins its mesh, for [`Node::start_with`](crate::Node::start_with).
+#[derive(Clone, Debug, Default)]
+pub struct MeshOptions {
+    pub(crate) death_timeout: Option<Duration>,
+    pub(crate) limits: MeshLimits,
+}
+
+impl MeshOptions {
+    /// Keeps trying to join, and a worker to register, for this time. By default the start fails at once if no node
+    /// answers. A refusal, as for a wrong secret, is never retried.
+    #[must_use]
+    pub fn death_timeout(mut self, timeout: Duration) -> MeshOptions {
+        self.death_timeout = Some(timeout);
+        self
+    }
+
+    /// Sets [`MeshLimits::peers_max`]. On a node that leads, it limits the size of the cluster.
+    #[must_use]
+    pub fn peers_max(mut self, count: usize) -> MeshOptions {
+        self.limits.peers_max = count;
+        self
+    }
 }
 
 /// The file in which a scheduler records its events.

@@ -46,10 +46,10 @@
 
 pub use starling_actors::blocking;
 pub use starling_actors::{
-    Cluster, ClusterError, ConnectOptions, DataDir, DataError, DataReport, Detached, LocalOptions, MemberStatus, Node,
-    NodeConfig, NodeError, NodeRole, NodeStatus, ProcessesError, Profile, ProfileError, ProfileStack, QuorumStatus,
-    RecordConfig, ReportError, ScatterOptions, SchedulerInfo, Scope, Stopped, TaskRecording, TaskStream, WorkerVitals,
-    coordination,
+    Cluster, ClusterError, ConnectOptions, DataDir, DataError, DataReport, Detached, LocalOptions, MemberStatus,
+    MeshOptions, Node, NodeConfig, NodeError, NodeRole, NodeStatus, ProcessesError, Profile, ProfileError,
+    ProfileStack, QuorumStatus, RecordConfig, ReportError, ScatterOptions, SchedulerInfo, Scope, Stopped,
+    TaskRecording, TaskStream, WorkerVitals, coordination,
 };
 
 pub use starling_actors::{

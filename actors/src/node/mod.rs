@@ -7,6 +7,7 @@ mod actor_host;
 mod coordination_actor;
 mod directory_actor;
 mod handle;
+mod join_retries;
 mod leader_term;
 mod leadership;
 mod limits;
@@ -49,7 +50,7 @@ use self::quorum_member::QuorumMember;
 use self::registry_actor::Locations;
 use self::spawning::Spawner;
 use crate::data_dir::ClaimedDirectory;
-use crate::node_config::{NodeConfig, NodeRole, Stopped};
+use crate::node_config::{MeshOptions, NodeConfig, NodeRole, Stopped};
 use starling_client::Cluster;
 use starling_client::ClusterError;
 use starling_client::NodeClient;
@@ -116,13 +117,18 @@ impl Node {
     /// mesh holds the scheduler. Other nodes that may hold it take part in elections, and need not have found each
     /// other yet.
     pub async fn start(config: NodeConfig) -> Result<Node, NodeError> {
-        Node::starting(config).await
+        Node::starting(config, MeshOptions::default()).await
+    }
+
+    /// Starts a node as [`Node::start`] does, with options for its mesh.
+    pub async fn start_with(config: NodeConfig, options: MeshOptions) -> Result<Node, NodeError> {
+        Node::starting(config, options).await
     }
 
     /// Does the work of [`Node::start`], so that the crate that awaits it need not compile it.
     #[inline(never)]
-    fn starting(config: NodeConfig) -> BoxFuture<'static, Result<Node, NodeError>> {
-        Box::pin(Node::start_here(config))
+    fn starting(config: NodeConfig, options: MeshOptions) -> BoxFuture<'static, Result<Node, NodeError>> {
+        Box::pin(Node::start_here(config, options))
     }
 
     fn parts(&self) -> &NodeParts {

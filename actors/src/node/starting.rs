@@ -11,7 +11,7 @@ use starling_remote::TaskHost;
 use starling_runtime::executor::Executor;
 use starling_runtime::inbox::Inbox;
 use starling_runtime::memory;
-use starling_runtime::mesh::{Member, MemberInfo, Mesh, MeshConfig, MeshError, MeshEvent, MeshLimits, Multiaddr, Role};
+use starling_runtime::mesh::{Member, MemberInfo, Mesh, MeshConfig, MeshError, MeshEvent, Multiaddr, Role};
 use starling_runtime::recorder;
 use starling_runtime::spans::Spans;
 use starling_runtime::store::Store;
@@ -22,6 +22,7 @@ use tokio::time::timeout;
 use super::actor_host::ActorHost;
 use super::coordination_actor::CoordinationActor;
 use super::directory_actor::DirectoryActor;
+use super::join_retries::JoinRetries;
 use super::leadership::{LeaderInboxes, Leadership};
 use super::link_acceptor::LinkAcceptor;
 use super::profiler::Profiler;
@@ -36,7 +37,7 @@ use super::worker_actor::WorkerActor;
 use super::worker_loop::WorkerLoop;
 use super::{LeaveHandle, Node, NodeParts, limits, worker_actor};
 use crate::data_dir::{self, ClaimedDirectory, peers};
-use crate::node_config::{NTHREADS_MAX, NodeConfig, NodeRole, Stopped};
+use crate::node_config::{MeshOptions, NTHREADS_MAX, NodeConfig, NodeRole, Stopped};
 use starling_client::NodeClient;
 use starling_client::NodeError;
 use starling_link::background::spawn;
@@ -46,6 +47,8 @@ use starling_link::{DirectoryLink, Leaders, join_any, remote_actors};
 const INBOX_FULL: usize = 4096;
 /// The longest time that a worker looks for a scheduler in the mesh that it has joined.
 const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for each attempt within a death timeout.
+const SCHEDULER_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The longest time that a node waits for its former peers, if it can do nothing without them.
 const PEERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest number of bytes that are fetched from one worker at once, unless one output is larger.
@@ -57,7 +60,7 @@ const SATURATION_US_MAX: u64 = 60_000_000;
 const RUN_AHEAD_US: u64 = 2_000;
 
 impl Node {
-    pub(super) async fn start_here(config: NodeConfig) -> Result<Node, NodeError> {
+    pub(super) async fn start_here(config: NodeConfig, options: MeshOptions) -> Result<Node, NodeError> {
         if config.role == NodeRole::Worker && config.join.is_empty() {
             return Err(NodeError::NoJoin);
         }
@@ -72,11 +75,12 @@ impl Node {
             listen: config.listen.clone(),
             secret: config.secret.clone(),
             member: member_info(&config),
-            limits: MeshLimits::default(),
+            limits: options.limits,
         };
         let served = ServedStore::new(store.clone());
         let (mesh, events) = Mesh::start(mesh_config, served.clone()).await?;
-        let started = Node::start_on(config, mesh.clone(), events, store, &served, claimed).await;
+        let retries = JoinRetries::new(options.death_timeout);
+        let started = Node::start_on(config, retries, mesh.clone(), events, store, &served, claimed).await;
         if started.is_err() {
             mesh.shutdown().await;
         }
@@ -85,6 +89,7 @@ impl Node {
 
     async fn start_on(
         mut config: NodeConfig,
+        retries: JoinRetries,
         mesh: Mesh,
         events: mpsc::Receiver<MeshEvent>,
         store: Arc<Store>,
@@ -106,7 +111,7 @@ impl Node {
         let had_peers = !remembered.is_empty();
         let mut joined = None;
         if config.role == NodeRole::Joining {
-            joined = join(&mesh, &config.join, had_peers).await?;
+            joined = retries.run(|| join(&mesh, &config.join, had_peers)).await?;
             let others = mesh.members();
             let is_pinned = others.iter().any(|member| member.info.role == Role::Scheduler);
             config.role = if is_pinned { NodeRole::Worker } else { NodeRole::Auto };
@@ -167,14 +172,14 @@ impl Node {
         }));
         if joined.is_none() {
             let is_new = quorum_member.as_ref().is_none_or(|quorum_member| quorum_member.quorum.is_new());
-            joined = match (join(&mesh, &config.join, had_peers && is_new).await, &quorum_member) {
-                (Ok(joined), _) => joined,
+            joined = if is_new {
+                retries.run(|| join(&mesh, &config.join, had_peers)).await?
+            } else {
                 // This node has been part of a cluster before, whose other nodes may come back, too.
-                (Err(error), Some(quorum_member)) if !quorum_member.quorum.is_new() => {
+                join_any(&mesh, &config.join).await.unwrap_or_else(|error| {
                     tracing::warn!(%error, "no address answered; waiting for other nodes");
                     None
-                }
-                (Err(error), _) => return Err(error.into()),
+                })
             };
         }
         if let Some((quorum_member, inboxes)) = quorum_member.as_ref().zip(inboxes) {
@@ -211,11 +216,18 @@ impl Node {
                 node_client: Arc::downgrade(&node_client),
             };
             node_client.set_worker_info(&worker.info);
-            let first = worker.register(SCHEDULER_TIMEOUT).await?;
-            if first.is_none() && config.role == NodeRole::Worker {
-                // `joined` is set, since a worker has an address to join.
-                return Err(joined.map_or(NodeError::NoJoin, NodeError::NoScheduler));
-            }
+            let register = || async {
+                // A request that is given up and repeated only adds to the work of an overloaded scheduler.
+                match worker.register(retries.time_left().clamp(SCHEDULER_TIMEOUT, SCHEDULER_TIMEOUT_MAX)).await {
+                    // `joined` is set, since a worker has an address to join.
+                    Ok(None) if config.role == NodeRole::Worker => {
+                        Err(joined.clone().map_or(NodeError::NoJoin, NodeError::NoScheduler))
+                    }
+                    Err(NodeError::Mesh(MeshError::Timeout { .. })) if config.role.may_lead() => Ok(None),
+                    first => first,
+                }
+            };
+            let first = Box::pin(retries.run(register)).await?;
             registering = Some(spawn(worker.run(first, stop.clone())));
         }
         if config.role != NodeRole::Scheduler {
@@ -252,8 +264,8 @@ fn host_name() -> String {
 
 /// Joins the first address that answers. If none does, the mesh dials the node's former peers, and the first that
 /// answers is joined.
-async fn join(mesh: &Mesh, addrs: &[Multiaddr], had_peers: bool) -> Result<Option<Multiaddr>, MeshError> {
-    let joined = join_any(mesh, addrs).await;
+async fn join(mesh: &Mesh, addrs: &[Multiaddr], had_peers: bool) -> Result<Option<Multiaddr>, NodeError> {
+    let joined = join_any(mesh, addrs).await.map_err(NodeError::from);
     if !had_peers || matches!(joined, Ok(Some(_))) {
         return joined;
     }

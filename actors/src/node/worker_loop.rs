@@ -7,7 +7,7 @@ use std::time::Duration;
 use starling_core::ids::Term;
 use starling_core::wire::WorkerInfo;
 use starling_runtime::inbox::Inbox;
-use starling_runtime::mesh::{Link, Mesh, Multiaddr};
+use starling_runtime::mesh::{Link, Mesh, MeshError, Multiaddr};
 use starling_runtime::task::Tasks;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
@@ -19,6 +19,8 @@ use starling_link::{Hello, Leaders, LinkRefusal, MessageReceiver, Outbox, Welcom
 
 /// The longest time of one search for a scheduler, after one was lost.
 const LOOK_FOR: Duration = Duration::from_secs(1);
+/// The same after a search that has timed out, since all workers come to a new scheduler at once.
+const LOOK_FOR_OVERLOADED: Duration = Duration::from_secs(10);
 /// The shortest pause between two tries.
 const AGAIN_MIN: Duration = Duration::from_millis(50);
 /// The longest pause between two tries.
@@ -116,9 +118,13 @@ impl WorkerLoop {
     /// Registers at the next scheduler that is found.
     async fn register_again(&self) -> Result<RegisteredLink, LinkRefusal> {
         let since = Instant::now();
+        let mut patience = LOOK_FOR;
         loop {
             let known = self.leaders.known().map(|(term, _)| term).unwrap_or_default();
-            match self.register(LOOK_FOR).await {
+            let outcome = self.register(patience).await;
+            let has_timed_out = matches!(outcome, Err(NodeError::Mesh(MeshError::Timeout { .. })));
+            patience = if has_timed_out { LOOK_FOR_OVERLOADED } else { LOOK_FOR };
+            match outcome {
                 Ok(Some(registered)) => return Ok(registered),
                 Err(NodeError::Refused(refusal @ LinkRefusal::TasksDiffer { .. })) => return Err(refusal),
                 Ok(None) => tracing::warn!("the mesh shows no scheduler; looking again"),

@@ -1,5 +1,6 @@
 //! The configuration file, which holds the command's options in TOML.
 
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
@@ -18,6 +19,7 @@ pub(super) struct ConfigFile {
     pub(super) scheduler_file: Option<PathBuf>,
     pub(super) listen: Vec<String>,
     pub(super) no_listen: bool,
+    pub(super) peers_max: Option<NonZeroUsize>,
     pub(super) secret_file: Option<PathBuf>,
     /// The secret itself. Only the owner of the file may then be able to read it.
     pub(super) secret: Option<String>,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
 
-use starling_actors::{ConnectOptions, Node, NodeConfig, NodeRole, Stopped};
+use starling_actors::{ConnectOptions, MeshOptions, Node, NodeConfig, NodeRole, Stopped};
 use starling_runtime::mesh::Multiaddr;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep};
@@ -73,6 +73,7 @@ pub(super) enum Ended {
 /// `is_attached` to that.
 pub(super) async fn serve_until_stopped(
     config: NodeConfig,
+    mesh: MeshOptions,
     scheduler_file: Option<SchedulerFileUse>,
     dashboard: DashboardPlan,
     is_attached: bool,
@@ -92,7 +93,7 @@ pub(super) async fn serve_until_stopped(
     let manager = ServiceManager::of_process();
     let listens = !config.listen.is_empty();
     let node = tokio::select! {
-        node = start(config, scheduler_file.as_ref()) => node?,
+        node = start(config, mesh, scheduler_file.as_ref()) => node?,
         () = interrupts.next() => return Ok(Ended::Wanted),
         () = lifetime.as_mut() => return Ok(Ended::Old),
         () = lifeline.ends() => return Ok(Ended::Wanted),
@@ -182,13 +183,17 @@ async fn wait_until_leaderless(node: &Node, timeout: Option<Duration>) {
 }
 
 /// Starts the node, with the addresses of the scheduler file if it joins by one.
-async fn start(mut config: NodeConfig, scheduler_file: Option<&SchedulerFileUse>) -> Result<Node, CliError> {
+async fn start(
+    mut config: NodeConfig,
+    mesh: MeshOptions,
+    scheduler_file: Option<&SchedulerFileUse>,
+) -> Result<Node, CliError> {
     if let Some(SchedulerFileUse::Join(path)) = scheduler_file {
         let secret = config.secret.clone();
         let connect = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
         config.join = parse_addrs(&find_cluster(path, &connect, scheduler_file::PATIENCE).await?)?;
     }
-    Ok(Node::start(config).await?)
+    Ok(Node::start_with(config, mesh).await?)
 }
 
 /// The line that says that a node has started.

@@ -1,10 +1,11 @@
 //! The options of the command without a subcommand, which runs one node of a cluster.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use starling_actors::{DataDir, NodeConfig, NodeRole, RecordConfig};
+use starling_actors::{DataDir, MeshOptions, NodeConfig, NodeRole, RecordConfig};
 use starling_core::spec::Resources;
 use starling_pyhost::{Hosting, Interpreter};
 use starling_runtime::memory::SystemLimits;
@@ -52,6 +53,11 @@ pub(super) struct NodeOptions {
     /// Open no port. The node only makes connections to others.
     #[arg(long, conflicts_with = "listen")]
     no_listen: bool,
+
+    /// The largest number of nodes and clients that are connected with this node. A scheduler is connected with all.
+    /// `node config` shows the default.
+    #[arg(long, value_name = "N")]
+    peers_max: Option<NonZeroUsize>,
 
     /// The number of tasks that a worker runs at the same time. The default is the number of cores.
     #[arg(long, value_name = "N")]
@@ -120,13 +126,16 @@ pub(super) enum RoleOption {
 }
 
 /// Runs a node with these options until it stops, is interrupted, or has reached one of its time limits.
-pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<Ended, CliError> {
+pub(super) fn serve(options: &NodeOptions, mut mesh: MeshOptions, limits: TimeLimits) -> Result<Ended, CliError> {
     let file = ConfigFile::load(options.connection.config.as_deref())?;
     let mut config = node_config(options, &file)?;
     // A directory that was named may be on a volume that moves between machines. The default one belongs to this
     // machine.
     if options.data_dir.is_none() && file.data_dir.is_none() {
         config.data_dir = config.data_dir.map(DataDir::of_machine);
+    }
+    if let Some(count) = options.peers_max.or(file.peers_max) {
+        mesh = mesh.peers_max(count.get());
     }
     let python = python(options, &file, &config)?.filter(|_| config.role.runs_tasks());
     let preload = if options.preload.is_empty() { &file.preload } else { &options.preload };
@@ -136,7 +145,7 @@ pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<Ended, 
     let traces = options.traces.plan(&file)?;
     block_on(async {
         let export = traces.start(&config.name);
-        let serving = serve_until_stopped(config, scheduler_file, dashboard, options.attached, limits);
+        let serving = serve_until_stopped(config, mesh, scheduler_file, dashboard, options.attached, limits);
         let served = Box::pin(serving).await;
         export.finish().await;
         served

@@ -7,6 +7,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use serde::Serialize;
 use starling_actors::{NodeConfig, NodeRole};
 use starling_runtime::memory::SystemLimits;
+use starling_runtime::mesh::MeshLimits;
 use starling_runtime::secret::{ClusterSecret, in_environment};
 
 use super::config::ConfigFile;
@@ -155,6 +156,7 @@ fn default_of(arg: &Arg, given: &ArgMatches, file: &ConfigFile) -> Result<String
     let nthreads_default = NodeConfig::new(NodeRole::Auto).nthreads;
     match arg.get_long() {
         Some("threads") => return Ok(nthreads_default.to_string()),
+        Some("peers-max") => return Ok(MeshLimits::default().peers_max.to_string()),
         Some("memory-limit") => {
             let nthreads = given.get_one::<u32>("threads").copied().or(file.threads).unwrap_or(nthreads_default);
             // This fails only for the command's own mistakes: the options were read before.

@@ -11,16 +11,20 @@ use starling_runtime::mesh::{DownReason, Link, Member, Mesh, MeshError, Role};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
+use crate::question::{first_frame, timed_out};
 use crate::{Hello, LinkRefusal, Welcome, encode_one};
 
 /// The longest wait for the answer to the first message of a link.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest wait for a node that may be gone, before others are asked.
 const TRY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time after which the next node is asked, too.
 const NEXT_AFTER: Duration = Duration::from_millis(250);
 /// The time after which all nodes are asked again.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// The number of nodes in a round after which only a known leader is asked. A new leader tells everybody, so asking all
+/// nodes of a large mesh would only connect each with each.
+const ASKED_MAX: usize = 8;
 
 /// The last known leader. Clones share this knowledge.
 #[derive(Clone, Debug)]
@@ -133,6 +137,7 @@ impl Leaders {
         // While a node may still answer, another one may have become the leader.
         let last_round = Instant::now() + patience.max(limit);
         let mut failure = None;
+        let mut any_answered = false;
         let mut asking = FuturesUnordered::new();
         // The nodes that were asked in this round, or that have not answered yet.
         let mut asked = Vec::new();
@@ -162,6 +167,7 @@ impl Leaders {
                 continue;
             };
             waiting.remove(&node);
+            any_answered |= matches!(answer, Ok(Ok(_)));
             match answer {
                 Ok(Ok((_, Welcome::Refused(LinkRefusal::NotScheduler { leader })))) => {
                     if let Some((term, leader)) = leader {
@@ -174,37 +180,37 @@ impl Leaders {
                     }
                     Some(term) => {
                         self.hear(term, node);
-                        let keeps = mesh.members().iter().any(|member| member.node == node && member.info.keeps);
+                        let keeps = mesh.member(node).is_some_and(|member| member.info.keeps);
                         self.may_return.store(keeps, Ordering::Relaxed);
                         return Ok(Some((link, welcome)));
                     }
                     None => return Ok(Some((link, welcome))),
                 },
                 Ok(Err(error)) => failure = Some(error),
-                Err(_) => tracing::debug!(%node, "a node did not answer the first message of a link"),
+                Err(_) if any_answered => tracing::debug!(%node, "a node did not answer the first message of a link"),
+                Err(_) => failure = Some(timed_out(node, limit)),
             }
         }
     }
 
-    /// The next node to ask: the known leader first, then the others that may lead.
+    /// The next node to ask: the known leader first, then the others that may lead, connected ones first.
     fn next_to_ask(&self, mesh: &Mesh, asked: &[NodeId]) -> Option<NodeId> {
         let leader = self.known().map(|(_, node)| node).filter(|node| !asked.contains(node));
-        let members = mesh.members();
-        let is_there = |node: &NodeId| members.iter().any(|member| member.node == *node);
-        leader.filter(is_there).or_else(|| {
-            let may_hold = members.iter().filter(|member| may_lead(member));
-            // For a moment the mesh may know a restarted node twice.
-            may_hold
-                .filter(|member| !asked.contains(&member.node))
-                .max_by_key(|member| member.incarnation)
-                .map(|member| member.node)
-        })
+        let leader = leader.filter(|node| mesh.member(*node).is_some());
+        if leader.is_some() || asked.len() >= ASKED_MAX {
+            return leader;
+        }
+        let peers: BTreeSet<NodeId> = mesh.peers().into_iter().chain([mesh.node()]).collect();
+        let candidates = mesh.members().into_iter().filter(|member| may_lead(member) && !asked.contains(&member.node));
+        // The oldest nodes are the likeliest to know the leader.
+        let rank = |member: &Member| (!peers.contains(&member.node), member.info.role, member.incarnation);
+        candidates.min_by_key(rank).map(|member| member.node)
     }
 }
 
 /// True if the mesh knows this node as one that may lead.
 pub fn member_may_lead(mesh: &Mesh, node: NodeId) -> bool {
-    mesh.members().iter().any(|member| member.node == node && may_lead(member))
+    mesh.member(node).is_some_and(|member| may_lead(&member))
 }
 
 fn may_lead(member: &Member) -> bool {
@@ -213,11 +219,11 @@ fn may_lead(member: &Member) -> bool {
 
 /// Opens a link, sends its first message, and returns the answer.
 async fn ask(mesh: &Mesh, node: NodeId, hello: &Hello) -> Result<(Link, Welcome), MeshError> {
-    let no_answer = || MeshError::Protocol { node, why: "it did not answer the first message of a link".to_owned() };
     let hello = encode_one(hello).map_err(|error| MeshError::Protocol { node, why: error.to_string() })?;
     let mut link = mesh.open_link(node, hello).await?;
-    let answer = timeout(HELLO_TIMEOUT, link.rx.recv()).await.ok().flatten().ok_or_else(no_answer)?;
-    let welcome = postcard::from_bytes(&answer).map_err(|_| no_answer())?;
+    let answer = first_frame(&mut link, HELLO_TIMEOUT).await?;
+    let welcome =
+        postcard::from_bytes(&answer).map_err(|error| MeshError::Protocol { node, why: error.to_string() })?;
     Ok((link, welcome))
 }
 

@@ -77,6 +77,19 @@ async fn answer_of(patience: Duration, mesh: &Mesh, node: NodeId, hello: &Hello)
     let protocol = |why: String| MeshError::Protocol { node, why };
     let hello = encode_one(hello).map_err(|error| protocol(error.to_string()))?;
     let mut link = mesh.open_link(node, hello).await?;
-    let frame = timeout(patience, link.rx.recv()).await.ok().flatten();
-    frame.ok_or_else(|| protocol("it did not answer".to_owned()))
+    first_frame(&mut link, patience).await
+}
+
+/// The answer to the first message of a link. A node that gives none is overloaded or gone, and may be asked again.
+pub(crate) async fn first_frame(link: &mut Link, patience: Duration) -> Result<Bytes, MeshError> {
+    let node = link.peer;
+    match timeout(patience, link.rx.recv()).await {
+        Ok(Some(frame)) => Ok(frame),
+        Ok(None) => Err(MeshError::Broken { node, source: std::io::Error::other("it did not answer") }),
+        Err(_) => Err(timed_out(node, patience)),
+    }
+}
+
+pub(crate) fn timed_out(node: NodeId, after: Duration) -> MeshError {
+    MeshError::Timeout { what: format!("a request to node {node}"), ms: after.as_millis() as u64 }
 }

@@ -10,6 +10,7 @@ mod blocking;
 mod common;
 mod delayed;
 mod detached;
+mod joining;
 mod performance;
 mod profile;
 #[cfg(all(feature = "array-linalg", feature = "array-zarr", feature = "formats", feature = "frame"))]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, FromArgMatches};
-use starling_actors::ClusterError;
+use starling_actors::{ClusterError, MeshOptions};
 use starling_runtime::mesh::{DEFAULT_PORT, MeshError, Multiaddr, Protocol};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -27,8 +27,10 @@ mod lifetime;
 mod pid_file;
 mod workers;
 
-/// The time between two questions for a scheduler.
+/// The shortest time between two questions for a scheduler. It grows with the wait.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// The longest time between them.
+const AGAIN_AFTER_MAX: Duration = Duration::from_secs(5);
 
 /// The options for the process of a node.
 #[derive(Debug, Args)]
@@ -55,7 +57,7 @@ pub(super) struct LaunchOptions {
     #[arg(long, requires = "lifetime")]
     lifetime_restart: bool,
 
-    /// The longest time to wait for a scheduler at the start, such as 60s. The default is not to wait.
+    /// The longest time to wait for a scheduler and to keep trying to join it, such as 60s. The default is not to wait.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     death_timeout: Option<Duration>,
 
@@ -126,12 +128,15 @@ pub(super) fn launch(
         let own: Vec<OsString> = std::env::args_os().skip(1).collect();
         return workers::serve(Place::of(given)?.args_of_workers(count, &own)?);
     }
+    let mut mesh = MeshOptions::default();
     if let Some(patience) = options.death_timeout {
         let place = Place::of(given)?;
         if place.is_first()? {
             return Err(CliError::NoCluster);
         }
+        let started = Instant::now();
         block_on(wait_for_scheduler(&place.connection, patience))?;
+        mesh = mesh.death_timeout(patience.saturating_sub(started.elapsed()));
     }
     let lifetime = options.lifetime.map(|lifetime| {
         let stagger = options.lifetime_stagger.unwrap_or_default();
@@ -139,8 +144,8 @@ pub(super) fn launch(
     });
     let limits = TimeLimits { lifetime, scheduler_timeout: options.scheduler_timeout };
     let ended = match &options.interface {
-        Some(name) => serve::serve(&on_interface(name, given, args)?, limits)?,
-        None => serve::serve(node, limits)?,
+        Some(name) => serve::serve(&on_interface(name, given, args)?, mesh, limits)?,
+        None => serve::serve(node, mesh, limits)?,
     };
     match ended {
         Ended::Old if options.lifetime_restart => Err(lifetime::restart().into()),
@@ -177,7 +182,10 @@ async fn wait_for_scheduler(connection: &ConnectionOptions, patience: Duration) 
         if Instant::now() + AGAIN_AFTER >= deadline {
             return Err(problem);
         }
-        sleep(AGAIN_AFTER).await;
+        let left = deadline.saturating_duration_since(Instant::now());
+        // Workers that have failed together must not come back together.
+        let backoff = (patience.saturating_sub(left) / 4).min(AGAIN_AFTER_MAX).mul_f64(rand::random_range(0.5..1.0));
+        sleep(backoff.min(left / 2).max(AGAIN_AFTER)).await;
     }
 }
 

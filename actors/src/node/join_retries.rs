@@ -1,0 +1,71 @@
+//! Decides whether a starting node tries again to join or to register, and when.
+
+use std::time::Duration;
+
+use starling_client::NodeError;
+use starling_runtime::mesh::MeshError;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The time for which a node without a death timeout keeps trying at a cluster that is there, but overloaded.
+const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause after the first failure. It doubles with each further one.
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+/// The longest pause.
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
+
+/// The retries of one start. Joining and registering share its time.
+#[derive(Clone, Copy)]
+pub(super) struct JoinRetries {
+    started: Instant,
+    death_timeout: Option<Duration>,
+}
+
+impl JoinRetries {
+    pub(super) fn new(death_timeout: Option<Duration>) -> JoinRetries {
+        JoinRetries { started: Instant::now(), death_timeout }
+    }
+
+    /// The rest of the death timeout.
+    pub(super) fn time_left(self) -> Duration {
+        self.death_timeout.unwrap_or_default().saturating_sub(self.started.elapsed())
+    }
+
+    /// Repeats an attempt until it succeeds, fails for good, or the time is over. The first is never cut short.
+    pub(super) async fn run<T, F>(self, attempt: impl Fn() -> F) -> Result<T, NodeError>
+    where
+        F: Future<Output = Result<T, NodeError>>,
+    {
+        let mut outcome = attempt().await;
+        let mut backoff = BACKOFF_MIN;
+        while let Err(error) = &outcome
+            && let Some(left) = self.timeout_after(error).checked_sub(self.started.elapsed())
+        {
+            tracing::info!(%error, "the node has not joined yet; trying again");
+            // Nodes that have failed together must not come back together.
+            let pause = backoff.mul_f64(rand::random_range(0.5..1.5));
+            backoff = (2 * backoff).min(BACKOFF_MAX);
+            let again = async {
+                sleep(pause).await;
+                attempt().await
+            };
+            match timeout(left, again).await {
+                Ok(next) => outcome = next,
+                Err(_) => break,
+            }
+        }
+        outcome
+    }
+
+    /// The time from the start in which an attempt with this error is repeated.
+    fn timeout_after(self, error: &NodeError) -> Duration {
+        use MeshError::{Broken, NoRoute, NobodyListens, NotStarling, Timeout, UnknownHost, Unreachable};
+        match error {
+            NodeError::Mesh(Timeout { .. } | Broken { .. }) => self.death_timeout.unwrap_or(OVERLOAD_TIMEOUT),
+            NodeError::NoScheduler(_)
+            | NodeError::Mesh(
+                NoRoute { .. } | NobodyListens { .. } | NotStarling { .. } | UnknownHost { .. } | Unreachable { .. },
+            ) => self.death_timeout.unwrap_or_default(),
+            _ => Duration::ZERO,
+        }
+    }
+}

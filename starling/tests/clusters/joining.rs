@@ -1,0 +1,42 @@
+//! Nodes that keep trying to join.
+
+use std::time::Duration;
+
+use starling::mesh::{MeshError, Multiaddr, parse_addr};
+use starling::{ClusterSecret, MeshOptions, Node, NodeConfig, NodeError, NodeRole};
+use tokio::net::TcpListener;
+
+use crate::common::{in_time, node};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+async fn start_worker(join: &[Multiaddr], secret: Option<ClusterSecret>, timeout: Duration) -> Result<Node, NodeError> {
+    let config = NodeConfig { join: join.to_vec(), secret, nthreads: 1, ..NodeConfig::new(NodeRole::Worker) };
+    in_time(Node::start_with(config, MeshOptions::default().death_timeout(timeout))).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_tries_again_until_its_scheduler_answers_or_its_death_timeout_is_over() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addrs = vec![parse_addr(&listener.local_addr().unwrap().to_string()).unwrap()];
+    let late_scheduler = async {
+        for _ in 0..2 {
+            drop(in_time(listener.accept()).await);
+        }
+        drop(listener);
+        Node::start(NodeConfig { listen: addrs.clone(), ..NodeConfig::new(NodeRole::Scheduler) }).await.unwrap()
+    };
+    let (worker, scheduler) = tokio::join!(start_worker(&addrs, None, HOUR), late_scheduler);
+    worker.unwrap().shutdown().await;
+    scheduler.shutdown().await;
+
+    let error = start_worker(&addrs, None, Duration::from_millis(500)).await.err();
+    assert!(matches!(error, Some(NodeError::Mesh(MeshError::NobodyListens { .. }))), "{error:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refusal_is_not_retried() {
+    let scheduler = node(NodeRole::Scheduler, "scheduler", &[]).await;
+    let error = start_worker(&scheduler.listen_addrs(), Some(ClusterSecret::generate()), HOUR).await.err();
+    assert!(matches!(error, Some(NodeError::Mesh(MeshError::Refused { .. }))), "{error:?}");
+}
