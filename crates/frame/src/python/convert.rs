@@ -157,7 +157,7 @@ fn has_same_values(found: &DataType, wanted: &DataType) -> bool {
     }
 }
 
-fn with_schema(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
+pub(super) fn with_schema(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
     let checked = CastOptions { safe: false, ..CastOptions::default() };
     let columns = batch.columns().iter().zip(schema.fields());
     let columns = columns.map(|(column, field)| cast_with_options(column, field.data_type(), &checked));

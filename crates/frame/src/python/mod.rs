@@ -2,13 +2,15 @@
 //!
 //! ```text
 //!  JSON (request) -> plan -> stages (running) -> the client
-//!                     ^                     `-> partitions (layout, ranges, convert) -> Python tasks
+//!                     ^                     |-> a file (partition_file)
+//!                     |                     `-> partitions (layout, ranges, convert) -> Python tasks
 //!  Python tasks -> a table (convert, input_table)
 //! ```
 
 mod convert;
 mod input_table;
 mod layout;
+mod partition_file;
 mod ranges;
 mod request;
 mod running;
@@ -29,6 +31,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, oneshot};
 
 use self::input_table::MeasureInputs;
+use self::partition_file::{scan_in_order, write_rows};
 use self::request::QueryRequest;
 use self::running::{run_plan, wait_for_all};
 use crate::{FrameExt, deep};
@@ -45,9 +48,9 @@ static PLANNERS: Semaphore = Semaphore::const_new(8);
 /// The rows of a query that the Python package has written in JSON.
 fn rows(cluster: Cluster, query: Bytes, inputs: Vec<Future<Value>>) -> BoxFuture<'static, Result<QueryRows, String>> {
     Box::pin(async move {
-        let query: QueryRequest =
+        let mut query: QueryRequest =
             serde_json::from_slice(&query).map_err(|error| format!("this release cannot read the query: {error}"))?;
-        let (frames, destination) = (cluster.frames(), query.destination);
+        let (frames, destination, file) = (cluster.frames(), query.destination, query.file.take());
         let planning = if query.is_isolated { None } else { Some(PLANNING.lock().await) };
         let logical = on_planner_thread(Box::pin(async move {
             let (state, plan) = query.plan(&frames, &inputs).await?.into_parts();
@@ -62,11 +65,18 @@ fn rows(cluster: Cluster, query: Bytes, inputs: Vec<Future<Value>>) -> BoxFuture
             state.config_mut().set_extension(Arc::new(MeasureInputs));
         }
         drop(awaited);
+        if file.is_some() {
+            scan_in_order(&mut state);
+        }
         let physical = on_planner_thread(Box::pin(async move {
             let plan = state.create_physical_plan(&plan).await.map_err(message)?;
             Ok((state, plan))
         }));
         let (state, plan) = physical.await?;
+        if let Some(file) = file {
+            with_deep_stack(write_rows(cluster, state, plan, file).boxed()).await?;
+            return Ok(QueryRows::Fetched(Bytes::new()));
+        }
         with_deep_stack(run_plan(cluster, state, plan, destination).boxed()).await
     })
 }

@@ -18,6 +18,7 @@ use starling_runtime::task::Future;
 use starling_runtime::value::Value;
 
 use super::input_table::InputTable;
+use super::partition_file::PartitionFile;
 use crate::csv::CsvTable;
 use crate::parameters::Parameters;
 use crate::planning::plan_text_in;
@@ -43,6 +44,8 @@ pub(super) struct QueryRequest {
     parameters: Option<Parameters>,
     #[serde(default)]
     pub(super) destination: Destination,
+    /// Takes the rows in place of the destination.
+    pub(super) file: Option<PartitionFile>,
     /// True if the query needs none of the session's tables, and so does not wait for earlier statements.
     #[serde(default)]
     pub(super) is_isolated: bool,

@@ -1,0 +1,86 @@
+//! Writes the rows of a query as the Parquet file that `to_parquet` would make of one partition.
+//!
+//! `COPY` takes types and nullability from its query, and cannot store pandas' metadata. Here the client prescribes the
+//! whole schema, so that a dataset may also have files from Python's tasks.
+
+use std::fs::{self, File};
+use std::sync::Arc;
+
+use datafusion::common::{exec_err, plan_err};
+use datafusion::error::Result;
+use datafusion::execution::SessionState;
+use datafusion::parquet::arrow::ArrowWriter;
+use datafusion::parquet::file::metadata::KeyValue;
+use datafusion::parquet::file::properties::{EnabledStatistics, WriterProperties};
+use datafusion::physical_plan::ExecutionPlan;
+use serde::{Deserialize, Serialize};
+use starling_client::Cluster;
+use starling_files::drafts::{Draft, random};
+use starling_macros::task;
+use starling_runtime::parts::Parts;
+
+use super::convert::with_schema;
+use super::request::read_schema;
+use crate::exchange::batches_of;
+use crate::failure::failed;
+use crate::persist::store;
+
+/// A column with more distinct values goes on without a dictionary. At the usual 1 MiB, most of the time for a partition
+/// goes into dictionaries that save nothing.
+const DICTIONARY_BYTES_MAX: usize = 256 << 10;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PartitionFile {
+    /// In a directory that exists.
+    path: String,
+    /// An Arrow stream without rows. The query's columns are cast to its types, by position.
+    schema: Vec<u8>,
+    /// Such as `snappy` or `zstd(1)`.
+    compression: String,
+}
+
+/// Makes a scan of one file a single task, so that its rows keep their order.
+pub(super) fn scan_in_order(state: &mut SessionState) {
+    let options = state.config_mut().options_mut();
+    options.execution.target_partitions = 1;
+    options.optimizer.repartition_file_scans = false;
+}
+
+/// Runs the plan, and waits until the file is complete.
+pub(super) async fn write_rows(
+    cluster: Cluster,
+    state: Box<SessionState>,
+    plan: Arc<dyn ExecutionPlan>,
+    file: PartitionFile,
+) -> Result<()> {
+    let (outputs, _) = store(plan, &state).await?;
+    let [output] = &outputs[..] else { return plan_err!("the rows for {} do not fit one task", file.path) };
+    cluster.submit(write_partition::task(file, output)).wait().await.map_err(failed)
+}
+
+#[task(crate = starling_runtime, json = false)]
+fn write_partition(file: &PartitionFile, output: &Parts) -> Result<()> {
+    let schema = read_schema(&file.schema)?;
+    let metadata = schema.metadata().iter().map(|(key, value)| KeyValue::new(key.clone(), value.clone()));
+    let properties = WriterProperties::builder()
+        .set_compression(file.compression.parse()?)
+        .set_dictionary_page_size_limit(DICTIONARY_BYTES_MAX)
+        .set_statistics_enabled(EnabledStatistics::Chunk)
+        // Dask takes the statistics of an index as its divisions.
+        .set_statistics_truncate_length(None)
+        .set_key_value_metadata(Some(metadata.collect()));
+    // A worker that was given up may still be writing the same file.
+    let path = format!("{}.{:016x}", file.path, random());
+    let _draft = Draft::new(path.clone());
+    let mut writer = ArrowWriter::try_new(File::create(&path)?, Arc::clone(&schema), Some(properties.build()))?;
+    for batch in batches_of(output, 0)?.iter() {
+        let batch = batch?;
+        if batch.num_columns() != schema.fields().len() {
+            return exec_err!("the query has {} columns, and its file {}", batch.num_columns(), schema.fields().len());
+        }
+        writer.write(&with_schema(&batch, &schema)?)?;
+    }
+    writer.close()?;
+    Ok(fs::rename(&path, &file.path)?)
+}
