@@ -105,7 +105,10 @@ class Generator:
 
     def generate(self):
         steps = [self.assign] * 3 + [self.filter] * 2 + [self.merge, self.group] * 2 + [self.sort, self.other]
-        for step in [*self.rng.choices(steps, k=self.rng.randint(1, 5)), self.finish]:
+        return self.apply([*self.rng.choices(steps, k=self.rng.randint(1, 5)), self.finish])
+
+    def apply(self, steps):
+        for step in steps:
             try:
                 line, promises = step()
                 value = eval(line, {**SCOPE, **PANDAS, **self.whole, "f": self.program.expected})

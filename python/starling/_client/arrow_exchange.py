@@ -118,6 +118,14 @@ def store_rows(
     return take_partitions(client, query, by, count)
 
 
+def start_write(
+    client: Client, sql: str, tables: Mapping[str, TemporaryTable], path: str, schema: pyarrow.Schema, compression: str
+) -> Task:
+    """Has a worker write the rows of a query over one file to a Parquet file, in their order and with this schema."""
+    file = {"path": path, "schema": list(schema.serialize().to_pybytes()), "compression": compression}
+    return start_query(client._session, {"sql": sql, "is_isolated": True, "file": file}, tables)
+
+
 def start_query(session: Session, request: Mapping[str, Any], tables: Mapping[str, TemporaryTable]) -> Task:
     """Sends a request with these tables, without waiting."""
     inputs: list[Task] = []

@@ -49,6 +49,17 @@ def _wrap(_: types.ModuleType) -> None:
         finalize.optimize = _optimize_later(finalize)
         import_hooks.wrap(_class("_collection", "FrameBase"), "persist", _persist)
         import_hooks.wrap(_class("_reductions", "ApplyConcatApply"), "_lower", _lower_sorted)
+        import_hooks.wrap(_class("_shuffle", "TaskShuffle"), "_layer", _shuffle_layer)
+
+
+def _shuffle_layer(layer: Callable[[Any], Any], expression: Any) -> Any:
+    from starling._frames.settings import untested_package
+
+    if not _has_clients or not _is_on() or untested_package():
+        return layer(expression)
+    from starling._frames.shuffle import shuffle_tasks
+
+    return shuffle_tasks(expression) or layer(expression)
 
 
 def _lower_sorted(lower: Callable[[Any], Any], expression: Any) -> Any:

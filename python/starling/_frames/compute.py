@@ -93,7 +93,7 @@ def _run(client: Client, request: Request, settings: Settings, options: Mapping[
     """What is left for Python after the native pieces, or None if it has to do everything."""
     try:
         plan = make_plan(request)
-        obstacle = _obstacle(client, request, options) if plan.pieces else describe(plan)
+        obstacle = _obstacle(client, request, options) if plan.pieces or plan.write else describe(plan)
         if obstacle is None:
             rest = [local_result(root) if request.is_result else root for root in run_plan(client, plan)]
             _check_rest(list(filter(is_expr, rest)), request)

@@ -69,6 +69,13 @@ def arrow_type(dtype: Dtype) -> pa.DataType:
     return pa.from_numpy_dtype(getattr(dtype, "numpy_dtype", dtype))
 
 
+def plain_type(arrow: pa.DataType | None) -> pa.DataType | None:
+    """The type of a file's column, without the differences that :func:`arrow_type` does not make."""
+    if arrow is not None and pa.types.is_timestamp(arrow):
+        return pa.timestamp(arrow.unit)
+    return pa.large_string() if arrow in (pa.string(), pa.string_view()) else arrow
+
+
 def is_numpy(dtype: Dtype) -> bool:
     return isinstance(dtype, np.dtype)
 

@@ -19,6 +19,7 @@ from starling._frames.piece import Delivery, Piece
 from starling._frames.planner import Plan, make_plan
 from starling._frames.sql import Statement, names_in
 from starling._frames.translator import FileTable
+from starling._frames.writing import run_write
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -74,6 +75,9 @@ class ToEngine(Blockwise):  # type: ignore[misc]
 
 def run_plan(client: Client, plan: Plan) -> list[Expr]:
     """Waits for the pieces. Returns the roots, of which only Python's part is left."""
+    if plan.write:
+        run_write(client, plan.write)
+        return [None]
     without_gaps: set[str] = set()
     while plan.pieces:
         outcome = _Run(client, plan).run()

@@ -17,13 +17,15 @@ def describe(plan: Plan) -> str:
         if expr._name in plan.reasons:
             by_reason.setdefault(plan.reasons[expr._name], []).append(expr)
     lines = [f"Python: {_operations(exprs)}\n  reason: {reason}" for reason, exprs in reversed(by_reason.items())]
+    if write := plan.write:
+        lines += [f"engine: {_operations(walk([write.expr]))}", f"  {write.table_name}: each of {_files(write.table)}"]
+        lines.append(textwrap.indent(f"{write.sql};", "    "))
     for piece in plan.pieces.values():
         sources = {table.expr._name for table in piece.python_tables.values()}
         lines.append(f"engine: {_operations(it for it in walk([piece.expr], sources) if it._name not in sources)}")
         for name, table in plan.translator.tables.items():
             if name in piece.names and isinstance(table, FileTable):
-                more = f" and {len(table.paths) - 1} more" if len(table.paths) > 1 else ""
-                lines.append(f"  {name}: {table.paths[0]!r}{more}")
+                lines.append(f"  {name}: {_files(table)}")
         lines += [f"  {name}: from Python, for {table.reason}" for name, table in piece.python_tables.items()]
         shared, (last,) = plan.translator.steps.statements([piece.select])
         lines += [textwrap.indent(f"CREATE TABLE {it.stored_as} AS {it.sql};", "    ") for it in shared]
@@ -32,6 +34,10 @@ def describe(plan: Plan) -> str:
     text = "\n".join([*lines, describe(make_plan(request))] if fields else lines)
     # Names and strings come from users' files, and this goes to a terminal.
     return "".join(it if it.isprintable() or it == "\n" else repr(it)[1:-1] for it in text)
+
+
+def _files(table: FileTable) -> str:
+    return repr(table.paths[0]) + (f" and {len(table.paths) - 1} more" if len(table.paths) > 1 else "")
 
 
 def _operations(exprs: Iterable[Expr]) -> str:

@@ -15,6 +15,7 @@ from starling._frames.exposure import Exposure, exposure_of_inputs
 from starling._frames.expressions import Expr, is_frame_expr, ndim_of, operation_of, simplify, walk
 from starling._frames.piece import Delivery, Piece, make_piece
 from starling._frames.translator import RULES, Translator
+from starling._frames.writing import Write, plan_write
 
 _ROUNDS_MAX: Final = 32
 """Each round moves the cuts that conflict. After this many, Python runs everything."""
@@ -43,6 +44,8 @@ class Plan:
     pieces: dict[str, Piece] = field(default_factory=dict)
     reasons: dict[str, str] = field(default_factory=dict)
     """Why Python runs an expression, by its name."""
+    write: Write | None = None
+    """In place of pieces, if the engine writes the files of the only root."""
 
     def python_sources(self, names: set[str]) -> tuple[dict[str, list[Field]], Request]:
         """The fields of each of Python's tables among these names, and the request that computes the tables."""
@@ -61,7 +64,21 @@ class Plan:
 
 def make_plan(request: Request, without_gaps: Collection[str] = ()) -> Plan:
     """`without_gaps` is as for :class:`Translator`."""
-    plan = _Planner(Plan(request, Translator(without_gaps), request.roots)).run()
+    plan, roots = Plan(request, Translator(without_gaps), request.roots), request.roots
+    if not (request.is_result and len(roots) == 1 and operation_of(roots[0]) == "ToParquet"):
+        return _find_pieces(plan)
+    try:
+        request.costs.check_size(roots)
+        plan.write = plan_write(plan.translator, roots[0])
+    except (Decline, RecursionError) as decline:
+        plan = _find_pieces(plan)
+        plan.reasons[plan.roots[0]._name] = str(decline)
+    return plan
+
+
+def _find_pieces(plan: Plan) -> Plan:
+    request = plan.request
+    _Planner(plan).run()
     hands_rows_over = any(piece.delivery is Delivery.HASHED for piece in plan.pieces.values())
     if hands_rows_over and request.exposure is not Exposure.PERSISTED:
         # Dask's optimizer knows which columns Python needs. It is too slow to run for every plan.

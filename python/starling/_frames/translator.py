@@ -38,6 +38,8 @@ class FileTable:
     source: Any
     """As `arrow_exchange` takes it."""
     paths: list[str]
+    is_file_by_file: bool
+    """True if each file is one of Dask's partitions."""
 
 
 @dataclass(frozen=True)

@@ -42,7 +42,7 @@ def _read(translate: Translator, expr: Expr) -> Frame:
     schema = pa.schema([(f"field{at}", each) for at, each in enumerate(types)])
     return translate.scan(
         expr,
-        FileTable(CsvFiles(paths, schema, delimiter, sorted(STR_NA_VALUES)), paths),
+        FileTable(CsvFiles(paths, schema, delimiter, sorted(STR_NA_VALUES)), paths, len(paths) == expr.npartitions),
         [_column(f"field{names.index(name)}", dtype) for name, dtype in dtypes.items()],
         [Hole("the row numbers of CSV")],
         [Hole("the order of CSV")],

@@ -28,6 +28,7 @@ from starling._frames.dtypes import (
     index_dtypes,
     is_numpy,
     labels_of,
+    plain_type,
 )
 from starling._frames.expressions import Expr, options_of
 from starling._frames.frame import Frame
@@ -80,7 +81,7 @@ class _Dataset:
         require(len(self.paths) <= _FILES_MAX, f"more than {_FILES_MAX} files")
         require(len(set(self.info["ds"].files)) == len(self.info["ds"].files), "a file that is listed twice")
         self.footers = [_footer(path) for path in self.paths]
-        self._is_file_by_file = len(parts) == len(self.paths) == expr.npartitions
+        self.is_file_by_file = len(parts) == len(self.paths) == expr.npartitions
 
     def column(self, name: Any, dtype: Dtype) -> Value:
         require(isinstance(name, str), "a column whose name is not a string")
@@ -89,7 +90,7 @@ class _Dataset:
         if name in self.info["partition_names"]:
             require(column.kind is Kind.CATEGORY, "a partition column of this dtype")
             return self._partition_column(name, column)
-        types = {_plain_type(footer.types.get(name)) for footer in self.footers}
+        types = {plain_type(footer.types.get(name)) for footer in self.footers}
         require(types == {arrow_type(dtype)} and column.kind is not Kind.CATEGORY, "a column that pandas converts")
         if column.kind is Kind.TIMESTAMP and not (is_numpy(dtype) and arrow_type(dtype).unit != "s"):
             return replace(column, sql=cast_to(column.sql, dtype))
@@ -118,7 +119,7 @@ class _Dataset:
         if names := self.info["index"]:
             levels = zip(names, index_dtypes(meta.index), strict=True)
             return [attempt(functools.partial(self.column, *level)) for level in levels]
-        is_plain = self._is_file_by_file and not self._is_filtered and all(it.counts_from_zero for it in self.footers)
+        is_plain = self.is_file_by_file and not self._is_filtered and all(it.counts_from_zero for it in self.footers)
         return [_ROW if is_plain else Hole("the labels of these files")]
 
     def order(self) -> list[Value]:
@@ -146,12 +147,6 @@ class _Dataset:
 _ROW: Final = Column("file_row_index()", INT64, may_be_null=False)
 
 
-def _plain_type(arrow: pa.DataType | None) -> pa.DataType | None:
-    if arrow is not None and pa.types.is_timestamp(arrow):
-        return pa.timestamp(arrow.unit)
-    return pa.large_string() if arrow in (pa.string(), pa.string_view()) else arrow
-
-
 @rule("ReadParquetFSSpec")
 def _read_parquet(translate: Translator, expr: Expr) -> Frame:
     options, meta = options_of(expr), expr._meta
@@ -163,7 +158,7 @@ def _read_parquet(translate: Translator, expr: Expr) -> Frame:
     named = zip(labels_of(meta), dtypes_of(meta), strict=True)
     return translate.scan(
         expr,
-        FileTable(dataset.paths, dataset.paths),
+        FileTable(dataset.paths, dataset.paths, dataset.is_file_by_file),
         [attempt(functools.partial(dataset.column, *each)) for each in named],
         dataset.index(meta),
         dataset.order(),

@@ -1,0 +1,99 @@
+"""The tasks of a shuffle of pandas' partitions. They give the same rows as Dask's, in the same order.
+
+Each partition is cut into a part for every other one. Making, pickling and joining a small `DataFrame` takes longer
+than copying its rows, so the parts are bare arrays. That also makes one stage affordable where Dask takes two.
+"""
+
+from __future__ import annotations
+
+import itertools
+import operator
+import pickle
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+import pandas as pd
+from dask._task_spec import Task, TaskRef
+from dask.dataframe.core import _concat
+from dask.dataframe.shuffle import shuffle_group
+from pandas.api.internals import create_dataframe_from_blocks
+
+from starling._frames.dtypes import Kind, is_numpy, kind_of
+from starling._frames.expressions import Expr
+from starling._protocol.serialization import dumps_by_value
+
+_TARGETS: Final = "_partitions"
+"""Dask's column with the new partition of each row."""
+_PARTS_MAX: Final = 64 * 64
+"""With more parts than this, Dask's second stage costs less."""
+
+
+class _Part(NamedTuple):
+    layout: bytes
+    """The pickle of the columns' names, and of the positions and the dtype of each block."""
+    blocks: list[Any]
+    labels: pd.Index
+
+
+def shuffle_tasks(expr: Expr) -> dict[Any, Task] | None:
+    """The tasks of a `TaskShuffle`, or None if Dask's own are to run."""
+    sources, count = range(expr.frame.npartitions), expr.npartitions_out
+    is_plain = not expr._filtered and not expr.options and expr.partitioning_index in (_TARGETS, [_TARGETS])
+    if not is_plain or len(sources) * count > _PARTS_MAX:
+        return None
+    cut, taken = f"group-{expr._name}", f"split-{expr._name}"
+    tasks = [Task((cut, at), split, TaskRef((expr.frame._name, at)), count, expr.ignore_index) for at in sources]
+    for target in range(count):
+        parts = [Task((taken, target, at), operator.getitem, TaskRef((cut, at)), target) for at in sources]
+        tasks += [*parts, Task((expr._name, target), join, expr.ignore_index, *(TaskRef(it.key) for it in parts))]
+    return {task.key: task for task in tasks}
+
+
+def split(frame: Any, count: int, ignore_index: bool) -> Any:
+    """The part for each new partition."""
+    if not _has_plain_blocks(frame):
+        return shuffle_group(frame, _TARGETS, 0, count, count, ignore_index, count)
+    targets = (frame[_TARGETS].to_numpy().astype(np.intp) % count).astype(np.uint16)
+    ends = np.bincount(targets, minlength=count).cumsum().tolist()
+    frame = frame.take(targets.argsort(kind="stable"))
+    blocks, index = [block.values for block in frame._mgr.blocks], frame.index
+    layout = dumps_by_value((frame.columns, [(it.mgr_locs.as_array, it.dtype) for it in frame._mgr.blocks]))
+    return [
+        _Part(
+            layout,
+            [block[:, begin:end] if block.ndim == 2 else block[begin:end] for block in blocks],
+            pd.RangeIndex(end - begin) if ignore_index else index[begin:end],
+        )
+        for begin, end in itertools.pairwise([0, *ends])
+    ]
+
+
+def _has_plain_blocks(frame: Any) -> bool:
+    """Dask joins categoricals in a way of its own."""
+    if type(frame) is not pd.DataFrame or frame.attrs or not frame.flags.allows_duplicate_labels:
+        return False
+    dtypes = (frame.index.dtype, *(block.dtype for block in frame._mgr.blocks))
+    is_flat = frame.index.nlevels == frame.columns.nlevels == 1
+    return is_flat and all(is_numpy(it) or kind_of(it) not in (None, Kind.CATEGORY) for it in dtypes)
+
+
+def join(ignore_index: bool, *parts: Any) -> Any:
+    filled = [it for it in parts if len(it.labels if isinstance(it, _Part) else it)] or parts[:1]
+    if all(isinstance(it, _Part) and it.layout == filled[0].layout for it in filled):
+        return _frame_of(filled)
+    return _concat([_frame_of([it]) if isinstance(it, _Part) else it for it in filled], ignore_index)
+
+
+def _frame_of(parts: Sequence[_Part]) -> pd.DataFrame:
+    columns, places = pickle.loads(parts[0].layout)
+    blocks = [(_join_block([it.blocks[at] for it in parts]), positions) for at, (positions, _) in enumerate(places)]
+    first, *others = (it.labels for it in parts)
+    return create_dataframe_from_blocks(blocks, first.append(others) if others else first, columns)
+
+
+def _join_block(pieces: list[Any]) -> Any:
+    first = pieces[0]
+    if isinstance(first, np.ndarray):
+        return np.concatenate(pieces, axis=1)
+    return first._concat_same_type(pieces, axis=1) if first.ndim == 2 else first._concat_same_type(pieces)

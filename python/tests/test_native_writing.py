@@ -1,0 +1,102 @@
+"""`to_parquet` on the engine writes the files that Python's tasks write."""
+
+import contextlib
+import os
+import random
+
+import dask
+import dask.dataframe as dd
+import pandas as pd
+import pyarrow.parquet as pq
+import pytest
+from frame_programs import Generator, make_sources
+from pandas.testing import assert_frame_equal
+
+import starling
+from starling._frames.compute import outcomes
+
+SEEDS = range(int(os.environ.get("STARLING_SEEDS", "25")))
+
+
+@pytest.fixture(autouse=True)
+def _on_for_small_inputs(client):
+    outcomes.clear()
+    with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 0}):
+        yield
+
+
+@pytest.fixture(scope="module")
+def sources(tmp_path_factory):
+    return make_sources(tmp_path_factory.mktemp("sources"), 0)
+
+
+@pytest.fixture
+def numbers(tmp_path):
+    data = pd.DataFrame({"n": range(90_000)}, [f"{'long ' * 20}{at:05}" for at in range(90_000)]).rename_axis("name")
+    by_tasks(dd.from_pandas(data, 3), tmp_path / "numbers", row_group_size=4000)
+    return dd.read_parquet(tmp_path / "numbers", calculate_divisions=True)
+
+
+def by_tasks(lazy, folder, **options):
+    lazy.to_parquet(folder, compute_kwargs={"scheduler": "sync"}, **options)
+
+
+def assert_same_dataset(found, expected):
+    assert_frame_equal(pd.read_parquet(found), pd.read_parquet(expected), check_exact=True)
+    own, of_dask = (pq.ParquetFile(min(folder.iterdir())) for folder in (found, expected))
+    assert own.schema_arrow == of_dask.schema_arrow
+    assert own.schema_arrow.pandas_metadata == of_dask.schema_arrow.pandas_metadata
+    assert list(own.schema) == list(of_dask.schema)
+
+
+@pytest.mark.filterwarnings("ignore")
+def test_random_programs(sources, tmp_path):
+    frames, whole = sources
+    for seed in SEEDS:
+        generator = Generator(seed, {name: whole[name] for name in ("files", "file", "csv")})
+        program = generator.apply(generator.rng.choices([generator.assign, generator.filter], k=2))
+        options = {"write_index": seed % 2 == 0, "compression": random.Random(seed).choice([None, "zstd", "gzip"])}
+        found, expected, lazy = tmp_path / f"{seed} ü%20'", tmp_path / str(seed), None
+        # Dask refuses some programs.
+        with contextlib.suppress(Exception):
+            by_tasks(candidate := program.on_dask(frames).drop(columns="gap"), expected, **options)
+            lazy = candidate
+        if lazy is not None:
+            print(seed, program.lines)
+            lazy.to_parquet(found, **options)
+            assert_same_dataset(found, expected)
+    assert outcomes["native"] >= len(SEEDS) // 3
+
+
+def test_order_names_and_divisions_are_kept(numbers, tmp_path):
+    kept = numbers[numbers.n >= 0].assign(twice=numbers.n[numbers.n >= 0] * 2)
+    assert "each of" in starling.explain(kept.to_parquet(tmp_path / "own", compute=False))
+    assert kept.to_parquet(tmp_path / "own", name_function="rows-{}.parquet".format) is None
+    assert outcomes == {"native": 1}
+    by_tasks(kept, tmp_path / "tasks")
+    assert_same_dataset(tmp_path / "own", tmp_path / "tasks")
+    assert sorted(os.listdir(tmp_path / "own")) == [f"rows-{number}.parquet" for number in range(3)]
+    assert dd.read_parquet(tmp_path / "own", calculate_divisions=True).divisions == numbers.divisions
+
+
+def test_the_engine_and_tasks_append_to_one_dataset(numbers, tmp_path):
+    for write in (dd.to_parquet, by_tasks, dd.to_parquet):
+        write(numbers, tmp_path / "all", append=True, ignore_divisions=True)
+    assert outcomes == {"native": 2}
+    assert pd.read_parquet(tmp_path / "all").n.tolist() == list(range(90_000)) * 3
+
+
+def test_a_reduction_is_not_computed_for_each_file(numbers, tmp_path):
+    numbers[numbers.n > numbers.n.mean()].to_parquet(tmp_path / "large")
+    assert pd.read_parquet(tmp_path / "large").n.tolist() == list(range(45_000, 90_000))
+
+
+def test_a_failed_write_leaves_no_files(tmp_path):
+    for number in range(4):
+        (tmp_path / f"{number}.csv").write_text(f"n,word\n{number}{'' if number == 3 else ',a'}\n")
+    lazy = dd.read_csv(tmp_path / "*.csv")
+    with dask.config.set({"starling.native": "require"}), pytest.raises(starling.NativeError, match="engine failed"):
+        lazy.to_parquet(tmp_path / "out", write_index=False)
+    assert os.listdir(tmp_path / "out") == []
+    lazy.to_parquet(tmp_path / "out", write_index=False)
+    assert pd.read_parquet(tmp_path / "out").n.tolist() == [0, 1, 2, 3]
