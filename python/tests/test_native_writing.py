@@ -42,6 +42,7 @@ def by_tasks(lazy, folder, **options):
 
 
 def assert_same_dataset(found, expected):
+    assert len(os.listdir(found)) == len(os.listdir(expected))
     assert_frame_equal(pd.read_parquet(found), pd.read_parquet(expected), check_exact=True)
     own, of_dask = (pq.ParquetFile(min(folder.iterdir())) for folder in (found, expected))
     assert own.schema_arrow == of_dask.schema_arrow
@@ -100,3 +101,21 @@ def test_a_failed_write_leaves_no_files(tmp_path):
     assert os.listdir(tmp_path / "out") == []
     lazy.to_parquet(tmp_path / "out", write_index=False)
     assert pd.read_parquet(tmp_path / "out").n.tolist() == [0, 1, 2, 3]
+
+
+def test_fused_and_empty_partitions(tmp_path):
+    by_tasks(dd.from_pandas(pd.DataFrame(dict.fromkeys("abcdefgh", range(2400))), 24), tmp_path / "wide")
+    wide = dd.read_parquet(tmp_path / "wide")
+    narrow = wide[wide.a >= 750][["a"]]
+    narrow.to_parquet(tmp_path / "own")
+    by_tasks(narrow, tmp_path / "tasks")
+    assert outcomes == {"native": 1}
+    assert len(os.listdir(tmp_path / "own")) < 24
+    assert_same_dataset(tmp_path / "own", tmp_path / "tasks")
+    assert dd.read_parquet(tmp_path / "own", filesystem="arrow").a.compute().tolist() == list(range(750, 2400))
+
+
+def test_tasks_do_not_repeat_a_write_that_has_replaced_files(numbers, tmp_path):
+    (tmp_path / "out" / "part.1.parquet").mkdir(parents=True)
+    with pytest.raises(OSError, match="only 1 of 3 files"):
+        numbers.to_parquet(tmp_path / "out")

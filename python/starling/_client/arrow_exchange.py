@@ -121,7 +121,7 @@ def store_rows(
 def start_write(
     client: Client, sql: str, tables: Mapping[str, TemporaryTable], path: str, schema: pyarrow.Schema, compression: str
 ) -> Task:
-    """Has a worker write the rows of a query over one file to a Parquet file, in their order and with this schema."""
+    """Has a worker write a query's rows to a Parquet file. Scans of one file, and their unions, keep their order."""
     file = {"path": path, "schema": list(schema.serialize().to_pybytes()), "compression": compression}
     return start_query(client._session, {"sql": sql, "is_isolated": True, "file": file}, tables)
 

@@ -22,6 +22,7 @@ from starling._frames.exposure import Exposure
 from starling._frames.expressions import Expr, is_expr, ndim_of, operation_of, options_of, walk
 from starling._frames.planner import Request, make_plan
 from starling._frames.settings import Mode, Settings, read_settings
+from starling._frames.writing import PartlyWritten
 from starling.errors import ClusterLost, FutureCancelledError, NativeError
 
 if TYPE_CHECKING:
@@ -99,7 +100,7 @@ def _run(client: Client, request: Request, settings: Settings, options: Mapping[
             _check_rest(list(filter(is_expr, rest)), request)
             outcomes["native"] += 1
             return rest
-    except (ClusterLost, FutureCancelledError):
+    except (ClusterLost, FutureCancelledError, PartlyWritten):
         raise
     except Exception as error:
         outcomes["failed"] += 1

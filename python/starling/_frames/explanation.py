@@ -19,7 +19,7 @@ def describe(plan: Plan) -> str:
     lines = [f"Python: {_operations(exprs)}\n  reason: {reason}" for reason, exprs in reversed(by_reason.items())]
     if write := plan.write:
         lines += [f"engine: {_operations(walk([write.expr]))}", f"  {write.table_name}: each of {_files(write.table)}"]
-        lines.append(textwrap.indent(f"{write.sql};", "    "))
+        lines.append(textwrap.indent(f"{write.statement.sql};", "    "))
     for piece in plan.pieces.values():
         sources = {table.expr._name for table in piece.python_tables.values()}
         lines.append(f"engine: {_operations(it for it in walk([piece.expr], sources) if it._name not in sources)}")

@@ -27,6 +27,7 @@ _TARGETS: Final = "_partitions"
 """Dask's column with the new partition of each row."""
 _PARTS_MAX: Final = 64 * 64
 """With more parts than this, Dask's second stage costs less."""
+_ONE_STAGE_OF_DASK: Final = 32
 
 
 class _Part(NamedTuple):
@@ -40,7 +41,9 @@ def shuffle_tasks(expr: Expr) -> dict[Any, Task] | None:
     """The tasks of a `TaskShuffle`, or None if Dask's own are to run."""
     sources, count = range(expr.frame.npartitions), expr.npartitions_out
     is_plain = not expr._filtered and not expr.options and expr.partitioning_index in (_TARGETS, [_TARGETS])
-    if not is_plain or len(sources) * count > _PARTS_MAX:
+    # New labels count from 0 in each part, and so depend on the stages.
+    has_same_labels = not expr.ignore_index or min(len(sources), count) <= _ONE_STAGE_OF_DASK
+    if not (is_plain and has_same_labels) or len(sources) * count > _PARTS_MAX:
         return None
     cut, taken = f"group-{expr._name}", f"split-{expr._name}"
     tasks = [Task((cut, at), split, TaskRef((expr.frame._name, at)), count, expr.ignore_index) for at in sources]

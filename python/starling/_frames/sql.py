@@ -76,6 +76,11 @@ class Statement:
         for name in _NAME.findall(text):
             self.names[name] += copies
 
+    def with_suffix(self, suffix: str) -> Statement:
+        """A copy with other generated names, so that one query can have both."""
+        select, *steps = (_NAME.sub(rf"\g<0>{suffix}", text) for text in (self.select, *self.steps))
+        return Statement(select, steps=steps)
+
     @property
     def sql(self) -> str:
         steps = ",\n".join(reversed(self.steps))

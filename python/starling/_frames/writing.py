@@ -1,4 +1,4 @@
-"""`to_parquet` of steps that work row by row on files. A query makes each new file of one old file."""
+"""`to_parquet` of steps that work row by row on files. Each new file has a query of its own."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ from starling._client.arrow_exchange import CsvFiles, receive_rows, start_write
 from starling._frames.column import Column, known
 from starling._frames.decline import Decline, require
 from starling._frames.dtypes import Dtype, Kind, arrow_type, labels_of, plain_type, same_dtype
-from starling._frames.expressions import Expr, options_of, walk
+from starling._frames.expressions import Expr, operation_of, options_of, walk
+from starling._frames.sql import Statement
 from starling._frames.translator import FileTable, Translator
 
 if TYPE_CHECKING:
@@ -32,17 +33,22 @@ _QUERIES_PER_THREAD: Final = 2
 """The rows of a file wait in memory between their query and their writer."""
 
 
+class PartlyWritten(OSError):
+    """Python's tasks must not take over, since the new files may have replaced their inputs."""
+
+
 @dataclass(frozen=True)
 class Write:
     expr: Expr
-    sql: str
+    statement: Statement
+    """For one file of the table."""
     table_name: str
     table: FileTable
     schema: pa.Schema
     compression: str
     folder: str
-    names: list[str]
-    """The new file for each file of the table."""
+    files: dict[str, list[str]]
+    """The name of each new file, with the files of the table that it is made of."""
 
 
 def plan_write(translate: Translator, expr: Expr) -> Write:
@@ -68,9 +74,19 @@ def plan_write(translate: Translator, expr: Expr) -> Write:
     if not (isinstance(table, FileTable) and table.is_file_by_file):
         raise Decline("to_parquet of partitions that are not whole files")
     name_of = options["name_function"] or "part.{}.parquet".format
-    names = [name_of(options["offset"] + number) for number in range(len(table.paths))]
-    require(all(type(name) is str and os.sep not in name for name in names), "to_parquet with these names")
-    return Write(expr, statement.sql, scans[0], table, schema, compression, options["path"], names)
+    files = {name_of(at): paths for at, paths in enumerate(_fuse_as_dask(expr, table.paths), options["offset"])}
+    require(all(type(name) is str and os.sep not in name for name in files), "to_parquet with these names")
+    return Write(expr, statement, scans[0], table, schema, compression, options["path"], files)
+
+
+def _fuse_as_dask(expr: Expr, paths: list[str]) -> list[list[str]]:
+    """Dask joins files of which it reads few columns. A second write by its tasks must replace all of ours."""
+    lowered = expr.optimize(fuse=False)
+    fused = (each._fusion_buckets for each in walk([lowered]) if operation_of(each).startswith("Fused"))
+    buckets = next(fused, [[at] for at in range(len(paths))])
+    is_same = len(buckets) == lowered.frame.npartitions and sum(map(len, buckets)) == len(paths)
+    require(is_same, "to_parquet of partitions that are not whole files")
+    return [[paths[at] for at in bucket] for bucket in buckets]
 
 
 def _file_schema(meta: Any, schema: Any, index: list[str]) -> pa.Schema:
@@ -93,22 +109,30 @@ def _output(column: Column, dtype: Dtype, wanted: pa.DataType) -> str:
 def run_write(client: Client, write: Write) -> None:
     """The files get their names once all are complete. So Python's tasks can take over after a failure."""
     folder = os.path.join(write.folder, f".starling-{uuid.uuid4().hex}")
-    drafts = [os.path.join(folder, str(number)) for number in range(len(write.names))]
+    drafts = [os.path.join(folder, str(number)) for number in range(len(write.files))]
     running: deque[Task] = deque()
     os.mkdir(folder)
     try:
-        for path, draft in zip(write.table.paths, drafts, strict=True):
+        for paths, draft in zip(write.files.values(), drafts, strict=True):
             while running and len(running) >= _QUERIES_PER_THREAD * sum(client.nthreads().values()):
                 receive_rows(running.popleft())
-            tables = {write.table_name: _one_file(write.table.source, path)}
-            running.append(start_write(client, write.sql, tables, draft, write.schema, write.compression))
+            tables = {f"{write.table_name}_{at}": _one_file(write.table.source, path) for at, path in enumerate(paths)}
+            sql = " UNION ALL ".join(f"({write.statement.with_suffix(f'_{at}').sql})" for at in range(len(paths)))
+            running.append(start_write(client, sql, tables, draft, write.schema, write.compression))
         while running:
             receive_rows(running.popleft())
-        for draft, name in zip(drafts, write.names, strict=True):
-            os.replace(draft, os.path.join(write.folder, name))
+        _publish(drafts, [os.path.join(write.folder, name) for name in write.files])
     finally:
         running.clear()
         shutil.rmtree(folder, ignore_errors=True)
+
+
+def _publish(drafts: list[str], paths: list[str]) -> None:
+    for done, (draft, path) in enumerate(zip(drafts, paths, strict=True)):
+        try:
+            os.replace(draft, path)
+        except OSError as error:
+            raise PartlyWritten(f"to_parquet has written only {done} of {len(paths)} files: {error}") from error
 
 
 def _one_file(source: list[str] | CsvFiles, path: str) -> list[str] | CsvFiles:

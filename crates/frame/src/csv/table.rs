@@ -313,7 +313,8 @@ impl CsvTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<CsvScanExec> {
-        let (context, partitions) = (&state.task_ctx(), state.config().target_partitions());
+        let (context, options) = (&state.task_ctx(), state.config_options());
+        let partitions = if options.optimizer.repartition_file_scans { options.execution.target_partitions } else { 1 };
         let cluster = self.cluster.upgrade();
         let cluster = cluster.ok_or_else(|| exec_datafusion_err!("the table's client has been shut down"))?;
         let spec = self.prune(state, self.spec_now(&cluster).await?, filters)?;

@@ -6,7 +6,7 @@
 use std::fs::{self, File};
 use std::sync::Arc;
 
-use datafusion::common::{exec_err, plan_err};
+use datafusion::common::exec_err;
 use datafusion::error::Result;
 use datafusion::execution::SessionState;
 use datafusion::parquet::arrow::ArrowWriter;
@@ -55,12 +55,11 @@ pub(super) async fn write_rows(
     file: PartitionFile,
 ) -> Result<()> {
     let (outputs, _) = store(plan, &state).await?;
-    let [output] = &outputs[..] else { return plan_err!("the rows for {} do not fit one task", file.path) };
-    cluster.submit(write_partition::task(file, output)).wait().await.map_err(failed)
+    cluster.submit(write_partition::task(file, outputs)).wait().await.map_err(failed)
 }
 
 #[task(crate = starling_runtime, json = false)]
-fn write_partition(file: &PartitionFile, output: &Parts) -> Result<()> {
+fn write_partition(file: &PartitionFile, outputs: Vec<Arc<Parts>>) -> Result<()> {
     let schema = read_schema(&file.schema)?;
     let metadata = schema.metadata().iter().map(|(key, value)| KeyValue::new(key.clone(), value.clone()));
     let properties = WriterProperties::builder()
@@ -74,13 +73,28 @@ fn write_partition(file: &PartitionFile, output: &Parts) -> Result<()> {
     let path = format!("{}.{:016x}", file.path, random());
     let _draft = Draft::new(path.clone());
     let mut writer = ArrowWriter::try_new(File::create(&path)?, Arc::clone(&schema), Some(properties.build()))?;
-    for batch in batches_of(output, 0)?.iter() {
+    let outputs = outputs.iter().map(|output| batches_of(output, 0)).collect::<Result<Vec<_>>>()?;
+    for batch in outputs.iter().flat_map(|batches| batches.iter()) {
         let batch = batch?;
         if batch.num_columns() != schema.fields().len() {
             return exec_err!("the query has {} columns, and its file {}", batch.num_columns(), schema.fields().len());
         }
         writer.write(&with_schema(&batch, &schema)?)?;
     }
-    writer.close()?;
+    finish(writer)?;
     Ok(fs::rename(&path, &file.path)?)
+}
+
+/// A file without rows gets an empty row group, as from pyarrow. One of Dask's readers fails without it.
+fn finish(writer: ArrowWriter<File>) -> Result<()> {
+    let (mut writer, _) = writer.into_serialized_writer()?;
+    if writer.flushed_row_groups().is_empty() {
+        let mut group = writer.next_row_group()?;
+        while let Some(column) = group.next_column()? {
+            column.close()?;
+        }
+        group.close()?;
+    }
+    writer.close()?;
+    Ok(())
 }
