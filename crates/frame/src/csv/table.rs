@@ -313,15 +313,15 @@ impl CsvTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<CsvScanExec> {
-        let (context, options) = (&state.task_ctx(), state.config_options());
-        let partitions = if options.optimizer.repartition_file_scans { options.execution.target_partitions } else { 1 };
+        let (context, partitions) = (&state.task_ctx(), state.config().target_partitions());
         let cluster = self.cluster.upgrade();
         let cluster = cluster.ok_or_else(|| exec_datafusion_err!("the table's client has been shut down"))?;
         let spec = self.prune(state, self.spec_now(&cluster).await?, filters)?;
         let files = &spec.files;
         let bytes_min = self.options.partition_bytes_min;
         let whole = Arc::<Cuts>::default();
-        let cuts = if partitions <= 1 || limit.is_some_and(|rows| rows <= ROWS_FEW) {
+        let may_cut = partitions > 1 && state.config_options().optimizer.repartition_file_scans;
+        let cuts = if !may_cut || limit.is_some_and(|rows| rows <= ROWS_FEW) {
             vec![whole; files.len()]
         } else {
             let mut found = Vec::with_capacity(files.len());
