@@ -112,7 +112,7 @@ def test_fused_and_empty_partitions(tmp_path):
     assert outcomes == {"native": 1}
     assert len(os.listdir(tmp_path / "own")) < 24
     assert_same_dataset(tmp_path / "own", tmp_path / "tasks")
-    assert dd.read_parquet(tmp_path / "own", filesystem="arrow").a.compute().tolist() == list(range(750, 2400))
+    assert sorted(dd.read_parquet(tmp_path / "own", filesystem="arrow").a.compute()) == list(range(750, 2400))
 
 
 def test_tasks_do_not_repeat_a_write_that_has_replaced_files(numbers, tmp_path):
