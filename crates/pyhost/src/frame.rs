@@ -66,6 +66,10 @@ pub(crate) enum Kind {
     Lifeline = 26,
     /// Asks for the order of a graph.
     Order = 27,
+    /// Brings a slot the shared library with NumPy's allocator.
+    Allocator = 28,
+    /// Brings a slot the socket on which it borrows shared memory.
+    Loans = 29,
     /// Brings a slot the socket for events and log lines.
     Events = 32,
     /// A call of an actor: from a client, and to the actor's process.
@@ -75,7 +79,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    const ALL: [Kind; 30] = [
+    const ALL: [Kind; 32] = [
         Kind::Hello,
         Kind::Submit,
         Kind::Scatter,
@@ -103,6 +107,8 @@ impl Kind {
         Kind::Inputs,
         Kind::Lifeline,
         Kind::Order,
+        Kind::Allocator,
+        Kind::Loans,
         Kind::Events,
         Kind::Invoke,
         Kind::Unpin,

@@ -6,12 +6,17 @@
 
 mod address;
 mod ahead;
+// `build.rs` compiles this. It is named here for rustfmt.
+#[cfg(false)]
+#[path = "../allocator/lib.rs"]
+mod allocator;
 pub mod companion;
 mod ending;
 mod error;
 mod events;
 mod frame;
 mod interpreter;
+mod loans;
 mod memory;
 mod outcome;
 mod plugins;

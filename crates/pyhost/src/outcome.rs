@@ -5,6 +5,7 @@ use starling_core::failure::FailureCause;
 
 use crate::error::{HostError, reason};
 use crate::frame::{Frame, PARTS, take, take_u32};
+use crate::loans::Loans;
 use crate::value::PyValue;
 
 /// The end of a Python task.
@@ -22,9 +23,10 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    /// Reads a `Return`.
-    pub(crate) fn returned(frame: Frame) -> Result<Outcome, HostError> {
-        let value = PyValue::read(frame.body, frame.descriptor)?;
+    /// Reads a `Return` of the process with these loans.
+    pub(crate) fn returned(frame: Frame, loans: &Loans) -> Result<Outcome, HostError> {
+        let memory = frame.descriptor.map(|descriptor| loans.open(descriptor)).transpose()?;
+        let value = PyValue::read_from(frame.body, memory)?;
         let is_split = frame.flags & PARTS != 0;
         Ok(if is_split { Outcome::Split(value.into_parts()?) } else { Outcome::Returned(value) })
     }

@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use rustix::process::{Pid, Signal, kill_process_group};
+use starling_runtime::processes::tree_bytes;
 
+use crate::loans::Loans;
 use crate::memory::ProcessMemory;
 use crate::profile::ProfileSocket;
 use crate::setup::SetUpProgress;
@@ -40,6 +42,7 @@ pub(crate) struct Process {
     is_called: AtomicBool,
     pub(crate) setup: SetUpProgress,
     pub(crate) memory: ProcessMemory,
+    pub(crate) loans: Arc<Loans>,
     /// The results that cannot be pickled, and end with this process.
     pub(crate) results: Arc<HeldResults>,
     profiles: Option<Mutex<ProfileSocket>>,
@@ -90,6 +93,7 @@ impl Process {
             is_called: AtomicBool::new(false),
             setup: SetUpProgress::default(),
             memory: ProcessMemory::default(),
+            loans: Arc::default(),
             results: Arc::default(),
             profiles: None,
             lifeline: Mutex::new(None),
@@ -121,6 +125,11 @@ impl Process {
     /// The socket for profiles of this process. One profile is taken at a time.
     pub(crate) fn profiles(&self) -> Option<MutexGuard<'_, ProfileSocket>> {
         self.profiles.as_ref().map(lock)
+    }
+
+    /// Measures its memory in bytes, with that of its descendants and the segments that it has borrowed.
+    pub(crate) fn measure_bytes(&self) -> u64 {
+        tree_bytes(self.id) + self.loans.nbytes()
     }
 
     /// The number for a new task.

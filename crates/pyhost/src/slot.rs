@@ -27,6 +27,7 @@ use crate::error::HostError;
 use crate::frame::{Frame, KEEPS_PROCESS, Kind, NOT_FOR_TASKS, PROTOCOL};
 use crate::interpreter::{Interpreter, START_MAX, version_in};
 use crate::lock;
+use crate::memory::WorkerMemory;
 use crate::outcome::Outcome;
 use crate::pool::PythonHost;
 use crate::prefetch::TrayFiles;
@@ -124,6 +125,8 @@ impl Slot {
         if files.is_empty() {
             return Ok(());
         }
+        let segment_bytes_max = self.process.worker.memory.as_ref().map_or(u64::MAX, WorkerMemory::segment_bytes_max);
+        files.extend(self.process.loans.start(Arc::clone(node.store().segments()), segment_bytes_max)?);
         files.push((Kind::Events, crate::events::open(node)?));
         let mut hello = crate::worker::describe_own(node);
         hello["protocol"] = json!(PROTOCOL);
@@ -240,10 +243,15 @@ impl Slot {
         let (router, number) = (Arc::clone(router), self.process.number_task());
         let mut frames = router.follow(number);
         self.write(|writer| writer.frame(Kind::Invoke, number, &[], Some(call)))?;
+        let loans = Arc::clone(&self.process.loans);
         Ok(async move {
             let frame = frames.recv().await?;
             router.forget(number);
-            Some(if frame.kind == Kind::Return { Outcome::returned(frame) } else { Outcome::raised(frame.body) })
+            Some(if frame.kind == Kind::Return {
+                Outcome::returned(frame, &loans)
+            } else {
+                Outcome::raised(frame.body)
+            })
         })
     }
 
@@ -369,7 +377,7 @@ impl Slot {
                 None => self.next()?,
             };
             match frame.kind {
-                Kind::Return if frame.number == task => return Outcome::returned(frame),
+                Kind::Return if frame.number == task => return Outcome::returned(frame, &self.process.loans),
                 Kind::Raised if frame.number == task => return Outcome::raised(frame.body),
                 // The node had no use for this one any more, which the process was given ahead.
                 Kind::Return | Kind::Raised if frame.number < task => {}

@@ -124,6 +124,7 @@ pub(crate) fn append(
     frames.extend_from_slice(&[0; HEADER_BYTES]);
     frames.extend_from_slice(body);
     let descriptor = match value {
+        Some(value) if kind == Kind::Input => value.write_input(frames)?,
         Some(value) => value.write(frames)?,
         None => None,
     };
@@ -208,21 +209,25 @@ impl FrameWriter {
     fn send_with(&mut self, start: usize, descriptor: &OwnedFd) -> io::Result<()> {
         let gathered = std::mem::take(&mut self.gathered);
         self.socket.write_all(&gathered[..start])?;
-        let frame = &gathered[start..];
-        let descriptors = [descriptor.as_fd()];
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let mut control = SendAncillaryBuffer::new(&mut space);
-        control.push(SendAncillaryMessage::ScmRights(&descriptors));
-        let sent = loop {
-            match sendmsg(self.socket.as_fd(), &[IoSlice::new(frame)], &mut control, SendFlags::NOSIGNAL) {
-                Err(Errno::INTR) => {}
-                // The limit of open files also holds for the descriptors that a user has on their way.
-                Err(Errno::TOOMANYREFS) => std::thread::sleep(std::time::Duration::from_millis(1)),
-                sent => break sent?,
-            }
-        };
-        self.socket.write_all(&frame[sent..])
+        send_with_descriptor(&self.socket, &gathered[start..], descriptor)
     }
+}
+
+/// Writes bytes, the first of which brings a copy of the descriptor.
+pub(crate) fn send_with_descriptor(mut socket: &UnixStream, bytes: &[u8], descriptor: &OwnedFd) -> io::Result<()> {
+    let descriptors = [descriptor.as_fd()];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(&descriptors));
+    let sent = loop {
+        match sendmsg(socket.as_fd(), &[IoSlice::new(bytes)], &mut control, SendFlags::NOSIGNAL) {
+            Err(Errno::INTR) => {}
+            // The limit of open files also holds for the descriptors that a user has on their way.
+            Err(Errno::TOOMANYREFS) => std::thread::sleep(std::time::Duration::from_millis(1)),
+            sent => break sent?,
+        }
+    };
+    socket.write_all(&bytes[sent..])
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_runtime::value::Buffer;
-use starling_runtime::value::shared::{self, SharedWriter};
+use starling_runtime::value::shared::{self, SharedPlace, SharedWriter};
 
 use crate::error::HostError;
 use crate::frame::{take, take_u32, take_u64};
@@ -33,10 +33,14 @@ pub(crate) struct PyValue {
 
 impl PyValue {
     /// Reads the value that is the rest of a frame's body.
-    pub(crate) fn read(mut body: Bytes, descriptor: Option<OwnedFd>) -> Result<PyValue, HostError> {
+    pub(crate) fn read(body: Bytes, descriptor: Option<OwnedFd>) -> Result<PyValue, HostError> {
+        PyValue::read_from(body, descriptor.map(|descriptor| shared::open(descriptor.into(), u64::MAX)).transpose()?)
+    }
+
+    /// As [`PyValue::read`], with the bytes of the frame's shared memory.
+    pub(crate) fn read_from(mut body: Bytes, memory: Option<Bytes>) -> Result<PyValue, HostError> {
         let count = take_u32(&mut body)? as usize;
         let mut lengths = take(&mut body, count.saturating_mul(8))?;
-        let memory = descriptor.map(|descriptor| shared::open(descriptor.into(), u64::MAX)).transpose()?;
         let mut offsets = take(&mut body, if memory.is_some() { count * 8 } else { 0 })?;
         let mut pieces = Vec::with_capacity(count);
         for _ in 0..count {
@@ -95,14 +99,27 @@ impl PyValue {
 
     /// Appends the value to a frame's body. Returns the shared memory that has to go with the frame.
     pub(crate) fn write(&self, body: &mut Vec<u8>) -> io::Result<Option<OwnedFd>> {
+        self.write_with(body, |place| place.seal().and_then(|()| place.file.try_clone()))
+    }
+
+    /// As [`PyValue::write`], for a task of this worker. The memory can be used again afterwards.
+    pub(crate) fn write_input(&self, body: &mut Vec<u8>) -> io::Result<Option<OwnedFd>> {
+        self.write_with(body, SharedPlace::file_for_task)
+    }
+
+    fn write_with(
+        &self,
+        body: &mut Vec<u8>,
+        file_of: fn(&SharedPlace) -> io::Result<File>,
+    ) -> io::Result<Option<OwnedFd>> {
         if self.nbytes() < SHARED_BYTES_MIN {
             write_pieces(&self.pieces, body);
             return Ok(None);
         }
         write_lengths(&self.pieces, body);
         let (memory, offsets) = match self.in_place() {
-            Some((memory, offsets)) => (memory.try_clone()?, offsets),
-            None => self.copied()?,
+            Some((place, offsets)) if let Ok(memory) = file_of(&place) => (memory, offsets),
+            _ => self.copied()?,
         };
         offsets.iter().for_each(|offset| body.extend_from_slice(&offset.to_le_bytes()));
         let rest = self.pieces.iter().zip(offsets).filter(|(_, offset)| *offset == IN_BODY);
@@ -111,12 +128,12 @@ impl PyValue {
     }
 
     /// The shared memory of the largest piece, and the offset of each piece. `None` if too much lies elsewhere.
-    fn in_place(&self) -> Option<(Arc<File>, Vec<u64>)> {
+    fn in_place(&self) -> Option<(SharedPlace, Vec<u64>)> {
         let largest = self.pieces.iter().max_by_key(|piece| piece.len())?;
-        let memory = shared::place_of(&largest.0)?.file;
+        let memory = shared::place_of(&largest.0)?;
         let mut elsewhere = 0;
         let offset = |piece: &Buffer| match shared::place_of(&piece.0) {
-            Some(place) if Arc::ptr_eq(&place.file, &memory) => place.offset,
+            Some(place) if Arc::ptr_eq(&place.file, &memory.file) => place.offset,
             _ => {
                 elsewhere += piece.len();
                 IN_BODY

@@ -42,3 +42,20 @@ class _Broadcast:
 
     def __reduce__(self) -> tuple[Any, ...]:
         return sys.modules["numpy"].broadcast_to, self._arguments
+
+
+def is_exclusive(buffer: object) -> bool:
+    """True if this buffer of a pickle is all the memory of an array, and nothing else refers to that."""
+    owner = getattr(buffer, "obj", None)
+    numpy: Any = sys.modules.get("numpy")
+    if not isinstance(buffer, memoryview) or type(owner) is not getattr(numpy, "ndarray", None):
+        return False
+    # Versions of Python count references differently, so an array with one holder is the measure.
+    holder = memoryview(numpy.empty(1))
+    measure = holder.obj
+    while type(owner) is numpy.ndarray and sys.getrefcount(owner) == sys.getrefcount(measure):
+        array: Any = owner
+        if array.flags.owndata and array.nbytes == len(buffer):
+            return True
+        owner = array.base
+    return False

@@ -133,15 +133,15 @@ class Parts:
         self.parts = parts
 
 
-def result_frame(number: int, result: Any) -> tuple[bytes, int]:
-    """The frame with the result of a task, and the frame's descriptor."""
+def result_pieces(result: Any) -> tuple[list[Buffer], int]:
+    """The pieces and the flags of the frame with the result of a task."""
     if type(result) in serialization.PLAIN:
-        return wire.value_frame(wire.RETURN, number, (pickle.dumps(result, 5),))
+        return [pickle.dumps(result, 5)], 0
     if not isinstance(result, Parts):
-        return wire.value_frame(wire.RETURN, number, pickle_result(result))
+        return pickle_result(result), 0
     parts = list(map(pickle_result, result.parts))
     lengths = struct.pack(f"<{len(parts)}I", *map(len, parts))
-    return wire.value_frame(wire.RETURN, number, [lengths, *itertools.chain.from_iterable(parts)], wire.PARTS)
+    return [lengths, *itertools.chain.from_iterable(parts)], wire.PARTS
 
 
 def pickle_result(result: Any) -> list[Buffer]:

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
-from starling._protocol import call_format, serialization
+from starling._protocol import array_pickles, call_format, serialization
 from starling._protocol.wire import Buffer
 
 
@@ -70,14 +70,7 @@ def _exclusive(buffer: Buffer) -> Buffer:
     """The buffer if nothing else refers to its memory, and otherwise a copy."""
     if (numpy := sys.modules.get("numpy")) is None:
         return bytearray(buffer)
-    owner = getattr(buffer, "obj", None)
-    # Versions of Python count references differently, so an array with one holder is the measure.
-    holder = memoryview(numpy.empty(1))
-    measure = holder.obj
-    while type(owner) is numpy.ndarray and sys.getrefcount(owner) == sys.getrefcount(measure):
-        array: Any = owner
-        if array.flags.owndata and array.nbytes == len(buffer):
-            return buffer
-        owner = array.base
+    if array_pickles.is_exclusive(buffer):
+        return buffer
     # NumPy asks for huge pages.
     return memoryview(numpy.frombuffer(buffer, "u1").copy())

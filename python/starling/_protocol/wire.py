@@ -18,7 +18,7 @@ import threading
 import time
 import weakref
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from starling._protocol import memfd, oom
@@ -51,6 +51,8 @@ AHEAD: Final = 18
 TRAY: Final = 24
 INPUTS: Final = 25
 LIFELINE: Final = 26
+ALLOCATOR: Final = 28
+LOANS: Final = 29
 EVENTS: Final = 32
 UNPIN: Final = 41
 # From a client to its host, and from a node to the process of an actor.
@@ -85,7 +87,7 @@ _ONE_PIECE: Final = struct.Struct("<IQ")
 _ONE_PIECE_BYTES: Final = _ONE_PIECE.size
 ONE_PIECE_FRAME: Final = struct.Struct(HEADER.format + _ONE_PIECE.format[1:])
 """The beginning of a frame whose body is a value of one piece."""
-_IN_BODY: Final = 2**64 - 1
+IN_BODY: Final = 2**64 - 1
 """In place of an offset in shared memory: the piece is in the frame's body."""
 _ALIGNMENT: Final = 64
 _READ_BYTES: Final = 256 * 1024
@@ -101,6 +103,7 @@ _DESCRIPTORS_SPACE: Final = socket.CMSG_SPACE(16 * 4)
 _CLOSE_ON_EXEC: Final = int(getattr(socket, "MSG_CMSG_CLOEXEC", 0))
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
+_Share: TypeAlias = Callable[[Sequence[Buffer]], tuple[Sequence[int], int]]
 
 
 class Frame(NamedTuple):
@@ -335,7 +338,40 @@ def nbytes(pieces: Iterable[Buffer]) -> int:
     return sum(map(len, pieces))
 
 
-def encode(pieces: Sequence[Buffer]) -> tuple[bytes, int]:
+def share(pieces: Sequence[Buffer]) -> tuple[Sequence[int], int]:
+    """Writes the pieces into shared memory that nobody can change afterwards. Returns their offsets and its
+    descriptor."""
+    oom.check_room(nbytes(pieces))
+    descriptor = memfd.create()
+    try:
+        memfd.allocate_huge_pages(descriptor, nbytes(pieces))
+        write_aligned(descriptor, pieces)
+        memfd.seal(descriptor)
+    except BaseException:
+        os.close(descriptor)
+        raise
+    return aligned_offsets(pieces)[:-1], descriptor
+
+
+def aligned_offsets(pieces: Sequence[Buffer]) -> list[int]:
+    """The offsets at which :func:`write_aligned` puts the pieces, and that of the end."""
+    return list(itertools.accumulate((length + -length % _ALIGNMENT for length in map(len, pieces)), initial=0))
+
+
+def write_aligned(descriptor: int, pieces: Sequence[Buffer]) -> None:
+    """Writes the pieces to a file that has just been opened."""
+    batch: list[Buffer] = []
+    for piece in pieces:
+        batch.append(piece)
+        if gap := -len(piece) % _ALIGNMENT:
+            batch.append(bytes(gap))
+        if len(batch) >= _IOV_MAX:
+            _write_all(descriptor, batch)
+            batch = []
+    _write_all(descriptor, batch)
+
+
+def encode(pieces: Sequence[Buffer], share: _Share = share) -> tuple[bytes, int]:
     """The block of a value for a frame, and the descriptor of the shared memory with its pieces, or -1."""
     if len(pieces) == 1 and (length := len(pieces[0])) < SHARED_MIN:
         return _ONE_PIECE.pack(1, length) + pieces[0], -1
@@ -343,18 +379,18 @@ def encode(pieces: Sequence[Buffer]) -> tuple[bytes, int]:
     head = struct.pack(f"<I{len(pieces)}Q", len(pieces), *lengths)
     if sum(lengths) < SHARED_MIN:
         return b"".join([head, *pieces]), -1
-    oom.check_room(sum(lengths))
-    offsets = itertools.accumulate((length + -length % _ALIGNMENT for length in lengths[:-1]), initial=0)
-    return head + struct.pack(f"<{len(pieces)}Q", *offsets), _share(pieces)
+    offsets, descriptor = share(pieces)
+    beside = (piece for piece, offset in zip(pieces, offsets, strict=True) if offset == IN_BODY)
+    return b"".join([head, pack_numbers(offsets), *beside]), descriptor
 
 
 def value_frame(
-    kind: int, number: int, pieces: Sequence[Buffer], flags: int = 0, before: bytes = b""
+    kind: int, number: int, pieces: Sequence[Buffer], flags: int = 0, before: bytes = b"", share: _Share = share
 ) -> tuple[bytes, int]:
     """A frame whose body is `before` and a value, and the descriptor of the value's shared memory, or -1."""
     if len(pieces) == 1 and (length := len(pieces[0])) < SHARED_MIN and not before:
         return ONE_PIECE_FRAME.pack(_ONE_PIECE_BYTES + length, kind, 0, flags, number, 1, length) + pieces[0], -1
-    block, descriptor = encode(pieces)
+    block, descriptor = encode(pieces, share)
     length = len(before) + len(block)
     if length > BODY_MAX:
         raise _too_long(length)
@@ -363,27 +399,6 @@ def value_frame(
 
 def _too_long(length: int) -> ValueError:
     return ValueError(f"a message of {length} bytes is too long: the limit is {BODY_MAX}")
-
-
-def _share(pieces: Sequence[Buffer]) -> int:
-    """Writes the pieces into shared memory that nobody can change afterwards."""
-    descriptor = memfd.create()
-    try:
-        memfd.allocate_huge_pages(descriptor, nbytes(pieces))
-        batch: list[Buffer] = []
-        for piece in pieces:
-            batch.append(piece)
-            if gap := -len(piece) % _ALIGNMENT:
-                batch.append(bytes(gap))
-            if len(batch) >= _IOV_MAX:
-                _write_all(descriptor, batch)
-                batch = []
-        _write_all(descriptor, batch)
-        memfd.seal(descriptor)
-    except BaseException:
-        os.close(descriptor)
-        raise
-    return descriptor
 
 
 def _write_all(descriptor: int, pieces: list[Buffer]) -> None:
@@ -446,12 +461,12 @@ class Value:
         if len(body) < at:
             raise ProtocolError("a value came without the lengths of its pieces")
         lengths = struct.unpack_from(f"<{count}Q", body, 4)
-        offsets = struct.unpack_from(f"<{count}Q", body, 4 + 8 * count) if is_shared else (_IN_BODY,) * count
+        offsets = struct.unpack_from(f"<{count}Q", body, 4 + 8 * count) if is_shared else (IN_BODY,) * count
         places = list(zip(offsets, lengths, strict=True))
-        shared = iter(_attach(self._descriptor, [place for place in places if place[0] != _IN_BODY]))
+        shared = iter(_attach(self._descriptor, [place for place in places if place[0] != IN_BODY]))
         pieces: list[Buffer] = []
         for offset, length in places:
-            if offset != _IN_BODY:
+            if offset != IN_BODY:
                 pieces.append(next(shared))
                 continue
             piece = body[at : at + length]

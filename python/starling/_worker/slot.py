@@ -28,6 +28,7 @@ from starling._protocol.wire import Connection, Frame, Received, Value
 from starling._worker import heap, lifeline, profiler
 from starling._worker.events import to_node
 from starling._worker.prefetch import Call, PrefetchBuffer
+from starling._worker.shared_arrays import shared_arrays
 from starling._worker.worker_info import Worker as Worker
 from starling.client import Client
 from starling.plugins import _host as plugin_host
@@ -147,6 +148,10 @@ class Slot:
             profiler.start(self._profiles, _called)
         elif frame.kind == wire.EVENTS:
             to_node.open(frame.descriptor)
+        elif frame.kind == wire.ALLOCATOR:
+            shared_arrays.library_descriptor = frame.descriptor
+        elif frame.kind == wire.LOANS:
+            shared_arrays.socket_descriptor = frame.descriptor
         elif frame.kind == wire.TRAY:
             self._prefetch_memory = frame.descriptor
         elif frame.kind == wire.AHEAD:
@@ -180,6 +185,8 @@ class Slot:
             return raised_frame(number, error, call_format.name_of(_called[thread])), -1
         finally:
             del self._running[thread], _called[thread]
+            if shared_arrays.is_allocating:
+                shared_arrays.release()
             if to_node.needs_flush:
                 to_node.flush()
 
@@ -278,12 +285,14 @@ def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tu
         _end_child(SystemExit())
     del args, kwargs
     try:
-        return call_format.result_frame(number, result)
+        pieces, flags = call_format.result_pieces(result)
     except TypeError as error:
         reason = f"the result of {call_format.name_of(function)}: {error}"
         if isinstance(result, call_format.Parts):
             raise TypeError(reason) from error.__cause__
         return wire.value_frame(wire.RETURN, number, [pinned_results.pin(result, reason, get_worker().id)])
+    del result
+    return wire.value_frame(wire.RETURN, number, pieces, flags, b"", shared_arrays.share)
 
 
 def raised_frame(number: int, error: BaseException, name: str = "a call") -> bytes:

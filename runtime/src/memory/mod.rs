@@ -142,6 +142,7 @@ pub async fn watch(store: Arc<Store>, counts_process: bool, report: impl Fn(Work
     loop {
         ticks.tick().await;
         let at = Instant::now();
+        store.segments().expire(at);
         let managed = store.nbytes();
         let mut status = WorkerStatus {
             paused: false,

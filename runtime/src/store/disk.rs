@@ -25,7 +25,7 @@ use bytes::Bytes;
 use crc32fast::Hasher;
 
 use crate::parts::PartsLayout;
-use crate::value::shared::{self, SharedWriter};
+use crate::value::shared::{self, ALIGNMENT, SegmentPool};
 use crate::value::{CodecError, Encoded, Value};
 
 /// The number of bytes that are checked, written or read at a time.
@@ -58,6 +58,8 @@ pub(super) struct SpillDirectory {
     /// Called when a file has come into the trash.
     trashed: OnceLock<Box<dyn Fn() + Send + Sync>>,
     closed: AtomicBool,
+    /// The memory into which shared buffers are read.
+    segments: Arc<SegmentPool>,
 }
 
 /// A file of one or more blocks.
@@ -100,7 +102,7 @@ pub(super) enum SpillReadError {
 impl SpillDirectory {
     /// Makes a directory in `parent` for files of up to `limit` bytes together, and removes the directories that ended
     /// nodes of the same user have left there.
-    pub(super) fn create(parent: &Path, limit: u64) -> io::Result<Arc<SpillDirectory>> {
+    pub(super) fn create(parent: &Path, limit: u64, segments: &Arc<SegmentPool>) -> io::Result<Arc<SpillDirectory>> {
         fs::create_dir_all(parent)?;
         let name = format!("{PREFIX}{:016x}", rand::random::<u64>());
         // The directory gets its name once it is locked, so that no other node takes it for a left-over.
@@ -133,6 +135,7 @@ impl SpillDirectory {
             emptying: Mutex::default(),
             trashed: OnceLock::new(),
             closed: AtomicBool::new(false),
+            segments: Arc::clone(segments),
         }))
     }
 
@@ -498,7 +501,7 @@ impl OnDisk {
         if at != self.offset + pieces_nbytes {
             return Err(SpillReadError::Damaged);
         }
-        Ok(Block { file, pieces, was_shared: self.file.was_shared })
+        Ok(Block { file, pieces, segments: self.file.was_shared.then(|| Arc::clone(&self.file.disk.segments)) })
     }
 }
 
@@ -507,15 +510,17 @@ struct Block {
     file: File,
     /// For the head and each buffer: offset, length and checksum.
     pieces: Vec<(u64, u64, u32)>,
-    was_shared: bool,
+    /// `None` unless its buffers came from shared memory.
+    segments: Option<Arc<SegmentPool>>,
 }
 
 impl Block {
     /// Reads these pieces into the kind of memory that they came from.
     fn read_buffers(&self, numbers: &[usize]) -> Result<Vec<Bytes>, SpillReadError> {
-        let nbytes = numbers.iter().filter_map(|&number| self.pieces.get(number)).map(|piece| piece.1 as usize).sum();
-        if self.was_shared && nbytes >= CHUNK_BYTES {
-            match self.read_shared(numbers, nbytes) {
+        let pieces = numbers.iter().filter_map(|&number| self.pieces.get(number));
+        let nbytes = pieces.map(|piece| piece.1.next_multiple_of(ALIGNMENT)).sum();
+        if let Some(segments) = self.segments.as_ref().filter(|_| nbytes >= CHUNK_BYTES as u64) {
+            match self.read_shared(numbers, nbytes, segments) {
                 // If the disk is at fault, it fails again below.
                 Err(SpillReadError::Disk(error)) => tracing::debug!(%error, "a spilled value is not shared again"),
                 read => return read,
@@ -525,27 +530,31 @@ impl Block {
     }
 
     /// Reads pieces of `nbytes` bytes together into one shared memory.
-    fn read_shared(&self, numbers: &[usize], nbytes: usize) -> Result<Vec<Bytes>, SpillReadError> {
-        let mut memory = SharedWriter::for_at_least(nbytes)?;
+    fn read_shared(
+        &self,
+        numbers: &[usize],
+        nbytes: u64,
+        segments: &Arc<SegmentPool>,
+    ) -> Result<Vec<Bytes>, SpillReadError> {
+        let (memory, mut start) = (segments.take(nbytes)?, 0);
         let mut chunk = vec![0; CHUNK_BYTES];
         let mut ranges = Vec::with_capacity(numbers.len());
         for &number in numbers {
             let &(at, length, sum) = self.pieces.get(number).ok_or(SpillReadError::Damaged)?;
-            // An empty piece could get a place behind the memory's end.
-            let start = if length == 0 { 0 } else { memory.append_buffer(&[])? };
             let mut crc = Hasher::new();
             for done in (0..length).step_by(CHUNK_BYTES) {
                 let chunk = &mut chunk[..CHUNK_BYTES.min((length - done) as usize)];
                 self.file.read_exact_at(chunk, at + done)?;
                 crc.update(chunk);
-                memory.append(chunk)?;
+                memory.write_at(chunk, start + done)?;
             }
             if crc.finalize() != sum {
                 return Err(SpillReadError::Damaged);
             }
             ranges.push(start as usize..(start + length) as usize);
+            start += length.next_multiple_of(ALIGNMENT);
         }
-        let memory = memory.finish()?;
+        let memory = memory.into_bytes()?;
         Ok(ranges.into_iter().map(|range| memory.slice(range)).collect())
     }
 

@@ -51,11 +51,17 @@ pub use self::scratch::{ScratchBlock, ScratchFile};
 use self::spill::{SPILL_BYTES_MIN, Spill};
 use crate::deep;
 use crate::parts::encode_part;
+use crate::value::shared::SegmentPool;
 use crate::value::{CodecError, Encoded, Sizes, Value};
 
 /// The size in bytes up to which a value that cannot go to disk is kept in memory even if the process's other memory
 /// leaves no room for it.
 const TAKEN_BYTES_MAX: u64 = 1024 * 1024;
+
+/// The divisor of the memory limit that gives the most bytes of spare segments.
+const SPARE_PART: u64 = 16;
+/// The most bytes of spare segments without a memory limit.
+const SPARE_BYTES_UNLIMITED: u64 = 512 * 1024 * 1024;
 
 /// The values of a node, by task. The executor's threads, the mesh and the worker actor share it.
 pub struct Store {
@@ -68,6 +74,7 @@ pub struct Store {
     pub(crate) task_process_bytes: AtomicU64,
     /// `None` without a limit.
     spill: Option<Arc<Spill>>,
+    segments: Arc<SegmentPool>,
 }
 
 struct StoredValue {
@@ -217,15 +224,16 @@ impl Store {
         if config.limit == 0 {
             return Ok(Store::unlimited());
         }
+        let segments = SegmentPool::new(config.limit / SPARE_PART);
         let disk = match (config.spill_limit, &config.spill_directory) {
             (Some(0), _) => None,
             (limit, Some(parent)) => {
-                let disk = SpillDirectory::create(parent, limit.unwrap_or(u64::MAX));
+                let disk = SpillDirectory::create(parent, limit.unwrap_or(u64::MAX), &segments);
                 Some(disk.map_err(|source| StoreStartError::Directory { parent: parent.clone(), source })?)
             }
             (limit, None) => {
                 let parent = default_parent();
-                let disk = SpillDirectory::create(&parent, limit.unwrap_or(u64::MAX)).inspect_err(|error| {
+                let disk = SpillDirectory::create(&parent, limit.unwrap_or(u64::MAX), &segments).inspect_err(|error| {
                     let directory = parent.display();
                     tracing::warn!(%directory, %error, "nothing can be spilled there: give a --spill-directory");
                 });
@@ -233,7 +241,7 @@ impl Store {
             }
         };
         let spill = Arc::new(Spill::new(config.thresholds(), disk));
-        let store = Arc::new(Store::with(Some(Arc::clone(&spill))));
+        let store = Arc::new(Store::with(Some(Arc::clone(&spill)), segments));
         if let Some(disk) = &spill.disk {
             let weak_spill = Arc::downgrade(&spill);
             disk.on_trash(move || {
@@ -253,12 +261,18 @@ impl Store {
 
     /// A store without a limit, which never spills.
     pub fn unlimited() -> Arc<Store> {
-        Arc::new(Store::with(None))
+        Arc::new(Store::with(None, SegmentPool::new(SPARE_BYTES_UNLIMITED)))
     }
 
-    fn with(spill: Option<Arc<Spill>>) -> Store {
+    fn with(spill: Option<Arc<Spill>>, segments: Arc<SegmentPool>) -> Store {
         let [nbytes, spilled, task_process_bytes] = [0; 3].map(AtomicU64::new);
-        Store { values: DashMap::default(), nbytes, spilled, task_process_bytes, spill }
+        Store { values: DashMap::default(), nbytes, spilled, task_process_bytes, spill, segments }
+    }
+
+    /// The shared memory that this node uses again.
+    #[doc(hidden)]
+    pub fn segments(&self) -> &Arc<SegmentPool> {
+        &self.segments
     }
 
     /// Stores `value` as the output of `task`, in place of an earlier one. Returns its size in bytes. May wait for the
@@ -486,10 +500,13 @@ impl Store {
         }
     }
 
-    /// Sets the number of bytes that the process uses besides the values.
+    /// Sets the number of bytes that the process uses besides the values. Spare segments get only the room that both
+    /// leave below the pause threshold, so they need not count.
     pub(crate) fn set_other_bytes(&self, nbytes: u64) {
         if let Some(spill) = &self.spill {
             spill.other_bytes.store(nbytes, Ordering::Relaxed);
+            let max = spill.thresholds.pause.min(spill.thresholds.refuse);
+            self.segments.set_room(max.saturating_sub(nbytes).saturating_sub(self.nbytes()));
         }
     }
 

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use starling_core::ids::NodeId;
 use starling_runtime::memory::WorkerUse;
-use starling_runtime::processes::tree_bytes;
 
 use super::{OverLimit, WorkerMemory};
 use crate::pool::PythonHost;
@@ -88,7 +87,7 @@ impl WorkerGuard {
         let memory = self.worker.memory.as_ref()?;
         let processes = host.of_node(self.worker.node);
         for process in &processes {
-            process.memory.nbytes.store(tree_bytes(process.id), Ordering::Relaxed);
+            process.memory.nbytes.store(process.measure_bytes(), Ordering::Relaxed);
         }
         let nbytes = processes.iter().map(|process| size(process)).sum();
         memory.nbytes.store(nbytes, Ordering::Relaxed);
@@ -122,7 +121,7 @@ fn replace_grown(memory: &WorkerMemory, processes: &[Arc<Process>], host: &Pytho
     for process in processes.iter().filter(|process| memory.has_grown(process, size(process))) {
         if !host.is_idle(process) {
             process.memory.is_suspect.store(true, Ordering::Relaxed);
-        } else if memory.has_grown(process, tree_bytes(process.id)) {
+        } else if memory.has_grown(process, process.measure_bytes()) {
             process.retire();
         }
     }

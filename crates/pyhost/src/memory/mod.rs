@@ -16,7 +16,6 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use starling_runtime::memory::TaskProcessMemory;
-use starling_runtime::processes::tree_bytes;
 
 pub(crate) use self::guard::guard;
 use self::queue::RoomQueue;
@@ -28,6 +27,8 @@ const REPLACED_ABOVE_PERCENT: u64 = 50;
 const STARTED_BELOW_PERCENT: u64 = 70;
 /// The size of a process that has grown, in percent of its size after its first task.
 const GROWN_PERCENT: u64 = 150;
+/// The divisor of the limit that gives the largest segment that a process may borrow.
+const SEGMENT_PART: u64 = 8;
 /// The bytes that Python may have under any limit. An interpreter with NumPy, pandas and Dask needs about as many.
 const ALWAYS_ALLOWED_BYTES: u64 = 128 * 1024 * 1024;
 
@@ -90,6 +91,10 @@ impl WorkerMemory {
         (self.worker.limit() / 100 * percent).max(ALWAYS_ALLOWED_BYTES)
     }
 
+    pub(crate) fn segment_bytes_max(&self) -> u64 {
+        self.worker.limit() / SEGMENT_PART
+    }
+
     /// True if the processes take so much memory that no further ones should be kept waiting.
     pub(crate) fn is_short(&self) -> bool {
         self.nbytes.load(Ordering::Relaxed) > self.part_of_limit(REPLACED_ABOVE_PERCENT)
@@ -107,10 +112,10 @@ impl WorkerMemory {
         memory.expected_bytes.store(0, Ordering::Relaxed);
         memory.is_protected.store(false, Ordering::Relaxed);
         if memory.first_bytes.load(Ordering::Relaxed) == 0 {
-            let nbytes = tree_bytes(process.id).max(1);
+            let nbytes = process.measure_bytes().max(1);
             memory.first_bytes.store(nbytes, Ordering::Relaxed);
             self.usual_bytes.store(nbytes, Ordering::Relaxed);
-        } else if memory.is_suspect.swap(false, Ordering::Relaxed) && self.has_grown(process, tree_bytes(process.id)) {
+        } else if memory.is_suspect.swap(false, Ordering::Relaxed) && self.has_grown(process, process.measure_bytes()) {
             tracing::info!(process = process.id, "a Python process has grown, and is replaced");
             process.retire();
         }

@@ -6,7 +6,6 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use starling_runtime::executor::is_cancelled;
-use starling_runtime::processes::tree_bytes;
 
 use super::{STARTED_BELOW_PERCENT, WorkerMemory};
 use crate::error::HostError;
@@ -83,7 +82,7 @@ impl WorkerMemory {
 
     /// The number of further processes, each as large as the largest of these, that have room beside them.
     pub(crate) fn room_for_processes(&self, processes: &[Arc<Process>]) -> usize {
-        let sizes: Vec<u64> = processes.iter().map(|process| tree_bytes(process.id)).collect();
+        let sizes: Vec<u64> = processes.iter().map(|process| process.measure_bytes()).collect();
         let each = sizes.iter().copied().fold(PROCESS_BYTES_MIN, u64::max);
         let room = self.part_of_limit(STARTED_BELOW_PERCENT).saturating_sub(sizes.iter().sum());
         usize::try_from(room / each).unwrap_or(usize::MAX)

@@ -58,6 +58,7 @@ impl SharedBuffers {
         for (number, buffer, place) in large {
             // The peer keeps the whole memory, so it gets none of which it needs only a small part.
             let place = place.filter(|place| used[&Arc::as_ptr(&place.file)] >= place.memory_nbytes / 2);
+            let place = place.filter(|place| place.seal().is_ok());
             let numbered = place.and_then(|place| Some((found.number_of(&place.file)?, place.offset)));
             if let Some((file, offset)) = numbered {
                 found.places.push(BufferPlace { buffer: number, file, offset });

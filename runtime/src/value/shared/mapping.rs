@@ -1,14 +1,16 @@
 //! The system calls of shared memory.
 //!
 //! A mapped file is sound to read only if nobody can change or shorten it, and the system's seals guarantee
-//! that.
+//! that. For a segment, its pool does.
 
 use std::fs::File;
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 
 use memmap2::{Mmap, MmapOptions};
-use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, fcntl_get_seals, memfd_create};
+use rustix::fs::{FallocateFlags, MemfdFlags, SealFlags, fallocate, fcntl_add_seals, fcntl_get_seals, memfd_create};
+use rustix::io::retry_on_intr;
 
 /// The name that the system shows for the memory.
 const NAME: &str = "starling";
@@ -43,5 +45,34 @@ pub(super) fn map(file: &File) -> io::Result<Mmap> {
     }
     // SAFETY: the seals last for ever. With them no process can write to the file or shorten it, so the mapped bytes
     // neither change nor vanish. The mapping is private, because some systems refuse shared ones of sealed files.
+    unsafe { MmapOptions::new().map_copy_read_only(file) }
+}
+
+/// True if nobody can write to the file.
+pub(super) fn is_sealed(file: &File) -> bool {
+    fcntl_get_seals(file).is_ok_and(|seals| seals.contains(SealFlags::WRITE))
+}
+
+/// Gives a file of `present` bytes the pages for `nbytes` bytes, which it then keeps for ever.
+pub(super) fn extend(file: &File, present: u64, nbytes: u64) -> io::Result<()> {
+    if present == 0 {
+        super::huge_pages::allocate(file, nbytes as usize);
+    }
+    retry_on_intr(|| fallocate(file, FallocateFlags::empty(), present, nbytes - present))?;
+    Ok(fcntl_add_seals(file, SealFlags::SHRINK)?)
+}
+
+/// Another open file description of the file, with a shared lock.
+pub(super) fn reopen_locked(file: &File, is_writable: bool) -> io::Result<File> {
+    let other = File::options().read(true).write(is_writable).open(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+    other.try_lock_shared()?;
+    Ok(other)
+}
+
+/// Maps the file of a segment that has been written.
+#[allow(unsafe_code)]
+pub(super) fn map_segment(file: &File) -> io::Result<Mmap> {
+    // SAFETY: a seal keeps the file from shrinking. Its only writer, this process or one that it has started, has given
+    // up its access, and the pool chooses the next one only after this mapping is gone.
     unsafe { MmapOptions::new().map_copy_read_only(file) }
 }

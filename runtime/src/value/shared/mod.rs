@@ -2,7 +2,7 @@
 //! its file.
 //!
 //! Nothing is left behind when a process is killed, since the system frees the memory with the last file or mapping of
-//! it. The module `mapping` has the system calls.
+//! it. The module `mapping` has the system calls, and `pool` the memory that is used again.
 
 #[cfg(target_os = "linux")]
 mod huge_pages;
@@ -11,6 +11,7 @@ mod mapping;
 #[cfg(not(target_os = "linux"))]
 #[path = "no_mapping.rs"]
 mod mapping;
+mod pool;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -21,8 +22,10 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use bytes::Bytes;
 use memmap2::Mmap;
 
+pub use self::pool::{Segment, SegmentPool};
+
 /// The boundary in bytes at which buffers begin. Arrow wants its columns there.
-const ALIGNMENT: u64 = 64;
+pub(crate) const ALIGNMENT: u64 = 64;
 
 /// The largest number of memories that are mapped at a time, since each needs an open file. Beyond it, bytes are
 /// copied.
@@ -70,6 +73,18 @@ pub struct SharedPlace {
     pub(crate) memory_nbytes: u64,
 }
 
+impl SharedPlace {
+    /// Seals the memory if it is a segment, so that any process may get its file.
+    pub fn seal(&self) -> io::Result<()> {
+        mapping::seal(&self.file).or_else(|error| if mapping::is_sealed(&self.file) { Ok(()) } else { Err(error) })
+    }
+
+    /// The file for a process of this worker to read. A segment can be used again once that has let go of it.
+    pub fn file_for_task(&self) -> io::Result<File> {
+        if mapping::is_sealed(&self.file) { self.file.try_clone() } else { mapping::reopen_locked(&self.file, false) }
+    }
+}
+
 /// The shared memory in which `bytes` lie, and their offset there.
 fn memory_of<'a>(mapped: &'a BTreeMap<usize, MappedMemory>, bytes: &Bytes) -> Option<(&'a MappedMemory, usize)> {
     // Empty bytes keep no memory. All others do, so an address within a mapping belongs to that mapping.
@@ -114,16 +129,22 @@ pub fn open(file: File, nbytes_max: u64) -> io::Result<Bytes> {
     if nbytes > nbytes_max {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the shared memory is larger than the limit"));
     }
+    read_in_place(Arc::new(file), nbytes, None)
+}
+
+/// The bytes of a file that is sealed, or that of `segment`.
+fn read_in_place(file: Arc<File>, nbytes: u64, segment: Option<Segment>) -> io::Result<Bytes> {
     if mapped().len() >= *MAPPED_MAX {
         return copy(&file, nbytes);
     }
-    let memory = match mapping::map(&file) {
+    let map = if segment.is_some() { mapping::map_segment } else { mapping::map };
+    let memory = match map(&file) {
         Err(error) if error.kind() != io::ErrorKind::InvalidData => return copy(&file, nbytes),
         mapped => mapped?,
     };
-    let mapping = Arc::new(Mapping { memory });
+    let mapping = Arc::new(Mapping { memory, _segment: segment });
     let (nbytes, weak) = (mapping.memory.len(), Arc::downgrade(&mapping));
-    mapped().insert(mapping.start(), MappedMemory { file: Arc::new(file), nbytes, mapping: weak });
+    mapped().insert(mapping.start(), MappedMemory { file, nbytes, mapping: weak });
     Ok(Bytes::from_owner(MappingUser(mapping)))
 }
 
@@ -137,6 +158,8 @@ fn copy(file: &File, nbytes: u64) -> io::Result<Bytes> {
 /// A mapping with an entry in [`MAPPED`].
 struct Mapping {
     memory: Mmap,
+    /// Returns to its pool after the memory is unmapped.
+    _segment: Option<Segment>,
 }
 
 impl Mapping {

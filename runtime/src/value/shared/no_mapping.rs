@@ -16,3 +16,19 @@ pub(super) fn seal(_: &File) -> io::Result<()> {
 pub(super) fn map(_: &File) -> io::Result<Mmap> {
     Err(io::ErrorKind::Unsupported.into())
 }
+
+pub(super) fn is_sealed(_: &File) -> bool {
+    false
+}
+
+pub(super) fn extend(_: &File, _: u64, _: u64) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+pub(super) fn reopen_locked(_: &File, _: bool) -> io::Result<File> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+pub(super) fn map_segment(_: &File) -> io::Result<Mmap> {
+    Err(io::ErrorKind::Unsupported.into())
+}

@@ -1,0 +1,164 @@
+//! The arrays of this process that lie in segments.
+
+use core::cell::UnsafeCell;
+use core::ffi::c_int;
+use core::sync::atomic::{AtomicBool, Ordering};
+
+use crate::sys::{self, Descriptor, HUGE_PAGE_BYTES, Mapping};
+
+/// The size below which an array is passed on without a look at the expected sizes.
+const ARRAY_BYTES_MIN: usize = 256 * 1024;
+/// The largest number of arrays in segments, each with an open file. Further ones go to the default allocator.
+const ARRAYS_MAX: usize = 32;
+/// The number of sizes that are remembered.
+const SIZES_MAX: usize = 8;
+/// The most bytes of freed arrays that stay mapped for the next ones.
+const FREED_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+pub struct Arrays {
+    pub socket: Option<c_int>,
+    /// The sizes of the last results, beginning with the latest.
+    sizes: [usize; SIZES_MAX],
+    entries: [Option<Array>; ARRAYS_MAX],
+    /// The number of threads that are about to fork.
+    forks: usize,
+}
+
+struct Array {
+    mapping: Mapping,
+    /// `None` once the mapping is copy-on-write.
+    segment: Option<Descriptor>,
+    is_freed: bool,
+}
+
+struct Locked {
+    is_locked: AtomicBool,
+    arrays: UnsafeCell<Arrays>,
+}
+
+// SAFETY: only the holder of the lock reaches the arrays.
+unsafe impl Sync for Locked {}
+
+static STATE: Locked = Locked {
+    is_locked: AtomicBool::new(false),
+    arrays: UnsafeCell::new(Arrays { socket: None, sizes: [0; _], entries: [const { None }; _], forks: 0 }),
+};
+
+/// Runs `work` under a spin lock. Nearly all callers have the GIL, so they rarely meet.
+pub fn with_arrays<T>(work: impl FnOnce(&mut Arrays) -> T) -> T {
+    while STATE.is_locked.swap(true, Ordering::Acquire) {
+        sys::sched_yield();
+    }
+    // SAFETY: this thread has the lock.
+    unsafe {
+        let done = work(&mut *STATE.arrays.get());
+        unlock();
+        done
+    }
+}
+
+/// # Safety
+/// No other thread that still exists has the lock.
+pub unsafe fn unlock() {
+    STATE.is_locked.store(false, Ordering::Release);
+}
+
+/// A new array in a segment, if results have this size and there is one.
+pub fn allocate(nbytes: usize) -> Option<*mut u8> {
+    (nbytes >= ARRAY_BYTES_MIN).then(|| with_arrays(|arrays| arrays.allocate(nbytes)))?
+}
+
+/// The bytes of an array, if it is one of these.
+pub fn size_of(start: *mut u8) -> Option<usize> {
+    is_aligned(start).then(|| with_arrays(|arrays| Some(arrays.entry(start)?.as_ref()?.mapping.nbytes)))?
+}
+
+/// Frees an array. False if it is not one of these.
+pub fn free(start: *mut u8) -> bool {
+    is_aligned(start) && with_arrays(|arrays| arrays.free(start))
+}
+
+fn is_aligned(start: *mut u8) -> bool {
+    start.addr().is_multiple_of(HUGE_PAGE_BYTES)
+}
+
+impl Arrays {
+    pub fn expect(&mut self, nbytes: usize) {
+        let mut moved = nbytes;
+        for size in &mut self.sizes {
+            moved = core::mem::replace(size, moved);
+            if moved == nbytes {
+                break;
+            }
+        }
+    }
+
+    pub fn borrow(&mut self, nbytes: usize) -> Option<Descriptor> {
+        self.release();
+        sys::request_segment(self.socket?, nbytes)
+    }
+
+    fn allocate(&mut self, nbytes: usize) -> Option<*mut u8> {
+        if self.forks > 0 || !self.sizes.contains(&nbytes) {
+            return None;
+        }
+        if let Some(array) = self.freed().find(|array| array.mapping.nbytes == nbytes) {
+            array.is_freed = false;
+            return Some(array.mapping.start);
+        }
+        self.release();
+        let entry = self.entries.iter_mut().find(|entry| entry.is_none())?;
+        let segment = sys::request_segment(self.socket?, nbytes)?;
+        let mapping = Mapping::shared(&segment, nbytes)?;
+        Some(entry.insert(Array { mapping, segment: Some(segment), is_freed: false }).mapping.start)
+    }
+
+    fn free(&mut self, start: *mut u8) -> bool {
+        let room = FREED_BYTES_MAX - self.freed().map(|array| array.mapping.nbytes).sum::<usize>();
+        match self.entry(start) {
+            Some(Some(array)) if array.segment.is_some() && array.mapping.nbytes <= room => array.is_freed = true,
+            Some(entry) => *entry = None,
+            None => return false,
+        }
+        true
+    }
+
+    pub fn detach(&mut self, start: *mut u8, nbytes: usize) -> Option<Descriptor> {
+        self.entry(start)?.as_mut().filter(|array| array.mapping.nbytes == nbytes)?.detach()
+    }
+
+    pub fn release(&mut self) {
+        for entry in &mut self.entries {
+            entry.take_if(|array| array.is_freed);
+        }
+    }
+
+    pub fn begin_fork(&mut self) {
+        self.forks += 1;
+        self.release();
+        for array in self.entries.iter_mut().flatten() {
+            // A crash costs a retry. Going on would let the child change the parent's array.
+            if array.segment.is_some() && array.detach().is_none() {
+                sys::abort();
+            }
+        }
+    }
+
+    pub fn end_fork(&mut self) {
+        self.forks = self.forks.saturating_sub(1);
+    }
+
+    fn entry(&mut self, start: *mut u8) -> Option<&mut Option<Array>> {
+        self.entries.iter_mut().find(|entry| entry.as_ref().is_some_and(|array| array.mapping.start == start))
+    }
+
+    fn freed(&mut self) -> impl Iterator<Item = &mut Array> {
+        self.entries.iter_mut().flatten().filter(|array| array.is_freed)
+    }
+}
+
+impl Array {
+    fn detach(&mut self) -> Option<Descriptor> {
+        self.segment.take_if(|segment| self.mapping.make_private(segment))
+    }
+}

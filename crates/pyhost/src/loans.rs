@@ -1,0 +1,95 @@
+//! Lends segments of shared memory to a Python process, which computes its results in them.
+//!
+//! On a socket of its own, the process sends a size in 8 bytes. The answer is one byte, with a descriptor unless the
+//! request is refused. A loan ends when the descriptor returns with a result, or when the process has let go of it.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_runtime::value::shared::{self, Segment, SegmentPool, SharedWriter};
+
+use crate::frame::Kind;
+use crate::lock;
+use crate::socket::send_with_descriptor;
+
+/// The shared library of `allocator/`. It is empty if it could not be built for this system.
+const ALLOCATOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/allocator.so"));
+/// The largest segment. It gets all pages at once, which the memory guard cannot interrupt.
+const SEGMENT_BYTES_MAX: u64 = 512 * 1024 * 1024;
+/// The largest number of loans to a process and its forked children.
+const LOANS_MAX: usize = 64;
+/// The interval at which loans are polled while there are any.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The segments that one process has, by their inodes.
+#[derive(Default)]
+pub(crate) struct Loans(Mutex<BTreeMap<u64, Segment>>);
+
+impl Loans {
+    /// Starts a thread that lends segments of up to `nbytes_max` bytes. Returns the files that the process has to get.
+    pub(crate) fn start(
+        self: &Arc<Loans>,
+        pool: Arc<SegmentPool>,
+        nbytes_max: u64,
+    ) -> io::Result<[(Kind, OwnedFd); 2]> {
+        let mut library = SharedWriter::create()?;
+        library.write_all(ALLOCATOR)?;
+        let (own, its) = UnixStream::pair()?;
+        let loans = Arc::clone(self);
+        // After an error the socket is closed, and the process uses memory of its own.
+        let serve = move || loans.serve(&own, &pool, nbytes_max.min(SEGMENT_BYTES_MAX));
+        std::thread::Builder::new().name("python-loans".to_owned()).spawn(serve)?;
+        Ok([(Kind::Allocator, library.seal()?.into()), (Kind::Loans, its.into())])
+    }
+
+    fn serve(&self, mut socket: &UnixStream, pool: &Arc<SegmentPool>, nbytes_max: u64) -> io::Result<()> {
+        loop {
+            socket.set_read_timeout((!lock(&self.0).is_empty()).then_some(POLL_INTERVAL))?;
+            let mut request = [0; 8];
+            let received = socket.read_exact(&mut request);
+            self.reclaim();
+            match received {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
+                received => received?,
+            }
+            let nbytes = u64::from_le_bytes(request);
+            let is_allowed = (1..=nbytes_max).contains(&nbytes) && lock(&self.0).len() < LOANS_MAX;
+            match is_allowed.then(|| self.lend(pool, nbytes)) {
+                Some(Ok(file)) => send_with_descriptor(socket, &[0], &file.into())?,
+                Some(Err(_)) | None => socket.write_all(&[0])?,
+            }
+        }
+    }
+
+    fn lend(&self, pool: &Arc<SegmentPool>, nbytes: u64) -> io::Result<File> {
+        let segment = pool.take(nbytes)?;
+        let file = segment.lend()?;
+        lock(&self.0).insert(file.metadata()?.ino(), segment);
+        Ok(file)
+    }
+
+    /// Returns the segments to their pool that the process has let go of.
+    fn reclaim(&self) {
+        lock(&self.0).retain(|_, segment| segment.is_lent());
+    }
+
+    /// The bytes that the process has now.
+    pub(crate) fn nbytes(&self) -> u64 {
+        self.reclaim();
+        lock(&self.0).values().map(Segment::nbytes).sum()
+    }
+
+    /// The bytes of the shared memory that has come with a result: a segment, whose loan ends, or a sealed memory.
+    pub(crate) fn open(&self, descriptor: OwnedFd) -> io::Result<Bytes> {
+        let file = File::from(descriptor);
+        let segment = lock(&self.0).remove(&file.metadata()?.ino());
+        segment.map_or_else(|| shared::open(file, u64::MAX), Segment::into_bytes)
+    }
+}

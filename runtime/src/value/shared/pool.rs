@@ -1,0 +1,263 @@
+//! Shared memory that a worker uses again, since fresh pages cost more than most arithmetic on them.
+//!
+//! ```text
+//! spare --take--> written by the node or a task's process --> read in place --dropped--> spare
+//!                                                                   +--sealed for a peer--> freed
+//! ```
+//!
+//! A segment is sealed only against shrinking, so only the worker's own processes get it as it is. Each gets an open
+//! file description with a shared `flock`. The system keeps that lock until the last descriptor and mapping are gone,
+//! also those of forked children. A segment that is locked when the node drops it is never written again.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::mapping;
+
+/// The time after which a spare segment is freed.
+const SPARE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The largest number of spare segments. Each is an open file.
+const SPARES_MAX: usize = 64;
+/// The divisor of a size that gives the bytes by which its segment may be larger.
+const SLACK_PART: u64 = 32;
+/// The divisor of a size that gives the bytes by which a spare segment is extended at most. They get small pages.
+const GROWTH_PART: u64 = 4;
+
+/// True if a mapping alone keeps a lock, as it does in Linux. A sandbox may differ, or lack `/proc`.
+static IS_SUPPORTED: LazyLock<bool> = LazyLock::new(|| {
+    let probe = || {
+        let file = mapping::create()?;
+        mapping::extend(&file, 0, 1)?;
+        let _mapping = mapping::map_segment(&mapping::reopen_locked(&file, false)?)?;
+        io::Result::Ok(is_locked(&file))
+    };
+    probe().unwrap_or(false)
+});
+
+/// The segments of one worker. With the spare ones they never have more bytes than were in use at one time.
+#[derive(Debug)]
+pub struct SegmentPool {
+    state: Mutex<PoolState>,
+    spare_bytes_max: u64,
+}
+
+#[derive(Debug, Default)]
+struct PoolState {
+    /// The oldest comes first.
+    spares: VecDeque<Spare>,
+    /// The bytes of the segments that are not spare.
+    used_bytes: u64,
+    /// The largest `used_bytes` since a spare segment last expired.
+    peak_bytes: u64,
+    /// The bytes that spare segments may have at present.
+    room: u64,
+}
+
+#[derive(Debug)]
+struct Spare {
+    file: Arc<File>,
+    nbytes: u64,
+    since: Instant,
+}
+
+/// A file in memory, which returns to its pool when it is dropped. It begins with the bytes of its last use.
+#[derive(Debug)]
+pub struct Segment {
+    file: Arc<File>,
+    nbytes: u64,
+    pool: Weak<SegmentPool>,
+}
+
+impl SegmentPool {
+    /// A pool that keeps spare segments of up to so many bytes together.
+    pub fn new(spare_bytes_max: u64) -> Arc<SegmentPool> {
+        let state = Mutex::new(PoolState { room: spare_bytes_max, ..PoolState::default() });
+        Arc::new(SegmentPool { state, spare_bytes_max })
+    }
+
+    fn state(&self) -> MutexGuard<'_, PoolState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A segment of at least `nbytes` bytes: a spare one of about that size, or else a new one.
+    pub fn take(self: &Arc<SegmentPool>, nbytes: u64) -> io::Result<Segment> {
+        if !*IS_SUPPORTED {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        let spare = self.state().take_nearest(nbytes);
+        let (file, present) = match spare {
+            Some(spare) => (spare.file, spare.nbytes),
+            None => (Arc::new(mapping::create()?), 0),
+        };
+        let nbytes = nbytes.max(present);
+        self.evict_after(|state| {
+            state.used_bytes += nbytes;
+            state.peak_bytes = state.peak_bytes.max(state.used_bytes);
+        });
+        if present < nbytes {
+            mapping::extend(&file, present, nbytes).inspect_err(|_| self.state().used_bytes -= nbytes)?;
+        }
+        Ok(Segment { file, nbytes, pool: Arc::downgrade(self) })
+    }
+
+    /// Keeps at most so many spare bytes from now on.
+    pub(crate) fn set_room(&self, nbytes: u64) {
+        self.evict_after(|state| state.room = nbytes.min(self.spare_bytes_max));
+    }
+
+    /// Frees the segments that have been spare for too long.
+    pub(crate) fn expire(&self, now: Instant) {
+        self.evict_after(|state| {
+            let expired = state.spares.partition_point(|spare| spare.since + SPARE_TIMEOUT <= now);
+            if expired > 0 {
+                let kept: u64 = state.spares.range(expired..).map(|spare| spare.nbytes).sum();
+                state.peak_bytes = state.used_bytes + kept;
+            }
+        });
+    }
+
+    /// Changes the state, and frees the oldest spare segments that are then beyond its bounds.
+    fn evict_after(&self, change: impl FnOnce(&mut PoolState)) {
+        let mut state = self.state();
+        change(&mut state);
+        let room = state.room.min(state.peak_bytes - state.used_bytes);
+        let mut evicted = Vec::new();
+        while state.spares.len() > SPARES_MAX || state.spare_bytes() > room {
+            evicted.extend(state.spares.pop_front());
+        }
+        // Freeing takes time.
+        drop(state);
+    }
+}
+
+impl PoolState {
+    fn spare_bytes(&self) -> u64 {
+        self.spares.iter().map(|spare| spare.nbytes).sum()
+    }
+
+    /// Of equally near ones this takes the latest, which may still be in the processor's cache.
+    fn take_nearest(&mut self, nbytes: u64) -> Option<Spare> {
+        let sizes = nbytes - nbytes / GROWTH_PART..=nbytes.saturating_add(nbytes / SLACK_PART);
+        let fitting = self.spares.iter().enumerate().rev().filter(|(_, spare)| sizes.contains(&spare.nbytes));
+        let (index, _) = fitting.min_by_key(|(_, spare)| spare.nbytes.abs_diff(nbytes))?;
+        self.spares.remove(index)
+    }
+}
+
+impl Segment {
+    /// The size in bytes.
+    pub fn nbytes(&self) -> u64 {
+        self.nbytes
+    }
+
+    /// Writes bytes that lie within its size.
+    pub(crate) fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        debug_assert!(offset + bytes.len() as u64 <= self.nbytes, "bytes beyond the segment");
+        self.file.write_all_at(bytes, offset)
+    }
+
+    /// The file for a process of the worker that is to write to it.
+    pub fn lend(&self) -> io::Result<File> {
+        mapping::reopen_locked(&self.file, true)
+    }
+
+    /// True while a process has a descriptor or a mapping of it.
+    pub fn is_lent(&self) -> bool {
+        is_locked(&self.file)
+    }
+
+    /// The bytes, as [`open`](super::open) gives them. The writer must have given up its access.
+    pub fn into_bytes(self) -> io::Result<Bytes> {
+        super::read_in_place(Arc::clone(&self.file), self.nbytes, Some(self))
+    }
+}
+
+impl Drop for Segment {
+    fn drop(&mut self) {
+        let Some(pool) = self.pool.upgrade() else { return };
+        let is_free = Arc::strong_count(&self.file) == 1 && !mapping::is_sealed(&self.file) && !self.is_lent();
+        pool.evict_after(|state| {
+            state.used_bytes -= self.nbytes;
+            if is_free && self.nbytes <= state.room {
+                let file = Arc::clone(&self.file);
+                state.spares.push_back(Spare { file, nbytes: self.nbytes, since: Instant::now() });
+            }
+        });
+    }
+}
+
+fn is_locked(file: &File) -> bool {
+    file.try_lock().is_err() || file.unlock().is_err()
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use super::super::{open, place_of};
+    use super::*;
+
+    const SIZE: u64 = 64_000;
+
+    /// Bytes in a segment, the first of which is `mark`.
+    fn marked(pool: &Arc<SegmentPool>, mark: u8) -> Bytes {
+        let segment = pool.take(SIZE).unwrap();
+        segment.write_at(&[mark], 0).unwrap();
+        segment.into_bytes().unwrap()
+    }
+
+    #[test]
+    fn a_segment_is_used_again_for_about_its_size() {
+        for (nbytes, first) in [(SIZE, 7), (SIZE - 100, 7), (SIZE + 9_000, 7), (SIZE / 2, 0), (SIZE * 2, 0)] {
+            let pool = SegmentPool::new(u64::MAX);
+            drop(marked(&pool, 7));
+            let bytes = pool.take(nbytes).unwrap().into_bytes().unwrap();
+            assert_eq!((bytes[0], bytes.len() as u64 >= nbytes), (first, true), "{nbytes}");
+        }
+    }
+
+    #[test]
+    fn a_segment_that_a_process_has_mapped_is_not_written_again() {
+        let pool = SegmentPool::new(u64::MAX);
+        let bytes = marked(&pool, 1);
+        let kept = mapping::map_segment(&place_of(&bytes).unwrap().file_for_task().unwrap()).unwrap();
+        drop(bytes);
+        assert_eq!((marked(&pool, 2)[0], kept[0]), (2, 1));
+    }
+
+    #[test]
+    fn a_task_cannot_write_to_its_input() {
+        let bytes = marked(&SegmentPool::new(0), 1);
+        assert!(place_of(&bytes).unwrap().file_for_task().unwrap().write_all_at(&[2], 0).is_err());
+    }
+
+    #[test]
+    fn a_segment_that_was_sealed_for_a_peer_leaves_the_pool() {
+        let pool = SegmentPool::new(u64::MAX);
+        let bytes = marked(&pool, 1);
+        let place = place_of(&bytes).unwrap();
+        place.seal().unwrap();
+        let kept = open(place.file.try_clone().unwrap(), SIZE).unwrap();
+        drop((place, bytes));
+        assert_eq!((marked(&pool, 2)[0], kept[0]), (2, 1));
+    }
+
+    #[test]
+    fn spare_segments_give_way_to_new_ones_and_to_the_limit_and_expire() {
+        let pool = SegmentPool::new(5 * SIZE);
+        let spares = || pool.state().spares.len();
+        drop([1; 6].map(|mark| marked(&pool, mark)));
+        assert_eq!(spares(), 5);
+        let _large = pool.take(3 * SIZE).unwrap();
+        assert_eq!(spares(), 3);
+        pool.set_room(2 * SIZE);
+        assert_eq!(spares(), 2);
+        pool.expire(Instant::now() + SPARE_TIMEOUT);
+        assert_eq!(spares(), 0);
+    }
+}
