@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import sys
 from typing import Final
 
 IDLE_SECONDS: Final = 0.25
@@ -36,5 +37,8 @@ def keep_freed_memory(memory_limit: int | None, processes: int) -> None:
 
 def release_freed_memory() -> None:
     """Gives all free pages back to the system, also those between allocations."""
+    # Arrow's pool reuses freed memory by itself, but gives it back only during later calls.
+    if (arrow_pool := getattr(sys.modules.get("pyarrow"), "default_memory_pool", None)) is not None:
+        arrow_pool().release_unused()
     if _IS_GLIBC:
         _libc.malloc_trim(ctypes.c_size_t(0))
