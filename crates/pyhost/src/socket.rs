@@ -12,7 +12,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use rustix::io::Errno;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, recv,
-    recvmsg, sendmsg,
+    recvmsg, send, sendmsg,
 };
 use starling_runtime::value::Buffer;
 
@@ -197,6 +197,17 @@ impl FrameWriter {
         let written = self.socket.write_all(&self.gathered);
         self.gathered.clear();
         written
+    }
+
+    /// Writes as much of what was gathered as the socket takes at once. True if nothing is left.
+    pub(crate) fn try_flush(&mut self) -> bool {
+        let sent = send(&self.socket, &self.gathered, SendFlags::DONTWAIT | SendFlags::NOSIGNAL).unwrap_or(0);
+        self.gathered.drain(..sent);
+        self.is_flushed()
+    }
+
+    pub(crate) fn is_flushed(&self) -> bool {
+        self.gathered.is_empty()
     }
 
     /// Tells the other process that nothing more comes.

@@ -587,6 +587,7 @@ class Session:
                 return event.wait(timeout)
             finally:
                 self._awaited.pop(thread, None)
+                self._connection.has_waited = True
 
     def interrupt(self, thread: int) -> None:
         """Ends the wait of a thread in which an exception is to be raised, which it would notice only afterwards."""

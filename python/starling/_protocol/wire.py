@@ -99,7 +99,12 @@ _DESCRIPTOR_BYTES: Final = 1024 * 1024
 _IOV_MAX: Final = 512
 _RELEASED_MAX: Final = 64 * 1024
 """The largest number of tasks in one RELEASE."""
+_RELEASE_INTERVAL: Final = 0.002
+"""The seconds for which further releases are gathered after one was written."""
+_ATOMIC_BYTES_MAX: Final = 2048
+"""A Unix socket takes up to so many bytes whole or not at all, even with the smallest buffer."""
 _DESCRIPTORS_SPACE: Final = socket.CMSG_SPACE(16 * 4)
+_WITHOUT_WAITING: Final = int(socket.MSG_DONTWAIT)
 _CLOSE_ON_EXEC: Final = int(getattr(socket, "MSG_CMSG_CLOEXEC", 0))
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
@@ -134,6 +139,9 @@ class Connection:
         self._writing = threading.Lock()
         self._wake: queue.SimpleQueue[bool] = queue.SimpleQueue()
         self._is_woken = False
+        self._polls_releases = False
+        self.has_waited = False
+        """Set after a wait for the other side. The next frame probably comes alone, and need not wait for others."""
         self._has_room = threading.Event()
         self._is_over = False
         self._writer: threading.Thread | None = None
@@ -163,11 +171,15 @@ class Connection:
     def release(self, number: int) -> None:
         """As :meth:`put` and :meth:`wake` for a RELEASE, which shares its frame with the next ones."""
         self._released.append(number)
-        if not self._is_woken:
+        if not self._is_woken and not self._polls_releases:
             self.wake()
 
     def send(self, frame: bytes, descriptor: int = -1) -> None:
         """As :meth:`put` and :meth:`wake`, for a frame with its header. Waits while too much is queued."""
+        if self.has_waited:
+            self.has_waited = False
+            if descriptor < 0 and self._try_to_write(frame):
+                return
         self._queued_bytes += len(frame) if descriptor < 0 else len(frame) + _DESCRIPTOR_BYTES
         self._queue.append((frame, descriptor))
         self.wake()
@@ -176,9 +188,31 @@ class Connection:
             self.wake()
             self._has_room.wait()
 
+    def _try_to_write(self, frame: bytes) -> bool:
+        """Writes a small frame on this thread, unless it would wait or overtake others."""
+        if len(frame) > _ATOMIC_BYTES_MAX or self._queue or self._writing.locked():
+            return False
+        try:
+            with self._writing:
+                return self._socket.send(frame, _WITHOUT_WAITING) > 0
+        except OSError as error:
+            # An error without a number comes from a signal handler of the program.
+            if error.errno is None:
+                raise
+            return False
+
+    def _wait_for_frames(self) -> bool:
+        """False once the connection is closed."""
+        if self._polls_releases:
+            with contextlib.suppress(queue.Empty):
+                return self._wake.get(timeout=_RELEASE_INTERVAL)
+            self._polls_releases = False
+        return bool(self._released) or self._wake.get()
+
     def _write(self) -> None:
         try:
-            while self._wake.get():
+            while self._wait_for_frames():
+                self._polls_releases = bool(self._released)
                 # Whoever queues a frame from now on wakes this thread again.
                 self._is_woken = False
                 self.flush()

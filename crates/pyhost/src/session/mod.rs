@@ -136,7 +136,7 @@ impl Session {
         whereabouts: Whereabouts,
     ) -> io::Result<Arc<Session>> {
         let (replies, written) = mpsc::channel(REPLIES_MAX);
-        let ends = Arc::new(Ends::new(&replies));
+        let ends = Arc::new(Ends::new(&replies, &outlet));
         let heard = Arc::clone(&ends);
         let write = move || {
             if catch_unwind(AssertUnwindSafe(|| write_replies(written, &heard, &outlet))).is_err() {
@@ -246,6 +246,7 @@ impl Session {
             call = call.requiring(Arc::clone(requirements));
         }
         let (call, cluster) = (options.apply(call), self.cluster());
+        self.ends.set_latest(number);
         let future = match is_silent {
             true => cluster.submit(call),
             false => cluster.submit_heard(call, Arc::<Ends>::clone(&self.ends), number),

@@ -1,6 +1,7 @@
 //! Replies to a client, and the thread that writes them.
 
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
 use starling_client::{EndListener, TaskEnd};
@@ -114,23 +115,58 @@ impl From<&ClientError> for Failure {
 pub(super) struct Ends {
     heard: Mutex<Vec<(u64, TaskEnd)>>,
     replies: mpsc::WeakSender<Reply>,
+    outlet: Weak<Mutex<FrameWriter>>,
+    /// The number of the task that was submitted last.
+    latest: AtomicU64,
 }
 
 impl Ends {
-    pub(super) fn new(replies: &mpsc::Sender<Reply>) -> Ends {
-        Ends { heard: Mutex::default(), replies: replies.downgrade() }
+    pub(super) fn new(replies: &mpsc::Sender<Reply>, outlet: &Outlet) -> Ends {
+        Ends {
+            heard: Mutex::default(),
+            replies: replies.downgrade(),
+            outlet: Arc::downgrade(outlet),
+            latest: AtomicU64::new(0),
+        }
+    }
+
+    /// Records the latest task. The client probably waits for it, so its end does not wait for the writer's thread.
+    pub(super) fn set_latest(&self, number: u64) {
+        self.latest.store(number, Ordering::Relaxed);
+    }
+
+    /// Writes the end of a task with a small output on this thread, without blocking. False if it is still to be written.
+    fn try_write(&self, number: u64, end: &TaskEnd) -> bool {
+        let Some(outlet) = self.outlet.upgrade() else { return false };
+        let Some(mut writer) = outlet.try_lock().ok().filter(|writer| writer.is_flushed()) else { return false };
+        let value = end.at_hand().ok().and_then(|value| value?.get::<PyValue>().ok());
+        let Some(value) = value.filter(|value| value.as_small().is_some()) else { return false };
+        let is_taken = writer.frame(Kind::Value, number, &[], Some(&value)).is_ok();
+        if !writer.try_flush() {
+            self.wake_writer();
+        }
+        is_taken
+    }
+
+    fn wake_writer(&self) {
+        if let Some(replies) = self.replies.upgrade() {
+            // If there is no room, the writer comes for the other replies.
+            let _ = replies.try_send(Reply::Ends);
+        }
     }
 }
 
 impl EndListener for Ends {
     fn hear(&self, number: u64, end: TaskEnd) {
         let mut heard = lock(&self.heard);
+        if heard.is_empty() && number == self.latest.load(Ordering::Relaxed) && self.try_write(number, &end) {
+            return;
+        }
         heard.push((number, end));
         let is_first = heard.len() == 1;
         drop(heard);
-        if is_first && let Some(replies) = self.replies.upgrade() {
-            // If there is no room, the writer comes for the other replies.
-            let _ = replies.try_send(Reply::Ends);
+        if is_first {
+            self.wake_writer();
         }
     }
 }
@@ -139,9 +175,10 @@ impl EndListener for Ends {
 pub(super) fn write_replies(mut replies: mpsc::Receiver<Reply>, ends: &Ends, outlet: &Outlet) {
     let mut taken = Vec::new();
     while replies.blocking_recv_many(&mut taken, REPLIES_MAX) > 0 {
+        // Locked before the ends are taken, or a later one could overtake them.
+        let mut writer = lock(outlet);
         // These go first, since a reply may tell of a later end of the same task.
         let ends = std::mem::take(&mut *lock(&ends.heard));
-        let mut writer = lock(outlet);
         let written = ends
             .chunks(TOGETHER_MAX)
             .try_for_each(|ends| write_ends(&mut writer, ends))
