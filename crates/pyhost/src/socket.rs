@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Write};
 use std::mem::MaybeUninit;
 use std::net::Shutdown;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
@@ -36,6 +36,8 @@ pub(crate) enum Received {
 /// The reading side of a socket.
 pub(crate) struct FrameReader {
     socket: UnixStream,
+    /// The socket's read timeout; -1 for none.
+    timeout_ms: i32,
     chunk: Vec<u8>,
     received: BytesMut,
     /// Descriptors that came before the frames that they belong to were complete.
@@ -44,7 +46,14 @@ pub(crate) struct FrameReader {
 
 impl FrameReader {
     pub(crate) fn new(socket: UnixStream) -> FrameReader {
-        FrameReader { socket, chunk: vec![0; CHUNK_BYTES], received: BytesMut::new(), descriptors: VecDeque::new() }
+        let timeout_ms = socket.read_timeout().ok().flatten().map_or(-1, |timeout| timeout.as_millis() as i32);
+        FrameReader {
+            socket,
+            timeout_ms,
+            chunk: vec![0; CHUNK_BYTES],
+            received: BytesMut::new(),
+            descriptors: VecDeque::new(),
+        }
     }
 
     /// True if all bytes that were read from the socket are taken.
@@ -96,8 +105,21 @@ impl FrameReader {
         Ok(Some(Frame { kind, flags, number, body, descriptor }))
     }
 
+    /// Waits for bytes or the end. A thread that blocks in `recvmsg` is also woken whenever the other side reads.
+    #[allow(unsafe_code)]
+    fn poll(&self) -> io::Result<()> {
+        let mut polled = libc::pollfd { fd: self.socket.as_raw_fd(), events: libc::POLLIN, revents: 0 };
+        // SAFETY: the pointer is to one local entry.
+        match unsafe { libc::poll(&raw mut polled, 1, self.timeout_ms) } {
+            ..0 => Err(io::Error::last_os_error()),
+            0 => Err(ErrorKind::TimedOut.into()),
+            1.. => Ok(()),
+        }
+    }
+
     /// Reads what there is, and returns the number of bytes.
     fn read(&mut self) -> io::Result<usize> {
+        self.poll()?;
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(16))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
         let mut into = [IoSliceMut::new(&mut self.chunk)];

@@ -9,7 +9,9 @@ import contextlib
 import itertools
 import json
 import os
+import queue
 import re
+import select
 import struct
 import threading
 import weakref
@@ -34,6 +36,7 @@ _FAILED: Final = struct.Struct("<BI")
 _ENDS: Final = (wire.VALUE, wire.ENDED, wire.FAILED)
 _TOKEN: Final = re.compile("(?![0-9]{12})[0-9a-f]{12}|[0-9]{15}")
 """A piece of a hash, of a UUID or of an object's id, and not a date with its time."""
+_OUTSIDE_OF_TASKS: Final = contextlib.nullcontext()
 _SCATTERED_MIN: Final = 1024 * 1024
 """From this size on, a call's arguments go to a worker by themselves, and not through the scheduler."""
 
@@ -49,6 +52,27 @@ def has_token(key: Any) -> bool:
 def with_suffix(key: Any, suffix: str) -> Any:
     """The key with a longer name. The keys of one collection keep a common one."""
     return (with_suffix(key[0], suffix), *key[1:]) if type(key) is tuple and key else f"{key}-{suffix}"
+
+
+class _Latch:
+    """As `threading.Event` for one wait of one thread, in a fraction of its time."""
+
+    __slots__ = ("_signals",)
+
+    def __init__(self) -> None:
+        self._signals: queue.SimpleQueue[bool] = queue.SimpleQueue()
+
+    def set(self) -> None:
+        self._signals.put(True)
+
+    def is_set(self) -> bool:
+        return not self._signals.empty()
+
+    def wait(self, timeout: float | None) -> bool:
+        try:
+            return self._signals.get(timeout=timeout and max(timeout, 0))
+        except queue.Empty:
+            return False
 
 
 class Failure:
@@ -135,7 +159,7 @@ class Task:
         """Waits until the task has ended. `flags` are those of :meth:`Session.wait_for`."""
         if self.status != PENDING:
             return
-        ended = threading.Event()
+        ended = _Latch()
         self.when_done(ended.set)
         if not self._session.wait_for(ended, timeout, flags):
             raise TimeoutError(f"{self.key} has not ended in time: it continues, and you can wait again")
@@ -344,7 +368,7 @@ class Session:
         self._gone: deque[Any] = deque()
         self._asked: dict[int, Question] = {}
         # The events for which threads wait, by the threads.
-        self._awaited: dict[int, threading.Event] = {}
+        self._awaited: dict[int, threading.Event | _Latch] = {}
         # A number between those of the tasks before the last cancellation and those after it.
         self._last_cancellation = 0
         self.failures = 0
@@ -575,13 +599,14 @@ class Session:
         """Asks the cluster, and waits for the answer."""
         return Question(self, question, details).answer(timeout)
 
-    def wait_for(self, event: threading.Event, timeout: float | None = None, flags: int | None = 0) -> bool:
+    def wait_for(self, event: threading.Event | _Latch, timeout: float | None = None, flags: int | None = 0) -> bool:
         """Waits for an event that this session's reader sets. A task that waits lets another one run meanwhile, as far
         as the `flags` of a WAITS allow; with `None` not at all."""
         if event.is_set():
             return True
         thread = threading.get_ident()
-        with self.waiting(flags):
+        self.check()
+        with self.waiting(flags) if self.before_waiting else _OUTSIDE_OF_TASKS:
             self._awaited[thread] = event
             try:
                 return event.wait(timeout)
@@ -610,8 +635,11 @@ class Session:
     def read(self) -> None:
         """Reads until the connection ends."""
         text = "the process that connects to the cluster has ended: make a new Client"
+        # A thread that blocks in `recv` is also woken whenever the other side reads.
+        readable = select.poll()
         try:
-            while frames := self._connection.receive():
+            readable.register(self._connection, select.POLLIN)
+            while readable.poll() and (frames := self._connection.receive()):
                 self.handle(frames)
         except (OSError, wire.ProtocolError) as error:
             text = f"the connection to the cluster broke: {error}"

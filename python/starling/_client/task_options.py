@@ -31,6 +31,8 @@ def _options(
 ) -> bytes:
     """The options of a task for the cluster, in JSON; nothing if all have their defaults. The cluster counts tasks by
     their labels."""
+    if workers is None and not (resources or retries or priority or allow_other_workers or any(others.values())):
+        return _label_only(label) if label else b""
     named = [workers] if isinstance(workers, str) else list(workers or ())
     if named and not all(isinstance(worker, str) for worker in named):
         raise TypeError(f"workers is {workers!r}: give names or addresses, which scheduler_info() lists")
