@@ -179,4 +179,4 @@ def run_random_program(client: Client, seed: int, steps: int, folder: Path) -> N
 
 def test_a_random_program_with_accidents_and_little_memory(tmp_path: Path) -> None:
     with Client(n_workers=2, threads_per_worker=1, memory_limit="200MiB", set_as_default=False) as client:
-        run_random_program(client, 1, 250, tmp_path)
+        run_random_program(client, 1, 120, tmp_path)

@@ -125,8 +125,12 @@ impl Slot {
         if files.is_empty() {
             return Ok(());
         }
-        let segment_bytes_max = self.process.worker.memory.as_ref().map_or(u64::MAX, WorkerMemory::segment_bytes_max);
-        files.extend(self.process.loans.start(Arc::clone(node.store().segments()), segment_bytes_max)?);
+        // Only a worker watches its memory, and frees spare segments.
+        if node.worker_info().is_some() {
+            let segment_bytes_max =
+                self.process.worker.memory.as_ref().map_or(u64::MAX, WorkerMemory::segment_bytes_max);
+            files.extend(self.process.loans.start(Arc::clone(node.store().segments()), segment_bytes_max)?);
+        }
         files.push((Kind::Events, crate::events::open(node)?));
         let mut hello = crate::worker::describe_own(node);
         hello["protocol"] = json!(PROTOCOL);

@@ -11,6 +11,7 @@ import ctypes
 import functools
 import os
 import sys
+from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -35,7 +36,7 @@ class SharedArrays:
         self.socket_descriptor = -1
         self.is_allocating = False
         """True once NumPy may have arrays in segments."""
-        self._has_detached = False
+        self._detached_sizes: deque[int] = deque(maxlen=64)
 
     def share(self, pieces: Sequence[Buffer]) -> tuple[Sequence[int], int]:
         """As :func:`wire.share`, for a result to which the caller has no other reference."""
@@ -71,8 +72,8 @@ class SharedArrays:
         self._library.starling_expect(nbytes)
         address = sys.modules["numpy"].frombuffer(buffer, "u1").__array_interface__["data"][0]
         descriptor: int = self._library.starling_detach(ctypes.c_void_p(address), nbytes)
-        if descriptor >= 0 and not self._has_detached:
-            self._has_detached = True
+        if descriptor >= 0 and len(buffer) not in self._detached_sizes:
+            self._detached_sizes.append(len(buffer))
             # The heap still has the memory of the arrays before.
             heap.release_freed_memory()
         return descriptor

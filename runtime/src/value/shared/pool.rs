@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -28,6 +28,10 @@ const SPARES_MAX: usize = 64;
 const SLACK_PART: u64 = 32;
 /// The divisor of a size that gives the bytes by which a spare segment is extended at most. They get small pages.
 const GROWTH_PART: u64 = 4;
+/// The longest wait for a segment to return, and the bytes that are worth a microsecond of it. Fresh pages take several
+/// times as long.
+const WAIT_MAX: Duration = Duration::from_millis(2);
+const WAIT_BYTES_PER_US: u64 = 16_000;
 
 /// True if a mapping alone keeps a lock, as it does in Linux. A sandbox may differ, or lack `/proc`.
 static IS_SUPPORTED: LazyLock<bool> = LazyLock::new(|| {
@@ -44,6 +48,7 @@ static IS_SUPPORTED: LazyLock<bool> = LazyLock::new(|| {
 #[derive(Debug)]
 pub struct SegmentPool {
     state: Mutex<PoolState>,
+    returned: Condvar,
     spare_bytes_max: u64,
 }
 
@@ -57,6 +62,8 @@ struct PoolState {
     peak_bytes: u64,
     /// The bytes that spare segments may have at present.
     room: u64,
+    /// True if the last request got a spare segment.
+    has_reused: bool,
 }
 
 #[derive(Debug)]
@@ -78,7 +85,7 @@ impl SegmentPool {
     /// A pool that keeps spare segments of up to so many bytes together.
     pub fn new(spare_bytes_max: u64) -> Arc<SegmentPool> {
         let state = Mutex::new(PoolState { room: spare_bytes_max, ..PoolState::default() });
-        Arc::new(SegmentPool { state, spare_bytes_max })
+        Arc::new(SegmentPool { state, returned: Condvar::new(), spare_bytes_max })
     }
 
     fn state(&self) -> MutexGuard<'_, PoolState> {
@@ -90,8 +97,7 @@ impl SegmentPool {
         if !*IS_SUPPORTED {
             return Err(io::ErrorKind::Unsupported.into());
         }
-        let spare = self.state().take_nearest(nbytes);
-        let (file, present) = match spare {
+        let (file, present) = match self.take_spare(nbytes) {
             Some(spare) => (spare.file, spare.nbytes),
             None => (Arc::new(mapping::create()?), 0),
         };
@@ -104,6 +110,20 @@ impl SegmentPool {
             mapping::extend(&file, present, nbytes).inspect_err(|_| self.state().used_bytes -= nbytes)?;
         }
         Ok(Segment { file, nbytes, pool: Arc::downgrade(self) })
+    }
+
+    /// A task begins just before the inputs of the last one are released. So while segments circulate, this waits a
+    /// moment for one before the pool grows.
+    fn take_spare(&self, nbytes: u64) -> Option<Spare> {
+        let mut state = self.state();
+        if state.has_reused && state.room >= nbytes {
+            let timeout = Duration::from_micros(nbytes / WAIT_BYTES_PER_US).min(WAIT_MAX);
+            let waited = self.returned.wait_timeout_while(state, timeout, |state| state.nearest(nbytes).is_none());
+            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        }
+        let index = state.nearest(nbytes);
+        state.has_reused = index.is_some();
+        state.spares.remove(index?)
     }
 
     /// Keeps at most so many spare bytes from now on.
@@ -141,12 +161,11 @@ impl PoolState {
         self.spares.iter().map(|spare| spare.nbytes).sum()
     }
 
-    /// Of equally near ones this takes the latest, which may still be in the processor's cache.
-    fn take_nearest(&mut self, nbytes: u64) -> Option<Spare> {
+    /// The index of the spare segment that fits best. Of equal ones it is the latest, which may still be in the cache.
+    fn nearest(&self, nbytes: u64) -> Option<usize> {
         let sizes = nbytes - nbytes / GROWTH_PART..=nbytes.saturating_add(nbytes / SLACK_PART);
         let fitting = self.spares.iter().enumerate().rev().filter(|(_, spare)| sizes.contains(&spare.nbytes));
-        let (index, _) = fitting.min_by_key(|(_, spare)| spare.nbytes.abs_diff(nbytes))?;
-        self.spares.remove(index)
+        fitting.min_by_key(|(_, spare)| spare.nbytes.abs_diff(nbytes)).map(|(index, _)| index)
     }
 }
 
@@ -189,6 +208,7 @@ impl Drop for Segment {
                 state.spares.push_back(Spare { file, nbytes: self.nbytes, since: Instant::now() });
             }
         });
+        pool.returned.notify_all();
     }
 }
 
