@@ -140,7 +140,9 @@ impl WorkerLoop {
         let since = Instant::now();
         loop {
             sleep(pause(since)).await;
-            if let Err(error) = join_any(&self.mesh, &self.join).await {
+            // Further handshakes would only add to the load of a leader that is slow to answer.
+            let is_connected = self.leaders.known().is_some_and(|(_, leader)| self.mesh.peers().contains(&leader));
+            if !is_connected && let Err(error) = join_any(&self.mesh, &self.join).await {
                 tracing::debug!(%error, "could not join again");
             }
         }

@@ -9,7 +9,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use starling_core::ids::{NodeId, Term};
 use starling_runtime::mesh::{DownReason, Link, Member, Mesh, MeshError, Role};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::question::{first_frame, timed_out};
 use crate::{Hello, LinkRefusal, Welcome, encode_one};
@@ -22,9 +22,14 @@ const TRY_TIMEOUT: Duration = Duration::from_secs(3);
 const NEXT_AFTER: Duration = Duration::from_millis(250);
 /// The time after which all nodes are asked again.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// The number of members for which both times hold. They grow with a larger mesh, whose questions would otherwise keep
+/// the voters from their election.
+const SMALL_MESH: usize = 8;
+/// The largest factor by which they grow.
+const SLOWDOWN_MAX: usize = 20;
 /// The number of nodes in a round after which only a known leader is asked. A new leader tells everybody, so asking all
 /// nodes of a large mesh would only connect each with each.
-const ASKED_MAX: usize = 8;
+const ASKED_MAX: usize = 5;
 
 /// The last known leader. Clones share this knowledge.
 #[derive(Clone, Debug)]
@@ -91,6 +96,8 @@ impl Leaders {
     pub fn hear_from(&self, mesh: &Mesh, term: Term, node: NodeId) {
         if member_may_lead(mesh, node) {
             self.hear(term, node);
+            // A search may have heard of this term, and asked, before its leader was ready.
+            self.known.send_modify(|_| {});
         } else {
             tracing::warn!(%node, "a node that cannot lead says that it does");
         }
@@ -142,9 +149,11 @@ impl Leaders {
         // The nodes that were asked in this round, or that have not answered yet.
         let mut asked = Vec::new();
         let mut waiting = BTreeSet::new();
+        let slowdown = (mesh.members().len() / SMALL_MESH).clamp(1, SLOWDOWN_MAX) as u32;
+        let mut news = self.known.subscribe();
         loop {
             let next = self.next_to_ask(mesh, &asked);
-            let pause = if next.is_some() { NEXT_AFTER } else { AGAIN_AFTER };
+            let pause = slowdown * if next.is_some() { NEXT_AFTER } else { AGAIN_AFTER };
             match next {
                 Some(node) => {
                     asked.push(node);
@@ -154,17 +163,18 @@ impl Leaders {
                 None if asking.is_empty() && Instant::now() >= deadline => return failure.map_or(Ok(None), Err),
                 None => {}
             }
-            let answered = timeout(pause, async {
-                match asking.next().await {
-                    Some(answered) => answered,
-                    None => std::future::pending().await,
-                }
-            });
-            let Ok((node, answer)) = answered.await else {
-                if next.is_none() && Instant::now() < last_round {
+            let (node, answer) = tokio::select! {
+                Some(answered) = asking.next() => answered,
+                Ok(()) = news.changed() => {
                     asked = waiting.iter().copied().collect();
+                    continue;
                 }
-                continue;
+                () = sleep(pause) => {
+                    if next.is_none() && Instant::now() < last_round {
+                        asked = waiting.iter().copied().collect();
+                    }
+                    continue;
+                }
             };
             waiting.remove(&node);
             any_answered |= matches!(answer, Ok(Ok(_)));

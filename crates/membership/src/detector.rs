@@ -15,7 +15,7 @@ pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_AFTER: Duration = Duration::from_millis(1400);
 
 /// The silence after which a peer is suspected.
-const SUSPECT_AFTER: Duration = Duration::from_millis(2400);
+pub(crate) const SUSPECT_AFTER: Duration = Duration::from_millis(2400);
 
 /// The factor on both for a member that is not connected, and so sends no heartbeats.
 const UNCONNECTED_FACTOR: u32 = 3;
@@ -49,6 +49,8 @@ struct Suspicion {
     /// Never empty.
     accusers: Vec<u64>,
     hung_up: bool,
+    /// The highest that any accuser knows of the suspect.
+    slowness: u8,
     /// True if no other accuser is waited for.
     is_conclusive: bool,
 }
@@ -82,6 +84,10 @@ impl FailureDetector {
         }
     }
 
+    pub(crate) fn slowness_of(&self, node: NodeId) -> u8 {
+        self.watches.get(&node).map_or(0, |watch| watch.slowness)
+    }
+
     pub(crate) fn set_slowness(&mut self, node: NodeId, slowness: u8) {
         if let Some(watch) = self.watches.get_mut(&node) {
             watch.slowness = slowness;
@@ -89,10 +95,11 @@ impl FailureDetector {
     }
 
     /// Begins or confirms a suspicion. Returns true if that is news for others.
-    pub(crate) fn accuse(&mut self, now: Duration, node: NodeId, accuser: u64, hung_up: bool) -> bool {
-        let new = Suspicion { since: now, accusers: Vec::new(), hung_up, is_conclusive: false };
+    pub(crate) fn accuse(&mut self, now: Duration, node: NodeId, accuser: u64, hung_up: bool, slowness: u8) -> bool {
+        let new = Suspicion { since: now, accusers: Vec::new(), hung_up, slowness, is_conclusive: false };
         let suspicion = self.suspicions.entry(node).or_insert(new);
         suspicion.hung_up |= hung_up;
+        suspicion.slowness = suspicion.slowness.max(slowness);
         let is_news = suspicion.accusers.len() < ACCUSERS_MAX && !suspicion.accusers.contains(&accuser);
         if is_news {
             suspicion.accusers.push(accuser);
@@ -114,7 +121,11 @@ impl FailureDetector {
     /// The state of a live member.
     pub(crate) fn state(&self, node: NodeId) -> State {
         let suspicion = self.suspicions.get(&node);
-        suspicion.map_or(State::Alive, |it| State::Suspect { accuser: it.accusers[0], hung_up: it.hung_up })
+        suspicion.map_or(State::Alive, |it| State::Suspect {
+            accuser: it.accusers[0],
+            hung_up: it.hung_up,
+            slowness: it.slowness,
+        })
     }
 
     pub(crate) fn overdue(&mut self, now: Duration, slowness: u8, is_peer: impl Fn(NodeId) -> bool) -> Overdue {
@@ -142,7 +153,7 @@ impl FailureDetector {
             let (timeout, departure) = if suspicion.hung_up {
                 (stretch(HANG_UP_TIMEOUT, slowness), Departure::Ended)
             } else {
-                let theirs = self.watches.get(&node).map_or(0, |watch| watch.slowness);
+                let theirs = self.slowness_of(node).max(suspicion.slowness);
                 (stretch(SUSPICION_TIMEOUT, slowness.max(theirs)), Departure::Silent)
             };
             let lacking =

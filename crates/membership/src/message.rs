@@ -80,6 +80,8 @@ pub enum State {
         accuser: u64,
         /// True if the member's side has closed their connection, as at the end of a process.
         hung_up: bool,
+        /// The slowness in the member's last heartbeat.
+        slowness: u8,
     },
     /// The sender takes the member for down.
     Down(Departure),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use starling_core::ids::NodeId;
 
-use crate::detector::FailureDetector;
+use crate::detector::{FailureDetector, SUSPECT_AFTER};
 use crate::health::LocalHealth;
 use crate::message::REPORTS_MAX;
 use crate::news::NewsQueue;
@@ -219,7 +219,13 @@ impl<P: Profile> Membership<P> {
     }
 
     fn advance(&mut self, time: Duration) {
+        let was_frozen = time >= self.health.real_time(self.check_at) + SUSPECT_AFTER;
         self.now = self.health.own_time(time, self.check_at);
+        if was_frozen {
+            // The end of a connection may be noticed before the verdict that came on it.
+            let committed = self.peers.values_mut().filter_map(|peer| peer.committed_from.as_mut());
+            committed.for_each(|from| *from = self.now + VERDICT_VALID);
+        }
     }
 
     fn hear(&mut self, node: NodeId) {

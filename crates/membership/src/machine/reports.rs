@@ -32,7 +32,7 @@ impl<P: Profile> Membership<P> {
         let state = match report.state {
             // Another node's verdict is only a suspicion here.
             State::Down(Departure::Silent | Departure::Ended) if is_live => {
-                State::Suspect { accuser: hash_node(sender), hung_up: false }
+                State::Suspect { accuser: hash_node(sender), hung_up: false, slowness: 0 }
             }
             State::Down(Departure::Silent | Departure::Ended) => return None,
             state => state,
@@ -50,9 +50,9 @@ impl<P: Profile> Membership<P> {
             }
         }
         let is_news = match state {
-            State::Suspect { accuser, hung_up } => {
+            State::Suspect { accuser, hung_up, slowness } => {
                 // A process that ends hangs up on this node, too.
-                self.detector.accuse(self.now, node, accuser, hung_up && !self.peers.contains_key(&node))
+                self.detector.accuse(self.now, node, accuser, hung_up && !self.peers.contains_key(&node), slowness)
             }
             State::Alive | State::Down(_) => order == Ordering::Greater,
         };
@@ -94,11 +94,12 @@ impl<P: Profile> Membership<P> {
     pub(super) fn suspect(&mut self, node: NodeId, hung_up: bool) {
         let Some(entry) = self.table.get_live(node) else { return };
         let (me, accuser) = (self.me().node(), hash_node(self.me().node()));
-        let report = entry.report(State::Suspect { accuser, hung_up });
+        let slowness = self.detector.slowness_of(node);
+        let report = entry.report(State::Suspect { accuser, hung_up, slowness });
         if self.detector.state(node) == State::Alive {
             self.effects.push(Effect::Suspected(node));
         }
-        let is_news = self.detector.accuse(self.now, node, accuser, hung_up);
+        let is_news = self.detector.accuse(self.now, node, accuser, hung_up, slowness);
         if hung_up || report.ident.is_client() {
             self.detector.conclude(node);
         }

@@ -63,7 +63,7 @@ fn pair() -> [Membership<TestProfile>; 2] {
 
 fn run_until(machine: &mut Membership<TestProfile>, seconds: u64, is_running: bool) {
     while machine.wake_at() < Duration::from_secs(seconds) {
-        machine.tick(machine.wake_at().max(machine.now), |_| is_running);
+        machine.tick(machine.wake_at().max(machine.health.real_time(machine.now)), |_| is_running);
     }
 }
 
@@ -109,6 +109,14 @@ fn a_member_that_gives_up_a_handshake_has_not_ended() {
 }
 
 #[test]
+fn a_peer_that_has_hung_up_on_a_frozen_node_has_not_ended() {
+    let [mut first, _] = pair();
+    first.disconnected(Duration::from_secs(30), node(2), Disconnect::HungUp);
+    run_until(&mut first, 60, false);
+    assert_eq!(departures(&mut first), [Departure::Silent]);
+}
+
+#[test]
 fn a_silent_node_is_not_down_while_it_is_known_to_run_and_may_turn_out_to_have_left() {
     let [mut first, second] = pair();
     run_until(&mut first, 20, true);
@@ -124,7 +132,7 @@ fn a_silent_node_is_not_down_while_it_is_known_to_run_and_may_turn_out_to_have_l
 #[test]
 fn a_node_that_refutes_a_suspicion_keeps_its_incarnation() {
     let [mut first, mut second] = pair();
-    let suspicion = news(State::Suspect { accuser: 3, hung_up: false }, [worker(2, 100)]);
+    let suspicion = news(State::Suspect { accuser: 3, hung_up: false, slowness: 0 }, [worker(2, 100)]);
     first.receive(START, node(3), &suspicion);
     second.receive(START, node(3), &suspicion);
     meet([&mut first, &mut second]);

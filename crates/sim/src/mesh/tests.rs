@@ -74,8 +74,8 @@ fn one_cut_connection_makes_nobody_a_suspect() {
 
 #[test]
 fn a_node_that_has_been_slow_gets_more_time_than_one_that_stops_suddenly() {
-    for (stalls, is_down) in [(&[8][..], true), (&[1, 1, 2, 2, 8], false)] {
-        let mut mesh = settled(8);
+    for (stalls, is_down) in [(&[12][..], true), (&[1, 1, 2, 2, 12], false)] {
+        let mut mesh = settled(20);
         for stall in stalls {
             mesh.nodes[3].stalled_until = mesh.now + seconds(*stall);
             mesh.run(seconds(stall + 1));
