@@ -62,7 +62,7 @@ export function large(size, random) {
     const subject = SUBJECTS[jobsEver % SUBJECTS.length];
     const each = Math.round((0.2 + random()) * size * 3_000);
     const functions = Object.fromEntries(STEPS.map((step) => [`${subject}::${step}`, { ...none(), waiting: each }]));
-    state.jobs[1_576_326_952 + jobsEver++] = { name: `${subject} 2026`, has_client: true, is_detached: false, data_sets: [], counts: none(), functions };
+    state.jobs[1_576_326_952 + jobsEver++] = { name: `${subject} 2026`, has_client: true, weight: 1, threads: 0, run_us: 0, is_detached: false, data_sets: [], counts: none(), functions };
   }
 
   /** Lets a job's tasks end, and returns true if none is left. */

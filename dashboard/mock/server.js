@@ -80,7 +80,7 @@ function simulation(name) {
   tasks.forEach(([name, count], at) => {
     const functions = {};
     for (const { name, share } of FUNCTIONS) functions[name] = { waiting: Math.round(count * share), queued: 0, no_worker: 0, processing: 0, memory: 0, erred: 0, released: 0 };
-    jobs[1_576_326_952 + at] = { name, has_client: at !== 1, is_detached: at === 1, data_sets: at === 1 ? ["prices-2026"] : [], counts: {}, functions };
+    jobs[1_576_326_952 + at] = { name, has_client: at !== 1, weight: 1 + at, threads: 0, run_us: 0, is_detached: at === 1, data_sets: at === 1 ? ["prices-2026"] : [], counts: {}, functions };
   });
   const functions = {};
   const state = { at_ms: Date.now() - 120_000, cluster, workers, jobs, functions, history: [], events: [], bars: { from_ms: 0, rows: [], forgotten: 0 }, transfers: [] };
@@ -90,6 +90,8 @@ function simulation(name) {
     const total = { waiting: 0, queued: 0, no_worker: 0, processing: 0, memory: 0, erred: 0, released: 0 };
     for (const counts of Object.values(job.functions)) for (const key in total) total[key] += counts[key];
     job.counts = total;
+    job.threads = total.processing;
+    job.run_us = (total.memory + total.released) * 200_000;
   };
 
   const vitals = (worker, process) => ({

@@ -121,6 +121,9 @@ export interface Counts {
 export interface Job {
   name: string;
   has_client: boolean;
+  weight: number;
+  threads: number;
+  run_us: number;
   is_detached: boolean;
   data_sets: string[];
   counts: Counts;

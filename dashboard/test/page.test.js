@@ -162,15 +162,16 @@ test("names and logs are text", async (context) => {
   await page.getByRole("cell", { name: "<b>path</b>=/srv" }).waitFor();
 });
 
-test("a query that runs is shown with its stages", async (context) => {
+test("a query that runs is shown with its stages, and its job with its usage", async (context) => {
   const { node, page } = await open(context, "empty", { speed: 0 });
   await page.locator(".status.live").waitFor();
   const counts = (some) => ({ waiting: 0, queued: 0, no_worker: 0, processing: 0, memory: 0, erred: 0, released: 0, ...some });
   const query = "SELECT a :: int FROM <b>t</b>";
   const functions = { [`${query} :: 0 scan t`]: counts({ memory: 4 }), [`${query} :: 1 sort`]: counts({ processing: 2 }) };
-  const job = { name: "sql", has_client: true, is_detached: false, data_sets: [], counts: counts({ memory: 4, processing: 2 }), functions };
+  const job = { name: "sql", has_client: true, weight: 3, threads: 1.5, run_us: 4e6, is_detached: false, data_sets: [], counts: counts({ memory: 4, processing: 2 }), functions };
   node.tell((update) => (update.jobs = { set: { 7: job }, gone: [] }));
   assert.equal(await page.locator(".queries > li").textContent(), `${query}1 of 2 stages done0 scan t4 of 41 sort0 of 2`);
+  assert.match(await page.locator(".usage").textContent(), /^1.5 of \d+ threads, weight 3, 4 s of task time, job 7$/);
 });
 
 test("an old browser gets a sentence", async (context) => {

@@ -79,6 +79,7 @@ nav:
       - deployment.md
       - ansible.md
       - batch-systems.md
+      - sharing.md
       - scaling.md
       - dashboard.md
       - command-line.md

@@ -123,6 +123,7 @@ pub use starling_core::ids::JobId;
 pub use starling_core::query::{NbytesOf, WorkerReport};
 pub use starling_core::registry::{DataName, DataPartition, DataSet};
 pub use starling_core::scaling::{Autoscaler, Demand, ScalingPlan, ScalingPolicy, WorkerLoad};
+pub use starling_core::share::{JobShare, Weight, WeightError};
 pub use starling_core::task_stream::{StreamPage, StreamWorker, TaskOutcome, TaskRecord};
 pub use starling_core::wire::{JobSummary, KeptName};
 pub use starling_macros::{actor, task};

@@ -1,6 +1,6 @@
-//! `node jobs`, `node result` and `node forget`, for jobs that go on without their clients.
+//! `node jobs` and `node cancel` for all jobs, and `node result` and `node forget` for jobs that go on without their clients.
 //!
-//! The trait [`JobsClient`] holds all that these commands need of a cluster, so that tests of their output need none.
+//! The trait [`JobsClient`] holds the requests that need a cluster, so that tests of the output need none.
 
 use clap::{Args, ValueEnum};
 use serde::Serialize;
@@ -58,6 +58,17 @@ pub(super) enum ResultOutput {
     Json,
 }
 
+/// The options of `node cancel`.
+#[derive(Debug, Args)]
+pub(super) struct CancelOptions {
+    /// The job's number, as `node jobs` prints it.
+    #[arg(value_name = "JOB", value_parser = parse_job)]
+    job: JobId,
+
+    #[command(flatten)]
+    connection: ConnectionOptions,
+}
+
 /// The options of `node forget`.
 #[derive(Debug, Args)]
 pub(super) struct ForgetOptions {
@@ -113,6 +124,22 @@ pub(super) fn result(options: &ResultOptions) -> Result<(), CliError> {
         let shown = show_results(&cluster, options.job, options.wait, options.output).await;
         cluster.shutdown().await;
         print_text(&shown?)
+    })
+}
+
+/// Runs `node cancel`.
+pub(super) fn cancel(&CancelOptions { job, ref connection }: &CancelOptions) -> Result<(), CliError> {
+    block_on(async {
+        let cluster = connect(connection).await?;
+        let cancelled = cluster.cancel_job(job).await;
+        // This command's own job is not listed.
+        let is_own = job == cluster.job();
+        cluster.shutdown().await;
+        match cancelled?.filter(|_| !is_own).ok_or(CliError::NoJobToCancel(job))? {
+            0 => print(format_args!("job {} has no unfinished tasks", job.0)),
+            1 => print(format_args!("cancelled 1 task of job {}", job.0)),
+            tasks => print(format_args!("cancelled {tasks} tasks of job {}", job.0)),
+        }
     })
 }
 

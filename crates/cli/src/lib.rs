@@ -104,6 +104,8 @@ enum NodeCommand {
     Actors(actors::ActorsOptions),
     /// Print the results of a detached job as JSON.
     Result(jobs::ResultOptions),
+    /// Cancel the unfinished tasks of any client's job. An unfinished detached job is deleted with its results.
+    Cancel(jobs::CancelOptions),
     /// Delete a detached job and its results. Tasks of it that still run are cancelled.
     Forget(jobs::ForgetOptions),
     /// Show the leader, the voters and the nodes of a running cluster, and which losses it does not survive. Fails if
@@ -229,6 +231,8 @@ enum CliError {
     Result(#[from] JsonResultError),
     #[error("there is no detached job {}: `node jobs` lists the jobs", .0.0)]
     NoSuchJob(JobId),
+    #[error("there is no job {}: `node jobs` lists the jobs", .0.0)]
+    NoJobToCancel(JobId),
     #[error("job {} has {done} of its {of} results: give --wait to wait for the others", .job.0)]
     Unfinished { job: JobId, done: usize, of: usize },
     #[error("nobody leads this cluster: it makes no progress until more than half of its voters answer")]
@@ -301,6 +305,7 @@ impl CliError {
             | CliError::Result(_)
             | CliError::Interrupted
             | CliError::NoSuchJob(_)
+            | CliError::NoJobToCancel(_)
             | CliError::Unfinished { .. }
             | CliError::NoLeader
             | CliError::Unwell
@@ -376,6 +381,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Some(NodeCommand::Jobs(options)) => jobs::jobs(&options),
         Some(NodeCommand::Actors(options)) => actors::actors(&options),
         Some(NodeCommand::Result(options)) => progress::result(&options),
+        Some(NodeCommand::Cancel(options)) => jobs::cancel(&options),
         Some(NodeCommand::Forget(options)) => jobs::forget(&options),
         Some(NodeCommand::Status(options)) => status::status(&options),
         Some(NodeCommand::Config(options)) => {

@@ -14,6 +14,7 @@ use futures::future::{BoxFuture, LocalBoxFuture};
 use futures::stream::FuturesUnordered;
 use starling_core::explain::Explanation;
 use starling_core::ids::JobId;
+use starling_core::share::WeightError;
 use starling_core::wire::JobSummary;
 use starling_runtime::task::{Call, ClientError, Delayed, Future, Graph, IntoCall, delayed};
 use starling_runtime::value::Data;
@@ -324,6 +325,11 @@ impl Cluster {
     /// All jobs of the cluster.
     pub fn jobs(&self) -> Result<Vec<JobSummary>, BlockingError> {
         self.ask(|cluster| async move { cluster.jobs().await })
+    }
+
+    /// Sets this client's [weight](AsyncCluster::set_weight). Does not wait.
+    pub fn set_weight(&self, weight: u32) -> Result<(), WeightError> {
+        self.client().map_or(Ok(()), |client| client.set_weight(weight))
     }
 
     /// Ends a detached job, and drops its outputs.

@@ -7,15 +7,19 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use smallvec::SmallVec;
 
-use crate::ids::{Attempt, JobId, NodeId, TaskId, WorkerId};
+use crate::ids::{Attempt, JobId, KindId, NodeId, TaskId, WorkerId};
+use crate::label::Label;
 use crate::query::{Query, Report};
 use crate::scaling::Demand;
+use crate::share::{JobShare, Weight};
 use crate::wire::{FromClient, FromWorker, KeptName, PinKind};
 
 /// No job has so many tasks.
 const RESERVED_TASK: TaskId = TaskId::new(JobId(u32::MAX), u32::MAX);
 /// Clients count their tokens from 0.
 const RESERVED_TOKEN: u64 = u64::MAX;
+/// The ids of functions are hashes.
+const RESERVED_KIND: KindId = KindId(u64::MAX);
 
 impl FromWorker {
     /// An output stands for state on this worker. Sent before the task's end, and again before each inventory.
@@ -53,9 +57,48 @@ impl FromClient {
         let FromClient::Forget { token: RESERVED_TOKEN, name: KeptName::DataSet(packed) } = self else { return None };
         unpack(packed)
     }
+
+    /// Sets the weight of one of the client's jobs, without an answer. Sent again after [`FromClient::Resume`].
+    pub fn set_weight(job: JobId, weight: Weight) -> FromClient {
+        FromClient::Unreachable { task: RESERVED_TASK, holders: vec![WorkerId(job.0), WorkerId(weight.get())] }
+    }
+
+    /// The arguments of [`FromClient::set_weight`]; `None` for other messages.
+    pub fn as_set_weight(&self) -> Option<(JobId, Weight)> {
+        let FromClient::Unreachable { task: RESERVED_TASK, holders } = self else { return None };
+        let [job, weight] = holders[..] else { return None };
+        Some((JobId(job.0), weight.0.try_into().ok()?))
+    }
+
+    /// As [`FromClient::CancelJob`], for the job of any client. Answered by [`ToClient::Done`](crate::wire::ToClient::Done)
+    /// with the number of cancelled tasks.
+    pub fn cancel_any_job(token: u64, job: JobId) -> FromClient {
+        FromClient::Replicate { token, tasks: vec![RESERVED_TASK], copies: job.0 }
+    }
+
+    /// The arguments of [`FromClient::cancel_any_job`]; `None` for other messages.
+    pub fn as_cancel_any_job(&self) -> Option<(u64, JobId)> {
+        let FromClient::Replicate { token, tasks, copies } = self else { return None };
+        (tasks[..] == [RESERVED_TASK]).then_some((*token, JobId(*copies)))
+    }
+}
+
+impl Label {
+    /// The weight of a kept job, as the last of its [labels in the ledger](crate::ledger::KeptLabels).
+    pub(crate) fn weight(weight: Weight) -> Label {
+        Label { function: RESERVED_KIND, text: pack(&weight) }
+    }
+
+    /// The argument of [`Label::weight`]; `None` for other labels.
+    pub(crate) fn as_weight(&self) -> Option<Weight> {
+        (self.function == RESERVED_KIND).then(|| unpack(&self.text))?
+    }
 }
 
 impl Query {
+    /// Asks for the weight and usage of every job. Answered by [`Report::shares`].
+    pub const SHARES: Query = Query::HasWhat { worker: WorkerId(0), job: None, after: Some(RESERVED_TASK) };
+
     /// Asks how many workers would finish the known tasks in this time, which is rounded up to milliseconds. Answered by
     /// [`Report::demand`].
     pub fn demand(target_us: u64) -> Query {
@@ -71,6 +114,18 @@ impl Query {
 }
 
 impl Report {
+    /// The weight and usage of every job.
+    pub fn shares(shares: &[JobShare]) -> Report {
+        Report::Tasks { tasks: vec![(RESERVED_TASK, pack(&shares))], more: true }
+    }
+
+    /// The argument of [`Report::shares`]; `None` for other reports.
+    pub fn as_shares(&self) -> Option<Vec<JobShare>> {
+        let Report::Tasks { tasks, more: true } = self else { return None };
+        let [(RESERVED_TASK, packed)] = &tasks[..] else { return None };
+        unpack(packed)
+    }
+
     /// The demand for workers. It knows nothing of actors.
     pub fn demand(demand: &Demand) -> Report {
         Report::Tasks { tasks: vec![(RESERVED_TASK, pack(demand))], more: false }
@@ -78,7 +133,7 @@ impl Report {
 
     /// The argument of [`Report::demand`]; `None` for other reports.
     pub fn as_demand(&self) -> Option<Demand> {
-        let Report::Tasks { tasks, .. } = self else { return None };
+        let Report::Tasks { tasks, more: false } = self else { return None };
         let [(RESERVED_TASK, packed)] = &tasks[..] else { return None };
         unpack(packed)
     }

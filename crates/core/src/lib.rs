@@ -17,6 +17,7 @@
 //! - [`coordination`]: locks, semaphores, events, queues, variables, barriers, metadata, topics.
 //! - [`scheduler`], [`worker`], [`registry`]: the machines; [`directory`]: the machine that maps names to actors.
 //! - [`scaling`]: the demand for workers, and the controller that follows it.
+//! - [`share`]: the weights of jobs, and their use of the cluster.
 //! - [`record`]: a scheduler's event log and its replay.
 //! - [`query`]: the questions that clients ask about workers, tasks and outputs; [`vitals`]: what a worker reports
 //!   about itself.
@@ -39,6 +40,7 @@ pub mod record;
 pub mod registry;
 pub mod scaling;
 pub mod scheduler;
+pub mod share;
 pub mod spec;
 pub mod task_state;
 pub mod task_stream;

@@ -23,7 +23,7 @@ use crate::task_stream::StreamPage;
 /// The version of the messages in this module. Nodes of different versions refuse each other at admission.
 ///
 /// Recordings contain messages, so a later version only adds variants at the end of enums.
-pub const PROTOCOL_VERSION: u32 = 8;
+pub const PROTOCOL_VERSION: u32 = 9;
 
 /// The largest encoded result, in bytes, that is sent with the task's completion. Larger results are fetched from their
 /// worker.
@@ -594,7 +594,8 @@ pub struct InputAt {
     pub holders: SmallVec<[WorkerId; 2]>,
 }
 
-/// The order in which tasks run, lowest first: by user priority, then by submission, then by place in the submission.
+/// The order in which a job's tasks run, lowest first: by user priority, then by submission, then by place in the
+/// submission. Between jobs only the user priority counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Priority {
     /// The user's priority, negated.

@@ -13,6 +13,7 @@ use starling_core::explain::Explanation;
 use starling_core::ids::{JobId, NodeId, TaskId};
 use starling_core::query::{FunctionProgress, JobGraph, NbytesOf};
 use starling_core::scaling::{Demand, TARGET_DURATION};
+use starling_core::share::JobShare;
 use starling_core::task_state::TaskState;
 use starling_core::task_stream::StreamPage;
 use starling_runtime::task::ClientError;
@@ -51,6 +52,7 @@ pub(crate) trait Source: Send + Sync + 'static {
     fn losses(&self, status: &NodeStatus) -> Vec<String>;
     async fn info(&self) -> Result<SchedulerInfo, SourceError>;
     async fn demand(&self) -> Result<Demand, SourceError>;
+    async fn shares(&self) -> Result<Vec<JobShare>, SourceError>;
     async fn progress(&self) -> Result<Vec<FunctionProgress>, SourceError>;
     async fn outputs(&self) -> Result<Vec<NbytesOf>, SourceError>;
     /// The outputs of each worker, with their sizes.
@@ -123,6 +125,10 @@ impl Source for ClusterSource {
 
     async fn demand(&self) -> Result<Demand, SourceError> {
         Ok(self.cluster().await?.demand(TARGET_DURATION).await?)
+    }
+
+    async fn shares(&self) -> Result<Vec<JobShare>, SourceError> {
+        Ok(self.cluster().await?.shares().await?)
     }
 
     async fn progress(&self) -> Result<Vec<FunctionProgress>, SourceError> {

@@ -14,6 +14,7 @@ use starling_core::explain::{Explanation, Why};
 use starling_core::ids::{Attempt, JobId, KindId, NodeId, TaskId, Term, Time, WorkerId};
 use starling_core::query::{FunctionProgress, GraphNode, JobGraph, NbytesOf, WorkerReport};
 use starling_core::scaling::{Demand, WorkerLoad};
+use starling_core::share::JobShare;
 use starling_core::task_state::TaskState;
 use starling_core::task_stream::{StreamFailure, StreamPage, TaskOutcome, TaskRecord};
 use starling_core::wire::{JobSummary, WorkerInfo, WorkerStatus};
@@ -75,6 +76,12 @@ impl Source for PlayedCluster {
         let mut demand = Demand::default();
         demand.workers.push(WorkerLoad::default());
         Ok(demand)
+    }
+
+    async fn shares(&self) -> Result<Vec<JobShare>, SourceError> {
+        let mut share = JobShare::default();
+        (share.job, share.threads) = (JobId(7), 0.96);
+        Ok(vec![share])
     }
 
     async fn progress(&self) -> Result<Vec<FunctionProgress>, SourceError> {

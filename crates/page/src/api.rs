@@ -275,7 +275,7 @@ impl Counts {
 }
 
 /// A job.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct JobView {
     /// The job's name; may be empty.
     pub name: String,
@@ -285,6 +285,12 @@ pub struct JobView {
     pub is_detached: bool,
     /// The data sets that belong to the job.
     pub data_sets: Vec<String>,
+    /// The job's weight.
+    pub weight: u32,
+    /// The number of threads that the job uses, estimated over about two seconds.
+    pub threads: f64,
+    /// The run time of the job's tasks that have finished under the present leader.
+    pub run_us: u64,
     /// The job's tasks.
     pub counts: Counts,
     /// The tasks of each function, by the function's name.

@@ -18,6 +18,7 @@
 //! - `check`: the promises that a run must keep, one file each; `report`: counts of the events of a run.
 //! - [`elastic`]: another simulation, in which the autoscaler follows bursty and steady loads.
 //! - [`mesh`]: another simulation, of the membership of up to thousands of nodes.
+//! - [`shares`]: another simulation, in which clients with weights compete for the threads.
 //! - `election`: another simulation, in which real quorums elect leaders under faults. It needs the feature of that name.
 //! - [`mod@bench`]: the time that the scheduler machine takes, for `sim bench` and the crate `bench`.
 
@@ -39,6 +40,7 @@ mod node;
 pub mod plan;
 mod report;
 pub mod rng;
+pub mod shares;
 pub mod work;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -59,6 +59,15 @@ enum SimCommand {
         #[arg(long)]
         seed: Option<u64>,
     },
+    /// Simulate clients that compete for the threads of a cluster.
+    Shares {
+        /// The number of seeds to run [default: 100, or 1 with --seed].
+        #[arg(long)]
+        seeds: Option<u64>,
+        /// The first seed, such as one that has failed before.
+        #[arg(long)]
+        seed: Option<u64>,
+    },
     /// Measure the scheduler machine alone, without a network.
     Bench {
         /// The numbers of tasks of the merge graphs.
@@ -88,6 +97,10 @@ fn main() -> ExitCode {
         Some(SimCommand::Elastic { seeds, seed }) => {
             let one = |seed| sim::elastic::run_seed(seed).map(|swings| swings as u64);
             SeedRuns::run(seed, seeds, "cargo run -p sim -- elastic", one).report("elastic", "swings/seed", "")
+        }
+        Some(SimCommand::Shares { seeds, seed }) => {
+            SeedRuns::run(seed, seeds, "cargo run -p sim -- shares", sim::shares::run_seed)
+                .report("shares", "% off", "")
         }
         Some(SimCommand::Bench { tasks, workers, runs, recorded }) => {
             for (tasks, workers) in tasks.iter().flat_map(|tasks| workers.iter().map(move |workers| (*tasks, *workers)))

@@ -128,7 +128,7 @@ export function OverviewPage({ data }: { data: Overview }) {
             <Legend />
             <ul class="jobs">
               {jobs.sort(([a, one], [b, other]) => unfinished(other.counts) - unfinished(one.counts) || Number(b) - Number(a)).slice(0, 50).map(([id, job]) => (
-                <JobRow key={id} id={id} job={job} />
+                <JobRow key={id} id={id} job={job} threads={threads} />
               ))}
             </ul>
             {jobs.length > 50 && <p class="quiet">and {count(jobs.length - 50)} more, which have fewer tasks to do</p>}
@@ -168,7 +168,7 @@ export function OverviewPage({ data }: { data: Overview }) {
   );
 }
 
-function JobRow({ id, job }: { id: string; job: Job }) {
+function JobRow({ id, job, threads }: { id: string; job: Job; threads: number }) {
   const finished = done(job.counts, job);
   const todo = unfinished(job.counts);
   const total = finished + todo + job.counts.erred;
@@ -187,6 +187,10 @@ function JobRow({ id, job }: { id: string; job: Job }) {
         </span>
       </div>
       <Progress counts={job.counts} done={finished} />
+      <div class="quiet usage">
+        {todo > 0 && `${precise(job.threads)} of ${things(threads, "thread")}, `}
+        weight {count(job.weight)}, {duration(job.run_us)} of task time, job {id}
+      </div>
       {functions.length > 1 && (
         <ul class="functions">
           {functions.map(([name, counts]) => (

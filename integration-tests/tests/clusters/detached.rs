@@ -6,6 +6,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use starling_integration_tests::processes::{ChildProcess, PATIENCE, ProcessCluster};
+use starling_integration_tests::tasks;
 
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
 
@@ -105,6 +106,36 @@ fn a_detached_job_outlives_its_client_and_its_scheduler_and_any_node_gives_its_r
         assert!(text(&missing.stderr).contains("there is no detached job"), "{}", text(&missing.stderr));
     }
     assert_eq!(printed(&ask(&processes, &other, &["result", &short])), "42\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn weights_and_cancellations_outlive_the_scheduler() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut processes =
+        ProcessCluster::start_with(NODE, 1, &[OsStr::new("--data-dir"), folder.path().as_os_str()]).unwrap();
+    let backlog = || (0..4_000).map(|value| tasks::slow::task(200_u64, value));
+    let cluster = processes.connect().await.unwrap();
+    cluster.set_weight(5).unwrap();
+    let kept = cluster.submit_all_detached(backlog()).await.unwrap().job();
+    let cancelled = cluster.submit_all_detached(backlog()).await.unwrap().job().0.to_string();
+    cluster.set_weight(3).unwrap();
+    let futures = cluster.map(backlog());
+    assert!(printed(&ask(&processes, &processes.addr, &["cancel", &cancelled])).starts_with("cancelled "));
+
+    processes.scheduler.kill().unwrap();
+    processes.scheduler = start_scheduler(&processes, folder.path());
+    // This waits for the end of the recovery.
+    cluster.jobs().await.unwrap();
+    let shares = cluster.shares().await.unwrap();
+    let weight_of = |job| shares.iter().find(|share| share.job == job).unwrap().weight.get();
+    assert_eq!([cluster.job(), kept].map(weight_of), [3, 5]);
+    let missing = ask(&processes, &processes.addr, &["cancel", &cancelled]);
+    assert!(!missing.status.success() && text(&missing.stderr).contains("there is no job"), "{missing:?}");
+
+    assert_eq!(printed(&ask(&processes, &processes.addr, &["submit", "add", "[40, 2]"])), "42\n");
+    printed(&ask(&processes, &processes.addr, &["cancel", &cluster.job().0.to_string()]));
+    let error = futures.last().unwrap().result().await.unwrap_err();
+    assert!(error.to_string().contains("cancelled"), "{error}");
 }
 
 #[test]

@@ -329,6 +329,27 @@ class ClusterMethods(ClientBase):
         self._session.ask("rebalance")
 
     @awaitable
+    def set_weight(self, weight: int) -> None:
+        """Set this client's share of a busy cluster.
+
+        Clients whose tasks have the same priority share the threads in proportion to their weights. The weight also
+        applies to tasks that are queued already. Dask has no such method.
+
+        Parameters
+        ----------
+        weight
+            From 1, the default, to 1000.
+
+        Raises
+        ------
+        ValueError
+            If `weight` is not such an integer.
+        """
+        if weight not in range(1, 1001):
+            raise ValueError(f"{weight!r} is not a weight: use an integer from 1 to 1000")
+        self._session.ask("set_weight", weight=int(weight))
+
+    @awaitable
     def set_metadata(self, key: str | Iterable[str], value: Any) -> None:
         """Stores a value for all clients.
 

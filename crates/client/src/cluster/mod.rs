@@ -31,6 +31,7 @@ mod reporting;
 mod results;
 mod scaling;
 mod scattering;
+mod sharing;
 mod vitals;
 
 pub use self::keeping::Detached;

@@ -140,6 +140,7 @@ impl JobState {
             return;
         };
         self.detaching[at].specs.iter_mut().for_each(|spec| spec.task.job = job);
+        self.queue.extend(self.weight_message(job).map(Queued::Message));
         let mut unaccepted = BTreeSet::new();
         for tasks in pieces(self.detaching[at].specs.clone().into_iter()) {
             let token = self.next_token();
@@ -261,6 +262,7 @@ impl JobState {
     ) -> BTreeSet<u64> {
         let end = specs.len() as u32;
         messages.push(FromClient::Resume { token: self.next_token(), job, name });
+        messages.extend(self.weight_message(job));
         let mut unaccepted = BTreeSet::new();
         // There is always a last piece, which is empty and marks the end.
         for (tasks, end) in pieces(specs.into_iter()).map(|tasks| (tasks, None)).chain([(Vec::new(), Some(end))]) {

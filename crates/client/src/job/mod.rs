@@ -30,6 +30,7 @@ mod resuming;
 mod scattering;
 mod seeking;
 mod sending;
+mod sharing;
 mod streaming;
 #[cfg(test)]
 mod tests;
@@ -45,6 +46,7 @@ use smallvec::SmallVec;
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::fixed::FixedMap;
 use starling_core::ids::{JobId, KindId, NodeId, TaskId, WorkerId};
+use starling_core::share::Weight;
 use starling_core::spec::TaskSpec;
 use starling_core::wire::{FromClient, ResultAt, SubmitError, ToClient, WorkerInfo};
 use starling_remote::Actors;
@@ -137,6 +139,8 @@ struct JobState {
     queue: VecDeque<Queued>,
     /// A message that goes before the queue.
     urgent: Option<FromClient>,
+    /// The weight that the program has set.
+    weight: Option<Weight>,
     tasks: FixedMap<u32, TaskEntry>,
     /// The listeners for tasks that have not ended.
     listening: FixedMap<u32, Listening>,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use starling_core::ids::{JobId, TaskId, WorkerId};
 use starling_core::query::{FunctionProgress, JobGraph, NbytesOf, Query, Report, WorkerReport};
 use starling_core::scaling::Demand;
+use starling_core::share::JobShare;
 use starling_core::task_state::TaskState;
 use starling_core::wire::{FromClient, ToClient};
 use starling_runtime::task::ClientError;
@@ -101,6 +102,10 @@ impl JobClient {
     pub(crate) async fn demand(&self, target: Duration) -> Result<Demand, ClientError> {
         let query = Query::demand(target.as_micros().try_into().unwrap_or(u64::MAX));
         self.query(query).await?.as_demand().ok_or_else(another_answer)
+    }
+
+    pub(crate) async fn shares(&self) -> Result<Vec<JobShare>, ClientError> {
+        self.query(Query::SHARES).await?.as_shares().ok_or_else(another_answer)
     }
 
     pub(crate) async fn worker_reports(&self) -> Result<Vec<WorkerReport>, ClientError> {

@@ -370,6 +370,7 @@ impl Event {
                 FromWorker::Status(_) | FromWorker::Leaving | FromWorker::Stopping { .. } => false,
             },
             Event::FromClient { message, .. } => match message {
+                _ if let Some((_, job)) = message.as_cancel_any_job() => job == task.job,
                 FromClient::Submit { tasks, .. } => find_spec(tasks, task).is_some(),
                 FromClient::Restore { job, tasks, values, .. } => {
                     find_spec(tasks, task).is_some()
@@ -475,6 +476,10 @@ fn describe_from_worker(message: &FromWorker) -> String {
 fn describe_from_client(message: &FromClient) -> String {
     match message {
         _ if let Some(nodes) = message.as_shrink() => format!("scales down by {}", counted(nodes.len(), "worker")),
+        _ if let Some((job, weight)) = message.as_set_weight() => {
+            format!("gave job {} the weight {}", job.0, weight.get())
+        }
+        _ if let Some((_, job)) = message.as_cancel_any_job() => format!("cancelled job {}", job.0),
         FromClient::OpenJob { name, .. } => format!("opened a job, {name}"),
         FromClient::Submit { job, tasks, .. } => format!("submitted {} of job {}", counted(tasks.len(), "task"), job.0),
         FromClient::Resume { job, name, .. } => format!("resumed job {}, {name}", job.0),

@@ -54,6 +54,9 @@ impl Board {
             return;
         }
         let Some(unfinished) = self.unfinished_at(task, slot) else { return };
+        if self.has_rival(task, slot) {
+            return;
+        }
         if self.pool.has_room_ahead(slot) {
             self.send(task, slot, unfinished, effects);
         } else if let Some(worker) = self.pool.get_mut(slot).filter(|worker| worker.is_open()) {
@@ -121,6 +124,7 @@ impl Board {
             position,
             expected_us,
             phase: phase @ ProcessingPhase::Ahead { unfinished },
+            ..
         } = record.state
         else {
             return false;

@@ -6,13 +6,15 @@ use crate::ids::{Attempt, TaskId, Time};
 
 use super::Config;
 use super::classes::{ClassId, Classes};
+use super::job_queues::JobQueues;
 use super::kinds::Kinds;
 use super::pins::Pins;
 use super::place::PlacementScratch;
 use super::pool::{PoolSlot, WorkerPool};
 use super::queue::ReadyQueue;
-use super::record::JobTable;
+use super::record::{JobTable, QueuedAt};
 use super::rules::Rules;
+use super::shares::Contenders;
 use super::steal::Stealing;
 
 /// The tasks, the workers, and the queues between them.
@@ -29,7 +31,8 @@ pub(super) struct Board {
     pub(super) classes: Classes,
     pub(super) pins: Pins,
     /// All and only the tasks in state queued at the roots.
-    pub(super) roots: ReadyQueue,
+    pub(super) roots: JobQueues,
+    pub(super) contenders: Contenders,
     /// All and only the tasks in state no-worker.
     pub(super) parked: ReadyQueue,
     pub(super) due: DueWork,
@@ -44,6 +47,8 @@ pub(super) struct Board {
 pub(super) struct DueWork {
     /// Tasks that have become ready.
     pub(super) ready: Vec<TaskId>,
+    /// Tasks that were queued while their jobs were idle.
+    pub(super) overtaking: Vec<TaskId>,
     /// Tasks that may not be needed any more.
     pub(super) unneeded: Vec<TaskId>,
     /// Workers that may have room.
@@ -75,13 +80,33 @@ impl Board {
             pool: WorkerPool::new(config.saturation_us.max(1)),
             classes: Classes::default(),
             pins: Pins::default(),
-            roots: ReadyQueue::default(),
+            roots: JobQueues::default(),
+            contenders: Contenders::default(),
             parked: ReadyQueue::default(),
             due: DueWork::default(),
             placement: PlacementScratch::default(),
             stealing: Stealing::new(config.stealing),
             may_send_ahead: config.send_ahead,
             rules: Rules::default(),
+        }
+    }
+
+    /// A queue, and the records that tell which of its entries are stale.
+    pub(super) fn queue_mut(&mut self, at: QueuedAt) -> Option<(&mut JobQueues, &JobTable)> {
+        let queue = match at {
+            QueuedAt::Roots => &mut self.roots,
+            QueuedAt::Worker(slot) => &mut self.pool.get_mut(slot)?.queue,
+            QueuedAt::Class(class) => &mut self.classes.get_mut(class)?.queue,
+        };
+        Some((queue, &self.jobs))
+    }
+
+    /// Updates the lists of queues with tasks. Call this after a change of the queue.
+    pub(super) fn queue_changed(&mut self, at: QueuedAt) {
+        match at {
+            QueuedAt::Roots => {}
+            QueuedAt::Worker(slot) => self.pool.queue_changed(slot),
+            QueuedAt::Class(class) => self.classes.queue_changed(class),
         }
     }
 
@@ -106,6 +131,7 @@ impl Board {
 impl DueWork {
     pub(super) fn is_empty(&self) -> bool {
         self.ready.is_empty()
+            && self.overtaking.is_empty()
             && self.unneeded.is_empty()
             && self.with_room.is_empty()
             && self.ahead.is_empty()

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use crate::spec::{NAME_BYTES_MAX, REQUIREMENTS_MAX, Requirements};
 use crate::wire::WorkerInfo;
 
+use super::job_queues::JobQueues;
 use super::pool::PoolSlot;
-use super::queue::ReadyQueue;
 
 /// The id of a distinct set of requirements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,7 +33,7 @@ pub(super) struct Class {
     /// The workers that have the resources and are not named, in ascending order.
     others: Vec<PoolSlot>,
     /// All and only the tasks in state queued here.
-    pub(super) queue: ReadyQueue,
+    pub(super) queue: JobQueues,
 }
 
 impl Class {
@@ -176,7 +176,7 @@ impl Classes {
             tasks: 0,
             named: Vec::new(),
             others: Vec::new(),
-            queue: ReadyQueue::default(),
+            queue: JobQueues::default(),
         };
         workers.for_each(|(slot, info)| class.add_worker(slot, info));
         let id = self.free.pop().unwrap_or_else(|| {

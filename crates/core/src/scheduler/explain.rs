@@ -1,13 +1,13 @@
 //! The scheduler's explanations of a task's state.
 
 use crate::explain::{Awaited, Explanation, NAMED_MAX, Obstacle, ObstacleKind, Why};
-use crate::ids::TaskId;
+use crate::ids::{JobId, TaskId};
 
 use super::Scheduler;
 use super::board::Board;
 use super::classes::ClassId;
+use super::job_queues::JobQueues;
 use super::pool::{PoolSlot, PoolWorker, WorkerRoom};
-use super::queue::ReadyQueue;
 use super::record::{ProcessingPhase, QueuedAt, SchedulerTask, StateData};
 use super::transitions::is_queued;
 
@@ -35,7 +35,7 @@ impl Board {
             StateData::Queued { at } => {
                 let (obstacles, more) = self.obstacles(record);
                 let queue_len = self.queue(*at).map_or(0, |queue| queue.len() as u32);
-                Why::Queued { queue_len, next: self.next_in(*at), obstacles, more }
+                Why::Queued { queue_len, next: self.next_in(*at, task.job), obstacles, more }
             }
             StateData::NoWorker => {
                 let (obstacles, more) = self.obstacles(record);
@@ -81,7 +81,7 @@ impl Board {
         (named.collect(), missing.len().saturating_sub(NAMED_MAX) as u32)
     }
 
-    fn queue(&self, at: QueuedAt) -> Option<&ReadyQueue> {
+    fn queue(&self, at: QueuedAt) -> Option<&JobQueues> {
         match at {
             QueuedAt::Roots => Some(&self.roots),
             QueuedAt::Worker(slot) => self.pool.get(slot).map(|worker| &worker.queue),
@@ -89,8 +89,8 @@ impl Board {
         }
     }
 
-    fn next_in(&self, at: QueuedAt) -> Option<Awaited> {
-        self.awaited(self.queue(at)?.first(|task| is_queued(&self.jobs, at, task))?)
+    fn next_in(&self, at: QueuedAt, job: JobId) -> Option<Awaited> {
+        self.awaited(self.queue(at)?.first_of(job, |task| is_queued(&self.jobs, at, task))?)
     }
 
     /// The reason why each worker does not get a ready task, and the number of workers that are left out. Workers that

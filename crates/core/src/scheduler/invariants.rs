@@ -11,7 +11,7 @@ use super::classes::ClassId;
 use super::kinds::is_label;
 use super::pool::{PoolSlot, WorkerRoom};
 use super::record::{Job, NOBODY, ProcessingPhase, QueuedAt, SchedulerTask, StateData};
-use super::view::StateCounts;
+use super::view::{StateCounts, TaskState};
 
 /// Sums over all records, to be compared with the counts of queues and workers.
 #[derive(Debug, Default)]
@@ -85,6 +85,10 @@ impl Scheduler {
         }
         assert_eq!(counts, job.counts, "the states are counted wrongly");
         assert_eq!(live, job.len());
+        let claimed_us: u64 = job.iter().map(|(_, record)| u64::from(record.state.claim_us())).sum();
+        assert_eq!(claimed_us, job.usage.claimed_us, "the claims are counted wrongly");
+        let contends = self.board.rules.shares_threads && counts.get(TaskState::Queued) > 0;
+        assert!(!contends || self.board.contenders.contains(id), "{id:?} has queued tasks and gets no share");
         edges.sort_unstable();
         let mut edges = edges.into_iter().peekable();
         for (index, record) in job.iter() {
@@ -153,7 +157,7 @@ impl Scheduler {
                 assert_eq!(eligible, 0, "{task} waits for a worker and there is one");
                 sums.parked += 1;
             }
-            StateData::Processing { worker, position, expected_us, phase } => {
+            StateData::Processing { worker, position, expected_us, phase, .. } => {
                 let class = self.board.classes.get(record.class).filter(|it| it.requirements.are_only_capabilities());
                 assert!(class.is_none_or(|class| class.is_eligible(*worker)), "{task} is where it cannot run");
                 self.board.check_phase(task, job, record, *worker, *phase, not_there, sums);

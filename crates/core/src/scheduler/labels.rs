@@ -9,6 +9,7 @@ use std::sync::Arc;
 use crate::ids::{ClientId, JobId, KindId};
 use crate::label::{LABELS_MAX, Label};
 use crate::ledger::{Entry, KeptEntry, KeptLabels};
+use crate::share::Weight;
 
 use super::board::Board;
 use super::kinds::is_label;
@@ -50,9 +51,9 @@ impl Scheduler {
         assert!(self.board.kinds.holders().eq(holders), "the holders of labels are counted wrongly");
     }
 
-    /// Has the ledger remember the labels of tasks that it keeps.
+    /// Has the ledger remember the labels of tasks that it keeps, and their job's weight.
     pub(super) fn log_labels(&self, kept: &KeptEntry, effects: &mut Effects) {
-        let Some(job) = self.board.jobs.job(kept.job).filter(|job| !job.labels.is_empty()) else { return };
+        let Some(job) = self.board.jobs.job(kept.job) else { return };
         let mut places: BTreeMap<u32, u32> = BTreeMap::new();
         let (mut labels, mut tasks) = (Vec::new(), Vec::new());
         for index in kept.tasks.iter().map(|spec| spec.task.index) {
@@ -64,7 +65,8 @@ impl Scheduler {
             });
             tasks.push((index, place));
         }
-        if !tasks.is_empty() {
+        labels.extend((job.usage.weight != Weight::default()).then(|| Label::weight(job.usage.weight)));
+        if !labels.is_empty() {
             let labels = KeptLabels { name: kept.name.clone(), job: kept.job, labels, tasks };
             effects.to_log.push(Entry::Label(Arc::new(labels)));
         }
@@ -76,6 +78,12 @@ impl Scheduler {
         let Some(known) = self.recovery.labels.remove(&kept.name).filter(|known| known.job == kept.job) else {
             return Default::default();
         };
+        // A client that has come back knows the weight better.
+        if let Some(weight) = known.labels.last().and_then(Label::as_weight)
+            && let Some(job) = self.board.jobs.job_mut(kept.job).filter(|_| !self.recovery.awaits(kept.job))
+        {
+            job.usage.weight = weight;
+        }
         let numbers = known.labels.iter().take(LABELS_MAX).filter_map(|label| self.board.kinds.hold_label(label));
         let numbers: Vec<u32> = numbers.collect();
         let id = |place: u32| known.labels.get(place as usize).map(Label::kind);

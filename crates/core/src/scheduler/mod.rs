@@ -15,7 +15,7 @@
 //! From every state a task is forgotten when its client does not hold it and no known task names it as an input. Until
 //! then its description is kept, because a lost output may have to be computed again from the beginning.
 //!
-//! **Order.** The user's priority decides first, then the order of submission, then the
+//! **Order.** The user's priority decides first, then the shares of jobs, then the order of submission, then the
 //! [order](crate::order) within a submission. The only user of unfinished inputs takes their place in the order, so that
 //! a chain is followed to its end even if its links were submitted level by level. Tasks without inputs wait in one queue, the roots. Workers get only as many of
 //! them as keep their threads busy for a while, so that few tasks are begun at a time. A task whose inputs are finished
@@ -37,6 +37,7 @@
 //! - `board`: the tasks and workers, with the decisions that depend on these alone: `place`, `ahead` and `steal`.
 //! - `record`: the tasks' records; `queue`: ready tasks; `pool`: the workers; `kinds`: the functions, and `labels`: the
 //!   labels of their tasks; `classes`: the requirements.
+//! - `shares`: the choice between jobs; `usage`: the threads that a job uses; `job_queues`: ready tasks by job.
 //! - `recover`: jobs that clients resume; `take_up`: the tasks of these jobs; `inventory`: outputs and tasks that
 //!   workers have from before; `keep`: outputs that are kept without a client.
 //! - `submit`: the messages of clients; `admit`: the limit on known tasks; `retry`: failed tasks that run again;
@@ -56,6 +57,7 @@ mod demand;
 mod explain;
 mod invariants;
 mod inventory;
+mod job_queues;
 mod keep;
 mod kinds;
 mod labels;
@@ -72,11 +74,13 @@ mod report;
 mod resend;
 mod retry;
 mod rules;
+mod shares;
 mod steal;
 mod stream;
 mod submit;
 mod take_up;
 mod transitions;
+mod usage;
 pub mod view;
 mod workers;
 

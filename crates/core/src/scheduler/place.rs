@@ -10,10 +10,11 @@ use crate::wire::{Assignment, InputAt, Priority, ToWorker};
 use super::Effects;
 use super::ahead::DEPENDENTS_MAX;
 use super::board::Board;
-use super::classes::ClassId;
-use super::pool::{PoolSlot, WorkerRoom};
+use super::classes::{Class, ClassId};
+use super::pool::{PoolSlot, PoolWorker, WorkerRoom};
 use super::record::{ProcessingPhase, QueuedAt, SchedulerTask, StateData};
 use super::transitions::is_queued;
+use super::usage::waiting_claim_us;
 
 /// The cost of fetching an input, in microseconds, apart from its bytes.
 pub(super) const FETCH_US: u64 = 200;
@@ -70,17 +71,12 @@ impl Board {
         let best =
             if record.inputs.is_empty() || self.has_only_common_inputs(task) { None } else { self.best_worker(task) };
         match best {
-            None => {
-                self.jobs.set_state(task, StateData::Queued { at: QueuedAt::Roots });
-                self.roots.push(priority, task);
+            None => self.enqueue(task, priority, QueuedAt::Roots),
+            Some(slot) if self.may_go_at_once(slot, priority) && !self.has_rival(task, slot) => {
+                self.assign(task, slot, effects)
             }
-            Some(slot) if self.may_go_at_once(slot, priority) => self.assign(task, slot, effects),
             Some(slot) => {
-                self.jobs.set_state(task, StateData::Queued { at: QueuedAt::Worker(slot) });
-                if let Some(worker) = self.pool.get_mut(slot) {
-                    worker.queue.push(priority, task);
-                }
-                self.pool.queue_changed(slot);
+                self.enqueue(task, priority, QueuedAt::Worker(slot));
                 self.due.with_room.push(slot);
             }
         }
@@ -129,13 +125,13 @@ impl Board {
             found => found,
         };
         match best {
-            Some(slot) if comes_first => self.assign(task, slot, effects),
+            Some(slot) if comes_first && !self.has_rival(task, slot) => self.assign(task, slot, effects),
             may_go => {
-                self.jobs.set_state(task, StateData::Queued { at: QueuedAt::Class(class_id) });
-                if let Some(class) = self.classes.get_mut(class_id) {
-                    class.queue.push(priority, task);
+                self.enqueue(task, priority, QueuedAt::Class(class_id));
+                if waits_nobody && may_go.is_some() {
+                    // The rival may get the best worker, while others have room too.
+                    self.due.with_room.extend(self.classes.get(class_id).into_iter().flat_map(Class::eligible));
                 }
-                self.classes.queue_changed(class_id);
                 self.due.with_room.extend(may_go);
             }
         }
@@ -295,6 +291,9 @@ impl Board {
             let Some(task) = self.next_for(slot) else { break };
             self.assign(task, slot, effects);
         }
+        if !self.due.overtaking.is_empty() {
+            self.overtake(effects);
+        }
     }
 
     fn refill(&mut self, slot: PoolSlot, effects: &mut Effects) {
@@ -308,6 +307,9 @@ impl Board {
     /// Takes the next task for a worker from the queues: its own, the roots, or that of another worker. A task with
     /// requirements comes first if its priority is the highest.
     fn next_for(&mut self, slot: PoolSlot) -> Option<TaskId> {
+        if self.contenders.are_several(&self.jobs) {
+            return self.take_by_share(slot).or_else(|| self.steal_for(slot));
+        }
         let own = self.first_queued_at(slot);
         let root = self.first_root();
         if let Some((priority, class)) = self.first_class_for(slot) {
@@ -399,8 +401,12 @@ impl Board {
         let expected_us = self.kinds.expected_us(record.kind, self.rules);
         let may_be_followed = record.has_followers && record.dependents.len() <= DEPENDENTS_MAX;
         let phase = if unfinished > 0 { ProcessingPhase::Ahead { unfinished } } else { ProcessingPhase::Sent };
+        let claim_us = waiting_claim_us(self.kinds.measured_us(record.kind), || {
+            self.pool.get(slot).map_or(0, PoolWorker::next_start_us)
+        });
+        job.usage.served_at = Some(self.now);
         let position = self.pool.begin(slot, task, expected_us, phase, self.now);
-        job.set_state(task.index, StateData::Processing { worker: slot, position, expected_us, phase });
+        job.set_state(task.index, StateData::Processing { worker: slot, position, expected_us, claim_us, phase });
         effects.tell_worker(worker_id, ToWorker::Compute(assignment));
         if may_be_followed {
             self.due.ahead.push((task, slot));

@@ -17,7 +17,7 @@ use crate::ids::{TaskId, Time, WorkerId};
 use crate::spec::{Amount, Requirements, Resources};
 use crate::wire::{WorkerInfo, WorkerStatus};
 
-use super::queue::ReadyQueue;
+use super::job_queues::JobQueues;
 use super::record::ProcessingPhase;
 
 /// The largest number of tasks that a thread is given in advance, however short they are. As many again may be sent
@@ -96,7 +96,9 @@ pub(super) struct PoolWorker {
     /// wait any more.
     pub(super) ahead_later: VecDeque<TaskId>,
     /// Tasks that wait for room here because most of their input bytes are here.
-    pub(super) queue: ReadyQueue,
+    pub(super) queue: JobQueues,
+    /// The last tasks that were sent although the worker was full, at most one for each thread. Some may have ended.
+    pub(super) overtakers: Vec<TaskId>,
     /// All outputs that have come here. Dropped ones are removed when they are the majority.
     held: Vec<TaskId>,
     /// The number of outputs that are here.
@@ -173,6 +175,12 @@ impl PoolWorker {
     /// The expected time that the worker's threads need for all tasks that it has, in microseconds.
     pub(super) fn wait_us(&self) -> u64 {
         self.occupancy_us / u64::from(self.nthreads)
+    }
+
+    /// The expected time until a further task would begin, in microseconds.
+    pub(super) fn next_start_us(&self) -> u64 {
+        let ends_before = (self.busy() + 1).saturating_sub(self.nthreads as usize);
+        self.wait_us() / self.busy().max(1) as u64 * ends_before as u64
     }
 
     fn enter_phase(&mut self, phase: ProcessingPhase, expected_us: u32) {
@@ -263,7 +271,10 @@ pub(super) struct WorkerPool {
     rooms: [Vec<PoolSlot>; 4],
     /// All and only the workers with tasks in their queue.
     with_queue: Vec<PoolSlot>,
+    /// Counts through `with_queue`.
+    queue_turn: usize,
     cursor: usize,
+    nthreads: u64,
 }
 
 impl WorkerPool {
@@ -277,6 +288,11 @@ impl WorkerPool {
 
     pub(super) fn is_empty(&self) -> bool {
         self.by_id.is_empty()
+    }
+
+    /// The number of threads of all workers.
+    pub(super) fn nthreads(&self) -> u64 {
+        self.nthreads
     }
 
     /// One more than the highest slot so far.
@@ -307,6 +323,7 @@ impl WorkerPool {
             PoolSlot(self.slots.len() as u32 - 1)
         });
         let nthreads = info.nthreads.clamp(1, NTHREADS_MAX);
+        self.nthreads += u64::from(nthreads);
         self.by_id.insert(id, slot);
         self.slots[slot.0 as usize] = Some(Box::new(PoolWorker {
             id,
@@ -327,7 +344,8 @@ impl WorkerPool {
             taken_away: VecDeque::new(),
             used: Resources::new(),
             ahead_later: VecDeque::new(),
-            queue: ReadyQueue::default(),
+            queue: JobQueues::default(),
+            overtakers: Vec::new(),
             held: Vec::new(),
             held_live: 0,
             nbytes: 0,
@@ -345,6 +363,7 @@ impl WorkerPool {
         self.leave_room(slot);
         self.leave_queue_list(slot);
         let worker = self.slots.get_mut(slot.0 as usize)?.take()?;
+        self.nthreads -= u64::from(worker.nthreads);
         self.by_id.remove(&worker.id);
         Some(worker)
     }
@@ -448,6 +467,11 @@ impl WorkerPool {
         self.rooms[WorkerRoom::Idle as usize].iter().copied().take(SAMPLE).collect()
     }
 
+    /// The workers without room. Those that had room last are mostly at the end.
+    pub(super) fn full(&self) -> &[PoolSlot] {
+        &self.rooms[WorkerRoom::Full as usize]
+    }
+
     /// The worker with the most waiting work, of a sample of those that may have any.
     pub(super) fn busiest(&mut self) -> Option<PoolSlot> {
         [WorkerRoom::Full, WorkerRoom::Open].into_iter().find_map(|room| {
@@ -525,6 +549,15 @@ impl WorkerPool {
     /// True if a task waits in any worker's queue.
     pub(super) fn has_queues(&self) -> bool {
         !self.with_queue.is_empty()
+    }
+
+    /// One of the workers with a queue: the next one after each [`WorkerPool::rotate_queues`].
+    pub(super) fn queue_in_turn(&self) -> Option<PoolSlot> {
+        self.with_queue.get(self.queue_turn.checked_rem(self.with_queue.len())?).copied()
+    }
+
+    pub(super) fn rotate_queues(&mut self) {
+        self.queue_turn = self.queue_turn.wrapping_add(1);
     }
 
     /// The worker with the longest queue, of a sample.

@@ -13,7 +13,7 @@ use crate::wire::Priority;
 /// The length below which stale entries are not removed.
 const COMPACTED_MIN: usize = 64;
 
-type QueueEntry = (Priority, TaskId);
+pub(super) type QueueEntry = (Priority, TaskId);
 
 /// Ready tasks in order of priority, the lowest first.
 #[derive(Debug, Default)]
@@ -43,6 +43,12 @@ impl ReadyQueue {
             _ => self.run.push_back(entry),
         }
         self.live += 1;
+    }
+
+    /// Adds all tasks of another queue.
+    pub(super) fn append(&mut self, other: ReadyQueue) {
+        self.late.extend(other.run.into_iter().map(Reverse).chain(other.late));
+        self.live += other.live;
     }
 
     /// Counts a task that has left the queue otherwise than through `pop`. Its entry stays until it reaches the front,

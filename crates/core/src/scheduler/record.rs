@@ -19,6 +19,7 @@ use crate::wire::Priority;
 use super::classes::ClassId;
 use super::pool::PoolSlot;
 use super::progress::KindCounts;
+use super::usage::Usage;
 use super::view::StateCounts;
 
 /// The number of records on one page.
@@ -79,8 +80,9 @@ pub(super) enum StateData {
     NoWorker,
     /// The scattered value is needed, no worker has it, and its client is asked to send it again.
     AtClient,
-    /// The task is assigned under the record's current attempt. `position` is its place in the worker's list.
-    Processing { worker: PoolSlot, position: u32, expected_us: u32, phase: ProcessingPhase },
+    /// The task is assigned under the record's current attempt. `position` is its place in the worker's list, and
+    /// `claim_us` its part of the job's [usage](super::usage).
+    Processing { worker: PoolSlot, position: u32, expected_us: u32, claim_us: u32, phase: ProcessingPhase },
     /// These workers hold the output. There is at least one between events.
     Memory { nbytes: u64, holders: SmallVec<[PoolSlot; 2]> },
     /// The task or one of its inputs has failed for good.
@@ -99,6 +101,10 @@ impl StateData {
 
     pub(super) fn is_ready(&self) -> bool {
         matches!(self, StateData::Waiting { unfinished: 0 })
+    }
+
+    pub(super) fn claim_us(&self) -> u32 {
+        if let StateData::Processing { claim_us, .. } = self { *claim_us } else { 0 }
     }
 
     pub(super) fn view(&self) -> TaskState {
@@ -271,6 +277,9 @@ pub(super) struct Job {
     /// The index that the next submitted task must have.
     pub(super) next_index: u32,
     pub(super) counts: StateCounts,
+    pub(super) usage: Usage,
+    /// A worker in whose queue the job may have many tasks. It is only a hint.
+    pub(super) backlog_at: Option<PoolSlot>,
     /// The tasks that were known and are not any more.
     pub(super) forgotten: KindCounts,
     /// The numbers of the labels that tasks of the job have or had.
@@ -281,7 +290,17 @@ pub(super) struct Job {
 impl Job {
     pub(super) fn new(client: ClientId, name: String) -> Job {
         let (counts, forgotten) = (StateCounts::default(), KindCounts::default());
-        Job { client, name, next_index: 0, counts, forgotten, labels: BTreeSet::new(), pages: Vec::new() }
+        Job {
+            client,
+            name,
+            next_index: 0,
+            counts,
+            usage: Usage::default(),
+            backlog_at: None,
+            forgotten,
+            labels: BTreeSet::new(),
+            pages: Vec::new(),
+        }
     }
 
     pub(super) fn get(&self, index: u32) -> Option<&SchedulerTask> {
@@ -364,10 +383,11 @@ impl Job {
 
     /// Replaces a task's state and returns the old one. The counts are updated.
     pub(super) fn set_state(&mut self, index: u32, state: StateData) -> Option<StateData> {
-        let new = state.view();
+        let (new, claim_us) = (state.view(), state.claim_us());
         let old = std::mem::replace(&mut self.get_mut(index)?.state, state);
         self.counts.remove(old.view(), 1);
         self.counts.add(new, 1);
+        self.usage.claimed_us = self.usage.claimed_us + u64::from(claim_us) - u64::from(old.claim_us());
         Some(old)
     }
 

@@ -241,7 +241,8 @@ impl Scheduler {
                 | FromClient::Kept { .. }
                 | FromClient::Watch { .. }
                 | FromClient::Jobs { .. }
-        ) || matches!(&message, FromClient::Query { query, .. } if query.as_demand().is_some());
+        ) || message.as_cancel_any_job().is_some()
+            || matches!(&message, FromClient::Query { query, .. } if query.as_demand().is_some());
         let deferred = match job {
             Some(job) => self.recovery.restoring.get_mut(&job).map(|restoring| &mut restoring.deferred),
             None if needs_recovery && self.recovery.is_under_way => Some(&mut self.recovery.deferred),

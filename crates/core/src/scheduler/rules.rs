@@ -13,6 +13,8 @@ pub(super) struct Rules {
     pub(super) distrusts_new_labels: bool,
     /// True if a task whose process has ended runs again.
     pub(super) survives_processes: bool,
+    /// True if jobs of equal priority share the threads. Otherwise the earlier submission goes first.
+    pub(super) shares_threads: bool,
 }
 
 impl Rules {
@@ -22,6 +24,7 @@ impl Rules {
             orders_for_memory: version >= 8,
             distrusts_new_labels: version >= 8,
             survives_processes: version >= 8,
+            shares_threads: version >= 9,
         }
     }
 }

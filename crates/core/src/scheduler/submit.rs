@@ -8,6 +8,7 @@ use crate::failure::{FailureCause, TaskFailure};
 use crate::graph::GraphError;
 use crate::ids::{ClientId, JobId, KindId, TaskId, WorkerId};
 use crate::order::{depth_first, low_memory};
+use crate::share::Weight;
 use crate::spec::TaskSpec;
 use crate::wire::{FromClient, KindInfo, Priority, ResultAt, SubmitError, ToClient};
 
@@ -17,7 +18,7 @@ use super::classes;
 use super::pool::{NBYTES_MAX, PoolSlot};
 use super::record::{Job, QueuedAt, SchedulerTask, StateData};
 use super::recover::JobPieces;
-use super::{Effects, Scheduler};
+use super::{Effects, Scheduler, TaskState};
 
 impl Scheduler {
     pub(super) fn on_client_joined(&mut self, client: ClientId, effects: &mut Effects) {
@@ -62,6 +63,7 @@ impl Scheduler {
         for label in self.board.jobs.close(job_id).into_iter().flat_map(|job| job.labels) {
             self.board.kinds.let_go(label);
         }
+        self.board.contenders.remove(job_id);
         self.give_up_restoring(job_id);
         self.leave_orphans_of(job_id, effects);
     }
@@ -70,15 +72,21 @@ impl Scheduler {
         if !self.clients.contains_key(&client) {
             return;
         }
-        // This is not deferred, since it matters while the client's job is taken up.
+        // These two are not deferred, since they matter while the client's job is taken up.
         if matches!(&message, FromClient::Scattered { values, .. } if values.is_empty()) {
             self.resending.clients.insert(client);
             return;
+        }
+        if let Some((job, weight)) = message.as_set_weight() {
+            return self.on_set_weight(client, job, weight);
         }
         let now = if self.recovery.is_idle() { Some(message) } else { self.defer(client, message, effects) };
         let Some(message) = now else { return };
         match message {
             _ if let Some(nodes) = message.as_shrink() => self.on_shrink(nodes, effects),
+            _ if let Some((token, job)) = message.as_cancel_any_job() => {
+                self.on_cancel_any_job(client, token, job, effects)
+            }
             FromClient::OpenJob { name, token } => {
                 let job = self.board.jobs.open(Job::new(client, name));
                 self.clients.entry(client).or_default().push(job);
@@ -184,13 +192,37 @@ impl Scheduler {
         }
     }
 
-    fn cancel_job(&mut self, job_id: JobId, effects: &mut Effects) {
-        let Some(job) = self.board.jobs.job(job_id) else { return };
-        let pending = job.iter().filter(|(_, record)| record.state.is_pending()).map(|(index, _)| index);
-        // Tasks with a low index are cancelled first, and those that wait for them fail with them.
-        for index in pending.collect::<Vec<u32>>() {
-            self.cancel(TaskId::new(job_id, index), effects);
+    fn on_set_weight(&mut self, client: ClientId, job: JobId, weight: Weight) {
+        let is_own = self.board.is_of(client, job) || self.recovery.client_of(job) == Some(client);
+        if let Some(job) = self.board.jobs.job_mut(job).filter(|_| is_own) {
+            job.usage.weight = weight;
         }
+    }
+
+    fn on_cancel_any_job(&mut self, client: ClientId, token: u64, job: JobId, effects: &mut Effects) {
+        let (cancelled, problem) = match self.board.jobs.job(job).map(|job| job.client) {
+            None => (0, format!("there is no job {}", job.0)),
+            Some(_) if self.recovery.awaits(job) => {
+                (0, format!("the client of job {} is reconnecting: try again", job.0))
+            }
+            Some(owner) => {
+                self.cancel_backlog(owner, job, effects);
+                (self.cancel_job(job, effects), String::new())
+            }
+        };
+        effects.tell_client(client, ToClient::Done { token, moved: cancelled, problem });
+    }
+
+    /// Cancels the unfinished tasks of a job, and returns their number.
+    fn cancel_job(&mut self, job_id: JobId, effects: &mut Effects) -> u64 {
+        let Some(job) = self.board.jobs.job(job_id) else { return 0 };
+        let pending: Vec<u32> =
+            job.iter().filter(|(_, record)| record.state.is_pending()).map(|(index, _)| index).collect();
+        // Tasks with a low index are cancelled first, and those that wait for them fail with them.
+        for index in &pending {
+            self.cancel(TaskId::new(job_id, *index), effects);
+        }
+        pending.len() as u64
     }
 
     /// Tells a client that could not fetch an output where else it is, or that it is computed again.
@@ -269,7 +301,7 @@ impl Scheduler {
             (true, true) => StateData::NoWorker,
         };
         match state {
-            StateData::Queued { .. } => self.board.roots.push(priority, task),
+            StateData::Queued { .. } => self.board.roots.push(priority, task, self.board.rules),
             StateData::NoWorker => self.board.parked.push(priority, task),
             _ if unfinished == 0 => self.board.due.ready.push(task),
             // The task may be sent ahead of its inputs at once.
@@ -278,6 +310,9 @@ impl Scheduler {
         self.board.live += 1;
         job.push(SchedulerTask::new(spec, kind, class, priority, state));
         debug_assert_eq!(job.client, client);
+        if is_root && job.counts.get(TaskState::Queued) == 1 {
+            self.board.add_contender(task);
+        }
         if let Some(failure) = failure {
             self.fail(task, failure, effects);
         } else {

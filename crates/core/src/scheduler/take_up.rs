@@ -16,6 +16,7 @@ use super::inventory::ClaimedWork;
 use super::pool::PoolSlot;
 use super::record::{Job, KIND_SCATTERED, NOBODY, ProcessingPhase, SchedulerTask, StateData};
 use super::recover::{JobPieces, is_task_of};
+use super::usage::claim_us;
 use super::{Effects, Scheduler};
 
 /// A task or value that is restored.
@@ -332,7 +333,8 @@ impl Board {
             worker.take_resources(&class.requirements);
         }
         let phase = if is_suspended { ProcessingPhase::Suspended } else { ProcessingPhase::Begun };
+        let claim_us = claim_us(phase, self.kinds.measured_us(record.kind));
         let position = self.pool.begin(slot, task, expected_us, phase, self.now);
-        self.jobs.set_state(task, StateData::Processing { worker: slot, position, expected_us, phase });
+        self.jobs.set_state(task, StateData::Processing { worker: slot, position, expected_us, claim_us, phase });
     }
 }

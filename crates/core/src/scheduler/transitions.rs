@@ -6,25 +6,25 @@ use std::sync::Arc;
 
 use crate::failure::{FailureCause, TaskFailure};
 use crate::ids::TaskId;
-use crate::wire::{ToClient, ToWorker};
+use crate::wire::{Priority, ToClient, ToWorker};
 
 use super::board::Board;
 use super::classes::ClassId;
 use super::pool::PoolSlot;
 use super::record::{JobTable, ProcessingPhase, QueuedAt, StateData};
-use super::{Effects, Scheduler};
+use super::{Effects, Scheduler, TaskState};
 
 impl Scheduler {
     /// Changes a task's state and undoes the effects of the old one: its place in a queue, its assignment, or the
     /// copies in stores. The caller sees to the effects of the new state.
     pub(super) fn transition(&mut self, task: TaskId, next: StateData, effects: &mut Effects) {
         match self.board.jobs.set_state(task, next) {
-            Some(StateData::Queued { at }) => self.board.leave_queue(at),
+            Some(StateData::Queued { at }) => self.board.leave_queue(task, at),
             Some(StateData::NoWorker) => {
                 let jobs = &self.board.jobs;
                 self.board.parked.forget_one(|task| is_parked(jobs, task));
             }
-            Some(StateData::Processing { worker, position, expected_us, phase }) => {
+            Some(StateData::Processing { worker, position, expected_us, phase, .. }) => {
                 self.board.end_processing(task, worker, position, expected_us, phase);
                 self.board.recall_dependents(task, effects);
                 let attempt = self.board.jobs.get(task).map(|record| record.attempt);
@@ -46,7 +46,7 @@ impl Scheduler {
 
     /// Records that a worker's store holds the output of a task that was being computed.
     pub(super) fn finish(&mut self, task: TaskId, slot: PoolSlot, nbytes: u64) {
-        let Some(StateData::Processing { worker, position, expected_us, phase }) =
+        let Some(StateData::Processing { worker, position, expected_us, phase, .. }) =
             self.board.jobs.set_state(task, StateData::Memory { nbytes, holders: [slot].into_iter().collect() })
         else {
             return;
@@ -303,23 +303,30 @@ impl Board {
         }
     }
 
-    fn leave_queue(&mut self, at: QueuedAt) {
-        let jobs = &self.jobs;
-        match at {
-            QueuedAt::Roots => self.roots.forget_one(|task| is_queued(jobs, at, task)),
-            QueuedAt::Class(class_id) => {
-                if let Some(class) = self.classes.get_mut(class_id) {
-                    class.queue.forget_one(|task| is_queued(jobs, at, task));
-                }
-                self.classes.queue_changed(class_id);
-            }
-            QueuedAt::Worker(slot) => {
-                if let Some(worker) = self.pool.get_mut(slot) {
-                    worker.queue.forget_one(|task| is_queued(jobs, at, task));
-                }
-                self.pool.queue_changed(slot);
-            }
+    /// Puts a ready task into a queue.
+    pub(super) fn enqueue(&mut self, task: TaskId, priority: Priority, at: QueuedAt) {
+        let Some(job) = self.jobs.job_mut(task.job) else { return };
+        job.set_state(task.index, StateData::Queued { at });
+        if let QueuedAt::Worker(slot) = at {
+            job.backlog_at = Some(slot);
         }
+        if job.counts.get(TaskState::Queued) == 1 {
+            self.add_contender(task);
+        }
+        let rules = self.rules;
+        if let Some((queue, _)) = self.queue_mut(at) {
+            queue.push(priority, task, rules);
+        }
+        self.queue_changed(at);
+    }
+
+    fn leave_queue(&mut self, task: TaskId, at: QueuedAt) {
+        if let Some((queue, jobs)) = self.queue_mut(at)
+            && let Some(record) = jobs.get(task)
+        {
+            queue.forget_one((record.priority, task), |task| is_queued(jobs, at, task));
+        }
+        self.queue_changed(at);
     }
 
     /// Tells a worker to drop its copy of an output. The caller has removed the worker from the record.

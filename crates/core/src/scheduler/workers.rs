@@ -16,6 +16,7 @@ use super::kinds::is_label;
 use super::pool::{NBYTES_MAX, PoolSlot};
 use super::record::{ProcessingPhase, QueuedAt, StateData};
 use super::transitions::{is_parked, is_queued};
+use super::usage::claim_us;
 use super::{Effects, Scheduler};
 
 impl Scheduler {
@@ -210,6 +211,7 @@ impl Scheduler {
         let Some(job) = self.board.jobs.job_mut(task.job) else { return };
         let client = job.client;
         let Some(record) = job.get_mut(task.index) else { return };
+        let measured_us = self.board.kinds.measured_us(record.kind);
         // A run time of 0 says that the output existed already.
         if run_us > 0 {
             self.board.kinds.observe(record.kind, run_us);
@@ -225,6 +227,7 @@ impl Scheduler {
             };
             effects.tell_client(client, ToClient::Finished { task, nbytes, result });
         }
+        job.usage.add_run(self.board.now, run_us, measured_us);
         self.tell_watchers_where(task, effects);
     }
 
@@ -352,15 +355,16 @@ impl Scheduler {
 impl Board {
     /// Changes the phase of a task that a worker has begun.
     pub(super) fn change_phase(&mut self, task: TaskId, next: ProcessingPhase, next_us: u32) {
-        let Some(record) = self.jobs.get_mut(task) else { return };
-        let StateData::Processing { worker, expected_us, phase, .. } = &mut record.state else { return };
+        let Some(record) = self.jobs.get(task) else { return };
+        let StateData::Processing { worker, position, expected_us, phase, .. } = record.state else { return };
         // A task that was sent ahead has not begun, whatever its worker says.
         if matches!(phase, ProcessingPhase::Ahead { .. }) {
             return;
         }
-        let slot = *worker;
-        self.pool.change_phase(slot, (*phase, *expected_us), (next, next_us));
-        (*phase, *expected_us) = (next, next_us);
+        self.pool.change_phase(worker, (phase, expected_us), (next, next_us));
+        let claim_us = claim_us(next, self.kinds.measured_us(record.kind));
+        self.jobs
+            .set_state(task, StateData::Processing { worker, position, expected_us: next_us, claim_us, phase: next });
     }
 
     /// Places the tasks in a worker's queue anew.
@@ -415,7 +419,7 @@ impl Board {
 
     /// Makes a task that a worker has given back ready again. If it was sent ahead, it waits for its inputs.
     pub(super) fn take_back(&mut self, task: TaskId, effects: &mut Effects) {
-        let Some(StateData::Processing { worker, position, expected_us, phase }) =
+        let Some(StateData::Processing { worker, position, expected_us, phase, .. }) =
             self.jobs.get(task).map(|record| &record.state)
         else {
             return;

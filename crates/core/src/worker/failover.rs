@@ -3,6 +3,7 @@
 use crate::ids::{Attempt, TaskId};
 use crate::wire::{FromWorker, INVENTORY_MAX, Inventory, StillRunning};
 
+use super::ready::ReadyTasks;
 use super::{AssignedState, Effect, Worker};
 
 impl Worker {
@@ -29,7 +30,7 @@ impl Worker {
                 self.release_inputs(&assigned.inputs, effects);
             }
         }
-        self.ready.clear();
+        self.ready = ReadyTasks::default();
         self.held_back.clear();
         self.peers.clear();
         self.askable.clear();

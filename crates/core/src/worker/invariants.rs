@@ -113,9 +113,11 @@ impl Worker {
         let ready = self.assignments.iter().filter(|entry| entry.1.state == AssignedState::Ready);
         let ready = ready.filter(|entry| !held_back.contains(entry.0));
         let Some((task, first)) = ready.min_by_key(|entry| (entry.1.priority, *entry.0)) else { return };
-        let listed = self.ready.iter().any(|entry| entry.0.1 == *task && entry.0.2 == first.serial);
+        let listed = self.ready.iter().any(|entry| entry.1 == *task && entry.2 == first.serial);
         assert!(listed, "{task} is ready and in no list");
-        let slots_max = match first.timeout_ms {
+        // It may be the turn of another job.
+        let next = self.ready.peek().and_then(|entry| self.assignments.get(&entry.1)).unwrap_or(first);
+        let slots_max = match next.timeout_ms {
             0 => self.hand_out_budget.tasks_max(self.config.nthreads),
             _ => self.config.nthreads as usize,
         };

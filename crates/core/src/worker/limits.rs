@@ -107,7 +107,7 @@ impl Worker {
     pub(super) fn give_resources_back(&mut self, requirements: &Option<Arc<Requirements>>) {
         if let Some(required) = requirements.as_ref().filter(|required| !required.resources.is_empty()) {
             self.resources_in_use.give_back(required);
-            self.ready.extend(self.held_back.drain(..).map(std::cmp::Reverse));
+            self.held_back.drain(..).for_each(|entry| self.ready.push(entry));
         }
     }
 

@@ -47,7 +47,7 @@
 //! - `orders`: the scheduler's messages; `inputs`: the store and the missing inputs; `fetch`: the requests to other
 //!   workers; `seek`: the registry, both for other nodes and for inputs that the named holders do not have; `run`: the
 //!   running tasks; `limits`: time, resources and memory; `failover`: the loss of the scheduler, and the report to the
-//!   next one; `pins`: outputs that stand for state on this worker.
+//!   next one; `pins`: outputs that stand for state on this worker; `ready`: the order of ready tasks.
 //! - `invariants`: the conditions that hold between events.
 
 mod failover;
@@ -57,14 +57,14 @@ mod invariants;
 mod limits;
 mod orders;
 mod pins;
+mod ready;
 mod run;
 mod seek;
 
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -82,6 +82,7 @@ use self::fetch::{FetchBatch, PeerWorker};
 use self::inputs::{MissingInput, StoredOutput, ValueInfo};
 use self::limits::{ResourcesInUse, StatusReports};
 pub use self::pins::PinChange;
+use self::ready::{ReadyEntry, ReadyTasks};
 pub use self::run::HANDED_OUT_PER_THREAD_MAX;
 use self::run::{HandOutBudget, RunningTask};
 use self::seek::Search;
@@ -359,9 +360,9 @@ pub struct Worker {
     pins: BTreeMap<TaskId, (Attempt, PinKind)>,
     /// The missing inputs of assignments, and outputs that are being fetched.
     missing: FixedMap<TaskId, MissingInput>,
-    ready: BinaryHeap<Reverse<(Priority, TaskId, u64)>>,
+    ready: ReadyTasks,
     /// The ready tasks that wait for a resource which a running task uses.
-    held_back: Vec<(Priority, TaskId, u64)>,
+    held_back: Vec<ReadyEntry>,
     /// The tasks on the threads, including cancelled ones.
     running: FixedMap<TaskId, RunningTask>,
     /// The number of running tasks that are suspended and have no slot.
@@ -379,6 +380,8 @@ pub struct Worker {
     hand_out_budget: HandOutBudget,
     /// No task that waits for a thread has a larger [`Priority::user`], unless it was asked back.
     handed_out_user_max: i32,
+    /// True if the tasks that wait for a thread were asked back for another job, and none was handed out since.
+    has_made_way: bool,
     status: StatusReports,
     /// The number of slots that cancelled tasks take, as the scheduler was told last.
     stopping_reported: u32,
@@ -414,7 +417,7 @@ impl Worker {
             memory: FixedMap::default(),
             pins: BTreeMap::new(),
             missing: FixedMap::default(),
-            ready: BinaryHeap::new(),
+            ready: ReadyTasks::default(),
             held_back: Vec::new(),
             running: FixedMap::default(),
             suspended: 0,
@@ -425,6 +428,7 @@ impl Worker {
             serial: 0,
             hand_out_budget: HandOutBudget::default(),
             handed_out_user_max: i32::MIN,
+            has_made_way: false,
             status: StatusReports::default(),
             stopping_reported: 0,
             is_registered: false,

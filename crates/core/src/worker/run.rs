@@ -1,6 +1,5 @@
-//! The running tasks. Whenever a slot is free, the ready task with the lowest priority runs.
+//! The running tasks. Whenever a slot is free, the next [ready](super::ready) task runs.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -90,7 +89,7 @@ impl Worker {
     pub(super) fn make_ready(&mut self, task: TaskId) {
         let Some(assigned) = self.assignments.get_mut(&task) else { return };
         assigned.state = AssignedState::Ready;
-        self.ready.push(Reverse((assigned.priority, task, assigned.serial)));
+        self.ready.push((assigned.priority, task, assigned.serial));
     }
 
     /// The number of tasks that have a slot, including those that were handed out before a thread was free.
@@ -104,13 +103,18 @@ impl Worker {
     }
 
     pub(super) fn start_executions(&mut self, effects: &mut Vec<Effect>) {
-        let Some(&Reverse((first, ..))) = self.ready.peek() else { return };
+        let Some((first, ..)) = self.ready.peek() else { return };
         if first.user < self.handed_out_user_max {
             self.make_way_for(first.user, effects);
         }
         let handed_out_max = self.hand_out_budget.tasks_max(self.config.nthreads);
+        // Tasks that were handed out as short ones have turned out to be long, and another job would wait for them all.
+        if handed_out_max == self.config.nthreads as usize && !self.has_made_way && self.ready.changes_job() {
+            self.has_made_way = true;
+            self.take_all_back(effects);
+        }
         while !self.status.is_paused() && self.slots_taken() < handed_out_max {
-            let Some(&Reverse(entry @ (_, task, serial))) = self.ready.peek() else { break };
+            let Some(entry @ (_, task, serial)) = self.ready.peek() else { break };
             let assigned = self.assignments.get(&task);
             let assigned = assigned.filter(|it| it.serial == serial && it.state == AssignedState::Ready);
             let Some(assigned) = assigned else {
@@ -150,6 +154,7 @@ impl Worker {
         let Some(assigned) = self.assignments.get_mut(&task) else { return };
         assigned.state = AssignedState::Executing;
         self.handed_out_user_max = self.handed_out_user_max.max(assigned.priority.user);
+        self.has_made_way = false;
         let timeout_us = u64::from(assigned.timeout_ms) * 1000;
         let running = RunningTask {
             attempt: assigned.attempt,

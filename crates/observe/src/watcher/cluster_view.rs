@@ -3,6 +3,7 @@
 use starling_actors::{MemberStatus, NodeStatus};
 use starling_core::ids::{NodeId, Term};
 use starling_core::query::WorkerReport;
+use starling_core::share::JobShare;
 use starling_core::wire::JobSummary;
 use starling_runtime::mesh::Role;
 
@@ -57,12 +58,17 @@ pub(super) fn known_tasks(job: &JobSummary) -> u64 {
 }
 
 /// A job without the tasks of its functions.
-pub(super) fn job_view(job: &JobSummary) -> JobView {
+pub(super) fn job_view(job: &JobSummary, shares: &[JobShare]) -> JobView {
+    let share = shares.binary_search_by_key(&job.job, |share| share.job).map(|at| shares[at]).unwrap_or_default();
     JobView {
         name: job.name.clone(),
         has_client: job.has_client,
         is_detached: job.is_detached,
         data_sets: job.data_sets.clone(),
+        weight: share.weight.get(),
+        // Viewers are told of every change.
+        threads: (share.threads * 10.0).round() / 10.0,
+        run_us: share.run_us,
         counts: Counts {
             waiting: job.waiting,
             queued: job.queued,

@@ -196,7 +196,7 @@ impl Watcher {
     }
 
     async fn ask(&self, state: &mut Watched) -> Result<(), SourceError> {
-        let info = self.source.info().await?;
+        let (info, shares) = tokio::try_join!(self.source.info(), self.source.shares())?;
         if state.functions_due.is_none_or(|due| due <= Instant::now()) {
             let functions = self.source.progress().await?;
             state.functions.clear();
@@ -218,7 +218,7 @@ impl Watcher {
         let functions = &state.functions;
         let job = |summary: &JobSummary| {
             let functions = functions.get(&summary.job.0).cloned().unwrap_or_default();
-            JobView { functions, ..cluster_view::job_view(summary) }
+            JobView { functions, ..cluster_view::job_view(summary, &shares) }
         };
         // Every client has a job, also that of this node, which only looks.
         let is_used = |job: &JobView| job.is_detached || !job.functions.is_empty() || job.counts != Counts::default();

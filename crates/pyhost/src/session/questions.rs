@@ -43,6 +43,7 @@ enum Question {
     RetireWorkers { workers: Vec<String> },
     Replicate { tasks: Vec<u64>, copies: Option<u32> },
     Rebalance,
+    SetWeight { weight: u32 },
     Scale { request: ScaleRequest },
     StartWorker { name: String },
     Dashboard,
@@ -123,6 +124,7 @@ impl Session {
                 Ok(cluster.replicate(&futures, copies.unwrap_or(u32::MAX)).await.map_err(text)?.into())
             }
             Question::Rebalance => Ok(cluster.rebalance().await.map_err(text)?.into()),
+            Question::SetWeight { weight } => Ok(cluster.set_weight(weight).map_err(|error| error.to_string())?.into()),
             Question::Scale { request } => request.answer(&cluster).await,
             Question::StartWorker { name } => {
                 let starting = cluster.embedded().and_then(|nodes| nodes.start_worker(name));

@@ -11,5 +11,6 @@ mod from_dask;
 mod getting_started;
 mod jobs;
 mod readme;
+mod sharing;
 mod sql;
 mod tasks;

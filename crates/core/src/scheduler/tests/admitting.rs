@@ -219,11 +219,11 @@ fn what_tasks_submit_has_the_limit_to_itself() {
     env.submit(vec![spec(4, &[])]);
     env.expect(&[]);
     env.client(1, nested(0..3));
-    env.expect(&["c1 < accepted"]);
+    env.expect(&["w1 < compute 1.0#1", "c1 < accepted"]);
     env.client(1, nested(3..5));
     env.expect(&[]);
     // The release makes room for tasks of this client, but not for those of others.
-    env.client(1, FromClient::Release { tasks: vec![TaskId::new(JobId(1), 0)] });
+    env.client(1, FromClient::Release { tasks: vec![TaskId::new(JobId(1), 2)] });
     env.expect(&["c1 < accepted"]);
     assert_eq!((env.state(4), env.scheduler.counts().total()), (TaskState::Forgotten, 8));
 }

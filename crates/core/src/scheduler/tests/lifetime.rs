@@ -134,9 +134,9 @@ fn a_lost_client_leaves_nothing_and_others_lose_nothing() {
     let mut other = spec(0, &[]);
     other.task.job = JobId(1);
     env.client(1, FromClient::Submit { job: JobId(1), token: 1, kinds: vec![], tasks: vec![other] });
-    env.expect(&["c1 < accepted"]);
+    env.expect(&["w1 < compute 1.0#1", "c1 < accepted"]);
     env.event(Event::ClientLost { client: ClientId(0) });
-    env.expect(&["w1 < free 0", "w1 < cancel 1#1", "w1 < cancel 2#1", "w1 < compute 1.0#1"]);
+    env.expect(&["w1 < free 0", "w1 < cancel 1#1", "w1 < cancel 2#1"]);
     assert_eq!(env.scheduler.counts().total(), 1);
     env.submit(vec![spec(10, &[])]);
     env.expect(&[]);

@@ -27,6 +27,7 @@ mod resuming;
 mod retrying;
 mod scaling;
 mod scenarios;
+mod sharing;
 mod stealing;
 mod stream;
 mod submitting;

@@ -1,6 +1,8 @@
 //! Tests of tasks that were handed out and have not begun, or are suspended.
 
-use super::env::{Env, OWN, assignment};
+use super::env::{Env, OWN, assignment, task};
+use crate::ids::Attempt;
+use crate::worker::{Event, Outcome};
 
 /// One thread, which has task 0. Tasks 1 to 3 were handed out behind it.
 fn with_tasks_behind_the_first() -> Env {
@@ -197,4 +199,35 @@ fn the_scheduler_hears_of_waits_under_the_current_attempt_only() {
     env.suspended(7, 1);
     env.resumed(7, 1);
     env.expect(&[]);
+}
+
+fn compute_for_later_job(env: &mut Env, index: u32) {
+    let mut other = assignment(index, &[]);
+    (other.task.job.0, other.priority.submission) = (1, 9);
+    env.assign(other);
+}
+
+#[test]
+fn another_job_gets_the_next_turn() {
+    let mut env = with_tasks_behind_the_first();
+    (7..9).for_each(|index| compute_for_later_job(&mut env, index));
+    env.expect(&[]);
+    (0..3).for_each(|index| env.executed(index, 1));
+    let runs: Vec<String> = env.take().into_iter().filter(|line| line.starts_with("run")).collect();
+    assert_eq!(runs, ["run 7#1 ()", "run 4#1 ()", "run 8#1 ()"]);
+}
+
+#[test]
+fn another_job_does_not_wait_for_tasks_that_turn_out_to_be_long() {
+    let mut env = with_tasks_behind_the_first();
+    let outcome = Outcome::Stored { nbytes: 1, inline: None };
+    env.event(Event::Executed { task: task(0), attempt: Attempt(1), run_us: 1_000_000, outcome });
+    env.take();
+    compute_for_later_job(&mut env, 7);
+    env.expect(&["take back 1#1", "take back 2#1", "take back 3#1"]);
+    env.begun(1, 1);
+    (2..4).for_each(|index| env.not_begun(index, 1));
+    env.expect(&[]);
+    env.executed(1, 1);
+    assert_eq!(env.take().last().unwrap(), "run 7#1 ()");
 }

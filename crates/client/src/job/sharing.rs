@@ -1,0 +1,51 @@
+//! The client's weight, and the cancellation of other clients' jobs.
+
+use std::time::Duration;
+
+use starling_core::ids::JobId;
+use starling_core::share::Weight;
+use starling_core::wire::{FromClient, KeptName, ToClient};
+use starling_runtime::task::ClientError;
+
+use super::asking::another_answer;
+use super::sending::Queued;
+use super::{JobClient, JobState};
+
+/// The pause between two requests to cancel a job that its client is restoring.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+impl JobClient {
+    pub(crate) fn set_weight(&self, weight: Weight) {
+        let mut state = self.lock();
+        state.weight = Some(weight);
+        state.queue.push_back(Queued::Message(FromClient::set_weight(self.job, weight)));
+        drop(state);
+        self.queued.notify_one();
+    }
+
+    /// Cancels the unfinished tasks of any job, and returns their number; `None` if there is no such job.
+    pub(crate) async fn cancel_any_job(&self, job: JobId) -> Result<Option<u64>, ClientError> {
+        loop {
+            let answer = self.ask(|token| FromClient::cancel_any_job(token, job)).await?;
+            let ToClient::Done { moved: cancelled, problem, .. } = answer else { return Err(another_answer()) };
+            if cancelled > 0 {
+                // Otherwise the next scheduler would run a detached job again.
+                self.forget(KeptName::Job(job)).await?;
+            }
+            if problem.is_empty() {
+                return Ok(Some(cancelled));
+            }
+            if self.jobs().await?.iter().all(|listed| listed.job != job) {
+                return Ok(None);
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+impl JobState {
+    /// The message that gives a job the client's weight, if one was set.
+    pub(super) fn weight_message(&self, job: JobId) -> Option<FromClient> {
+        self.weight.map(|weight| FromClient::set_weight(job, weight))
+    }
+}

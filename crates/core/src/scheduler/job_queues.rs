@@ -1,0 +1,140 @@
+//! A queue of ready tasks that keeps jobs apart, so that the first task of each job can be taken.
+
+use std::collections::BTreeMap;
+
+use crate::ids::{JobId, TaskId};
+use crate::wire::Priority;
+
+use super::queue::{QueueEntry, ReadyQueue};
+use super::rules::Rules;
+
+/// The largest number of jobs, beside the owner, that are compared when one is chosen.
+const SAMPLE: usize = 16;
+
+/// Ready tasks by job. A job that is alone pays for no lookup.
+#[derive(Debug, Default)]
+pub(super) struct JobQueues {
+    /// The job that has found the queue empty; `None` under rules without shares, where `main` has all tasks.
+    owner: Option<JobId>,
+    main: ReadyQueue,
+    /// The tasks of the other jobs, by user priority and job. None of these queues is empty.
+    others: BTreeMap<(i32, JobId), ReadyQueue>,
+    len: usize,
+    /// The first and the last job of the sample. It moves on whenever a task is taken.
+    cursor: JobId,
+    sampled_last: JobId,
+}
+
+impl JobQueues {
+    /// The number of tasks that wait here.
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    fn is_in_main(&self, job: JobId) -> bool {
+        self.owner.is_none_or(|owner| owner == job)
+    }
+
+    pub(super) fn push(&mut self, priority: Priority, task: TaskId, rules: Rules) {
+        if self.is_empty() && rules.shares_threads && self.owner != Some(task.job) {
+            // Stale entries of the last owner must not come to life when its tasks are queued again.
+            (self.owner, self.main) = (Some(task.job), ReadyQueue::default());
+        }
+        self.len += 1;
+        if self.is_in_main(task.job) {
+            self.main.push(priority, task);
+        } else {
+            self.others.entry((priority.user, task.job)).or_default().push(priority, task);
+        }
+    }
+
+    /// Counts a task that has left the queue otherwise than through `pop`.
+    pub(super) fn forget_one(&mut self, entry: QueueEntry, is_queued: impl Fn(TaskId) -> bool) {
+        self.remove_one(entry, |queue| queue.forget_one(is_queued));
+    }
+
+    /// A task of the highest user priority that is the first of its job. It stays in the queue.
+    #[inline]
+    pub(super) fn peek(&mut self, is_queued: impl Fn(TaskId) -> bool) -> Option<QueueEntry> {
+        if self.is_empty() {
+            return None;
+        }
+        let main = self.main.peek(&is_queued);
+        if self.others.is_empty() {
+            return main;
+        }
+        main.into_iter().chain(self.others.values_mut().next().and_then(|queue| queue.peek(is_queued))).min()
+    }
+
+    /// Takes the task that `peek` shows. The caller must change its state at once.
+    pub(super) fn pop(&mut self, is_queued: impl Fn(TaskId) -> bool) -> Option<QueueEntry> {
+        if self.others.is_empty() {
+            return self.main.pop(is_queued).inspect(|_| self.len -= 1);
+        }
+        let head = self.peek(&is_queued)?;
+        self.pop_head(head, is_queued)
+    }
+
+    /// Takes the first task of a job. The caller must change its state at once.
+    pub(super) fn pop_head(&mut self, head: QueueEntry, is_queued: impl Fn(TaskId) -> bool) -> Option<QueueEntry> {
+        self.cursor = JobId(self.sampled_last.0.wrapping_add(1));
+        self.remove_one(head, |queue| queue.pop(is_queued))?
+    }
+
+    fn remove_one<T>(&mut self, (priority, task): QueueEntry, remove: impl FnOnce(&mut ReadyQueue) -> T) -> Option<T> {
+        self.len = self.len.saturating_sub(1);
+        if self.is_in_main(task.job) {
+            return Some(remove(&mut self.main));
+        }
+        let key = (priority.user, task.job);
+        let queue = self.others.get_mut(&key)?;
+        let removed = remove(queue);
+        if queue.is_empty() {
+            self.others.remove(&key);
+        }
+        Some(removed)
+    }
+
+    /// Visits the first task of the owner, and of a sample of the other jobs with the highest user priority, each with
+    /// the length of its queue.
+    pub(super) fn heads(&mut self, is_queued: impl Fn(TaskId) -> bool, mut visit: impl FnMut(QueueEntry, usize)) {
+        let mut visit_head = |queue: &mut ReadyQueue| {
+            if let Some(head) = queue.peek(&is_queued) {
+                visit(head, queue.len());
+            }
+        };
+        visit_head(&mut self.main);
+        let Some(&(user, _)) = self.others.keys().next() else { return };
+        let (start, mut left) = ((user, self.cursor), SAMPLE);
+        for (key, queue) in self.others.range_mut(start..=(user, JobId(u32::MAX))).take(SAMPLE) {
+            visit_head(queue);
+            (self.sampled_last, left) = (key.1, left - 1);
+        }
+        for (key, queue) in self.others.range_mut(..start).take(left) {
+            visit_head(queue);
+            self.sampled_last = key.1;
+        }
+    }
+
+    /// The first task of a job. This searches the whole queue and drops nothing.
+    pub(super) fn first_of(&self, job: JobId, is_queued: impl Fn(TaskId) -> bool) -> Option<TaskId> {
+        let other = self.others.iter().find(|(key, _)| key.1 == job);
+        other.map_or(&self.main, |(_, queue)| queue).first(is_queued)
+    }
+
+    /// Empties the queue and returns its tasks, in order of priority.
+    pub(super) fn drain(&mut self, is_queued: impl Fn(TaskId) -> bool) -> Vec<TaskId> {
+        self.len = 0;
+        std::mem::take(&mut self.others).into_values().for_each(|queue| self.main.append(queue));
+        self.main.drain(is_queued)
+    }
+
+    /// True if `task` has an entry. This searches the queue, and is meant for checks.
+    pub(super) fn contains(&self, priority: Priority, task: TaskId) -> bool {
+        self.others.get(&(priority.user, task.job)).unwrap_or(&self.main).contains(priority, task)
+    }
+}

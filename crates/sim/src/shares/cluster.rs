@@ -1,0 +1,225 @@
+//! The machines, with clients that submit a task for each one that finishes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use starling_core::ids::{ClientId, JobId, KindId, NodeId, TaskId, Time, WorkerId};
+use starling_core::scheduler::{self, Effects, Scheduler};
+use starling_core::spec::{Amount, Requirements, Resources, TaskOptions, TaskSpec};
+use starling_core::wire::{FromClient, KindInfo, ToClient, WorkerInfo};
+use starling_core::worker::{self, Effect, Execution, Outcome, Worker};
+
+use crate::rng::Rng;
+
+/// The time that a message or a fetch takes, in microseconds.
+pub(super) const DELAY_US: u64 = 100;
+/// The size of each output. It is too large for a common input.
+const NBYTES: u64 = 2 << 20;
+const CLIENTS_MAX: u64 = 4;
+
+/// The work of a client.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Load {
+    pub(super) weight: u32,
+    /// The mean run time of a task.
+    pub(super) run_us: u64,
+    pub(super) shape: Shape,
+}
+
+impl Load {
+    pub(super) fn run_us_max(&self) -> u64 {
+        self.run_us * 3 / 2
+    }
+}
+
+/// The shape of a graph, which decides the queue in which its tasks wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Shape {
+    /// One task.
+    Single,
+    /// Tasks without inputs.
+    Map,
+    /// Chains, whose links may be sent ahead.
+    Chains,
+    /// Tasks that take the output of the first one.
+    OneInput,
+    /// Tasks that use a resource of which there is plenty.
+    Resource,
+}
+
+/// A client. Its job and its function have its number.
+struct LoadClient {
+    load: Load,
+    submitted: u32,
+    /// The chain of each unfinished task, and the last task of each chain.
+    chain_of: BTreeMap<u32, u64>,
+    last_of: BTreeMap<u64, u32>,
+    running: u64,
+    used_us: u64,
+}
+
+enum Delivery {
+    Scheduler(scheduler::Event),
+    Worker(WorkerId, worker::Event),
+}
+
+pub(super) struct SharedCluster {
+    pub(super) threads: u64,
+    rng: Rng,
+    now: u64,
+    /// The events to come, by time and number.
+    agenda: BTreeMap<(u64, u64), Delivery>,
+    planned: u64,
+    scheduler: Scheduler,
+    workers: Vec<Worker>,
+    clients: Vec<LoadClient>,
+}
+
+fn licences(count: u64) -> Resources {
+    [("licence".to_owned(), Amount::whole(count))].into()
+}
+
+impl SharedCluster {
+    pub(super) fn new(rng: Rng, workers: u32, nthreads: u32) -> SharedCluster {
+        let kind = |number| KindInfo { kind: KindId(number), name: "sleep".into(), signature: "()".into() };
+        let kinds = (0..CLIENTS_MAX).map(kind).collect();
+        let mut cluster = SharedCluster {
+            threads: u64::from(workers * nthreads),
+            rng,
+            now: 0,
+            agenda: BTreeMap::new(),
+            planned: 0,
+            scheduler: Scheduler::new(scheduler::Config { kinds, ..scheduler::Config::default() }),
+            workers: Vec::new(),
+            clients: Vec::new(),
+        };
+        for worker in (0..workers).map(WorkerId) {
+            let (node, resources) = (NodeId([worker.0 as u8; 32]), licences(100));
+            let info = WorkerInfo { node, nthreads, resources: resources.clone(), ..WorkerInfo::default() };
+            let config = worker::Config { node, nthreads, fetches_max: 4, fetch_bytes_max: u64::MAX, resources };
+            cluster.workers.push(Worker::new(config));
+            cluster.plan(0, Delivery::Worker(worker, worker::Event::Registered));
+            cluster.tell_scheduler(scheduler::Event::WorkerJoined { worker, info });
+        }
+        cluster
+    }
+
+    pub(super) fn add_client(&mut self, load: Load) {
+        let job = JobId(self.clients.len() as u32);
+        let (chain_of, last_of) = Default::default();
+        self.clients.push(LoadClient { load, submitted: 0, chain_of, last_of, running: 0, used_us: 0 });
+        self.tell_scheduler(scheduler::Event::ClientJoined { client: ClientId(job.0) });
+        self.send(job, FromClient::OpenJob { name: String::new(), token: 0 });
+        self.send(job, FromClient::set_weight(job, load.weight.try_into().unwrap_or_default()));
+        let chains = 4 * self.threads;
+        let tasks = if load.shape == Shape::Single { 1 } else { 3 * chains };
+        (0..tasks).for_each(|number| self.submit(job, number % chains));
+    }
+
+    /// The time for which each client's tasks have been on threads.
+    pub(super) fn used_us(&self) -> Vec<u64> {
+        self.clients.iter().map(|client| client.used_us).collect()
+    }
+
+    pub(super) fn run_for(&mut self, span_us: u64) {
+        let end = self.now + span_us;
+        while let Some(next) = self.agenda.first_entry().filter(|next| next.key().0 <= end) {
+            let ((at, _), delivery) = next.remove_entry();
+            self.advance_to(at);
+            match delivery {
+                Delivery::Scheduler(event) => self.run_scheduler(event),
+                Delivery::Worker(worker, event) => self.run_worker(worker, event),
+            }
+        }
+        self.advance_to(end);
+    }
+
+    fn advance_to(&mut self, at: u64) {
+        self.clients.iter_mut().for_each(|client| client.used_us += client.running * (at - self.now));
+        self.now = at;
+    }
+
+    fn plan(&mut self, after_us: u64, delivery: Delivery) {
+        self.planned += 1;
+        self.agenda.insert((self.now + after_us, self.planned), delivery);
+    }
+
+    fn tell_scheduler(&mut self, event: scheduler::Event) {
+        self.plan(DELAY_US, Delivery::Scheduler(event));
+    }
+
+    fn send(&mut self, job: JobId, message: FromClient) {
+        self.tell_scheduler(scheduler::Event::FromClient { client: ClientId(job.0), message });
+    }
+
+    fn submit(&mut self, job: JobId, chain: u64) {
+        let client = &mut self.clients[job.0 as usize];
+        let (index, shape) = (client.submitted, client.load.shape);
+        client.submitted += 1;
+        client.chain_of.insert(index, chain);
+        let input = match shape {
+            Shape::Chains => client.last_of.insert(chain, index),
+            Shape::OneInput if index > 0 => Some(0),
+            _ => None,
+        };
+        let needs = || Arc::new(Requirements { resources: licences(1), ..Requirements::default() });
+        let spec = TaskSpec {
+            task: TaskId::new(job, index),
+            kind: KindId(job.0.into()),
+            payload: Bytes::new(),
+            inputs: input.into_iter().collect(),
+            options: TaskOptions { requirements: (shape == Shape::Resource).then(needs), ..TaskOptions::default() },
+        };
+        self.send(job, FromClient::Submit { job, token: 0, kinds: Vec::new(), tasks: vec![spec] });
+    }
+
+    fn run_scheduler(&mut self, event: scheduler::Event) {
+        let mut effects = Effects::default();
+        self.scheduler.handle(Time(self.now), event, &mut effects);
+        for (worker, message) in effects.to_workers {
+            self.plan(DELAY_US, Delivery::Worker(worker, worker::Event::FromScheduler(message)));
+        }
+        for (_, message) in effects.to_clients {
+            if let ToClient::Finished { task, .. } = message
+                && let Some(chain) = self.clients[task.job.0 as usize].chain_of.remove(&task.index)
+                && self.clients[task.job.0 as usize].load.shape != Shape::Single
+            {
+                self.submit(task.job, chain);
+                if task.index > 0 {
+                    self.send(task.job, FromClient::Release { tasks: vec![task] });
+                }
+            }
+        }
+    }
+
+    fn run_worker(&mut self, worker: WorkerId, event: worker::Event) {
+        if let worker::Event::Executed { task, .. } = event {
+            self.clients[task.job.0 as usize].running -= 1;
+        }
+        let mut effects = Vec::new();
+        self.workers[worker.0 as usize].handle(Time(self.now), event, &mut effects);
+        for effect in effects {
+            match effect {
+                Effect::ToScheduler(message) | Effect::ToSchedulerSoon(message) => {
+                    self.tell_scheduler(scheduler::Event::FromWorker { worker, message });
+                }
+                Effect::Fetch { from, tasks, .. } => {
+                    let outcome = tasks.into_iter().map(|task| (task, Some(NBYTES))).collect();
+                    self.plan(DELAY_US, Delivery::Worker(worker, worker::Event::Fetched { from, outcome }));
+                }
+                Effect::Execute(Execution { task, attempt, .. }) => {
+                    let client = &mut self.clients[task.job.0 as usize];
+                    client.running += 1;
+                    let run_us = self.rng.between(client.load.run_us / 2, client.load.run_us_max());
+                    let outcome = Outcome::Stored { nbytes: NBYTES, inline: None };
+                    self.plan(
+                        run_us,
+                        Delivery::Worker(worker, worker::Event::Executed { task, attempt, run_us, outcome }),
+                    );
+                }
+                _ => {}
+            }
+        }
+    }
+}
