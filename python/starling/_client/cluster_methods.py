@@ -330,7 +330,7 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def set_weight(self, weight: int) -> None:
-        """Set this client's share of a busy cluster.
+        """Sets this client's share of a busy cluster.
 
         Clients whose tasks have the same priority share the threads in proportion to their weights. The weight also
         applies to tasks that are queued already. Dask has no such method.
@@ -344,6 +344,10 @@ class ClusterMethods(ClientBase):
         ------
         ValueError
             If `weight` is not such an integer.
+
+        Examples
+        --------
+        >>> client.set_weight(3)
         """
         if weight not in range(1, 1001):
             raise ValueError(f"{weight!r} is not a weight: use an integer from 1 to 1000")
