@@ -32,6 +32,9 @@ const COMMON_INPUTS_MAX: usize = 4;
 /// The largest size of a common input, in bytes.
 const COMMON_BYTES_MAX: u64 = 1024 * 1024;
 
+/// The same for the only input of very many tasks.
+const LARGE_COMMON_BYTES_MAX: u64 = 128 * 1024 * 1024;
+
 /// The state that the choice of workers keeps between two tasks.
 #[derive(Debug, Default)]
 pub(super) struct PlacementScratch {
@@ -82,18 +85,22 @@ impl Board {
         }
     }
 
-    /// True if the task takes only a few small inputs, each of which more than two tasks for each worker take.
+    /// True if the task takes only a few small inputs, each of which more than two tasks for each worker take. An
+    /// only input may be the larger, the more tasks share its transfer. Such tasks free nothing, so if they ran before
+    /// their turn, their outputs would fill the memory.
     fn has_only_common_inputs(&self, task: TaskId) -> bool {
         let Some(job) = self.jobs.job(task.job).filter(|_| self.rules.has_common_inputs) else { return false };
+        let Some(record) = job.get(task.index) else { return false };
+        let may_be_large = self.rules.has_large_common_inputs && record.inputs.len() == 1;
         let is_common = |input: &SchedulerTask| {
-            input.dependents_live as usize > DEPENDENTS_MAX.max(2 * self.pool.len())
-                && matches!(input.state, StateData::Memory { nbytes, .. } if nbytes <= COMMON_BYTES_MAX)
+            let (dependents, two_each) = (input.dependents_live as usize, 2 * self.pool.len().max(1));
+            let bytes_max = COMMON_BYTES_MAX * if may_be_large { (dependents / two_each) as u64 } else { 1 };
+            dependents > DEPENDENTS_MAX.max(two_each)
+                && matches!(input.state, StateData::Memory { nbytes, .. } if nbytes <= bytes_max.min(LARGE_COMMON_BYTES_MAX))
         };
-        job.get(task.index).is_some_and(|record| {
-            record.part.is_none()
-                && record.inputs.len() <= COMMON_INPUTS_MAX
-                && record.inputs.iter().all(|input| job.get(*input).is_some_and(is_common))
-        })
+        record.part.is_none()
+            && record.inputs.len() <= COMMON_INPUTS_MAX
+            && record.inputs.iter().all(|input| job.get(*input).is_some_and(is_common))
     }
 
     /// True if a worker has room and an empty queue, and neither a root nor a task with requirements that it could run

@@ -7,6 +7,8 @@ use crate::wire::PROTOCOL_VERSION;
 pub(super) struct Rules {
     /// True if a task with only common inputs is a root.
     pub(super) has_common_inputs: bool,
+    /// True if a task's only input may be common even if it is large.
+    pub(super) has_large_common_inputs: bool,
     /// True if submissions are ordered for shared outputs too, and chains across submissions are followed.
     pub(super) orders_for_memory: bool,
     /// True if a label that has not run yet counts as unknown, and not as an average task of its function.
@@ -21,6 +23,7 @@ impl Rules {
     pub(super) fn of_protocol(version: u32) -> Rules {
         Rules {
             has_common_inputs: version >= 7,
+            has_large_common_inputs: version >= 9,
             orders_for_memory: version >= 8,
             distrusts_new_labels: version >= 8,
             survives_processes: version >= 8,
