@@ -43,6 +43,8 @@ enum RelayHeader {
     To { target: NodeId, service: StreamService },
     /// Tells the target that the relayed stream comes from `origin`.
     From { origin: NodeId, service: StreamService },
+    /// As `To`, from a node that reaches no hub. The relay connects with the target if necessary.
+    Dial { target: NodeId, service: StreamService },
 }
 
 const HEADER_BYTES_MAX: usize = 64;
@@ -108,8 +110,11 @@ async fn through(
     let conn = shared.connection(relay, service.plane()).await?;
     let broken = |source: io::Error| MeshError::Broken { node: relay, source };
     let mut stream = conn.open(RELAY).await.map_err(|error| broken(io::Error::other(error)))?;
+    let hubs = shared.overlay.borrow().hubs.clone();
+    let has_hub = hubs.iter().any(|hub| *hub == shared.node || *hub == target || shared.table().has_control(*hub));
+    let header = if has_hub { RelayHeader::To { target, service } } else { RelayHeader::Dial { target, service } };
     let exchange = async {
-        write_header(&mut stream, &RelayHeader::To { target, service }).await?;
+        write_header(&mut stream, &header).await?;
         let mut answer = [NO_WAY];
         stream.read_exact(&mut answer).await?;
         Ok(answer[0])
@@ -132,6 +137,12 @@ pub(crate) async fn serve(shared: Arc<MeshShared>, peer: NodeId, mut stream: Cou
             bulk::serve(shared, origin, None, stream).await
         }
         Ok(RelayHeader::To { target, service }) => pass_on(&shared, peer, target, service, stream).await,
+        Ok(RelayHeader::Dial { target, service }) => {
+            if target != shared.node && shared.member(target).is_some() {
+                drop(shared.connection(target, Plane::Control).await);
+            }
+            pass_on(&shared, peer, target, service, stream).await
+        }
         Err(error) => tracing::debug!(%peer, %error, "a relay stream did not say what it is for"),
     }
 }
