@@ -61,6 +61,8 @@ impl Loans {
             }
             let nbytes = u64::from_le_bytes(request);
             let is_allowed = (1..=nbytes_max).contains(&nbytes) && lock(&self.0).len() < LOANS_MAX;
+            // An array in a segment has all its pages, even if the task never touches them.
+            let is_allowed = is_allowed && self.nbytes() + nbytes <= 2 * nbytes_max;
             match is_allowed.then(|| self.lend(pool, nbytes)) {
                 Some(Ok(file)) => send_with_descriptor(socket, &[0], &file.into())?,
                 Some(Err(_)) | None => socket.write_all(&[0])?,

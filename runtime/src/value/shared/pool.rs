@@ -13,12 +13,13 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::mapping;
+use super::{MAPPED_MAX, mapping};
 
 /// The time after which a spare segment is freed.
 const SPARE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -43,6 +44,9 @@ static IS_SUPPORTED: LazyLock<bool> = LazyLock::new(|| {
     };
     probe().unwrap_or(false)
 });
+
+/// The number of segments in this process that are not spare. Each is an open file.
+static IN_USE: AtomicUsize = AtomicUsize::new(0);
 
 /// The segments of one worker. With the spare ones they never have more bytes than were in use at one time.
 #[derive(Debug)]
@@ -97,6 +101,9 @@ impl SegmentPool {
         if !*IS_SUPPORTED {
             return Err(io::ErrorKind::Unsupported.into());
         }
+        if IN_USE.load(Ordering::Relaxed) >= *MAPPED_MAX {
+            return Err(io::ErrorKind::QuotaExceeded.into());
+        }
         let (file, present) = match self.take_spare(nbytes) {
             Some(spare) => (spare.file, spare.nbytes),
             None => (Arc::new(mapping::create()?), 0),
@@ -109,6 +116,7 @@ impl SegmentPool {
         if present < nbytes {
             mapping::extend(&file, present, nbytes).inspect_err(|_| self.state().used_bytes -= nbytes)?;
         }
+        IN_USE.fetch_add(1, Ordering::Relaxed);
         Ok(Segment { file, nbytes, pool: Arc::downgrade(self) })
     }
 
@@ -199,6 +207,7 @@ impl Segment {
 
 impl Drop for Segment {
     fn drop(&mut self) {
+        IN_USE.fetch_sub(1, Ordering::Relaxed);
         let Some(pool) = self.pool.upgrade() else { return };
         let is_free = Arc::strong_count(&self.file) == 1 && !mapping::is_sealed(&self.file) && !self.is_lent();
         pool.evict_after(|state| {
