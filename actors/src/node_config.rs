@@ -6,7 +6,7 @@ use std::time::Duration;
 use starling_client::embed::TASKS_MAX;
 use starling_core::spec::Resources;
 use starling_runtime::mesh::{MeshLimits, Multiaddr};
-use starling_runtime::secret::ClusterSecret;
+use starling_runtime::secret::{ClusterSecret, Ticket};
 use starling_runtime::store::MemoryConfig;
 
 use crate::data_dir::DataDir;
@@ -23,7 +23,7 @@ pub enum NodeRole {
     /// The node runs tasks, and holds the scheduler if it is elected.
     Auto,
     /// The node runs tasks, and holds the scheduler if it is elected. If it joins a mesh with a node of the role
-    /// `Scheduler`, it only runs tasks.
+    /// `Scheduler`, or has a ticket, it only runs tasks.
     Joining,
     /// The node runs tasks.
     Worker,
@@ -56,7 +56,7 @@ pub struct NodeConfig {
     /// Addresses of nodes in the mesh to join. The first that answers is joined. Empty only for the first node of a
     /// mesh.
     pub join: Vec<Multiaddr>,
-    /// The cluster's secret. With `None`, everybody who can reach the port is admitted.
+    /// The cluster's secret, or a [ticket](NodeConfig::with_ticket). With `None`, everybody who can reach the port is admitted.
     pub secret: Option<ClusterSecret>,
     /// The number of tasks that a worker runs at the same time, at least 1.
     pub nthreads: u32,
@@ -143,6 +143,13 @@ impl NodeConfig {
             voters: 3,
         }
     }
+
+    /// Joins at the ticket's addresses, with the ticket in place of the secret. Such a node needs a ticket for workers,
+    /// and a role that does not lead.
+    #[must_use]
+    pub fn with_ticket(self, ticket: &Ticket) -> NodeConfig {
+        NodeConfig { join: ticket.addrs().to_vec(), secret: Some(ticket.to_secret()), ..self }
+    }
 }
 
 /// The reasons why a node has stopped.
@@ -154,7 +161,7 @@ pub enum Stopped {
     /// The scheduler has let this worker go. Outputs that only it held are on other workers.
     #[error("the scheduler let this worker go")]
     Retired,
-    /// The scheduler has refused the worker, because it came back with other tasks.
+    /// The scheduler has refused the worker, because it came back with other tasks or its ticket has ended.
     #[error("the scheduler refused this node: {0}")]
     Refused(LinkRefusal),
     /// An actor of the node has panicked by a fault of Starling's.

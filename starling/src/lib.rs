@@ -139,7 +139,7 @@ pub use starling_runtime::__private;
 pub use starling_runtime::executor::{Cancellation, TaskChild, block_on, is_cancelled, run_command};
 pub use starling_runtime::mesh;
 pub use starling_runtime::parts::Parts;
-pub use starling_runtime::secret::ClusterSecret;
+pub use starling_runtime::secret::{Authority, ClusterSecret, Ticket, TicketError, TicketId, TicketRole};
 pub use starling_runtime::store::{MemoryConfig, MemoryConfigError};
 pub use starling_runtime::task::{
     AsCompleted, Call, ClientError, Delayed, DrawError, Future, FutureStatus, Graph, GraphClient, JsonCallError,

@@ -175,12 +175,11 @@ impl Leadership {
 
     /// Tells every node that this one leads, so that none waits for a scheduler that is gone.
     fn tell_all(&self, term: Term) {
-        let Ok(hello) = encode_one(&Hello::Leads { term }) else { return };
         for member in self.mesh.members().into_iter().filter(|member| member.node != self.mesh.node()) {
-            let (mesh, hello) = (self.mesh.clone(), hello.clone());
+            let mesh = self.mesh.clone();
             spawn(async move {
                 // A node that hears nothing finds the leader by asking.
-                let told = timeout(TELL_TIMEOUT, mesh.open_link(member.node, hello)).await;
+                let told = timeout(TELL_TIMEOUT, Hello::Leads { term }.open(&mesh, member.node)).await;
                 if let Ok(Err(error)) = told {
                     tracing::debug!(node = %member.node, %error, "a node could not be told who leads");
                 }

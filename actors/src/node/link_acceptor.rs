@@ -87,7 +87,8 @@ impl LinkAcceptor {
         // them.
         let still_leads = self.quorum_member.as_ref().is_some_and(|member| member.quorum.still_leads().is_some());
         let leading = self.inboxes.filter(|inboxes| still_leads && inboxes.term.borrow().is_some());
-        let refusal = match (postcard::from_bytes::<Hello>(&hello), leading) {
+        let hello = postcard::from_bytes::<Hello>(&hello).map_err(|_| LinkRefusal::BadHello);
+        let refusal = match (hello.and_then(|hello| hello.check_opener(&link).map(|()| hello)), leading) {
             (Ok(Hello::Registry), _) => return registry_actor::serve(link, self.registry.inbox).await,
             (Ok(Hello::Actors), _) => return self.actors.serve(link).await,
             (Ok(Hello::Leads { term }), _) => return self.leaders.hear_from(&self.mesh, term, link.peer),
@@ -108,6 +109,7 @@ impl LinkAcceptor {
                 let dashboard = self.node_client.upgrade().and_then(|node| node.dashboard().get().cloned());
                 return question::answer(link, &dashboard).await;
             }
+            (Ok(Hello::Access), _) => return question::answer(link, &self.mesh.access_report()).await,
             (Ok(Hello::Vitals), _) => return self.vitals.answer(link).await,
             (Ok(Hello::Python), _) => return PythonAnswerer::serve(link, &self.node_client).await,
             (Ok(Hello::Log { lines_max }), _) => return question::answer(link, &NodeLog::last_lines(lines_max)).await,
@@ -141,7 +143,7 @@ impl LinkAcceptor {
                 let leader = self.quorum_member.and_then(|member| member.leader()).or_else(|| self.leaders.known());
                 LinkRefusal::NotScheduler { leader: leader.filter(|(_, node)| *node != self.mesh.node()) }
             }
-            (Err(_), _) => LinkRefusal::BadHello,
+            (Err(refusal), _) => refusal,
         };
         match &refusal {
             LinkRefusal::NotScheduler { .. } => {

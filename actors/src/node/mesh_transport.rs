@@ -71,8 +71,7 @@ impl PeerLinks {
         if let Some(peer) = slot.as_ref().filter(|peer| !peer.tx.is_closed()) {
             return Ok(Arc::clone(peer));
         }
-        let hello = encode_one(&Hello::Quorum).map_err(failed)?;
-        let opened = timeout(OPEN_TIMEOUT, self.mesh.open_link(node, hello)).await;
+        let opened = timeout(OPEN_TIMEOUT, Hello::Quorum.open(&self.mesh, node)).await;
         let link =
             opened.map_err(|_| TransportError("a link could not be opened in time".to_owned()))?.map_err(failed)?;
         let peer = Arc::new(PeerLink { tx: link.tx, waiting: Mutex::default() });

@@ -219,8 +219,7 @@ impl RegistryActor {
         self.links.insert(peer, None);
         let (mesh, inbox) = (self.mesh.clone(), self.inbox.clone());
         spawn_on(&self.runtime, async move {
-            let Ok(hello) = encode_one(&Hello::Registry) else { return };
-            let opened = mesh.open_link(peer.node, hello).await;
+            let opened = Hello::Registry.open(&mesh, peer.node).await;
             // The link lasts until the mesh ends, so it must not keep the mesh alive.
             drop(mesh);
             match opened {

@@ -41,8 +41,10 @@ use crate::node_config::{MeshOptions, NTHREADS_MAX, NodeConfig, NodeRole, Stoppe
 use starling_client::NodeClient;
 use starling_client::NodeError;
 use starling_link::background::spawn;
-use starling_link::{DirectoryLink, Leaders, join_any, remote_actors};
+use starling_link::{DirectoryLink, Leaders, LinkRefusal, join_any, remote_actors};
 
+/// The name of the file with the revoked tickets, in the data directory.
+const ACCESS_FILE: &str = "access";
 /// The number of waiting inputs at which an actor's peers have to wait.
 const INBOX_FULL: usize = 4096;
 /// The longest time that a worker looks for a scheduler in the mesh that it has joined.
@@ -60,7 +62,10 @@ const SATURATION_US_MAX: u64 = 60_000_000;
 const RUN_AHEAD_US: u64 = 2_000;
 
 impl Node {
-    pub(super) async fn start_here(config: NodeConfig, options: MeshOptions) -> Result<Node, NodeError> {
+    pub(super) async fn start_here(mut config: NodeConfig, options: MeshOptions) -> Result<Node, NodeError> {
+        if config.role == NodeRole::Joining && config.secret.as_ref().is_some_and(|secret| secret.ticket().is_some()) {
+            config.role = NodeRole::Worker;
+        }
         if config.role == NodeRole::Worker && config.join.is_empty() {
             return Err(NodeError::NoJoin);
         }
@@ -96,6 +101,9 @@ impl Node {
         served: &ServedStore,
         claimed: Option<ClaimedDirectory>,
     ) -> Result<Node, NodeError> {
+        if let Some(claimed) = &claimed {
+            mesh.keep_access_in(claimed.path.join(ACCESS_FILE))?;
+        }
         let host = ActorHost::start()?;
         let locations = Locations::new(mesh.node());
         let registry = {
@@ -233,6 +241,7 @@ impl Node {
         if config.role != NodeRole::Scheduler {
             directory_link.known().await;
         }
+        tasks.push(spawn(watch_dismissal(stop.clone(), mesh.clone())));
         tasks.push(spawn(watch_faults(host.fault(), stop, mesh.clone())));
         let (name, role) = (config.name, config.role);
         let parts = NodeParts {
@@ -393,6 +402,13 @@ fn spawn_worker(
     let pins = inbox.clone();
     node_client.on_pin_change(move |change| pins.push(worker_actor::WorkerInput::Pin(change)));
     Ok(inbox)
+}
+
+/// Stops the node when its ticket has expired or is revoked.
+async fn watch_dismissal(stop: watch::Sender<Option<Stopped>>, mesh: Mesh) {
+    let refusal = mesh.dismissed().await;
+    mesh.shutdown().await;
+    stop.send_replace(Some(Stopped::Refused(LinkRefusal::NotAllowed(refusal.to_string()))));
 }
 
 /// Closes the mesh when an actor has panicked, so that peers see closed links instead of silence.

@@ -277,7 +277,9 @@ async fn listen(mesh: Mesh, mut events: mpsc::Receiver<MeshEvent>, leaders: Lead
     while let Some(event) = events.recv().await {
         match event {
             MeshEvent::Link { link, hello } => {
-                if let Ok(Hello::Leads { term }) = postcard::from_bytes(&hello) {
+                if let Ok(hello @ Hello::Leads { term }) = postcard::from_bytes(&hello)
+                    && hello.check_opener(&link).is_ok()
+                {
                     leaders.hear_from(&mesh, term, link.peer);
                 }
             }

@@ -36,8 +36,7 @@ impl PythonAnswerer {
     /// # Errors
     /// The node cannot be reached. Then it has not got the request.
     pub async fn ask(mesh: &Mesh, node: NodeId, request: Bytes) -> Result<Option<Bytes>, MeshError> {
-        let hello = encode_one(&Hello::Python).map_err(|error| MeshError::Protocol { node, why: error.to_string() })?;
-        let mut link = mesh.open_link(node, hello).await?;
+        let mut link = Hello::Python.open(mesh, node).await?;
         Ok(match send_long(&link.tx, request).await {
             Ok(()) => receive_long(&mut link.rx).await,
             Err(_) => None,

@@ -20,10 +20,11 @@ use crate::query::{Query, Report};
 use crate::spec::{PartOf, Requirements, Resources, TaskSpec};
 use crate::task_stream::StreamPage;
 
-/// The version of the messages in this module. Nodes of different versions refuse each other at admission.
+/// The version of the messages between nodes. A node also speaks the version before, with a peer that is not upgraded
+/// yet. Nodes that are further apart refuse each other at admission.
 ///
 /// Recordings contain messages, so a later version only adds variants at the end of enums.
-pub const PROTOCOL_VERSION: u32 = 9;
+pub const PROTOCOL_VERSION: u32 = 10;
 
 /// The largest encoded result, in bytes, that is sent with the task's completion. Larger results are fetched from their
 /// worker.

@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 use starling_core::coordination::SessionId;
 use starling_core::ids::{Attempt, ClientId, NodeId, TaskId, Term, WorkerId};
 use starling_core::wire::{KindInfo, WorkerInfo};
+use starling_remote::Actors;
+use starling_runtime::mesh::{Access, Link, LinkTerms, Mesh, MeshError};
 
 /// The first message on a link. It names the link's purpose.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +52,47 @@ pub enum Hello {
     /// To any node but a client: a question for its dashboard. The answer is an optional
     /// [`DashboardAddress`](crate::DashboardAddress).
     Dashboard,
+    /// To any node but a client: a question for its secret and revocations. The answer is an
+    /// [`AccessReport`](starling_runtime::mesh::AccessReport).
+    Access,
+}
+
+impl Hello {
+    /// Who may open such a link, and who may answer it.
+    pub fn terms(&self) -> LinkTerms {
+        use Access::{Client, Full, Viewer, Worker};
+        match self {
+            Hello::Worker { .. } => LinkTerms::new("running tasks", Worker, Full),
+            Hello::Client { .. } => LinkTerms::new("a connection with the scheduler", Client, Full),
+            Hello::Session { .. } => LinkTerms::new("locks, queues and variables", Client, Full),
+            Hello::Directory => LinkTerms::new("the names of actors", Client, Full),
+            Hello::Registry => LinkTerms::new("the locations of data", Worker, Worker),
+            Hello::Quorum => LinkTerms::new("voting", Full, Full),
+            Hello::Leads { .. } => LinkTerms::new("leading a cluster", Full, Viewer),
+            Hello::Actors => Actors::TERMS,
+            Hello::Python => LinkTerms::new("running Python code", Client, Worker),
+            Hello::Access => LinkTerms::new("tickets", Viewer, Worker).since(10),
+            Hello::Status
+            | Hello::Data
+            | Hello::WhoHas { .. }
+            | Hello::Vitals
+            | Hello::Profile { .. }
+            | Hello::Log { .. }
+            | Hello::Dashboard => LinkTerms::new("a question about the cluster", Viewer, Worker),
+        }
+    }
+
+    /// Opens a link with this first message, if both nodes meet its [terms](Hello::terms).
+    pub async fn open(&self, mesh: &Mesh, node: NodeId) -> Result<Link, MeshError> {
+        let hello = encode_one(self).map_err(|error| MeshError::Protocol { node, why: error.to_string() })?;
+        mesh.open_link_on(node, hello, self.terms()).await
+    }
+
+    /// Fails if the node that has opened a link with this message may not do so.
+    pub fn check_opener(&self, link: &Link) -> Result<(), LinkRefusal> {
+        let terms = self.terms();
+        link.access().require(terms.opener, terms.what).map_err(|error| LinkRefusal::NotAllowed(error.to_string()))
+    }
 }
 
 /// The answer to a [`Hello`].
@@ -108,6 +151,9 @@ pub enum LinkRefusal {
     /// The scheduler runs, but cannot record anything new.
     #[error("{0}")]
     KeepsNothing(String),
+    /// The opener's ticket does not allow the link, or has ended.
+    #[error("{0}")]
+    NotAllowed(String),
 }
 
 /// Fails if a worker's tasks differ from those of this program.

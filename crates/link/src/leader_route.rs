@@ -77,6 +77,9 @@ impl LeaderSearch<'_> {
         if mesh.is_closed() {
             return Err(MeshError::Closed.to_string());
         }
+        if let Some(refusal) = mesh.dismissal() {
+            return Err(refusal.to_string());
+        }
         if leaders.are_shut_down(mesh) {
             return Err("the cluster was shut down".to_owned());
         }

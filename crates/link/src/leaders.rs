@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::question::{first_frame, timed_out};
-use crate::{Hello, LinkRefusal, Welcome, encode_one};
+use crate::{Hello, LinkRefusal, Welcome};
 
 /// The longest wait for the answer to the first message of a link.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(60);
@@ -139,6 +139,7 @@ impl Leaders {
         hello: &Hello,
         patience: Duration,
     ) -> Result<Option<(Link, Welcome)>, MeshError> {
+        mesh.access().require(hello.terms().opener, hello.terms().what)?;
         let deadline = Instant::now() + patience;
         let limit = TRY_TIMEOUT.max(patience.min(HELLO_TIMEOUT));
         // While a node may still answer, another one may have become the leader.
@@ -229,8 +230,7 @@ fn may_lead(member: &Member) -> bool {
 
 /// Opens a link, sends its first message, and returns the answer.
 async fn ask(mesh: &Mesh, node: NodeId, hello: &Hello) -> Result<(Link, Welcome), MeshError> {
-    let hello = encode_one(hello).map_err(|error| MeshError::Protocol { node, why: error.to_string() })?;
-    let mut link = mesh.open_link(node, hello).await?;
+    let mut link = hello.open(mesh, node).await?;
     let answer = first_frame(&mut link, HELLO_TIMEOUT).await?;
     let welcome =
         postcard::from_bytes(&answer).map_err(|error| MeshError::Protocol { node, why: error.to_string() })?;

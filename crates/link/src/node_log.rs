@@ -84,8 +84,7 @@ async fn in_time(question: impl Future<Output = Option<NodeLog>>) -> Option<Node
 }
 
 async fn ask(mesh: &Mesh, node: NodeId, lines_max: u32) -> Option<NodeLog> {
-    let hello = encode_one(&Hello::Log { lines_max }).ok()?;
-    let mut link = mesh.open_link(node, hello).await.ok()?;
+    let mut link = Hello::Log { lines_max }.open(mesh, node).await.ok()?;
     // Opening a link takes round trips of its own.
     let asked_at = Instant::now();
     let frame = link.rx.recv().await?;

@@ -74,9 +74,7 @@ fn asking<'a>(
 
 /// The encoded answer of a node.
 async fn answer_of(patience: Duration, mesh: &Mesh, node: NodeId, hello: &Hello) -> Result<Bytes, MeshError> {
-    let protocol = |why: String| MeshError::Protocol { node, why };
-    let hello = encode_one(hello).map_err(|error| protocol(error.to_string()))?;
-    let mut link = mesh.open_link(node, hello).await?;
+    let mut link = hello.open(mesh, node).await?;
     first_frame(&mut link, patience).await
 }
 

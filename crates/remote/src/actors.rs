@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use starling_core::directory::{Answer, Ask, Holder};
 use starling_core::ids::NodeId;
 use starling_runtime::executor::current_task;
-use starling_runtime::mesh::{Link, Mesh, Role};
+use starling_runtime::mesh::{Access, Link, LinkTerms, Mesh, Role};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
@@ -86,6 +86,9 @@ pub(crate) fn scope<R>(actors: &Actors, decode: impl FnOnce() -> R) -> R {
 }
 
 impl Actors {
+    /// Who may send messages to actors, and who may answer them.
+    pub const TERMS: LinkTerms = LinkTerms::new("sending messages to actors", Access::Client, Access::Client);
+
     /// Makes a node's remote actors, on the current tokio runtime. Links that are opened with `hello` must be passed to
     /// [`Actors::serve`] on the other side.
     pub fn new(mesh: Mesh, hello: Bytes) -> Actors {

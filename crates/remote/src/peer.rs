@@ -87,7 +87,7 @@ impl RemotePeer {
         });
         let (weak, out) = (Arc::downgrade(&peer), peer.out.clone());
         tokio::spawn(async move {
-            let opened = mesh.open_link(node, hello).await;
+            let opened = mesh.open_link_on(node, hello, crate::Actors::TERMS).await;
             // The link ends when the mesh does, so this task must not keep the mesh alive.
             drop(mesh);
             let reason = match opened {

@@ -3,13 +3,14 @@
 //!
 //! Nothing here dials, listens or keeps state; [`resolve`] alone asks the system's name service.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, PeerId, identity};
 use starling_core::ids::NodeId;
 
 use super::MeshError;
+use crate::secret::Ticket;
 
 /// The port that a node listens on, and that is dialed where an address names none.
 pub const DEFAULT_PORT: u16 = 8786;
@@ -45,6 +46,10 @@ pub fn peer_of(node: &NodeId) -> Option<PeerId> {
 /// ```
 pub fn parse_addr(text: &str) -> Result<Multiaddr, MeshError> {
     let text = text.trim();
+    if Ticket::is_meant(text) {
+        let why = "a ticket cannot be used here".to_owned();
+        return Err(MeshError::BadAddress { text: "starling://...".to_owned(), why });
+    }
     let bad = |why: &str| MeshError::BadAddress { text: text.to_owned(), why: why.to_owned() };
     if text.starts_with('/') {
         let addr: Multiaddr = text.parse().map_err(|error| bad(&format!("{error}")))?;
@@ -101,6 +106,17 @@ pub(crate) fn socket(addr: &Multiaddr) -> Option<(IpAddr, u16)> {
     match parts.next()? {
         Protocol::Tcp(port) => Some((ip, port)),
         _ => None,
+    }
+}
+
+/// An address as `HOST:PORT`, which [`parse_addr`] reads. `None` unless it is one of TCP.
+pub(crate) fn host_and_port(addr: &Multiaddr) -> Option<String> {
+    let mut parts = addr.iter();
+    match (parts.next()?, parts.next()?) {
+        (Protocol::Dns(host) | Protocol::Dns4(host) | Protocol::Dns6(host), Protocol::Tcp(port)) => {
+            Some(format!("{host}:{port}"))
+        }
+        _ => socket(addr).map(|at| SocketAddr::from(at).to_string()),
     }
 }
 

@@ -1,12 +1,13 @@
 //! Admission: decides who may join. Both ends of every connection run this handshake before anything else is served on
 //! it.
 //!
-//! The transport has proved who the peer is; the handshake proves that the peer belongs to the cluster. Each side sends
-//! its protocol version, whether it runs with a secret, and a nonce. Then the dialer proves that it knows the secret,
-//! then the listener, and then each says welcome. A proof is an HMAC-SHA256 under a key derived from the secret, over
-//! the proving side, the plane, the version, both identities and both nonces: it is good for this connection and this
-//! direction only, and the secret is never sent. A stranger learns the version and whether a secret is needed, and no
-//! more: the listener proves nothing before the dialer has.
+//! The transport has proved who the peer is; the handshake proves that the peer belongs to the cluster. The hellos
+//! settle the protocol, and give a nonce of each side. Then the dialer proves that it has the secret or a ticket, then
+//! the listener, and then each says welcome. A proof is a signature over the proving side, the plane, the protocol, both
+//! identities and both nonces: it is good for this connection and this direction only, and no key is sent. A stranger
+//! learns the protocol and whether a secret is needed, and no more: the listener proves nothing before the dialer has.
+//!
+//! In protocol 9, a proof is an HMAC-SHA256 of the same, and there are no tickets.
 //!
 //! ```text
 //! dialer                    listener
@@ -21,15 +22,16 @@
 
 use std::fmt;
 use std::io;
+use std::time::SystemTime;
 
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use hmac::{Hmac, KeyInit, Mac};
+use hmac::Mac;
 use serde::{Deserialize, Serialize};
-use sha2::Sha256;
 use starling_core::ids::NodeId;
 use starling_core::wire::PROTOCOL_VERSION;
 
-use crate::secret::ClusterSecret;
+use super::access::{Admitted, Keyring, TICKETS_SINCE};
+use crate::secret::{Grant, Signature, derive_key, hmac};
 
 /// The purpose of a connection. Bulk data has connections of its own, so that it cannot starve control messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -44,8 +46,11 @@ pub(crate) enum Plane {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The nodes speak different versions.
-    #[error("it speaks protocol version {theirs}, this node {ours}: run the same release on both")]
+    /// The nodes have no version in common.
+    #[error(
+        "it speaks protocol version {theirs}, this node {ours}: run the same release on both, or upgrade by one protocol \
+         version at a time"
+    )]
     Version {
         /// The protocol version of this node.
         ours: u32,
@@ -76,6 +81,21 @@ pub enum Refusal {
     /// The peer's messages are not those of the handshake.
     #[error("it does not follow the admission protocol: it may be another program or another release")]
     Malformed,
+    /// The other node did not accept this one's ticket.
+    #[error("this node's ticket is not for that cluster, or its secret was rotated: get a new one from `node ticket`")]
+    WrongTicket,
+    /// The ticket of one of the two nodes has expired, by the other's clock.
+    #[error("the ticket has expired: get a new one from `node ticket`")]
+    TicketExpired,
+    /// The ticket of one of the two nodes was revoked.
+    #[error("the ticket was revoked: get a new one from `node ticket`")]
+    TicketRevoked,
+    /// One of the two nodes has a secret that was replaced, or a ticket that was issued with it.
+    #[error("the cluster's secret was rotated: copy the new one from a node, or get a new ticket from `node ticket`")]
+    Rotated,
+    /// This node has a ticket, and the other one's release knows none.
+    #[error("it runs a release without tickets: upgrade it first")]
+    NoTickets,
 }
 
 /// The error with which a handshake ended without admission.
@@ -89,7 +109,7 @@ pub(crate) enum AdmitError {
 
 /// The two nodes of a handshake, as this side sees them.
 pub(crate) struct Parties<'a> {
-    pub(crate) secret: Option<&'a ClusterSecret>,
+    pub(crate) keyring: &'a Keyring,
     pub(crate) me: NodeId,
     pub(crate) peer: NodeId,
 }
@@ -97,7 +117,15 @@ pub(crate) struct Parties<'a> {
 const MAGIC: [u8; 8] = *b"starling";
 const HELLO_BYTES: usize = MAGIC.len() + 4 + 1 + 1 + 32;
 
-/// The first message of each side. Its layout is the same in every version.
+/// The earliest protocol that this release speaks.
+const PROTOCOL_BEFORE: u32 = PROTOCOL_VERSION - 1;
+
+/// The beginning of a dialer's nonce if it also speaks the protocol after the one that it names. A listener that does
+/// not know this mark takes it for random bytes.
+const AND_NEXT: [u8; 8] = *b"and next";
+
+/// The first message of each side. Its layout is the same in every version. The dialer names its earliest protocol, and
+/// the listener the latest that both speak, or else its own.
 #[derive(Clone, Copy)]
 struct AdmissionHello {
     version: u32,
@@ -107,8 +135,21 @@ struct AdmissionHello {
 }
 
 impl AdmissionHello {
-    fn new(plane: Plane, parties: &Parties<'_>) -> AdmissionHello {
-        AdmissionHello { version: PROTOCOL_VERSION, plane, secret: parties.secret.is_some(), nonce: rand::random() }
+    fn of_dialer(plane: Plane, keyring: &Keyring) -> AdmissionHello {
+        let mut nonce: [u8; 32] = rand::random();
+        nonce[..AND_NEXT.len()].copy_from_slice(&AND_NEXT);
+        AdmissionHello { version: PROTOCOL_BEFORE, plane, secret: keyring.secret().is_some(), nonce }
+    }
+
+    fn of_listener(dialer: &AdmissionHello, keyring: &Keyring) -> AdmissionHello {
+        let is_behind = dialer.latest_version() == PROTOCOL_BEFORE && can_speak(keyring, PROTOCOL_BEFORE);
+        let version = if is_behind { PROTOCOL_BEFORE } else { PROTOCOL_VERSION };
+        AdmissionHello { version, plane: dialer.plane, secret: keyring.secret().is_some(), nonce: rand::random() }
+    }
+
+    /// The latest protocol of the dialer that has sent this.
+    fn latest_version(&self) -> u32 {
+        self.version.saturating_add(self.nonce.starts_with(&AND_NEXT).into())
     }
 
     fn encode(&self) -> [u8; HELLO_BYTES] {
@@ -136,17 +177,18 @@ impl AdmissionHello {
         Ok(AdmissionHello { version: u32::from_le_bytes([v0, v1, v2, v3]), plane, secret: secret == 1, nonce })
     }
 
-    /// Fails if the two nodes cannot go on. Both sides come to the same conclusion, so neither has to tell the other.
-    fn check_compatible(&self, theirs: &AdmissionHello) -> Result<(), Refusal> {
-        if theirs.version != self.version {
-            return Err(Refusal::Version { ours: self.version, theirs: theirs.version });
-        }
+    /// Fails if only one side has a secret. Both come to the same conclusion, so neither has to tell the other.
+    fn check_secret(&self, theirs: &AdmissionHello) -> Result<(), Refusal> {
         match (self.secret, theirs.secret) {
             (true, false) => Err(Refusal::TheyAreInsecure),
             (false, true) => Err(Refusal::SecretNeeded),
             _ => Ok(()),
         }
     }
+}
+
+fn can_speak(keyring: &Keyring, protocol: u32) -> bool {
+    protocol >= TICKETS_SINCE || keyring.own().grant.is_none()
 }
 
 /// The side that makes a proof.
@@ -156,75 +198,113 @@ enum Prover {
     Listener,
 }
 
+/// A proof since protocol 10. It is sent with its length in one byte.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Proof {
+    /// `None` if the signature is made with the secret.
+    grant: Option<Grant>,
+    signature: Signature,
+}
+
 /// The data that both sides know once the hellos are exchanged.
-struct Transcript {
-    key: [u8; 32],
+struct Transcript<'a> {
+    keyring: &'a Keyring,
     plane: Plane,
     version: u32,
     dialer: (NodeId, [u8; 32]),
     listener: (NodeId, [u8; 32]),
 }
 
-impl Transcript {
-    fn mac(&self, prover: Prover) -> Hmac<Sha256> {
-        let mut mac = keyed(&self.key);
-        mac.update(match prover {
+impl Transcript<'_> {
+    /// The bytes that a side signs.
+    fn statement(&self, prover: Prover) -> Vec<u8> {
+        let side: &[u8] = match prover {
             Prover::Dialer => b"starling admission, dialer  ",
             Prover::Listener => b"starling admission, listener",
-        });
-        mac.update(&[u8::from(self.plane == Plane::Bulk)]);
-        mac.update(&self.version.to_le_bytes());
-        for (node, nonce) in [&self.dialer, &self.listener] {
-            mac.update(&node.0);
-            mac.update(nonce);
+        };
+        let (Transcript { dialer, listener, .. }, plane) = (self, [u8::from(self.plane == Plane::Bulk)]);
+        [side, &plane, &self.version.to_le_bytes(), &dialer.0.0, &dialer.1, &listener.0.0, &listener.1].concat()
+    }
+
+    /// The proof of protocol 9.
+    fn mac(&self, prover: Prover) -> impl Mac {
+        hmac(&derive_key(self.keyring.secret(), b"starling admission key 1")).chain_update(self.statement(prover))
+    }
+
+    async fn prove(&self, io: &mut (impl AsyncWrite + Unpin), prover: Prover) -> io::Result<()> {
+        if self.version < TICKETS_SINCE {
+            return write_message(io, PROOF, &self.mac(prover).finalize().into_bytes()).await;
         }
-        mac
+        let proof = Proof { grant: self.keyring.own().grant, signature: self.keyring.sign(&self.statement(prover)) };
+        let body = postcard::to_stdvec(&proof).map_err(io::Error::other)?;
+        let length = u8::try_from(body.len()).map_err(io::Error::other)?;
+        write_message(io, PROOF, &[&[length], body.as_slice()].concat()).await
     }
 
-    fn prove(&self, prover: Prover) -> [u8; 32] {
-        self.mac(prover).finalize().into_bytes().into()
+    /// Reads and checks the peer's proof, and tells the peer if it is refused.
+    async fn verify(
+        &self,
+        io: &mut (impl AsyncRead + AsyncWrite + Unpin),
+        prover: Prover,
+    ) -> Result<Admitted, AdmitError> {
+        expect(io, PROOF, self.keyring).await?;
+        let verdict = if self.version < TICKETS_SINCE {
+            self.mac(prover).verify_slice(&read_bytes::<32>(io).await?).map(|()| None).map_err(|_| Refusal::Unproven)
+        } else {
+            let mut body = vec![0; read_bytes::<1>(io).await?[0].into()];
+            io.read_exact(&mut body).await?;
+            let Proof { grant, signature } = postcard::from_bytes(&body).map_err(|_| Refusal::Malformed)?;
+            self.keyring.verify(&self.statement(prover), &signature, grant.as_ref(), SystemTime::now()).map(|()| grant)
+        };
+        match verdict {
+            Ok(grant) => Ok(Admitted { protocol: self.version, grant }),
+            Err(refusal) => {
+                let mut body = [0; 32];
+                body[0] = REASONS.iter().position(|reason| *reason == refusal).unwrap_or_default() as u8;
+                write_message(io, REFUSED, &body).await?;
+                Err(refusal.into())
+            }
+        }
     }
-
-    fn verify(&self, prover: Prover, proof: &[u8; 32]) -> bool {
-        self.mac(prover).verify_slice(proof).is_ok()
-    }
-}
-
-fn keyed(key: &[u8]) -> Hmac<Sha256> {
-    // HMAC takes keys of every length; the error is for MACs that do not.
-    Hmac::<Sha256>::new_from_slice(key).expect("hmac takes keys of every length")
-}
-
-/// The key of the proofs. Nodes without a secret agree on a key that everybody knows.
-pub(crate) fn key(secret: Option<&ClusterSecret>) -> [u8; 32] {
-    let mut mac = keyed(secret.map_or(b"insecure".as_slice(), ClusterSecret::as_bytes));
-    mac.update(b"starling admission key 1");
-    mac.finalize().into_bytes().into()
 }
 
 const PROOF: u8 = 1;
 const REFUSED: u8 = 2;
 const WELCOME: u8 = 3;
 
-/// Sends a message that follows the hellos: its kind, and the proof if it is one.
-async fn write_message(io: &mut (impl AsyncWrite + Unpin), kind: u8, body: [u8; 32]) -> io::Result<()> {
-    let mut bytes = [0; 33];
-    bytes[0] = kind;
-    bytes[1..].copy_from_slice(&body);
-    io.write_all(&bytes).await?;
+/// The first of the 32 bytes after [`REFUSED`] is an index of these.
+const REASONS: [Refusal; 4] = [Refusal::Unproven, Refusal::TicketExpired, Refusal::TicketRevoked, Refusal::Rotated];
+
+/// Sends a message that follows the hellos.
+async fn write_message(io: &mut (impl AsyncWrite + Unpin), kind: u8, body: &[u8]) -> io::Result<()> {
+    io.write_all(&[&[kind], body].concat()).await?;
     io.flush().await
 }
 
-/// Receives the body of the next message, which must be of this kind.
-async fn read_message(io: &mut (impl AsyncRead + Unpin), kind: u8) -> Result<[u8; 32], AdmitError> {
-    let mut bytes = [0; 33];
+async fn read_bytes<const N: usize>(io: &mut (impl AsyncRead + Unpin)) -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
     io.read_exact(&mut bytes).await?;
-    let [got, body @ ..] = bytes;
-    match got {
-        _ if got == kind => Ok(body),
-        REFUSED => Err(Refusal::WrongSecret.into()),
-        _ => Err(Refusal::Malformed.into()),
-    }
+    Ok(bytes)
+}
+
+/// Receives the kind of the next message, which must be this one.
+async fn expect(io: &mut (impl AsyncRead + Unpin), kind: u8, keyring: &Keyring) -> Result<(), AdmitError> {
+    let refusal = match read_bytes(io).await? {
+        [got] if got == kind => return Ok(()),
+        [REFUSED] => match REASONS.get(usize::from(read_bytes::<32>(io).await?[0])) {
+            None | Some(Refusal::Unproven) if keyring.own().grant.is_some() => Refusal::WrongTicket,
+            None | Some(Refusal::Unproven) => Refusal::WrongSecret,
+            Some(reason) => *reason,
+        },
+        _ => Refusal::Malformed,
+    };
+    Err(refusal.into())
+}
+
+async fn read_welcome(io: &mut (impl AsyncRead + Unpin), keyring: &Keyring) -> Result<(), AdmitError> {
+    expect(io, WELCOME, keyring).await?;
+    read_bytes::<32>(io).await?;
+    Ok(())
 }
 
 async fn write_hello(io: &mut (impl AsyncWrite + Unpin), hello: &AdmissionHello) -> io::Result<()> {
@@ -233,9 +313,7 @@ async fn write_hello(io: &mut (impl AsyncWrite + Unpin), hello: &AdmissionHello)
 }
 
 async fn read_hello(io: &mut (impl AsyncRead + Unpin)) -> Result<AdmissionHello, AdmitError> {
-    let mut bytes = [0; HELLO_BYTES];
-    io.read_exact(&mut bytes).await?;
-    Ok(AdmissionHello::decode(&bytes)?)
+    Ok(AdmissionHello::decode(&read_bytes(io).await?)?)
 }
 
 /// Runs the dialer's part. Calls `admit` when the listener may open streams.
@@ -243,58 +321,51 @@ pub(crate) async fn dial(
     io: &mut (impl AsyncRead + AsyncWrite + Unpin),
     parties: &Parties<'_>,
     plane: Plane,
-    admit: impl FnOnce(),
+    admit: impl FnOnce(Admitted),
 ) -> Result<(), AdmitError> {
-    let mine = AdmissionHello::new(plane, parties);
+    let Parties { keyring, me, peer } = *parties;
+    let mine = AdmissionHello::of_dialer(plane, keyring);
     write_hello(io, &mine).await?;
     let theirs = read_hello(io).await?;
-    mine.check_compatible(&theirs)?;
-    let transcript = Transcript {
-        key: key(parties.secret),
-        plane,
-        version: mine.version,
-        dialer: (parties.me, mine.nonce),
-        listener: (parties.peer, theirs.nonce),
-    };
-    write_message(io, PROOF, transcript.prove(Prover::Dialer)).await?;
-    let proof = read_message(io, PROOF).await?;
-    if !transcript.verify(Prover::Listener, &proof) {
-        write_message(io, REFUSED, [0; 32]).await?;
-        return Err(Refusal::Unproven.into());
+    let version = theirs.version;
+    if !(PROTOCOL_BEFORE..=PROTOCOL_VERSION).contains(&version) {
+        return Err(Refusal::Version { ours: PROTOCOL_VERSION, theirs: version }.into());
     }
-    admit();
-    write_message(io, WELCOME, [0; 32]).await?;
-    read_message(io, WELCOME).await?;
-    Ok(())
+    mine.check_secret(&theirs)?;
+    if !can_speak(keyring, version) {
+        return Err(Refusal::NoTickets.into());
+    }
+    let transcript = Transcript { keyring, plane, version, dialer: (me, mine.nonce), listener: (peer, theirs.nonce) };
+    transcript.prove(io, Prover::Dialer).await?;
+    admit(transcript.verify(io, Prover::Listener).await?);
+    write_message(io, WELCOME, &[0; 32]).await?;
+    read_welcome(io, keyring).await
 }
 
 /// Runs the listener's part. Calls `admit` when the dialer may open streams.
 pub(crate) async fn listen(
     io: &mut (impl AsyncRead + AsyncWrite + Unpin),
     parties: &Parties<'_>,
-    admit: impl FnOnce(),
+    admit: impl FnOnce(Admitted),
 ) -> Result<Plane, AdmitError> {
+    let Parties { keyring, me, peer } = *parties;
     let theirs = read_hello(io).await?;
-    let mine = AdmissionHello::new(theirs.plane, parties);
+    let mine = AdmissionHello::of_listener(&theirs, keyring);
     write_hello(io, &mine).await?;
-    mine.check_compatible(&theirs)?;
-    let transcript = Transcript {
-        key: key(parties.secret),
-        plane: theirs.plane,
-        version: mine.version,
-        dialer: (parties.peer, theirs.nonce),
-        listener: (parties.me, mine.nonce),
-    };
-    let proof = read_message(io, PROOF).await?;
-    if !transcript.verify(Prover::Dialer, &proof) {
-        write_message(io, REFUSED, [0; 32]).await?;
-        return Err(Refusal::Unproven.into());
+    let AdmissionHello { version, plane, .. } = mine;
+    match theirs.latest_version() {
+        latest if (theirs.version..=latest).contains(&version) => {}
+        PROTOCOL_BEFORE => return Err(Refusal::NoTickets.into()),
+        latest => return Err(Refusal::Version { ours: PROTOCOL_VERSION, theirs: latest }.into()),
     }
-    write_message(io, PROOF, transcript.prove(Prover::Listener)).await?;
-    read_message(io, WELCOME).await?;
-    admit();
-    write_message(io, WELCOME, [0; 32]).await?;
-    Ok(theirs.plane)
+    mine.check_secret(&theirs)?;
+    let transcript = Transcript { keyring, plane, version, dialer: (peer, theirs.nonce), listener: (me, mine.nonce) };
+    let admitted = transcript.verify(io, Prover::Dialer).await?;
+    transcript.prove(io, Prover::Listener).await?;
+    read_welcome(io, keyring).await?;
+    admit(admitted);
+    write_message(io, WELCOME, &[0; 32]).await?;
+    Ok(plane)
 }
 
 impl fmt::Display for Plane {

@@ -5,6 +5,7 @@ use std::cell::Cell;
 use tokio_util::compat::TokioAsyncReadCompatExt;
 
 use super::*;
+use crate::secret::{ClusterSecret, Ticket, TicketRole};
 
 const DIALER: NodeId = NodeId([1; 32]);
 const LISTENER: NodeId = NodeId([2; 32]);
@@ -20,15 +21,16 @@ async fn run(dialer: Option<&ClusterSecret>, listener: Option<&ClusterSecret>, k
     let (near, far) = tokio::io::duplex(64);
     let (mut near, mut far) = (near.compat(), far.compat());
     let (admits, accepts) = (Cell::new(false), Cell::new(false));
-    let here = Parties { secret: dialer, me: DIALER, peer: LISTENER };
-    let there = Parties { secret: listener, me: LISTENER, peer: known_as };
+    let (dialer, listener) = (Keyring::new(dialer.cloned()), Keyring::new(listener.cloned()));
+    let here = Parties { keyring: &dialer, me: DIALER, peer: LISTENER };
+    let there = Parties { keyring: &listener, me: LISTENER, peer: known_as };
     let dialing = async {
-        let outcome = dial(&mut near, &here, Plane::Bulk, || admits.set(true)).await;
+        let outcome = dial(&mut near, &here, Plane::Bulk, |_| admits.set(true)).await;
         drop(near);
         outcome
     };
     let listening = async {
-        let outcome = listen(&mut far, &there, || accepts.set(true)).await;
+        let outcome = listen(&mut far, &there, |_| accepts.set(true)).await;
         drop(far);
         outcome
     };
@@ -96,8 +98,8 @@ async fn a_listener_that_echoes_what_it_hears_is_refused() {
         let (mut read, mut write) = tokio::io::split(far);
         drop(tokio::io::copy(&mut read, &mut write).await);
     });
-    let parties = Parties { secret: Some(&secret), me: DIALER, peer: LISTENER };
-    let outcome = dial(&mut near, &parties, Plane::Control, || panic!("admitted an echo")).await;
+    let parties = Parties { keyring: &Keyring::new(Some(secret)), me: DIALER, peer: LISTENER };
+    let outcome = dial(&mut near, &parties, Plane::Control, |_| panic!("admitted an echo")).await;
     assert_eq!(refusal(outcome), Refusal::Unproven);
     drop(near);
     echo.await.unwrap();
@@ -109,14 +111,14 @@ async fn a_listener_proves_nothing_to_one_that_has_not_proved_itself() {
     let (near, far) = tokio::io::duplex(1024);
     let (mut near, mut far) = (near.compat(), far.compat());
     let listening = tokio::spawn(async move {
-        let parties = Parties { secret: Some(&secret), me: LISTENER, peer: DIALER };
-        let outcome = listen(&mut far, &parties, || panic!("admitted a stranger")).await;
+        let parties = Parties { keyring: &Keyring::new(Some(secret)), me: LISTENER, peer: DIALER };
+        let outcome = listen(&mut far, &parties, |_| panic!("admitted a stranger")).await;
         drop(far);
         refusal(outcome)
     });
-    let hello = AdmissionHello { version: PROTOCOL_VERSION, plane: Plane::Control, secret: true, nonce: [7; 32] };
+    let hello = AdmissionHello { version: PROTOCOL_BEFORE, plane: Plane::Control, secret: true, nonce: [7; 32] };
     write_hello(&mut near, &hello).await.unwrap();
-    write_message(&mut near, PROOF, [0; 32]).await.unwrap();
+    write_message(&mut near, PROOF, &[0; 32]).await.unwrap();
     let mut heard = Vec::new();
     near.read_to_end(&mut heard).await.unwrap();
     assert_eq!(heard.len(), HELLO_BYTES + 33);
@@ -134,8 +136,8 @@ async fn other_versions_are_told_apart_from_other_programs() {
         let (near, far) = tokio::io::duplex(1024);
         let (mut near, mut far) = (near.compat(), far.compat());
         near.write_all(&said).await.unwrap();
-        let parties = Parties { secret: None, me: LISTENER, peer: DIALER };
-        assert_eq!(refusal(listen(&mut far, &parties, || ()).await), expected);
+        let parties = Parties { keyring: &Keyring::new(None), me: LISTENER, peer: DIALER };
+        assert_eq!(refusal(listen(&mut far, &parties, |_| ()).await), expected);
     }
 }
 
@@ -145,6 +147,38 @@ async fn half_a_hello_is_an_io_error_and_not_a_wait() {
     let (mut near, mut far) = (near.compat(), far.compat());
     near.write_all(&MAGIC).await.unwrap();
     drop(near);
-    let parties = Parties { secret: None, me: LISTENER, peer: DIALER };
-    assert!(matches!(listen(&mut far, &parties, || ()).await, Err(AdmitError::Io(_))));
+    let parties = Parties { keyring: &Keyring::new(None), me: LISTENER, peer: DIALER };
+    assert!(matches!(listen(&mut far, &parties, |_| ()).await, Err(AdmitError::Io(_))));
+}
+
+fn ticket(secret: &ClusterSecret) -> ClusterSecret {
+    let (hour, addrs) = (std::time::Duration::from_hours(1), [crate::mesh::parse_addr("head").unwrap()]);
+    Ticket::issue(secret, TicketRole::Worker, hour, &addrs).unwrap().to_secret()
+}
+
+#[tokio::test]
+async fn a_ticket_stands_in_for_the_secret_of_its_own_cluster_on_either_side() {
+    let secret = ClusterSecret::generate();
+    for (dialer, listener) in
+        [(&ticket(&secret), &secret), (&secret, &ticket(&secret)), (&ticket(&secret), &ticket(&secret))]
+    {
+        let outcome = run(Some(dialer), Some(listener), DIALER).await;
+        assert!(outcome.dialer.is_ok() && outcome.listener.is_ok() && outcome.dialer_admits && outcome.listener_admits);
+    }
+    let outcome = run(Some(&ticket(&ClusterSecret::generate())), Some(&secret), DIALER).await;
+    assert_eq!(refusal(outcome.dialer), Refusal::WrongTicket);
+    assert!(!outcome.dialer_admits && !outcome.listener_admits);
+}
+
+#[test]
+fn the_listener_chooses_the_latest_protocol_of_both() {
+    let secret = ClusterSecret::generate();
+    let (full, limited) = (Keyring::new(Some(secret.clone())), Keyring::new(Some(ticket(&secret))));
+    let own = AdmissionHello::of_dialer(Plane::Control, &full);
+    let answer = |dialer: AdmissionHello, keyring| AdmissionHello::of_listener(&dialer, keyring).version;
+    assert_eq!(answer(own, &full), PROTOCOL_VERSION);
+    assert_eq!(answer(AdmissionHello { version: PROTOCOL_VERSION, ..own }, &full), PROTOCOL_VERSION);
+    let earlier = AdmissionHello { nonce: [7; 32], ..own };
+    assert_eq!(answer(earlier, &full), PROTOCOL_BEFORE);
+    assert_eq!(answer(earlier, &limited), PROTOCOL_VERSION, "the dialer learns that it is too old");
 }

@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::{Attempt, NodeId, TaskId};
 
+use super::access::{Access, Admitted, LinkTerms};
 use super::block::{BlockHeader, BlockShape, Received, invalid};
 use super::bulk_io::{Blocks, BulkIo};
 use super::direct::{self, Proposal};
@@ -27,6 +28,9 @@ use crate::value::Encoded;
 
 /// The largest number of tasks in one request; a longer list is split.
 const REQUEST_TASKS_MAX: usize = 4096;
+
+/// Who may ask for blocks, and who is asked.
+pub(super) const TERMS: LinkTerms = LinkTerms::new("transferring values", Access::Client, Access::Client);
 
 /// The size in bytes at which a group of blocks is complete that are taken from the store together.
 const GROUP_BYTES: u64 = 1024 * 1024;
@@ -236,7 +240,16 @@ pub(crate) async fn put(shared: &Arc<MeshShared>, node: NodeId, task: TaskId, va
 
 /// Serves a bulk stream that `peer` opened, until the peer closes it. `conn` is its connection, unless a third node
 /// relays the stream.
-pub(crate) async fn serve(shared: Arc<MeshShared>, peer: NodeId, conn: Option<Conn>, stream: CountedStream) {
+pub(crate) async fn serve(
+    shared: Arc<MeshShared>,
+    peer: NodeId,
+    admitted: Admitted,
+    conn: Option<Conn>,
+    stream: CountedStream,
+) {
+    if admitted.access() < TERMS.opener {
+        return tracing::warn!(%peer, "a node with {} has asked to transfer values", admitted.access());
+    }
     let mut blocks = Blocks::on(BulkIo::Mesh(stream), shared.limits.stall_timeout);
     loop {
         let outcome = match next_request(&mut blocks).await {

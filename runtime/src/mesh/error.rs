@@ -1,11 +1,12 @@
 //! Errors of the mesh, told apart by what a person or a caller does about them.
 
 use std::io;
+use std::path::PathBuf;
 
 use libp2p::Multiaddr;
 use starling_core::ids::{NodeId, TaskId};
 
-use super::admission::Refusal;
+use super::{Access, Refusal};
 
 /// Errors of the mesh. Unless a variant says otherwise, nothing has changed and the operation may be tried again.
 #[derive(Debug, thiserror::Error)]
@@ -85,6 +86,71 @@ pub enum MeshError {
         at: String,
         /// The reason.
         refusal: Refusal,
+    },
+    /// This node's ticket does not allow the action. Trying again is of no use.
+    #[error("{what} needs {needs}, and this node has {has}")]
+    NotAllowed {
+        /// The action.
+        what: &'static str,
+        /// The least access that allows it.
+        needs: Access,
+        /// This node's access.
+        has: Access,
+    },
+    /// The other node's ticket does not allow it to answer.
+    #[error("node {node} cannot be trusted with {what}: it has only {has}, or is relayed by such a node")]
+    Untrusted {
+        /// The node.
+        node: NodeId,
+        /// The action.
+        what: &'static str,
+        /// The node's access.
+        has: Access,
+    },
+    /// The node runs an earlier release, which does not know the request.
+    #[error("node {node} speaks protocol {protocol}, which lacks {what}: upgrade it first")]
+    EarlierProtocol {
+        /// The node.
+        node: NodeId,
+        /// Its protocol.
+        protocol: u32,
+        /// The action.
+        what: &'static str,
+    },
+    /// The action makes no sense without a secret.
+    #[error("{what} needs a cluster with a secret, and this one runs with --insecure")]
+    Insecure {
+        /// The action.
+        what: &'static str,
+    },
+    /// The list of revoked tickets is full.
+    #[error(
+        "{max} tickets are revoked and not yet expired, which is the limit: stop the holder, and rotate the secret"
+    )]
+    TooManyRevoked {
+        /// The limit.
+        max: usize,
+    },
+    /// A rotation was given a ticket, or a secret that the cluster has had.
+    #[error("the new secret is a ticket, or the cluster has had it before: generate another one")]
+    NotNewSecret,
+    /// The file with the revoked tickets cannot be read.
+    #[error(
+        "the revoked tickets cannot be read from {path}: {source}; restore the file, or remove it to admit them again"
+    )]
+    AccessFile {
+        /// The file.
+        path: PathBuf,
+        /// The system's error, or the mistake in the file.
+        source: io::Error,
+    },
+    /// The node was started with a secret that its cluster has rotated.
+    #[error(
+        "this secret was rotated: copy the new one from another node, or remove {path} to admit the old one's holders again"
+    )]
+    ReplacedSecret {
+        /// The file that says so.
+        path: PathBuf,
     },
     /// There was no answer in time.
     #[error("{what} was not done within {ms} ms: the node may be overloaded or its network cut")]

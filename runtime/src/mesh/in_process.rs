@@ -12,7 +12,7 @@ use tokio_util::compat::TokioAsyncReadCompatExt;
 use super::admission::Plane;
 use super::shared::MeshShared;
 use super::usage::ConnUsage;
-use super::{Link, MeshEvent};
+use super::{Link, LinkTerms, MeshEvent};
 
 /// The number of bytes that are on their way in each direction.
 const PIPE_BYTES: usize = 64 * 1024;
@@ -42,7 +42,7 @@ pub(super) fn register(mesh: &Arc<MeshShared>) {
 }
 
 /// Opens a link to a node of this process. `None` if there is no such node that has admitted this one.
-pub(super) async fn open(own: &MeshShared, node: NodeId, hello: &Bytes) -> Option<Link> {
+pub(super) async fn open(own: &MeshShared, node: NodeId, hello: &Bytes, terms: LinkTerms) -> Option<Link> {
     let (peer, runtime) = meshes().iter().flatten().find_map(|(mesh, runtime)| {
         let mesh = mesh.upgrade().filter(|mesh| mesh.node == node && !mesh.drain.is_cancelled())?;
         Some((mesh, runtime.clone()))
@@ -50,6 +50,7 @@ pub(super) async fn open(own: &MeshShared, node: NodeId, hello: &Bytes) -> Optio
     if !own.table().has_control(node) || own.drain.is_cancelled() || hello.len() > own.limits.frame_bytes_max {
         return None;
     }
+    terms.check(node, peer.keyring().own()).ok()?;
     let mut view = peer.view.subscribe();
     let introduced = view.wait_for(|view| view.members.contains_key(&own.node));
     drop(tokio::time::timeout(INTRODUCTION_TIMEOUT, introduced).await.ok()?.ok()?);
@@ -61,10 +62,10 @@ pub(super) async fn connect(own: &MeshShared, peer: &MeshShared, runtime: &Handl
     let (near, far) = tokio::io::duplex(PIPE_BYTES);
     let link = {
         let _entered = runtime.enter();
-        peer.link(far.compat(), own.node)
+        peer.link(far.compat(), own.node, own.keyring().own())
     };
     peer.arrivals.send(MeshEvent::Link { link, hello }).await.ok()?;
     // The link needs the connection, by which the two nodes know each other.
     let usage = own.table().conn(peer.node, Plane::Control).map_or_else(ConnUsage::new, |conn| conn.usage);
-    Some(own.link(usage.count(near.compat()), peer.node))
+    Some(own.link(usage.count(near.compat()), peer.node, peer.keyring().own()))
 }

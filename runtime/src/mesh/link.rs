@@ -20,6 +20,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::access::{Access, Admitted};
+use crate::secret::TicketId;
+
 /// A stream that can carry a link or blocks.
 pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
@@ -53,6 +56,23 @@ pub struct Link {
     pub tx: LinkSender,
     /// Receives frames from that node.
     pub rx: LinkReceiver,
+}
+
+impl Link {
+    /// What the node at the other end may do.
+    pub fn access(&self) -> Access {
+        self.rx.peer.access()
+    }
+
+    /// The ticket on which that access rests. `None` if it rests on the secret.
+    pub fn ticket(&self) -> Option<TicketId> {
+        self.rx.peer.grant.map(|grant| grant.id)
+    }
+
+    /// The protocol that both ends speak. Neither may send a message of a later one.
+    pub fn protocol(&self) -> u32 {
+        self.rx.peer.protocol
+    }
 }
 
 /// The reason why a frame was not queued. It was not sent.
@@ -141,6 +161,7 @@ impl LinkSender {
 pub struct LinkReceiver {
     batches: mpsc::Receiver<Vec<Bytes>>,
     batch: VecDeque<Bytes>,
+    peer: Admitted,
 }
 
 impl LinkReceiver {
@@ -166,6 +187,7 @@ impl LinkReceiver {
 pub(crate) fn spawn(
     io: impl Io,
     peer: NodeId,
+    admitted: Admitted,
     limits: LinkLimits,
     cancel: CancellationToken,
     on: &TaskTracker,
@@ -191,7 +213,7 @@ pub(crate) fn spawn(
         ended.cancel();
     });
     let tx = LinkSender { queue, room, room_max, frame_bytes_max: limits.frame_bytes_max };
-    Link { peer, tx, rx: LinkReceiver { batches, batch: VecDeque::new() } }
+    Link { peer, tx, rx: LinkReceiver { batches, batch: VecDeque::new(), peer: admitted } }
 }
 
 async fn read_frames(

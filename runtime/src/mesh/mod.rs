@@ -7,8 +7,8 @@
 //!
 //! A node stays connected with a few members, and connects with any other for as long as it has streams to it.
 //!
-//! Two nodes are joined by up to two connections, control and bulk, each admitted by the proof of the cluster's secret.
-//! Both are under the node's one identity: the admission handshake names the plane, and binds the connection to it. If
+//! Two nodes are joined by up to two connections, control and bulk, each admitted by the proof of the cluster's secret
+//! or of a ticket (`access`). Both are under the node's one identity: the admission handshake names the plane, and binds the connection to it. If
 //! one side cannot dial the other, it asks to be dialed back, and if neither can dial, a third node relays. Blocks mostly
 //! leave their connection for something faster, which it arranges: see `bulk`.
 //!
@@ -18,6 +18,7 @@
 //!      +--- streams of admitted connections, directly (shared table) ---+
 //! ```
 
+mod access;
 mod addr;
 mod admission;
 mod block;
@@ -61,6 +62,8 @@ use starling_core::ids::{Attempt, NodeId, TaskId};
 use starling_membership::{GOSSIP_PEERS, Ident, Membership};
 use tokio::sync::{mpsc, oneshot};
 
+pub use access::{Access, AccessReport, LinkTerms};
+pub(crate) use addr::{ADDRS_MAX, host_and_port};
 pub use addr::{DEFAULT_PORT, node_of, parse_addr, peer_of};
 pub use admission::Refusal;
 pub use error::MeshError;
@@ -192,7 +195,7 @@ pub struct MeshConfig {
     pub keypair: Option<Keypair>,
     /// The addresses to listen on; empty for a node that only dials out.
     pub listen: Vec<Multiaddr>,
-    /// The cluster's secret; `None` for a cluster that admits everybody.
+    /// The cluster's secret or a ticket; `None` for a cluster that admits everybody.
     pub secret: Option<ClusterSecret>,
     /// The data that the node announces about itself.
     pub member: MemberInfo,
@@ -290,6 +293,8 @@ impl Mesh {
             let size = member.name.len() as u64;
             return Err(MeshError::TooLarge { what: "the node's name".to_owned(), size, max: NAME_BYTES_MAX as u64 });
         }
+        let keyring = access::Keyring::new(secret);
+        require_role(keyring.own().access(), member.role)?;
         let keypair = keypair.unwrap_or_else(Keypair::generate_ed25519);
         let node = node_of(&keypair.public().to_peer_id()).ok_or(MeshError::KeyType)?;
         let awaited = direct::AwaitedConnections::default();
@@ -303,8 +308,9 @@ impl Mesh {
         let (arrivals, arrived) = mpsc::channel(16);
         let (events, received) = mpsc::channel(limits.event_queue.max(1));
         let addrs = (listening, dialable);
-        let shared = Arc::new(MeshShared::new(node, secret, limits, blocks, awaited, addrs, cmds, arrivals));
+        let shared = Arc::new(MeshShared::new(node, keyring, limits, blocks, awaited, addrs, cmds, arrivals));
         in_process::register(&shared);
+        shared.spawn(access::saving::keep_saving(shared.clone(), shared.keyring.subscribe()));
         let driver = driver::MeshDriver::new(shared.clone(), swarm, membership);
         shared.tasks.spawn(driver.run(commands, early));
         shared.spawn(events::pump(shared.view.subscribe(), arrived, events, node));
@@ -358,6 +364,7 @@ impl Mesh {
 
     /// Changes the data that this node announces about itself.
     pub async fn introduce(&self, info: MemberInfo) -> Result<(), MeshError> {
+        require_role(self.access(), info.role)?;
         let (done, answer) = oneshot::channel();
         self.shared().cmds.send(Cmd::Introduce { info, done }).await.map_err(|_| MeshError::Closed)?;
         answer.await.map_err(|_| MeshError::Closed)
@@ -418,11 +425,18 @@ impl Mesh {
     /// Opens a link to a node, which receives `hello` with it. A third node relays the link if neither end can dial the
     /// other.
     pub async fn open_link(&self, node: NodeId, hello: Bytes) -> Result<Link, MeshError> {
-        self.opening(node, hello).await
+        self.opening(node, hello, LinkTerms::ANY).await
     }
 
-    async fn link_to(&self, node: NodeId, hello: Bytes) -> Result<Link, MeshError> {
+    /// As [`open_link`](Mesh::open_link), for a purpose that not every node may serve. A node that does not meet the
+    /// terms gets no `hello`.
+    pub async fn open_link_on(&self, node: NodeId, hello: Bytes, terms: LinkTerms) -> Result<Link, MeshError> {
+        self.opening(node, hello, terms).await
+    }
+
+    async fn link_to(&self, node: NodeId, hello: Bytes, terms: LinkTerms) -> Result<Link, MeshError> {
         let shared = self.shared();
+        self.access().require(terms.opener, terms.what)?;
         let refused = |error: LinkError| match error {
             LinkError::TooLarge { size, max } => {
                 MeshError::TooLarge { what: "the hello".to_owned(), size: size as u64, max: max as u64 }
@@ -430,14 +444,16 @@ impl Mesh {
             error => MeshError::Broken { node, source: std::io::Error::other(error) },
         };
         if node == shared.node {
+            terms.check(node, shared.keyring().own())?;
             let runtime = tokio::runtime::Handle::current();
             return in_process::connect(shared, shared, &runtime, hello).await.ok_or(MeshError::Closed);
         }
-        if let Some(link) = in_process::open(shared, node, &hello).await {
+        if let Some(link) = in_process::open(shared, node, &hello, terms).await {
             return Ok(link);
         }
-        let (stream, _) = relay::open(shared, node, relay::StreamService::Link).await?;
-        let link = shared.link(stream, node);
+        let relay::Opened { stream, peer, .. } = relay::open(shared, node, relay::StreamService::Link).await?;
+        terms.check(node, peer)?;
+        let link = shared.link(stream, node, peer);
         link.tx.send(hello).await.map_err(refused)?;
         Ok(link)
     }
@@ -508,6 +524,11 @@ impl Mesh {
     }
 }
 
+fn require_role(access: Access, role: Role) -> Result<(), MeshError> {
+    let what = if matches!(role, Role::Scheduler | Role::Auto) { "leading a cluster" } else { "running a node" };
+    access.require(Access::needed_for(role), what)
+}
+
 /// The work of the public methods, so that the crates that await them need not compile it.
 impl Mesh {
     #[inline(never)]
@@ -524,8 +545,8 @@ impl Mesh {
     }
 
     #[inline(never)]
-    fn opening(&self, node: NodeId, hello: Bytes) -> BoxFuture<'_, Result<Link, MeshError>> {
-        Box::pin(self.link_to(node, hello))
+    fn opening(&self, node: NodeId, hello: Bytes, terms: LinkTerms) -> BoxFuture<'_, Result<Link, MeshError>> {
+        Box::pin(self.link_to(node, hello, terms))
     }
 
     #[inline(never)]

@@ -11,7 +11,7 @@ use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::num::NonZeroU8;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -28,6 +28,7 @@ use libp2p::{Multiaddr, PeerId, Stream, StreamProtocol, noise, tcp};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
+use super::access::Admitted;
 use super::direct::AwaitedConnections;
 use super::usage::{ConnUsage, CountedStream};
 use super::{MeshError, MeshLimits, muxer, sockets};
@@ -114,13 +115,24 @@ pub(crate) struct Conn {
     pub(crate) closed: CancellationToken,
     pub(crate) usage: ConnUsage,
     admitted: Arc<AtomicBool>,
+    /// Set before `admitted`.
+    admitted_as: Arc<OnceLock<Admitted>>,
     opens: mpsc::Sender<OpenRequest>,
 }
 
 impl Conn {
     /// Lets the peer open streams of every protocol.
-    pub(crate) fn admit(&self) {
+    pub(crate) fn admit(&self, peer: Admitted) {
+        self.admitted_as.get_or_init(|| peer);
         self.admitted.store(true, Ordering::Release);
+    }
+
+    /// The peer as it was admitted.
+    ///
+    /// # Panics
+    /// Before the admission.
+    pub(crate) fn admitted(&self) -> Admitted {
+        *self.admitted_as.get().expect("only admitted connections are used")
     }
 
     pub(crate) fn is_admitted(&self) -> bool {
@@ -219,7 +231,8 @@ impl Behaviour {
         let (opens, requests) = mpsc::channel(OPENS_WAITING);
         let admitted = if dialer { Arc::default() } else { self.arrivals.take(remote) };
         let (closed, usage) = (CancellationToken::new(), ConnUsage::new());
-        let conn = Conn { id, peer, dialer, remote: remote.clone(), closed, usage, admitted: admitted.clone(), opens };
+        let (remote, admitted_as) = (remote.clone(), Arc::default());
+        let conn = Conn { id, peer, dialer, remote, closed, usage, admitted: admitted.clone(), admitted_as, opens };
         self.conns.push(conn);
         Handler { admitted, requests, waiting: VecDeque::new() }
     }

@@ -15,7 +15,7 @@ use super::relay::{self, StreamService};
 #[cfg(target_os = "linux")]
 use super::same_host;
 use super::shared::MeshShared;
-use super::{MeshError, direct, node_of};
+use super::{MeshError, bulk, direct, node_of};
 
 /// The largest number of unused streams to one node.
 const IDLE_MAX: usize = 4;
@@ -149,7 +149,9 @@ impl StreamPool {
 
     /// Opens a stream to a node, or something faster that the stream arranges.
     async fn open(&self, shared: &MeshShared, node: NodeId) -> Result<OpenStream, MeshError> {
-        let (stream, conn) = relay::open(shared, node, StreamService::Bulk).await?;
+        shared.keyring().own().access().require(bulk::TERMS.opener, bulk::TERMS.what)?;
+        let relay::Opened { stream, conn, peer } = relay::open(shared, node, StreamService::Bulk).await?;
+        bulk::TERMS.check(node, peer)?;
         let mut mesh = Blocks::on(BulkIo::Mesh(stream), shared.limits.stall_timeout);
         let Some(permit) = self.permit_arranged() else {
             return Ok(OpenStream { blocks: mesh, conn, arranged_by: None });

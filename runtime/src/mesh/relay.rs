@@ -1,7 +1,7 @@
 //! Streams to a node: direct, or through a third node when neither end can dial the other.
 //!
-//! The relay copies bytes with bounded buffers and does not interpret them. Only members relay, and a member is
-//! believed when it says for whom it relays. A stream is relayed once, never further.
+//! The relay copies bytes with bounded buffers and does not interpret them. A relay is believed when it says for
+//! whom it relays, up to its own access. A stream is relayed once, never further.
 
 use std::io;
 use std::sync::Arc;
@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use futures::io::{AsyncWriteExt, BufReader, copy_buf};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
 
+use super::access::{Access, Admitted, TICKETS_SINCE};
 use super::admission::Plane;
 use super::net::{BULK, Conn, LINK, OpenError, RELAY};
 use super::shared::MeshShared;
@@ -39,15 +41,25 @@ impl StreamService {
 /// The first message on a relay stream.
 #[derive(Debug, Serialize, Deserialize)]
 enum RelayHeader {
-    /// Asks the relay to pass the stream on to `target`. The relay answers with one byte.
+    /// Asks the relay to pass the stream on to `target`. The relay answers with one byte. Since protocol 10, the
+    /// target as the relay has admitted it follows [`THROUGH`].
     To { target: NodeId, service: StreamService },
-    /// Tells the target that the relayed stream comes from `origin`.
+    /// Tells the target that the relayed stream comes from `origin`, which has the secret. Only in protocol 9.
     From { origin: NodeId, service: StreamService },
     /// As `To`, from a node that reaches no hub. The relay connects with the target if necessary.
     Dial { target: NodeId, service: StreamService },
+    /// As `From`, with the origin as the relay has admitted it. Since protocol 10.
+    FromAdmitted { origin: NodeId, service: StreamService, admitted: Admitted },
 }
 
-const HEADER_BYTES_MAX: usize = 64;
+/// A stream to a node.
+pub(crate) struct Opened {
+    pub(crate) stream: CountedStream,
+    /// The connection that carries the stream, which may be one with a relay.
+    pub(crate) conn: Conn,
+    /// The node at the end of the stream.
+    pub(crate) peer: Admitted,
+}
 
 /// The relay's answer if the stream goes on to the target.
 const THROUGH: u8 = 0;
@@ -63,12 +75,8 @@ const TRIES_MAX: usize = 3;
 /// The time that the opener of a stream has to say what the stream is for.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Opens a stream to a node for a service. Returns the connection that carries it as well.
-pub(crate) async fn open(
-    shared: &MeshShared,
-    node: NodeId,
-    service: StreamService,
-) -> Result<(CountedStream, Conn), MeshError> {
+/// Opens a stream to a node for a service.
+pub(crate) async fn open(shared: &MeshShared, node: NodeId, service: StreamService) -> Result<Opened, MeshError> {
     let broken = |error: OpenError| MeshError::Broken { node, source: io::Error::other(error) };
     let protocol = match service {
         StreamService::Link => LINK,
@@ -84,7 +92,7 @@ pub(crate) async fn open(
             Err(error) => return Err(error),
         };
         match conn.open(protocol.clone()).await {
-            Ok(stream) => return Ok((stream, conn)),
+            Ok(stream) => return Ok(Opened { stream, peer: conn.admitted(), conn }),
             Err(error) if may_be_dead && error.is_silence() => {
                 may_be_dead = false;
                 shared.give_up(&conn).await;
@@ -106,7 +114,7 @@ async fn through(
     relay: NodeId,
     target: NodeId,
     service: StreamService,
-) -> Result<(CountedStream, Conn), MeshError> {
+) -> Result<Opened, MeshError> {
     let conn = shared.connection(relay, service.plane()).await?;
     let broken = |source: io::Error| MeshError::Broken { node: relay, source };
     let mut stream = conn.open(RELAY).await.map_err(|error| broken(io::Error::other(error)))?;
@@ -117,39 +125,50 @@ async fn through(
         write_header(&mut stream, &header).await?;
         let mut answer = [NO_WAY];
         stream.read_exact(&mut answer).await?;
-        Ok(answer[0])
+        match answer {
+            [THROUGH] if conn.admitted().protocol < TICKETS_SINCE => Ok(Some(conn.admitted())),
+            [THROUGH] => Ok(Some(read_header::<Admitted>(&mut stream).await?.behind(conn.admitted()))),
+            _ => Ok(None),
+        }
     };
     // The relay may first have to ask the target to dial it.
     let patience = shared.limits.handshake_timeout + OPENING_TIMEOUT;
     let answer = tokio::time::timeout(patience, exchange).await;
     match answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(broken)? {
-        THROUGH => Ok((stream, conn)),
-        _ => Err(MeshError::NoRoute { node: target, why: format!("node {relay} cannot reach it either") }),
+        Some(peer) => Ok(Opened { stream, conn, peer }),
+        None => Err(MeshError::NoRoute { node: target, why: format!("node {relay} cannot reach it either") }),
     }
 }
 
 /// Serves a relay stream that `peer` opened: passes it on, or serves it if it ends here.
-pub(crate) async fn serve(shared: Arc<MeshShared>, peer: NodeId, mut stream: CountedStream) {
+pub(crate) async fn serve(shared: Arc<MeshShared>, peer: NodeId, admitted: Admitted, mut stream: CountedStream) {
     let header = tokio::time::timeout(OPENING_TIMEOUT, read_header(&mut stream)).await;
-    match header.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-        Ok(RelayHeader::From { origin, service: StreamService::Link }) => accept_link(shared, origin, stream).await,
-        Ok(RelayHeader::From { origin, service: StreamService::Bulk }) => {
-            bulk::serve(shared, origin, None, stream).await
+    let (origin, service, admitted) = match header.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+        Ok(RelayHeader::From { .. } | RelayHeader::FromAdmitted { .. }) if admitted.access() < Access::Worker => {
+            return tracing::warn!(%peer, "a client has claimed to relay for another node");
         }
-        Ok(RelayHeader::To { target, service }) => pass_on(&shared, peer, target, service, stream).await,
+        Ok(RelayHeader::From { origin, service }) => (origin, service, admitted),
+        Ok(RelayHeader::FromAdmitted { origin, service, admitted: far }) => (origin, service, far.behind(admitted)),
+        Ok(RelayHeader::To { target, service }) => {
+            return pass_on(&shared, peer, admitted, target, service, stream).await;
+        }
         Ok(RelayHeader::Dial { target, service }) => {
             if target != shared.node && shared.member(target).is_some() {
                 drop(shared.connection(target, Plane::Control).await);
             }
-            pass_on(&shared, peer, target, service, stream).await
+            return pass_on(&shared, peer, admitted, target, service, stream).await;
         }
-        Err(error) => tracing::debug!(%peer, %error, "a relay stream did not say what it is for"),
+        Err(error) => return tracing::debug!(%peer, %error, "a relay stream did not say what it is for"),
+    };
+    match service {
+        StreamService::Link => accept_link(shared, origin, admitted, stream).await,
+        StreamService::Bulk => bulk::serve(shared, origin, admitted, None, stream).await,
     }
 }
 
 /// Accepts a link that `peer` opened.
-pub(crate) async fn accept_link(shared: Arc<MeshShared>, peer: NodeId, stream: CountedStream) {
-    let mut link = shared.link(stream, peer);
+pub(crate) async fn accept_link(shared: Arc<MeshShared>, peer: NodeId, admitted: Admitted, stream: CountedStream) {
+    let mut link = shared.link(stream, peer, admitted);
     if let Ok(Some(hello)) = tokio::time::timeout(OPENING_TIMEOUT, link.rx.recv()).await {
         drop(shared.arrivals.send(MeshEvent::Link { link, hello }).await);
     }
@@ -158,6 +177,7 @@ pub(crate) async fn accept_link(shared: Arc<MeshShared>, peer: NodeId, stream: C
 async fn pass_on(
     shared: &MeshShared,
     origin: NodeId,
+    near: Admitted,
     target: NodeId,
     service: StreamService,
     mut stream: CountedStream,
@@ -169,15 +189,26 @@ async fn pass_on(
             return None;
         }
         let conn = shared.connection(target, service.plane()).await.ok()?;
+        let far = conn.admitted();
+        // A node of protocol 9 would take the holder of a ticket for one of the secret.
+        if near.protocol.min(far.protocol) < TICKETS_SINCE && near.access().min(far.access()) < Access::Full {
+            return None;
+        }
+        let header = match far.protocol {
+            ..TICKETS_SINCE => RelayHeader::From { origin, service },
+            _ => RelayHeader::FromAdmitted { origin, service, admitted: near },
+        };
         let mut onward = conn.open(RELAY).await.ok()?;
-        write_header(&mut onward, &RelayHeader::From { origin, service }).await.ok()?;
-        Some((onward, permit))
+        write_header(&mut onward, &header).await.ok()?;
+        Some((onward, far, permit))
     };
-    let Some((onward, _permit)) = onward.await else {
+    let Some((onward, far, _permit)) = onward.await else {
         drop(answer(&mut stream, NO_WAY).await);
         return;
     };
-    if answer(&mut stream, THROUGH).await.is_err() {
+    if answer(&mut stream, THROUGH).await.is_err()
+        || near.protocol >= TICKETS_SINCE && write_header(&mut stream, &far).await.is_err()
+    {
         return;
     }
     tracing::debug!(%origin, %target, ?service, "relaying");
@@ -198,7 +229,7 @@ async fn answer(stream: &mut CountedStream, answer: u8) -> io::Result<()> {
     stream.flush().await
 }
 
-async fn write_header(stream: &mut CountedStream, header: &RelayHeader) -> io::Result<()> {
+async fn write_header(stream: &mut CountedStream, header: &impl Serialize) -> io::Result<()> {
     let body = postcard::to_stdvec(header).map_err(io::Error::other)?;
     let length = u8::try_from(body.len()).map_err(io::Error::other)?;
     stream.write_all(&[length]).await?;
@@ -206,11 +237,10 @@ async fn write_header(stream: &mut CountedStream, header: &RelayHeader) -> io::R
     stream.flush().await
 }
 
-async fn read_header(stream: &mut CountedStream) -> io::Result<RelayHeader> {
+async fn read_header<H: DeserializeOwned>(stream: &mut CountedStream) -> io::Result<H> {
     let mut length = [0];
     stream.read_exact(&mut length).await?;
-    let mut body = [0; HEADER_BYTES_MAX];
-    let body = body.get_mut(..usize::from(length[0])).ok_or(io::ErrorKind::InvalidData)?;
-    stream.read_exact(body).await?;
-    postcard::from_bytes(body).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    let mut body = vec![0; length[0].into()];
+    stream.read_exact(&mut body).await?;
+    postcard::from_bytes(&body).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }

@@ -2,7 +2,8 @@
 //! members. It decides nothing but which of several connections is used.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
@@ -14,6 +15,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::access::{Access, AccessReport, Admitted, Keyring};
 use super::admission::Plane;
 use super::direct::AwaitedConnections;
 use super::link::{self, Link, LinkLimits, LinkSender};
@@ -22,8 +24,8 @@ use super::pool::StreamPool;
 use super::seeds::JoinOutcome;
 use super::traffic::BlockTraffic;
 use super::wire::PeerMsg;
-use super::{BlockStore, DownReason, Member, MemberInfo, MeshError, MeshEvent, MeshLimits};
-use crate::secret::ClusterSecret;
+use super::{BlockStore, DownReason, Member, MemberInfo, MeshError, MeshEvent, MeshLimits, Refusal};
+use crate::secret::Authority;
 
 /// The time that a node has to dial back, if it was asked through a relay.
 const ARRIVAL_WAIT: Duration = Duration::from_millis(500);
@@ -33,6 +35,9 @@ const DIAL_BACK_AFTER: Duration = Duration::from_millis(500);
 
 /// The number of relays that pass on a request to dial back.
 const DIAL_BACK_RELAYS: usize = 2;
+
+/// The time in which a rotation of the secret is expected to reach all nodes.
+const ROTATION_SPREAD_MAX: Duration = Duration::from_secs(5);
 
 /// The number of members that are remembered with the reason why they are down.
 const DOWN_REMEMBERED: usize = 8192;
@@ -49,10 +54,10 @@ pub(crate) enum Cmd {
     JoinEnded { addr: Multiaddr, outcome: JoinOutcome },
     /// Connect with a node.
     Dial { node: NodeId, addrs: Vec<Multiaddr>, plane: Plane, reply: DialReply },
-    /// The handshake on a connection has succeeded.
-    Admitted { conn: Conn, plane: Plane, stream: Stream, reply: Option<DialReply> },
+    /// The handshake on a connection has succeeded, with the secret of this authority.
+    Admitted { conn: Conn, plane: Plane, authority: Authority, stream: Stream, reply: Option<DialReply> },
     /// The node at the other end of a control connection has sent a message.
-    Message { conn: ConnectionId, node: NodeId, msg: PeerMsg },
+    Message { conn: ConnectionId, node: NodeId, access: Access, msg: PeerMsg },
     /// Close a connection that is of no further use.
     Close { conn: ConnectionId },
     /// Change the data that this node announces about itself.
@@ -173,7 +178,12 @@ pub(crate) struct Down {
 
 pub(crate) struct MeshShared {
     pub(crate) node: NodeId,
-    pub(crate) secret: Option<ClusterSecret>,
+    pub(crate) keyring: watch::Sender<Arc<Keyring>>,
+    /// The latest keyring whose saving has ended.
+    pub(crate) access_report: watch::Sender<AccessReport>,
+    pub(crate) access_file: OnceLock<PathBuf>,
+    /// Set when a peer with the secret says that this node's ticket has ended.
+    pub(crate) dismissal: watch::Sender<Option<Refusal>>,
     pub(crate) limits: MeshLimits,
     pub(crate) store: Arc<dyn BlockStore>,
     pub(crate) listening: Vec<Multiaddr>,
@@ -209,7 +219,7 @@ pub(crate) struct MeshShared {
 impl MeshShared {
     pub(crate) fn new(
         node: NodeId,
-        secret: Option<ClusterSecret>,
+        keyring: Keyring,
         limits: MeshLimits,
         store: Arc<dyn BlockStore>,
         awaited: AwaitedConnections,
@@ -220,7 +230,10 @@ impl MeshShared {
         let cancel = CancellationToken::new();
         MeshShared {
             node,
-            secret,
+            access_report: watch::Sender::new(AccessReport::of(&keyring, None)),
+            keyring: watch::Sender::new(Arc::new(keyring)),
+            access_file: OnceLock::new(),
+            dismissal: watch::Sender::default(),
             store,
             listening,
             dialable,
@@ -248,6 +261,15 @@ impl MeshShared {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) fn keyring(&self) -> Arc<Keyring> {
+        self.keyring.borrow().clone()
+    }
+
+    /// Replaces the keyring if `change` gives another one, and then returns true.
+    pub(crate) fn change_keyring(&self, change: impl FnOnce(&Keyring) -> Option<Keyring>) -> bool {
+        self.keyring.send_if_modified(|keyring| change(keyring).map(|changed| *keyring = Arc::new(changed)).is_some())
+    }
+
     /// Runs a task that ends with the mesh.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn_boxed(Box::pin(task));
@@ -262,10 +284,10 @@ impl MeshShared {
     }
 
     /// Starts a link with a node, which ends when the node is down.
-    pub(crate) fn link(&self, stream: impl link::Io, node: NodeId) -> Link {
+    pub(crate) fn link(&self, stream: impl link::Io, node: NodeId, peer: Admitted) -> Link {
         let mut drains = self.node_drains.lock().unwrap_or_else(PoisonError::into_inner);
         let drain = drains.entry(node).or_insert_with(|| self.drain.child_token()).clone();
-        link::spawn(stream, node, self.link_limits(), drain, &self.links)
+        link::spawn(stream, node, peer, self.link_limits(), drain, &self.links)
     }
 
     /// Ends the links with a node that is down. A node that leaves ends them itself.
@@ -313,7 +335,7 @@ impl MeshShared {
             if addrs.is_empty() {
                 return None;
             }
-            match self.dial(node, addrs.clone(), plane).await {
+            match self.dial_through_rotation(node, &addrs, plane).await {
                 Ok(conn) => Some(conn),
                 Err(error) => {
                     tracing::debug!(%node, %plane, %error, "a node could not be dialed");
@@ -358,6 +380,23 @@ impl MeshShared {
         let arrived = changes.wait_for(|()| self.table().conn(node, plane).is_some());
         drop(tokio::time::timeout(timeout, arrived).await);
         self.table().conn(node, plane)
+    }
+
+    /// Dials again while a rotation of the secret may have reached only one of the two nodes.
+    async fn dial_through_rotation(&self, node: NodeId, addrs: &[Multiaddr], plane: Plane) -> Result<Conn, MeshError> {
+        let begun = Instant::now();
+        loop {
+            let outcome = self.dial(node, addrs.to_vec(), plane).await;
+            let rotated_at = match &outcome {
+                Err(MeshError::Refused { refusal: Refusal::Rotated, .. }) => Some(begun),
+                Err(MeshError::Refused { .. }) => self.keyring().rotated_at(),
+                _ => None,
+            };
+            if rotated_at.is_none_or(|at| at.elapsed() >= ROTATION_SPREAD_MAX) {
+                return outcome;
+            }
+            tokio::time::sleep(ROTATION_SPREAD_MAX / 20).await;
+        }
     }
 
     pub(crate) async fn dial(&self, node: NodeId, addrs: Vec<Multiaddr>, plane: Plane) -> Result<Conn, MeshError> {

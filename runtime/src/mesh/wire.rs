@@ -5,9 +5,11 @@ use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
 use starling_membership::Message;
 
+use super::access::Rotation;
 use super::admission::Plane;
 use super::link::LinkLimits;
 use super::profile::MemberProfile;
+use crate::secret::TicketId;
 
 /// The limits of the stream of these messages. Gossip that finds the queue full is dropped, which gossip can bear.
 pub(crate) const LIMITS: LinkLimits =
@@ -26,6 +28,20 @@ pub(crate) enum PeerMsg {
     Released,
     /// The only message of a node that has reached its limit of peers.
     Full,
+    /// All revoked tickets that the sender knows. Since protocol 10, as are the following messages. They count only from
+    /// a node with the secret.
+    Revoked(Vec<TicketId>),
+    /// The secret was replaced.
+    Rotated(Rotation),
+    /// The receiver's ticket has ended, and the sender closes the connection.
+    Dismissed(Dismissal),
+}
+
+/// The way in which a ticket has ended.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Dismissal {
+    Expired,
+    Revoked,
 }
 
 impl PeerMsg {

@@ -1,12 +1,15 @@
 //! The cluster's secret: how it is made, where it is found, and what to do when it is not.
 //!
 //! Whoever knows the secret can join the cluster and run code on it. So it lies in a file that only its owner can read,
-//! and is never logged and never sent. Docker and Kubernetes mount secret files so that everybody in the container can
+//! is never logged, and is sent only when it is rotated. Docker and Kubernetes mount secret files so that everybody in the container can
 //! read them and nobody can change that; such files are accepted. So are files of root that a group can read, by which a
 //! machine's services share a secret with chosen users. `mesh::admission` lets two nodes prove to each other that they
-//! know the secret.
+//! know the secret. A [`Ticket`] can stand in its place, and lets its holder do less.
 
+mod authority;
 mod environment;
+mod replacing;
+mod ticket;
 
 use std::env;
 use std::fmt;
@@ -14,7 +17,11 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+pub use self::authority::Authority;
+pub(crate) use self::authority::{Signature, Signer, derive_key, hmac};
 pub use self::environment::{in_environment, take_from_environment};
+pub(crate) use self::ticket::Grant;
+pub use self::ticket::{Ticket, TicketError, TicketId, TicketRole};
 
 use crate::whole_file::sync_directory;
 
@@ -34,11 +41,22 @@ pub const SECRET_ENV: &str = "STARLING_SECRET";
 /// no secret.
 pub const MACHINE_PATH: &str = "/etc/starling/secret";
 
-/// A secret that the nodes of one cluster share. Its `Debug` output does not reveal it.
-#[derive(Clone, PartialEq, Eq)]
+/// A secret that the nodes of one cluster share, or a [`Ticket`] in its place. Its `Debug` output does not reveal it.
+///
+/// A node whose secret was read from a file replaces it there when the secret is rotated.
+#[derive(Clone)]
 pub struct ClusterSecret {
     text: String,
+    file: Option<PathBuf>,
 }
+
+impl PartialEq for ClusterSecret {
+    fn eq(&self, other: &ClusterSecret) -> bool {
+        self.text == other.text
+    }
+}
+
+impl Eq for ClusterSecret {}
 
 impl fmt::Debug for ClusterSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -101,6 +119,14 @@ pub enum SecretError {
         /// The place where the text was found.
         from: SecretSource,
     },
+    /// The text begins like a ticket, and cannot be read as one.
+    #[error("{from} holds no usable ticket: {source}")]
+    Ticket {
+        /// The place where the text was found.
+        from: SecretSource,
+        /// The mistake in the text.
+        source: TicketError,
+    },
     /// The input has more than one line or is not text.
     #[error(
         "the secret in {from} is not one line of text: copy the file from the scheduler's ~/.config/starling/secret"
@@ -157,14 +183,18 @@ impl ClusterSecret {
     pub fn generate() -> ClusterSecret {
         let bits: [u8; 32] = rand::random();
         let digits = bits.iter().map(|byte| format!("{byte:02x}"));
-        ClusterSecret { text: digits.fold(PREFIX.to_owned(), |text, digits| text + &digits) }
+        ClusterSecret { text: digits.fold(PREFIX.to_owned(), |text, digits| text + &digits), file: None }
     }
 
-    /// Reads a secret from a line of text, without surrounding white space. An error names `from`.
+    /// Reads a secret or a ticket from a line of text, without surrounding white space. An error names `from`.
     pub fn from_text(text: &str, from: SecretSource) -> Result<ClusterSecret, SecretError> {
         let text = text.trim();
         if text.chars().any(char::is_control) {
             return Err(SecretError::NotText { from });
+        }
+        if Ticket::is_meant(text) {
+            let ticket = text.parse::<Ticket>().map_err(|source| SecretError::Ticket { from, source })?;
+            return Ok(ticket.to_secret());
         }
         if let Some(digits) = text.strip_prefix(PREFIX)
             && (digits.len() != 64 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()))
@@ -175,7 +205,7 @@ impl ClusterSecret {
         if chars < SECRET_CHARS_MIN {
             return Err(SecretError::TooShort { from, chars });
         }
-        Ok(ClusterSecret { text: text.to_owned() })
+        Ok(ClusterSecret { text: text.to_owned(), file: None })
     }
 
     /// The secret as a line of text, for another machine. Show it only to people who may join.
@@ -183,9 +213,28 @@ impl ClusterSecret {
         &self.text
     }
 
-    /// The bytes from which keys are derived.
-    pub(crate) fn as_bytes(&self) -> &[u8] {
-        self.text.as_bytes()
+    /// The ticket, if this is one and not the cluster's secret.
+    pub fn ticket(&self) -> Option<Ticket> {
+        self.text.parse().ok()
+    }
+
+    /// The public key of the secret, or of the one that has issued this ticket.
+    pub fn authority(&self) -> Authority {
+        self.ticket().map_or_else(|| Authority(Signer::of_secret(Some(self)).public()), |ticket| ticket.authority())
+    }
+
+    /// The file from which the secret was read.
+    pub fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
+    }
+
+    /// This secret, for the file of another.
+    pub(crate) fn in_place_of(self, other: &ClusterSecret) -> ClusterSecret {
+        ClusterSecret { file: other.file.clone(), ..self }
+    }
+
+    fn in_file(self, path: &Path) -> ClusterSecret {
+        ClusterSecret { file: std::path::absolute(path).ok(), ..self }
     }
 
     /// Reads the secret from a file. Only its owner may be able to read the file, unless it is mounted read-only, or
@@ -201,7 +250,7 @@ impl ClusterSecret {
         let mut bytes = Vec::new();
         file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
         match String::from_utf8(bytes) {
-            Ok(text) if text.len() as u64 <= FILE_BYTES_MAX => ClusterSecret::from_text(&text, from),
+            Ok(text) if text.len() as u64 <= FILE_BYTES_MAX => Ok(ClusterSecret::from_text(&text, from)?.in_file(path)),
             _ => Err(SecretError::NotText { from }),
         }
     }
@@ -247,7 +296,7 @@ impl ClusterSecret {
         let linked = write_private(&draft, secret.to_text()).and_then(|()| fs::hard_link(&draft, path));
         drop(fs::remove_file(&draft));
         match linked.and_then(|()| sync_directory(folder)) {
-            Ok(()) => Ok((secret, true)),
+            Ok(()) => Ok((secret.in_file(path), true)),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok((existing()?, false)),
             Err(error) => Err(failed(error)),
         }

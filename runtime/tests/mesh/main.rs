@@ -9,3 +9,4 @@ mod links;
 mod members;
 mod routes;
 mod size;
+mod tickets;

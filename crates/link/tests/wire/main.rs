@@ -21,6 +21,7 @@ fn messages() -> BTreeSet<String> {
         layout_of::<starling_link::WorkerVitals>(),
         layout_of::<starling_link::LogLine>(),
         layout_of::<starling_link::DashboardAddress>(),
+        layout_of::<starling_runtime::mesh::AccessReport>(),
         layout_of::<starling_runtime::profile::ProfileTable>(),
         layout_of::<wire::FromClient>(),
         layout_of::<wire::ToClient>(),

@@ -1,7 +1,8 @@
 //! A TCP connection whose bytes are encrypted by AES-256-GCM in large frames.
 //!
 //! Each direction has a key of its own, and each frame the next number as its nonce. So a frame that is changed, left
-//! out, repeated or sent back is an error of the reader.
+//! out, repeated or sent back is an error of the reader. After [`FRAMES_PER_KEY`] frames, both sides derive the next
+//! key from the present one.
 //!
 //! ```text
 //! frame:  number of encrypted bytes, u32, authenticated | tag, 16 bytes | encrypted bytes
@@ -15,12 +16,18 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures::{AsyncRead, AsyncWrite};
+use hmac::Mac;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, MAX_TAG_LEN, Nonce, Tag, UnboundKey};
 use tokio::io::ReadBuf;
 use tokio::net::TcpStream;
 
+use crate::secret::hmac;
+
 /// The largest number of bytes in a frame. A frame stays in the cache of a core while it is encrypted and copied.
 const PLAIN_BYTES_MAX: usize = 256 * 1024;
+
+/// The number of frames with one key: at most 16 GiB, where RFC 8446 (section 5.5) allows about 360 GiB.
+const FRAMES_PER_KEY: u64 = 1 << 16;
 
 const LENGTH_BYTES: usize = 4;
 
@@ -32,21 +39,25 @@ pub(super) struct CipherKeys {
     pub(super) receiving: [u8; 32],
 }
 
-/// One direction's key, and the number of frames so far.
+/// One direction's present key, and the number of frames so far.
 struct FrameCipher {
     key: LessSafeKey,
+    key_bytes: [u8; 32],
     frames: u64,
 }
 
 impl FrameCipher {
-    fn new(key: &[u8; 32]) -> io::Result<FrameCipher> {
-        let key =
-            UnboundKey::new(&AES_256_GCM, key).map_err(|_| io::Error::other("the key does not fit the cipher"))?;
-        Ok(FrameCipher { key: LessSafeKey::new(key), frames: 0 })
+    fn new(key_bytes: [u8; 32], frames: u64) -> FrameCipher {
+        let key = UnboundKey::new(&AES_256_GCM, &key_bytes).expect("AES-256 takes 32 bytes");
+        FrameCipher { key: LessSafeKey::new(key), key_bytes, frames }
     }
 
-    /// A number that this key has not been used with.
-    fn nonce(&mut self) -> Nonce {
+    /// The nonce of the next frame. Changes the key first if that is due.
+    fn next_frame(&mut self) -> Nonce {
+        if self.frames > 0 && self.frames.is_multiple_of(FRAMES_PER_KEY) {
+            let next = hmac(&self.key_bytes).chain_update(b"starling blocks, next key");
+            *self = FrameCipher::new(next.finalize().into_bytes().into(), self.frames);
+        }
         let mut nonce = [0; 12];
         nonce[4..].copy_from_slice(&self.frames.to_le_bytes());
         // At the highest rate that a network has, this lasts for centuries.
@@ -93,7 +104,7 @@ impl FrameReader {
             self.received += count;
         }
         self.received = 0;
-        let nonce = self.cipher.nonce();
+        let nonce = self.cipher.next_frame();
         let (length, tag) = self.header.split_at(LENGTH_BYTES);
         let key = &self.cipher.key;
         let opened = Tag::try_from(tag)
@@ -124,17 +135,17 @@ pub(crate) struct CipherStream {
 }
 
 impl CipherStream {
-    pub(super) fn new(socket: TcpStream, keys: &CipherKeys) -> io::Result<CipherStream> {
-        let cipher = FrameCipher::new(&keys.receiving)?;
-        Ok(CipherStream {
+    pub(super) fn new(socket: TcpStream, keys: &CipherKeys) -> CipherStream {
+        let cipher = FrameCipher::new(keys.receiving, 0);
+        CipherStream {
             socket,
-            sealing: FrameCipher::new(&keys.sending)?,
+            sealing: FrameCipher::new(keys.sending, 0),
             outgoing: Vec::with_capacity(HEADER_BYTES + PLAIN_BYTES_MAX),
             sent: 0,
             incoming: FrameReader { cipher, header: [0; HEADER_BYTES], received: 0 },
             ahead: Vec::new(),
             unread: 0..0,
-        })
+        }
     }
 
     /// Makes `bytes` the next frame to send.
@@ -143,7 +154,7 @@ impl CipherStream {
         self.outgoing.extend_from_slice(&length);
         self.outgoing.extend_from_slice(&[0; MAX_TAG_LEN]);
         self.outgoing.extend_from_slice(bytes);
-        let nonce = self.sealing.nonce();
+        let nonce = self.sealing.next_frame();
         let (header, bytes) = self.outgoing.split_at_mut(HEADER_BYTES);
         let Ok(tag) = self.sealing.key.seal_in_place_separate_tag(nonce, Aad::from(length), bytes) else {
             // The bytes may still be readable, and must not be sent.

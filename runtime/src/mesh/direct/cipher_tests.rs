@@ -15,11 +15,11 @@ async fn sockets() -> (TcpStream, TcpStream) {
 }
 
 fn near(socket: TcpStream) -> CipherStream {
-    CipherStream::new(socket, &CipherKeys { sending: KEYS[0], receiving: KEYS[1] }).unwrap()
+    CipherStream::new(socket, &CipherKeys { sending: KEYS[0], receiving: KEYS[1] })
 }
 
 fn far(socket: TcpStream) -> CipherStream {
-    CipherStream::new(socket, &CipherKeys { sending: KEYS[1], receiving: KEYS[0] }).unwrap()
+    CipherStream::new(socket, &CipherKeys { sending: KEYS[1], receiving: KEYS[0] })
 }
 
 /// The bytes that an encrypted connection sends for each text, one frame after the other.
@@ -111,4 +111,21 @@ async fn a_frame_that_is_sent_back_is_an_error() {
     let (mut other, socket) = sockets().await;
     other.write_all(&wire).await.unwrap();
     assert!(AsyncReadExt::read(&mut near(socket), &mut [0; 4]).await.is_err());
+}
+
+#[tokio::test]
+async fn both_sides_change_the_key_at_the_same_frame() {
+    let (socket, other) = sockets().await;
+    let (mut near, mut far) = (near(socket), far(other));
+    (near.sealing.frames, far.incoming.cipher.frames) = (FRAMES_PER_KEY - 2, FRAMES_PER_KEY - 2);
+    let mut keys = Vec::new();
+    for byte in 0..4 {
+        AsyncWriteExt::write_all(&mut near, &[byte]).await.unwrap();
+        let mut read = [0];
+        AsyncReadExt::read_exact(&mut far, &mut read).await.unwrap();
+        assert_eq!(read, [byte]);
+        keys.push(near.sealing.key_bytes);
+    }
+    assert_eq!(keys, [KEYS[0], KEYS[0], keys[3], keys[3]]);
+    assert_ne!(keys[3], KEYS[0]);
 }

@@ -22,11 +22,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::{AsyncReadExt, AsyncWriteExt};
-use hmac::{Hmac, KeyInit, Mac};
+use hmac::Mac;
 use libp2p::core::ConnectedPoint;
 use libp2p::tcp;
 use serde::{Deserialize, Serialize};
-use sha2::Sha256;
 use starling_core::ids::NodeId;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -39,8 +38,8 @@ use super::bulk::{self, BlockRequest};
 use super::bulk_io::{Blocks, BulkIo};
 use super::net::Conn;
 use super::shared::MeshShared;
-use super::{addr, admission, sockets};
-use crate::secret::ClusterSecret;
+use super::{addr, sockets};
+use crate::secret::hmac;
 
 /// The time that the two nodes have to connect.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,6 +47,9 @@ const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first bytes of a connection for blocks. Those of libp2p begin with the length of a protocol's name, which is
 /// less than the first of these.
 const MAGIC: [u8; 8] = *b"starling";
+
+/// The first protocol that changes the keys of these connections. None is made with a node of an earlier one.
+const REKEYING_SINCE: u32 = 10;
 
 /// The answerer's first byte on the new connection.
 const WELCOME: u8 = 1;
@@ -126,20 +128,17 @@ async fn dial(conn: &Conn, id: ConnectionId) -> io::Result<TcpStream> {
 }
 
 /// Both nodes and both halves of the key material. The opener's come first.
-struct Agreement<'a> {
-    secret: Option<&'a ClusterSecret>,
+struct Agreement {
     nodes: [NodeId; 2],
     halves: [KeyHalf; 2],
 }
 
-impl Agreement<'_> {
-    /// The key for what one side sends. Only who has seen both halves and knows the cluster's secret can make it.
+impl Agreement {
+    /// The key for what one side sends. Only who has seen both halves can make it.
     fn key(&self, sender: &[u8]) -> [u8; 32] {
-        // HMAC takes keys of every length; the error is for MACs that do not.
-        let mut mac = Hmac::<Sha256>::new_from_slice(&self.halves.concat()).expect("hmac takes keys of every length");
+        let mut mac = hmac(&self.halves.concat());
         mac.update(b"starling blocks, ");
         mac.update(sender);
-        mac.update(&admission::key(self.secret));
         self.nodes.iter().for_each(|node| mac.update(&node.0));
         mac.finalize().into_bytes().into()
     }
@@ -151,6 +150,10 @@ impl Agreement<'_> {
     fn answerer_keys(&self) -> CipherKeys {
         CipherKeys { sending: self.key(b"answerer"), receiving: self.key(b"opener") }
     }
+}
+
+fn is_possible(conn: &Conn) -> bool {
+    is_fast() && conn.admitted().protocol >= REKEYING_SINCE
 }
 
 /// True if the processor encrypts fast enough for a connection of its own to be of use.
@@ -172,7 +175,7 @@ pub(crate) async fn open(
     conn: &Conn,
     mesh: &mut Blocks,
 ) -> io::Result<Option<Blocks>> {
-    if !is_fast() {
+    if !is_possible(conn) {
         return Ok(None);
     }
     let (id, half) = (rand::random(), rand::random());
@@ -180,8 +183,7 @@ pub(crate) async fn open(
     mesh.write_header(&BlockRequest::Direct(Proposal { id, half, dials: conn.dialer })).await?;
     mesh.flush().await?;
     let Some(other_half) = mesh.read_header::<Option<KeyHalf>>().await? else { return Ok(None) };
-    let agreement =
-        Agreement { secret: shared.secret.as_ref(), nodes: [shared.node, node], halves: [half, other_half] };
+    let agreement = Agreement { nodes: [shared.node, node], halves: [half, other_half] };
     let opening = async {
         let mut stream = connect(conn, id, awaited, &agreement.opener_keys()).await?;
         let mut answer = [0];
@@ -209,7 +211,7 @@ pub(crate) async fn serve(
     let Proposal { id, half, dials } = proposal;
     let permit = shared.pool.permit_arranged();
     // Only the side that has dialed before knows an address that works.
-    if permit.is_none() || !is_fast() || dials == conn.dialer {
+    if permit.is_none() || !is_possible(conn) || dials == conn.dialer {
         mesh.write_header(&None::<KeyHalf>).await?;
         return mesh.flush().await;
     }
@@ -217,7 +219,7 @@ pub(crate) async fn serve(
     let own_half: KeyHalf = rand::random();
     mesh.write_header(&Some(own_half)).await?;
     mesh.flush().await?;
-    let agreement = Agreement { secret: shared.secret.as_ref(), nodes: [node, shared.node], halves: [half, own_half] };
+    let agreement = Agreement { nodes: [node, shared.node], halves: [half, own_half] };
     let opening = async {
         let mut stream = connect(conn, id, awaited, &agreement.answerer_keys()).await?;
         stream.write_all(&[WELCOME]).await?;
@@ -238,7 +240,7 @@ async fn connect(
         Some(mut awaited) => (&mut awaited.arrival).await.map_err(io::Error::other)?,
         None => dial(conn, id).await?,
     };
-    CipherStream::new(stream, keys)
+    Ok(CipherStream::new(stream, keys))
 }
 
 #[cfg(test)]

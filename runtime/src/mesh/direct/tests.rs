@@ -101,26 +101,24 @@ async fn another_connection_keeps_all_its_bytes() {
     assert_eq!(bytes, b"\x13/multistream");
 }
 
-fn agreement(secret: Option<&ClusterSecret>) -> Agreement<'_> {
-    Agreement { secret, nodes: [NodeId([1; 32]), NodeId([2; 32])], halves: [[3; 32], [4; 32]] }
+fn agreement() -> Agreement {
+    Agreement { nodes: [NodeId([1; 32]), NodeId([2; 32])], halves: [[3; 32], [4; 32]] }
 }
 
 #[test]
 fn both_sides_have_the_same_keys_and_each_direction_another() {
-    let (opener, answerer) = (agreement(None).opener_keys(), agreement(None).answerer_keys());
+    let (opener, answerer) = (agreement().opener_keys(), agreement().answerer_keys());
     assert_eq!((opener.sending, opener.receiving), (answerer.receiving, answerer.sending));
     assert_ne!(opener.sending, opener.receiving);
 }
 
 #[test]
-fn the_keys_depend_on_the_secret_the_nodes_and_both_halves() {
-    let secret = ClusterSecret::generate();
+fn the_keys_depend_on_the_nodes_and_both_halves() {
     let keys = [
-        agreement(None),
-        agreement(Some(&secret)),
-        Agreement { nodes: [NodeId([1; 32]), NodeId([5; 32])], ..agreement(None) },
-        Agreement { halves: [[3; 32], [5; 32]], ..agreement(None) },
-        Agreement { halves: [[5; 32], [4; 32]], ..agreement(None) },
+        agreement(),
+        Agreement { nodes: [NodeId([1; 32]), NodeId([5; 32])], ..agreement() },
+        Agreement { halves: [[3; 32], [5; 32]], ..agreement() },
+        Agreement { halves: [[5; 32], [4; 32]], ..agreement() },
     ];
     let distinct: std::collections::BTreeSet<_> = keys.iter().map(|agreed| agreed.opener_keys().sending).collect();
     assert_eq!(distinct.len(), keys.len());

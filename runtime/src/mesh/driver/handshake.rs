@@ -14,7 +14,7 @@ use crate::mesh::{MeshError, MeshEvent, node_of};
 const REFUSAL_LINGER: Duration = Duration::from_secs(1);
 
 pub(super) async fn admit_dialed(shared: Arc<MeshShared>, conn: Conn, plane: Plane, reply: Option<DialReply>) {
-    let timeout = shared.limits.handshake_timeout;
+    let (timeout, keyring) = (shared.limits.handshake_timeout, shared.keyring());
     let handshake = async {
         let node = node_of(&conn.peer).ok_or_else(|| not_starling(&conn, "its key is not an ed25519 key"))?;
         let mut stream = conn
@@ -25,8 +25,8 @@ pub(super) async fn admit_dialed(shared: Arc<MeshShared>, conn: Conn, plane: Pla
                 error => MeshError::Broken { node, source: std::io::Error::other(error) },
             })?
             .uncounted();
-        let parties = Parties { secret: shared.secret.as_ref(), me: shared.node, peer: node };
-        let outcome = dial(&mut stream, &parties, plane, || conn.admit()).await;
+        let parties = Parties { keyring: &keyring, me: shared.node, peer: node };
+        let outcome = dial(&mut stream, &parties, plane, |peer| conn.admit(peer)).await;
         outcome.map(|()| stream).map_err(|error| match error {
             AdmitError::Refused(refusal) => MeshError::Refused { at: conn.remote.to_string(), refusal },
             AdmitError::Io(source) => MeshError::Broken { node, source },
@@ -35,7 +35,10 @@ pub(super) async fn admit_dialed(shared: Arc<MeshShared>, conn: Conn, plane: Pla
     let late = || MeshError::Timeout { what: format!("admission at {}", conn.remote), ms: timeout.as_millis() as u64 };
     let outcome = tokio::time::timeout(timeout, handshake).await.unwrap_or_else(|_| Err(late()));
     match outcome {
-        Ok(stream) => drop(shared.cmds.send(Cmd::Admitted { conn, plane, stream, reply }).await),
+        Ok(stream) => {
+            let authority = keyring.authority();
+            drop(shared.cmds.send(Cmd::Admitted { conn, plane, authority, stream, reply }).await);
+        }
         Err(error) => {
             tracing::debug!(addr = %conn.remote, %error, "a connection was not admitted");
             drop(shared.cmds.send(Cmd::Close { conn: conn.id }).await);
@@ -54,10 +57,12 @@ pub(super) async fn admit_inbound(shared: Arc<MeshShared>, conn: Conn, mut strea
         drop(shared.cmds.send(Cmd::Close { conn: conn.id }).await);
         return;
     };
-    let parties = Parties { secret: shared.secret.as_ref(), me: shared.node, peer: node };
-    let error = match listen(&mut stream, &parties, || conn.admit()).await {
+    let keyring = shared.keyring();
+    let parties = Parties { keyring: &keyring, me: shared.node, peer: node };
+    let error = match listen(&mut stream, &parties, |peer| conn.admit(peer)).await {
         Ok(plane) => {
-            drop(shared.cmds.send(Cmd::Admitted { conn, plane, stream, reply: None }).await);
+            let authority = keyring.authority();
+            drop(shared.cmds.send(Cmd::Admitted { conn, plane, authority, stream, reply: None }).await);
             return;
         }
         Err(error) => error,

@@ -3,6 +3,7 @@
 //! It never waits for another task: its messages go into queues that have room, or are dropped. Handshakes, links and
 //! transfers run in tasks of their own, which report how they ended.
 
+mod access;
 mod handshake;
 mod idle;
 mod members;
@@ -21,6 +22,8 @@ use starling_membership::{Departure, Disconnect, Membership, Message, Profile, S
 use tokio::sync::{Semaphore, mpsc};
 
 use self::handshake::{admit_dialed, admit_inbound};
+use super::access::Access;
+use super::access::guard::guard;
 use super::admission::Plane;
 use super::listen::EarlyEvents;
 use super::net::{self, Behaviour, BehaviourEvent, Conn};
@@ -31,6 +34,7 @@ use super::shared::{Cmd, DialReply, MeshShared};
 use super::siblings::Siblings;
 use super::wire::{self, PeerMsg};
 use super::{DownReason, MeshError, bulk, dialing, link, node_of, peer_of, relay};
+use crate::secret::Authority;
 
 /// The largest number of inbound streams that are served on one connection.
 const STREAMS_SERVED: usize = 256;
@@ -167,8 +171,10 @@ impl MeshDriver {
                 let addr = addrs.first().cloned().unwrap_or_else(Multiaddr::empty);
                 self.dial(Dialing { plane, node: Some(node), addr, reply: Some(reply) }, addrs);
             }
-            Cmd::Admitted { conn, plane, stream, reply } => self.on_admitted(conn, plane, stream, reply),
-            Cmd::Message { conn, node, msg } => self.on_message(conn, node, msg),
+            Cmd::Admitted { conn, plane, authority, stream, reply } => {
+                self.on_admitted(conn, plane, authority, stream, reply)
+            }
+            Cmd::Message { conn, node, access, msg } => self.on_message(conn, node, access, msg),
             Cmd::Close { conn } => {
                 self.swarm.close_connection(conn);
             }
@@ -281,23 +287,31 @@ impl MeshDriver {
             return;
         };
         let (link, bulk, conn) = (*protocol == net::LINK, *protocol == net::BULK, conn.clone());
-        let stream = conn.usage.count(stream);
+        let (stream, admitted) = (conn.usage.count(stream), conn.admitted());
         self.shared.spawn(async move {
             match (link, bulk) {
-                (true, _) => relay::accept_link(shared, node, stream).await,
-                (_, true) => bulk::serve(shared, node, Some(conn), stream).await,
-                _ => relay::serve(shared, node, stream).await,
+                (true, _) => relay::accept_link(shared, node, admitted, stream).await,
+                (_, true) => bulk::serve(shared, node, admitted, Some(conn), stream).await,
+                _ => relay::serve(shared, node, admitted, stream).await,
             }
             drop(permit);
         });
     }
 
-    fn on_admitted(&mut self, conn: Conn, plane: Plane, stream: Stream, reply: Option<DialReply>) {
+    fn on_admitted(
+        &mut self,
+        conn: Conn,
+        plane: Plane,
+        authority: Authority,
+        stream: Stream,
+        reply: Option<DialReply>,
+    ) {
         let Some(node) = node_of(&conn.peer) else { return };
         if self.leaving {
             if plane == Plane::Control {
-                self.send_last(stream, node, &self.farewell());
+                self.send_last(stream, node, &conn, &self.farewell());
             }
+            self.shared.spawn(guard(self.shared.clone(), conn, authority, None));
             drop(reply.map(|reply| reply.send(Err(MeshError::Closed))));
             return;
         }
@@ -305,7 +319,7 @@ impl MeshDriver {
         if full || !conn.is_open() {
             if full && plane == Plane::Control {
                 tracing::warn!(%node, "a node was turned away: {OWN_LIMIT}");
-                self.send_last(stream, node, &PeerMsg::Full);
+                self.send_last(stream, node, &conn, &PeerMsg::Full);
                 self.shared.spawn(close_later(self.shared.clone(), conn, DownReason::Left));
             } else {
                 self.swarm.close_connection(conn.id);
@@ -317,12 +331,15 @@ impl MeshDriver {
         tracing::debug!(%node, %plane, addr = %conn.remote, dialer = conn.dialer, "connected");
         match plane {
             Plane::Bulk => {
+                self.shared.spawn(guard(self.shared.clone(), conn.clone(), authority, None));
                 self.shared.table().insert_bulk(node, conn);
                 drop(reply.map(|reply| reply.send(Ok(node))));
             }
             Plane::Control => {
                 let drain = self.shared.drain.clone();
-                let link::Link { tx, rx, .. } = link::spawn(stream, node, wire::LIMITS, drain, &self.shared.links);
+                let link::Link { tx, rx, .. } =
+                    link::spawn(stream, node, conn.admitted(), wire::LIMITS, drain, &self.shared.links);
+                self.shared.spawn(guard(self.shared.clone(), conn.clone(), authority, Some(tx.clone())));
                 self.redials.connected(node);
                 self.syncing.extend(reply.map(|reply| (conn.id, (node, reply))));
                 self.membership.connected(self.started.elapsed(), node, self.joins.contains(&conn.id));
@@ -334,8 +351,9 @@ impl MeshDriver {
     }
 
     /// Sends the only message of a control connection. Its link is not among those that a leaving mesh ends.
-    fn send_last(&self, stream: Stream, node: NodeId, msg: &PeerMsg) {
-        let link = link::spawn(stream, node, wire::LIMITS, self.shared.cancel.child_token(), &self.shared.links);
+    fn send_last(&self, stream: Stream, node: NodeId, conn: &Conn, msg: &PeerMsg) {
+        let cancel = self.shared.cancel.child_token();
+        let link = link::spawn(stream, node, conn.admitted(), wire::LIMITS, cancel, &self.shared.links);
         link.tx.try_send(msg.encode()).ok();
     }
 
@@ -375,10 +393,13 @@ impl MeshDriver {
 
     // ---- messages of peers
 
-    fn on_message(&mut self, conn: ConnectionId, sender: NodeId, msg: PeerMsg) {
+    fn on_message(&mut self, conn: ConnectionId, sender: NodeId, access: Access, msg: PeerMsg) {
         match msg {
             _ if self.leaving => {}
-            PeerMsg::Gossip(message) => self.on_gossip(conn, sender, &message),
+            PeerMsg::Gossip(message) => self.on_gossip(conn, sender, &access::credible(message, sender, access)),
+            PeerMsg::Revoked(_) | PeerMsg::Rotated(_) | PeerMsg::Dismissed(_) => {
+                self.on_access_news(sender, access, msg)
+            }
             PeerMsg::DialBack { from, to, plane } if to == self.shared.node => self.dial_back(from, plane),
             PeerMsg::DialBack { from, to, .. } if from == sender => self.send(&[to], &msg),
             PeerMsg::DialBack { .. } => {}
@@ -485,13 +506,13 @@ impl MeshDriver {
 
 /// Forwards the messages of a peer to the driver until the peer sends no more, and then closes the connection.
 async fn forward_messages(shared: Arc<MeshShared>, conn: Conn, node: NodeId, mut rx: link::LinkReceiver) {
-    let id = conn.id;
+    let (id, access) = (conn.id, conn.admitted().access());
     loop {
         let Some(frame) = rx.recv().await else {
             return close_later(shared, conn, DownReason::Left).await;
         };
         match PeerMsg::decode(&frame) {
-            Ok(msg) => drop(shared.cmds.send(Cmd::Message { conn: id, node, msg }).await),
+            Ok(msg) => drop(shared.cmds.send(Cmd::Message { conn: id, node, access, msg }).await),
             Err(error) => {
                 tracing::warn!(%node, %error, "a node sent a message that this release does not know");
                 break;

@@ -1,0 +1,87 @@
+//! Accompanies an admitted connection: closes it when the peer's ticket ends, and tells the peer of revocations and
+//! rotations.
+//!
+//! A new secret goes only over connections that were admitted before this node learnt it. So the old secret does not
+//! lead to the new one for anybody who comes later.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use tokio::time::{sleep, timeout};
+
+use super::{Access, Keyring, TICKETS_SINCE};
+use crate::mesh::Refusal;
+use crate::mesh::link::LinkSender;
+use crate::mesh::net::Conn;
+use crate::mesh::shared::{Cmd, MeshShared};
+use crate::mesh::wire::{Dismissal, PeerMsg};
+use crate::secret::Authority;
+
+/// The longest time between two looks at the clock, which may be set while a timer runs.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The time that a dismissed peer has to read the reason.
+const DISMISSAL_LINGER: Duration = Duration::from_millis(250);
+
+/// Runs until the connection is closed. It was admitted under `authority`, and has a `sender` on the control plane.
+pub(crate) async fn guard(shared: Arc<MeshShared>, conn: Conn, authority: Authority, sender: Option<LinkSender>) {
+    let may_tell = shared.keyring().own().access() == Access::Full && conn.admitted().protocol >= TICKETS_SINCE;
+    let sender = sender.filter(|_| may_tell);
+    // A peer that does not read delays the news for itself, and not its own dismissal.
+    let telling = async {
+        if let Some(sender) = &sender {
+            tell_changes(&shared, &conn, authority, sender).await;
+        }
+        std::future::pending().await
+    };
+    let refusal = tokio::select! {
+        biased;
+        () = conn.closed.cancelled() => return,
+        refusal = ticket_ended(&shared, &conn) => refusal,
+        () = telling => return,
+    };
+    tracing::warn!(addr = %conn.remote, %refusal, "a peer is dismissed");
+    let dismissal = if refusal == Refusal::TicketRevoked { Dismissal::Revoked } else { Dismissal::Expired };
+    if sender.is_some_and(|sender| sender.try_send(PeerMsg::Dismissed(dismissal).encode()).is_ok()) {
+        drop(timeout(DISMISSAL_LINGER, conn.closed.cancelled()).await);
+    }
+    drop(shared.cmds.send(Cmd::Close { conn: conn.id }).await);
+}
+
+/// Returns when the peer's ticket has expired or is revoked, and never for a peer with the secret.
+async fn ticket_ended(shared: &MeshShared, conn: &Conn) -> Refusal {
+    let Some(grant) = conn.admitted().grant else { return std::future::pending().await };
+    let mut keyrings = shared.keyring.subscribe();
+    loop {
+        let now = SystemTime::now();
+        if let Err(refusal) = keyrings.borrow_and_update().check(grant.id, now) {
+            return refusal;
+        }
+        let left = grant.id.expires_at().duration_since(now).unwrap_or_default();
+        tokio::select! {
+            () = sleep(left.min(CLOCK_INTERVAL)) => {}
+            // `shared` holds the sender, so the channel stays open.
+            _ = keyrings.changed() => {}
+        }
+    }
+}
+
+/// Sends each change of the keyring, until the link is closed. Unlike gossip, these messages wait for room.
+async fn tell_changes(shared: &MeshShared, conn: &Conn, mut authority: Authority, sender: &LinkSender) -> Option<()> {
+    let mut keyrings = shared.keyring.subscribe();
+    let mut revoked = Arc::default();
+    loop {
+        let keyring: Arc<Keyring> = keyrings.borrow_and_update().clone();
+        let grant = conn.admitted().grant;
+        grant.map_or(Ok(()), |grant| keyring.check(grant.id, SystemTime::now())).ok()?;
+        if *keyring.revoked() != revoked {
+            revoked = keyring.revoked().clone();
+            sender.send(PeerMsg::Revoked(revoked.iter().copied().collect()).encode()).await.ok()?;
+        }
+        if keyring.authority() != authority {
+            authority = keyring.authority();
+            sender.send(PeerMsg::Rotated(keyring.rotation_for(grant.as_ref())?).encode()).await.ok()?;
+        }
+        keyrings.changed().await.ok()?;
+    }
+}

@@ -1,0 +1,199 @@
+//! A node's knowledge of who may join: its own secret or ticket, the secrets before it, and the revoked tickets. A
+//! keyring never changes; each method that learns something returns another one.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use serde::{Deserialize, Serialize};
+use starling_core::wire::PROTOCOL_VERSION;
+
+use super::Admitted;
+use crate::mesh::Refusal;
+use crate::secret::{Authority, ClusterSecret, Grant, SecretSource, Signature, Signer, TicketId};
+
+/// The largest number of revoked tickets. Their ids fit into one message.
+pub(super) const REVOKED_MAX: usize = 65_536;
+
+/// The time after its expiry for which a ticket stays revoked, since the clocks of nodes differ.
+const CLOCK_SKEW_MAX: Duration = Duration::from_hours(24);
+
+/// The number of replaced secrets that are remembered. A stranger's proof is checked against each.
+const RETIRED_MAX: usize = 8;
+
+#[derive(Clone)]
+pub(crate) struct Keyring {
+    /// `None` in a cluster without a secret.
+    secret: Option<ClusterSecret>,
+    signer: Signer,
+    /// `Some` if `secret` is a ticket.
+    grant: Option<Grant>,
+    authority: Authority,
+    /// The authorities that were replaced, the latest last.
+    retired: Vec<Authority>,
+    rotated_at: Option<Instant>,
+    revoked: Arc<BTreeSet<TicketId>>,
+}
+
+/// The news that the secret was replaced, for one peer.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Rotation {
+    retired: Vec<Authority>,
+    successor: Successor,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+enum Successor {
+    /// For a peer that had the old secret.
+    Secret(String),
+    /// For a peer with a ticket: the new authority's signature of the same grant.
+    Ticket { authority: Authority, signature: Signature },
+}
+
+impl fmt::Debug for Rotation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Rotation(..)")
+    }
+}
+
+impl Keyring {
+    pub(crate) fn new(secret: Option<ClusterSecret>) -> Keyring {
+        let (signer, grant, authority) = match secret.as_ref().and_then(ClusterSecret::ticket) {
+            Some(ticket) => (ticket.signer(), Some(ticket.grant()), ticket.authority()),
+            None => {
+                let signer = Signer::of_secret(secret.as_ref());
+                (signer.clone(), None, Authority(signer.public()))
+            }
+        };
+        Keyring { secret, signer, grant, authority, retired: Vec::new(), rotated_at: None, revoked: Arc::default() }
+    }
+
+    pub(crate) fn secret(&self) -> Option<&ClusterSecret> {
+        self.secret.as_ref()
+    }
+
+    /// This node, as its peers admit it.
+    pub(crate) fn own(&self) -> Admitted {
+        Admitted { protocol: PROTOCOL_VERSION, grant: self.grant }
+    }
+
+    pub(crate) fn authority(&self) -> Authority {
+        self.authority
+    }
+
+    pub(super) fn retired(&self) -> &[Authority] {
+        &self.retired
+    }
+
+    pub(super) fn revoked(&self) -> &Arc<BTreeSet<TicketId>> {
+        &self.revoked
+    }
+
+    /// The time at which this node has replaced its secret last.
+    pub(crate) fn rotated_at(&self) -> Option<Instant> {
+        self.rotated_at
+    }
+
+    pub(crate) fn sign(&self, message: &[u8]) -> Signature {
+        self.signer.sign(message)
+    }
+
+    /// Checks that a peer has signed this message with the secret, or with a valid ticket.
+    pub(crate) fn verify(
+        &self,
+        message: &[u8],
+        signature: &Signature,
+        grant: Option<&Grant>,
+        now: SystemTime,
+    ) -> Result<(), Refusal> {
+        if grant.is_some_and(|grant| self.secret.is_none() || !grant.holder.verifies(message, signature)) {
+            return Err(Refusal::Unproven);
+        }
+        let is_issuer = |authority: &Authority| match grant {
+            Some(grant) => grant.is_signed_by(*authority),
+            None => authority.0.verifies(message, signature),
+        };
+        if is_issuer(&self.authority) {
+            return grant.map_or(Ok(()), |grant| self.check(grant.id, now));
+        }
+        Err(if self.retired.iter().any(is_issuer) { Refusal::Rotated } else { Refusal::Unproven })
+    }
+
+    pub(super) fn check(&self, ticket: TicketId, now: SystemTime) -> Result<(), Refusal> {
+        match ticket {
+            _ if self.revoked.contains(&ticket) => Err(Refusal::TicketRevoked),
+            _ if now >= ticket.expires_at() => Err(Refusal::TicketExpired),
+            _ => Ok(()),
+        }
+    }
+
+    /// The keyring with more revoked tickets, as far as there is room. `None` if none of them is news.
+    pub(crate) fn with_revoked(&self, tickets: &[TicketId], now: SystemTime) -> Option<Keyring> {
+        let matters = |ticket: &&TicketId| now < ticket.expires_at() + CLOCK_SKEW_MAX;
+        let mut news = tickets.iter().filter(matters).filter(|ticket| !self.revoked.contains(ticket)).peekable();
+        news.peek()?;
+        let revoked: BTreeSet<_> = self.revoked.iter().filter(matters).chain(news).take(REVOKED_MAX).copied().collect();
+        (revoked != *self.revoked).then(|| Keyring { revoked: Arc::new(revoked), ..self.clone() })
+    }
+
+    /// The keyring that also knows the replaced secrets of an earlier run.
+    pub(super) fn with_retired(&self, retired: &[Authority]) -> Keyring {
+        Keyring { retired: latest(retired.iter().chain(&self.retired)), ..self.clone() }
+    }
+
+    /// The keyring after this node has rotated the secret. `None` for a ticket, and for a secret that is not new.
+    pub(super) fn with_secret(&self, secret: &ClusterSecret) -> Option<Keyring> {
+        let retired = latest(self.retired.iter().chain([&self.authority]));
+        self.with_rotation(&Rotation { retired, successor: Successor::Secret(secret.to_text().to_owned()) })
+    }
+
+    /// The keyring after a rotation. `None` if it is no news, or is not for this node.
+    pub(crate) fn with_rotation(&self, rotation: &Rotation) -> Option<Keyring> {
+        let own = self.secret.as_ref()?;
+        let secret = match (&rotation.successor, own.ticket()) {
+            (Successor::Secret(text), None) => {
+                let secret = ClusterSecret::from_text(text, SecretSource::Configuration).ok();
+                secret.filter(|secret| secret.ticket().is_none())?
+            }
+            (&Successor::Ticket { authority, signature }, Some(ticket)) => {
+                ticket.renewed(authority, signature)?.to_secret()
+            }
+            _ => return None,
+        };
+        let next = Keyring::new(Some(secret.in_place_of(own)));
+        let (parent, earlier) = rotation.retired.split_last()?;
+        // Of two rotations at the same time, all nodes take the one with the higher key.
+        let wins = self.retired.last() == Some(parent) && next.authority > self.authority;
+        let is_new = next.authority != self.authority && !self.retired.contains(&next.authority);
+        (is_new && (wins || rotation.retired.contains(&self.authority))).then(|| Keyring {
+            retired: latest(self.retired.iter().chain(earlier).chain([&self.authority, parent])),
+            rotated_at: Some(Instant::now()),
+            revoked: self.revoked.clone(),
+            ..next
+        })
+    }
+
+    /// The news of the present secret for a peer that was admitted under an earlier one. `None` if this node has only a
+    /// ticket.
+    pub(super) fn rotation_for(&self, peer: Option<&Grant>) -> Option<Rotation> {
+        let secret = self.secret.as_ref().filter(|_| self.grant.is_none())?;
+        let successor = match peer {
+            Some(grant) => Successor::Ticket { authority: self.authority, signature: grant.sign_with(&self.signer) },
+            None => Successor::Secret(secret.to_text().to_owned()),
+        };
+        Some(Rotation { retired: self.retired.clone(), successor })
+    }
+}
+
+/// The last [`RETIRED_MAX`] different ones, each at its last position.
+fn latest<'a>(authorities: impl DoubleEndedIterator<Item = &'a Authority>) -> Vec<Authority> {
+    let mut seen = BTreeSet::new();
+    let mut latest: Vec<_> = authorities.rev().copied().filter(|it| seen.insert(*it)).take(RETIRED_MAX).collect();
+    latest.reverse();
+    latest
+}
+
+#[cfg(test)]
+#[path = "keyring_tests.rs"]
+mod tests;

@@ -1,0 +1,94 @@
+//! Keeps a node's keyring for its next start: a rotated secret in the file from which the old one came, and revocations
+//! and replaced secrets in a file that the mesh's owner names.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::{AccessReport, Keyring};
+use crate::mesh::MeshError;
+use crate::mesh::shared::MeshShared;
+use crate::secret::{Authority, TicketId};
+use crate::whole_file;
+
+/// The version of the file's format.
+const FORMAT: u32 = 1;
+
+/// The time until a failed write is tried again. Somebody may also have put the new secret in its place by then.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Serialize, Deserialize)]
+struct AccessFile {
+    format: u32,
+    /// The ids of the tickets as people see them.
+    revoked: Vec<String>,
+    retired: Vec<Authority>,
+}
+
+/// See [`Mesh::keep_access_in`](crate::mesh::Mesh::keep_access_in).
+pub(super) fn restore(shared: &MeshShared, path: PathBuf) -> Result<(), MeshError> {
+    let (revoked, retired) = match std::fs::read(&path).and_then(|bytes| decode(&bytes)) {
+        Ok(content) => content,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Default::default(),
+        Err(source) => return Err(MeshError::AccessFile { path, source }),
+    };
+    if retired.contains(&shared.keyring().authority()) {
+        return Err(MeshError::ReplacedSecret { path });
+    }
+    shared.access_file.get_or_init(|| path);
+    shared.change_keyring(|keyring| {
+        let keyring = keyring.with_retired(&retired);
+        Some(keyring.with_revoked(&revoked, SystemTime::now()).unwrap_or(keyring))
+    });
+    Ok(())
+}
+
+fn decode(bytes: &[u8]) -> io::Result<(Vec<TicketId>, Vec<Authority>)> {
+    let AccessFile { format, revoked, retired } = serde_json::from_slice(bytes)?;
+    if format != FORMAT {
+        return Err(io::Error::other(format!("it has format {format}, and this release reads {FORMAT}")));
+    }
+    let revoked = revoked.iter().map(|id| id.parse().map_err(io::Error::other)).collect::<io::Result<_>>()?;
+    Ok((revoked, retired))
+}
+
+/// Saves each keyring, and then reports it. So whoever has seen a report can rely on the files.
+pub(crate) async fn keep_saving(shared: Arc<MeshShared>, mut keyrings: watch::Receiver<Arc<Keyring>>) {
+    let mut has_failed = false;
+    loop {
+        tokio::select! {
+            // `shared` holds the sender, so the channel stays open.
+            _ = keyrings.changed() => {}
+            () = tokio::time::sleep(RETRY_INTERVAL), if has_failed => {}
+        }
+        let (keyring, file) = (keyrings.borrow_and_update().clone(), shared.access_file.get().cloned());
+        let saving = tokio::task::spawn_blocking(move || AccessReport::of(&keyring, save(&keyring, file.as_deref())));
+        let Ok(report) = saving.await else { return };
+        has_failed = report.not_saved.is_some();
+        let before = shared.access_report.send_replace(report.clone());
+        if let Some(why) = report.not_saved.as_ref().filter(|_| report != before) {
+            tracing::warn!(why, "the next start of this node will not know the new secret or the revoked tickets");
+        }
+    }
+}
+
+/// Returns the reasons for what could not be saved.
+fn save(keyring: &Keyring, access_file: Option<&Path>) -> Option<String> {
+    let rotated = keyring.secret().filter(|_| keyring.rotated_at().is_some());
+    let of_secret = rotated.and_then(|secret| secret.replace_in_file(keyring.retired()).err());
+    let is_empty = keyring.revoked().is_empty() && keyring.retired().is_empty();
+    let of_list = access_file.filter(|_| !is_empty).and_then(|path| {
+        write(path, keyring).err().map(|error| format!("{} cannot be written: {error}", path.display()))
+    });
+    of_secret.map(|error| error.to_string()).into_iter().chain(of_list).reduce(|first, second| first + "; " + &second)
+}
+
+fn write(path: &Path, keyring: &Keyring) -> io::Result<()> {
+    let revoked = keyring.revoked().iter().map(ToString::to_string).collect();
+    let content = AccessFile { format: FORMAT, revoked, retired: keyring.retired().to_vec() };
+    whole_file::write_private(path, &serde_json::to_vec(&content)?)
+}

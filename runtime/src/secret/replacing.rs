@@ -1,0 +1,59 @@
+//! Replaces the secret in its file after a rotation, so that the node's next start finds the new one.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::{Authority, ClusterSecret, SecretError, write_private};
+use crate::whole_file::put_in_place;
+
+/// The reasons why a new secret is only in a node's memory.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotSaved {
+    #[error("its secret does not come from a file")]
+    NoFile,
+    #[error("{0} holds another secret by now")]
+    Changed(PathBuf),
+    #[error("{0} cannot be read")]
+    Unreadable(PathBuf, #[source] SecretError),
+    #[error("{0} cannot be replaced: {1}")]
+    Io(PathBuf, #[source] io::Error),
+}
+
+impl ClusterSecret {
+    /// Writes this secret or ticket over its predecessor, whose authority is among the `retired` ones. The predecessor
+    /// stays beside it as `FILE.previous`, since other clusters may use it. Several processes may do this at once.
+    pub(crate) fn replace_in_file(&self, retired: &[Authority]) -> Result<(), NotSaved> {
+        let path = self.file.as_ref().ok_or(NotSaved::NoFile)?;
+        let stored = ClusterSecret::read(path).map_err(|error| NotSaved::Unreadable(path.clone(), error))?;
+        let id = |secret: &ClusterSecret| secret.ticket().map(|ticket| ticket.id());
+        if stored.authority() == self.authority() {
+            return Ok(());
+        }
+        if !retired.contains(&stored.authority()) || id(&stored) != id(self) {
+            return Err(NotSaved::Changed(path.clone()));
+        }
+        let replacing = || {
+            let path = fs::canonicalize(path)?;
+            let metadata = fs::metadata(&path)?;
+            write_like(&path.with_added_extension("previous"), &stored, &metadata)?;
+            write_like(&path, self, &metadata)
+        };
+        replacing().map_err(|error| NotSaved::Io(path.clone(), error))
+    }
+}
+
+/// Writes a file with the owner, group and mode of another.
+fn write_like(path: &Path, secret: &ClusterSecret, like: &fs::Metadata) -> io::Result<()> {
+    let draft = path.with_file_name(format!(".secret-{:016x}", rand::random::<u64>()));
+    let written = write_private(&draft, secret.to_text()).and_then(|()| {
+        #[cfg(unix)]
+        {
+            use std::os::unix::fs::{MetadataExt, chown};
+            chown(&draft, Some(like.uid()), Some(like.gid()))?;
+        }
+        fs::set_permissions(&draft, like.permissions())?;
+        put_in_place(&draft, path)
+    });
+    written.inspect_err(|_| drop(fs::remove_file(&draft)))
+}

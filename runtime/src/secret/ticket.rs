@@ -1,0 +1,310 @@
+//! Tickets: credentials with a role and an expiry, which the holders of a cluster's secret issue.
+//!
+//! A ticket has a private key of its own, and a [`Grant`]: its public key, role and id, signed with the secret's key. The
+//! holder shows the grant and proves that it has the private key. So a peer learns nothing with which it could use the
+//! ticket, and the holder nothing with which it could issue another.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use libp2p::Multiaddr;
+use serde::{Deserialize, Serialize};
+
+use super::ClusterSecret;
+use super::authority::{Authority, PublicKey, Signature, Signer};
+use crate::mesh::{ADDRS_MAX, host_and_port, parse_addr};
+
+/// The beginning of every ticket.
+const SCHEME: &str = "starling://";
+
+/// The version of the encoded credential.
+const FORMAT: u8 = 1;
+
+/// The longest time for which a ticket is valid: ten years.
+const VALID_MAX: Duration = Duration::from_hours(10 * 366 * 24);
+
+/// A credential for one cluster, with the addresses of its nodes. As text it is one line,
+/// `starling://ROLE:CREDENTIAL@HOST:PORT,HOST:PORT`, which is as confidential as a password. `Debug` does not reveal it.
+///
+/// ```
+/// # use std::time::Duration;
+/// # use starling_runtime::mesh::parse_addr;
+/// # use starling_runtime::secret::{ClusterSecret, Ticket, TicketRole};
+/// let (secret, addrs) = (ClusterSecret::generate(), [parse_addr("10.12.0.10:8786")?]);
+/// let line = Ticket::issue(&secret, TicketRole::Client, Duration::from_hours(12), &addrs)?.to_text();
+///
+/// let ticket: Ticket = line.parse()?;
+/// assert_eq!((ticket.role(), ticket.addrs()), (TicketRole::Client, &addrs[..]));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, PartialEq, Eq)]
+pub struct Ticket {
+    credential: Credential,
+    addrs: Vec<Multiaddr>,
+}
+
+/// What the holder of a ticket may do. Each role includes those before it, and none may lead a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum TicketRole {
+    /// Reads the cluster's state, but no result of a task.
+    Viewer,
+    /// Submits tasks, fetches results and sends messages to actors.
+    Client,
+    /// Runs tasks and hosts actors.
+    Worker,
+}
+
+/// The name by which a ticket is revoked. It is no secret. It begins with the ticket's expiry, so that a revocation can
+/// be forgotten in time.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct TicketId([u8; 12]);
+
+/// Errors of issuing and reading tickets.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TicketError {
+    /// The text is not a whole ticket.
+    #[error("the ticket is cut short or mistyped: copy the whole line that `node ticket` has printed")]
+    Damaged,
+    /// The ticket is from a later release.
+    #[error("the ticket has format {0}, which this release cannot read: upgrade Starling")]
+    LaterFormat(u8),
+    /// The text is not a ticket's id.
+    #[error("a ticket's id has 24 hexadecimal digits: `node ticket` prints it beside the ticket")]
+    BadId,
+    /// The text names no role.
+    #[error("a ticket's role is worker, client or viewer")]
+    BadRole,
+    /// The issuer has only a ticket.
+    #[error("a ticket cannot issue other tickets: that needs the cluster's secret")]
+    NeedsSecret,
+    /// The time is too short or too long.
+    #[error("a ticket is valid for at least a second and at most ten years")]
+    BadLifetime,
+    /// The addresses are missing, too many, or not those of TCP.
+    #[error("a ticket needs 1 to {ADDRS_MAX} addresses of nodes, each with a host and a port")]
+    BadAddresses,
+}
+
+/// The public part of a ticket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Grant {
+    pub(crate) role: TicketRole,
+    pub(crate) id: TicketId,
+    pub(crate) holder: PublicKey,
+    pub(crate) signature: Signature,
+}
+
+/// The part of a ticket's text that is encoded.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Credential {
+    format: u8,
+    id: TicketId,
+    /// The holder's private key.
+    seed: [u8; 32],
+    authority: Authority,
+    signature: Signature,
+    role: TicketRole,
+}
+
+impl Ticket {
+    /// Issues a ticket for the cluster with this secret. That needs no connection with the cluster.
+    ///
+    /// # Errors
+    /// If `secret` is itself a ticket, or the lifetime or the addresses are outside their limits.
+    pub fn issue(
+        secret: &ClusterSecret,
+        role: TicketRole,
+        valid_for: Duration,
+        addrs: &[Multiaddr],
+    ) -> Result<Ticket, TicketError> {
+        if secret.ticket().is_some() {
+            return Err(TicketError::NeedsSecret);
+        }
+        if !(Duration::from_secs(1)..=VALID_MAX).contains(&valid_for) {
+            return Err(TicketError::BadLifetime);
+        }
+        let id = TicketId::generate(SystemTime::now() + valid_for).ok_or(TicketError::BadLifetime)?;
+        let addrs: Option<Vec<String>> = addrs.iter().map(host_and_port).collect();
+        let addrs = parse_addrs(&addrs.ok_or(TicketError::BadAddresses)?.join(","))?;
+        let (issuer, seed) = (Signer::of_secret(Some(secret)), rand::random());
+        let signature = issuer.sign(&signed_bytes(role, id, Signer::of_seed(seed).public()));
+        let authority = Authority(issuer.public());
+        Ok(Ticket { credential: Credential { format: FORMAT, id, seed, authority, signature, role }, addrs })
+    }
+
+    /// True if the text is meant as a ticket, whole or not. Such a text must not be logged.
+    pub fn is_meant(text: &str) -> bool {
+        text.contains(SCHEME)
+    }
+
+    /// The ticket as a line of text.
+    pub fn to_text(&self) -> String {
+        let bytes = postcard::to_stdvec(&self.credential).expect("a credential has only numbers");
+        let addrs: Vec<_> = self.addrs.iter().filter_map(host_and_port).collect();
+        format!("{SCHEME}{}:{}@{}", self.role(), URL_SAFE_NO_PAD.encode(bytes), addrs.join(","))
+    }
+
+    /// The ticket in the place of the cluster's secret, for options that take one.
+    pub fn to_secret(&self) -> ClusterSecret {
+        ClusterSecret { text: self.to_text(), file: None }
+    }
+
+    /// What the holder may do.
+    pub fn role(&self) -> TicketRole {
+        self.credential.role
+    }
+
+    /// The name by which the ticket is revoked.
+    pub fn id(&self) -> TicketId {
+        self.credential.id
+    }
+
+    /// The addresses at which the holder joins.
+    pub fn addrs(&self) -> &[Multiaddr] {
+        &self.addrs
+    }
+
+    pub(crate) fn authority(&self) -> Authority {
+        self.credential.authority
+    }
+
+    pub(crate) fn signer(&self) -> Signer {
+        Signer::of_seed(self.credential.seed)
+    }
+
+    pub(crate) fn grant(&self) -> Grant {
+        let Credential { role, id, signature, .. } = self.credential;
+        Grant { role, id, holder: self.signer().public(), signature }
+    }
+
+    /// The same ticket under another authority. `None` unless the signature is that authority's.
+    pub(crate) fn renewed(&self, authority: Authority, signature: Signature) -> Option<Ticket> {
+        let credential = Credential { authority, signature, ..self.credential };
+        Some(Ticket { credential, addrs: self.addrs.clone() }).filter(|ticket| ticket.grant().is_signed_by(authority))
+    }
+}
+
+impl FromStr for Ticket {
+    type Err = TicketError;
+
+    fn from_str(text: &str) -> Result<Ticket, TicketError> {
+        let parts = text.trim().strip_prefix(SCHEME).and_then(|rest| {
+            let (role, rest) = rest.split_once(':')?;
+            let (encoded, addrs) = rest.split_once('@')?;
+            Some((role, URL_SAFE_NO_PAD.decode(encoded).ok()?, addrs))
+        });
+        let (role, bytes, addrs) = parts.ok_or(TicketError::Damaged)?;
+        if let Some(&format) = bytes.first().filter(|format| **format > FORMAT) {
+            return Err(TicketError::LaterFormat(format));
+        }
+        let Ok((credential, [])) = postcard::take_from_bytes::<Credential>(&bytes) else {
+            return Err(TicketError::Damaged);
+        };
+        let ticket = Ticket { credential, addrs: parse_addrs(addrs)? };
+        let is_whole = ticket.credential.format == FORMAT
+            && role.parse() == Ok(ticket.role())
+            && ticket.grant().is_signed_by(ticket.authority());
+        if is_whole { Ok(ticket) } else { Err(TicketError::Damaged) }
+    }
+}
+
+fn parse_addrs(text: &str) -> Result<Vec<Multiaddr>, TicketError> {
+    // The port is always written, so that a line that is cut in its last address seldom passes.
+    let parse = |addr: &str| parse_addr(addr).ok().filter(|parsed| host_and_port(parsed).as_deref() == Some(addr));
+    let addrs: Option<Vec<_>> = text.split(',').take(ADDRS_MAX + 1).map(parse).collect();
+    addrs.filter(|addrs| addrs.len() <= ADDRS_MAX).ok_or(TicketError::BadAddresses)
+}
+
+impl fmt::Debug for Ticket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Ticket").field("role", &self.role()).field("id", &self.id()).finish_non_exhaustive()
+    }
+}
+
+impl Grant {
+    pub(crate) fn is_signed_by(&self, authority: Authority) -> bool {
+        authority.0.verifies(&signed_bytes(self.role, self.id, self.holder), &self.signature)
+    }
+
+    /// The signature with which another issuer would grant the same.
+    pub(crate) fn sign_with(&self, issuer: &Signer) -> Signature {
+        issuer.sign(&signed_bytes(self.role, self.id, self.holder))
+    }
+}
+
+fn signed_bytes(role: TicketRole, id: TicketId, holder: PublicKey) -> Vec<u8> {
+    [b"starling ticket 1".as_slice(), &id.0, &holder.0, role.name().as_bytes()].concat()
+}
+
+impl TicketRole {
+    fn name(self) -> &'static str {
+        match self {
+            TicketRole::Viewer => "viewer",
+            TicketRole::Client => "client",
+            TicketRole::Worker => "worker",
+        }
+    }
+}
+
+impl fmt::Display for TicketRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl FromStr for TicketRole {
+    type Err = TicketError;
+
+    fn from_str(text: &str) -> Result<TicketRole, TicketError> {
+        let roles = [TicketRole::Viewer, TicketRole::Client, TicketRole::Worker];
+        roles.into_iter().find(|role| role.name() == text).ok_or(TicketError::BadRole)
+    }
+}
+
+impl TicketId {
+    /// A random id. `None` if the time is not between 1970 and 2106.
+    pub(crate) fn generate(expires_at: SystemTime) -> Option<TicketId> {
+        let unix_secs = u32::try_from(expires_at.duration_since(UNIX_EPOCH).ok()?.as_secs() + 1).ok()?;
+        let mut bytes: [u8; 12] = rand::random();
+        bytes[..4].copy_from_slice(&unix_secs.to_be_bytes());
+        Some(TicketId(bytes))
+    }
+
+    /// The time from which on nodes refuse the ticket, each by its own clock.
+    pub fn expires_at(self) -> SystemTime {
+        let [a, b, c, d, ..] = self.0;
+        UNIX_EPOCH + Duration::from_secs(u32::from_be_bytes([a, b, c, d]).into())
+    }
+}
+
+impl fmt::Display for TicketId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl fmt::Debug for TicketId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "TicketId({self})")
+    }
+}
+
+impl FromStr for TicketId {
+    type Err = TicketError;
+
+    fn from_str(text: &str) -> Result<TicketId, TicketError> {
+        let is_hex = text.len() == 24 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let number = u128::from_str_radix(text, 16).ok().filter(|_| is_hex).ok_or(TicketError::BadId)?;
+        let [_, _, _, _, bytes @ ..] = number.to_be_bytes();
+        Ok(TicketId(bytes))
+    }
+}
+
+#[cfg(test)]
+#[path = "ticket_tests.rs"]
+mod tests;

@@ -1,0 +1,73 @@
+use rand::{RngExt, SeedableRng};
+
+use super::*;
+use crate::secret::SecretSource;
+
+const HOUR: Duration = Duration::from_hours(1);
+
+fn addrs() -> Vec<Multiaddr> {
+    ["10.12.0.10:8786", "[fd00::1]:9", "head.example.org:1"].map(|addr| parse_addr(addr).unwrap()).to_vec()
+}
+
+fn ticket(role: TicketRole) -> Ticket {
+    Ticket::issue(&ClusterSecret::generate(), role, HOUR, &addrs()).unwrap()
+}
+
+#[test]
+fn a_ticket_is_one_line_that_names_its_role_and_addresses() {
+    let ticket = ticket(TicketRole::Worker);
+    let text = ticket.to_text();
+    assert!(
+        text.starts_with("starling://worker:") && text.ends_with("@10.12.0.10:8786,[fd00::1]:9,head.example.org:1")
+    );
+    assert_eq!(format!(" {text}\r\n").parse(), Ok(ticket.clone()));
+    assert_eq!(ticket.id().to_string().parse(), Ok(ticket.id()));
+    let left = ticket.id().expires_at().duration_since(SystemTime::now()).unwrap();
+    assert!(left > HOUR / 2 && left <= HOUR + Duration::from_secs(1), "{left:?}");
+}
+
+#[test]
+fn a_ticket_stands_in_for_the_secret_but_issues_no_other() {
+    let ticket = ticket(TicketRole::Worker);
+    let secret = ClusterSecret::from_text(&ticket.to_text(), SecretSource::Environment).unwrap();
+    assert_eq!(secret.ticket(), Some(ticket));
+    assert_eq!(Ticket::issue(&secret, TicketRole::Viewer, HOUR, &addrs()), Err(TicketError::NeedsSecret));
+}
+
+#[test]
+fn a_holder_cannot_change_role_or_expiry() {
+    let ticket = ticket(TicketRole::Viewer);
+    let later = TicketId::generate(SystemTime::now() + 2 * HOUR).unwrap();
+    for grant in [Grant { role: TicketRole::Worker, ..ticket.grant() }, Grant { id: later, ..ticket.grant() }] {
+        assert!(!grant.is_signed_by(ticket.authority()));
+        let signature = grant.sign_with(&ticket.signer());
+        assert!(!Grant { signature, ..grant }.is_signed_by(ticket.authority()));
+    }
+    assert_eq!(ticket.to_text().replace("viewer", "worker").parse::<Ticket>(), Err(TicketError::Damaged));
+}
+
+#[test]
+fn any_change_of_the_credential_is_noticed_and_no_error_repeats_it() {
+    let text = ticket(TicketRole::Client).to_text();
+    let credential = text.rfind("client:").unwrap() + 7..text.find('@').unwrap();
+    let mut random = rand::rngs::StdRng::seed_from_u64(1);
+    for at in credential.clone() {
+        let mut changed = text.clone().into_bytes();
+        changed[at] = (changed[at] - b'!' + random.random_range(1..94)) % 94 + b'!';
+        for damaged in [String::from_utf8(changed).unwrap(), text[..at].to_owned()] {
+            let as_secret = ClusterSecret::from_text(&damaged, SecretSource::Environment).unwrap_err().to_string();
+            let as_address = parse_addr(&damaged).unwrap_err().to_string();
+            assert!(!(as_secret + &as_address).contains(&text[credential.start + 30..][..10]));
+        }
+    }
+}
+
+#[test]
+fn lifetimes_and_addresses_have_limits() {
+    let secret = ClusterSecret::generate();
+    let issue = |valid_for, addrs: &[Multiaddr]| Ticket::issue(&secret, TicketRole::Client, valid_for, addrs);
+    assert_eq!(issue(Duration::ZERO, &addrs()), Err(TicketError::BadLifetime));
+    assert_eq!(issue(Duration::MAX, &addrs()), Err(TicketError::BadLifetime));
+    assert_eq!(issue(HOUR, &[]), Err(TicketError::BadAddresses));
+    assert_eq!(issue(HOUR, &vec![addrs()[0].clone(); ADDRS_MAX + 1]), Err(TicketError::BadAddresses));
+}
