@@ -23,7 +23,7 @@ use super::quorum_member::QuorumMember;
 use super::{coordination_actor, directory_actor, scheduler_actor};
 use crate::node_config::RecordConfig;
 use starling_link::background::spawn;
-use starling_link::{Hello, Leaders, encode_one};
+use starling_link::{Hello, Leaders};
 
 /// The longest time for telling one node that this node leads.
 const TELL_TIMEOUT: Duration = Duration::from_secs(5);

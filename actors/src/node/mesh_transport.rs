@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
 use starling_link::background::spawn;
-use starling_link::{Hello, encode_one};
+use starling_link::Hello;
 
 /// The longest time for opening a link.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);

@@ -20,7 +20,7 @@ use tokio::runtime::Handle;
 
 use super::actor_host::NodeActor;
 use starling_link::background::spawn_on;
-use starling_link::{DataReport, Hello, MessageReceiver, Outbox, encode_one};
+use starling_link::{DataReport, Hello, MessageReceiver, Outbox};
 
 /// The time between two rounds while there are changes.
 const ROUND: Duration = Duration::from_millis(200);

@@ -13,7 +13,7 @@ use starling_core::ids::NodeId;
 use starling_runtime::mesh::Mesh;
 use tokio::time::timeout;
 
-use crate::{Hello, encode_one};
+use crate::Hello;
 
 /// The number of lines that a process keeps.
 const LINES_MAX: usize = 100;
