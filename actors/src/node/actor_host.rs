@@ -15,13 +15,18 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use actix::{Actor, Addr, Arbiter, ArbiterHandle, AsyncContext, Context, Handler, Message, System};
+use futures::FutureExt;
 use starling_runtime::inbox::Inbox;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::limits;
 
 /// The largest number of rounds in which a thread runs an actor in place.
 const ROUNDS_IN_PLACE: u32 = 16;
+
+/// The time between two ticks of an actor that has not [needed](NodeActor::needs_ticks) any for as long.
+const IDLE_TICK: Duration = Duration::from_secs(1);
 
 /// An actor of a node, without its actix side, which this module hides. The actor takes its inputs one after the other,
 /// and then performs the effects of all of them together. It must not block, and must not depend on the thread that
@@ -41,6 +46,12 @@ pub(crate) trait NodeActor: Send + 'static {
     fn perform(&mut self) {}
 
     fn tick(&mut self) {}
+
+    /// False while a tick in [`IDLE_TICK`] is enough. Many idle nodes on one machine would otherwise fill its cores
+    /// with wake-ups.
+    fn needs_ticks(&self) -> bool {
+        true
+    }
 }
 
 /// Tells an arbiter to run its actor.
@@ -94,6 +105,7 @@ impl ActorHost {
                 // The actor must not run before its arbiter exists.
                 state: AtomicU8::new(RUNNING),
                 is_tick_due: AtomicBool::new(false),
+                ticks_needed: Notify::new(),
                 running: Mutex::new(running),
                 inbox,
                 arbiter: OnceLock::new(),
@@ -165,6 +177,8 @@ const PENDING: u8 = 2;
 struct ActorRunner<A: NodeActor> {
     state: AtomicU8,
     is_tick_due: AtomicBool,
+    /// Notified after each round in which the actor needs ticks.
+    ticks_needed: Notify,
     /// Locked only by the thread that has set `state` to running, so that nobody waits for the lock.
     running: Mutex<ActorRun<A>>,
     inbox: Inbox<A::Input>,
@@ -228,6 +242,9 @@ impl<A: NodeActor> ActorRunner<A> {
             actor.input(input);
         }
         actor.perform();
+        if actor.needs_ticks() {
+            self.ticks_needed.notify_one();
+        }
     }
 
     /// Drops the actor and closes its inbox, so that nobody waits for it.
@@ -245,6 +262,8 @@ trait AnyRunner: Send + Sync {
     /// The time between two ticks.
     fn pause(&self) -> Option<Duration>;
 
+    fn ticks_needed(&self) -> &Notify;
+
     fn tick(&self);
 
     /// Runs the actor until it has nothing to do.
@@ -256,6 +275,10 @@ trait AnyRunner: Send + Sync {
 impl<A: NodeActor> AnyRunner for ActorRunner<A> {
     fn pause(&self) -> Option<Duration> {
         A::TICK
+    }
+
+    fn ticks_needed(&self) -> &Notify {
+        &self.ticks_needed
     }
 
     fn tick(&self) {
@@ -288,8 +311,25 @@ impl Actor for OnArbiter {
 
     fn started(&mut self, context: &mut Context<Self>) {
         if let Some(pause) = self.runner.pause() {
-            context.run_interval(pause, |this, _| this.runner.tick());
+            context.spawn(actix::fut::wrap_future(keep_ticking(self.runner.clone(), pause)));
         }
+    }
+}
+
+async fn keep_ticking(runner: Arc<dyn AnyRunner>, pause: Duration) {
+    let mut needed_at = Instant::now();
+    loop {
+        // Nothing waits for the notification until the actor is idle, so that a task's round trip wakes no thread.
+        let (is_idle, needed) = (needed_at.elapsed() >= IDLE_TICK, runner.ticks_needed().notified());
+        let is_needed =
+            if is_idle { timeout(IDLE_TICK, needed).await.is_ok() } else { needed.now_or_never().is_some() };
+        if is_needed {
+            needed_at = Instant::now();
+        }
+        if is_needed || !is_idle {
+            sleep(pause).await;
+        }
+        runner.tick();
     }
 }
 
@@ -311,6 +351,44 @@ impl Drop for OnArbiter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[derive(Default)]
+    struct CountsTicks {
+        ticks: std::sync::atomic::AtomicU32,
+        needed: Notify,
+    }
+
+    impl AnyRunner for CountsTicks {
+        fn pause(&self) -> Option<Duration> {
+            None
+        }
+
+        fn ticks_needed(&self) -> &Notify {
+            &self.needed
+        }
+
+        fn tick(&self) {
+            self.ticks.fetch_add(1, Ordering::Relaxed);
+        }
+
+        fn run_on(&self) {}
+
+        fn close(&self) {}
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_actor_gets_few_ticks_and_all_as_soon_as_it_needs_them() {
+        let runner = Arc::<CountsTicks>::default();
+        tokio::spawn(keep_ticking(runner.clone(), Duration::from_millis(20)));
+        let ticks_in = async |ms| {
+            sleep(Duration::from_millis(ms)).await;
+            runner.ticks.swap(0, Ordering::Relaxed)
+        };
+        assert_eq!(ticks_in(1_500).await, 50);
+        assert_eq!(ticks_in(10_000).await, 10);
+        runner.needed.notify_one();
+        assert_eq!(ticks_in(110).await, 5);
+    }
 
     struct Panics;
 

@@ -176,6 +176,10 @@ impl NodeActor for CoordinationActor {
     type Input = CoordinationInput;
     const TICK: Option<Duration> = Some(Duration::from_millis(50));
 
+    fn needs_ticks(&self) -> bool {
+        self.leading.is_some()
+    }
+
     fn tick(&mut self) {
         if self.still_leads() {
             self.event(Event::Tick);

@@ -150,6 +150,10 @@ impl NodeActor for DirectoryActor {
     type Input = DirectoryInput;
     const TICK: Option<Duration> = Some(Duration::from_millis(100));
 
+    fn needs_ticks(&self) -> bool {
+        self.leading.is_some()
+    }
+
     fn tick(&mut self) {
         if self.leading.is_some() && self.still_leads() {
             self.event(Event::Tick);

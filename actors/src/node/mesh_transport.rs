@@ -14,8 +14,8 @@ use starling_runtime::mesh::{Link, LinkReceiver, LinkSender, Mesh};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
-use starling_link::background::spawn;
 use starling_link::Hello;
+use starling_link::background::spawn;
 
 /// The longest time for opening a link.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);

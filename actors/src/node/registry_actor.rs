@@ -267,6 +267,10 @@ impl NodeActor for RegistryActor {
         }
     }
 
+    fn needs_ticks(&self) -> bool {
+        self.last_news.elapsed() < NEWS_FRESH
+    }
+
     /// Asks a few nodes, if the next round is due.
     fn tick(&mut self) {
         let now = Instant::now();

@@ -342,6 +342,10 @@ impl NodeActor for SchedulerActor {
     type Input = SchedulerInput;
     const TICK: Option<Duration> = Some(Duration::from_micros(TICK_US));
 
+    fn needs_ticks(&self) -> bool {
+        self.leading.is_some()
+    }
+
     fn tick(&mut self) {
         if self.leading.is_none() || !self.still_leads() {
             return;

@@ -431,6 +431,12 @@ impl NodeActor for WorkerActor {
         }
     }
 
+    fn needs_ticks(&self) -> bool {
+        self.machine.assignments_len() + self.machine.executing_len() > 0
+            || self.status.paused
+            || self.status.threads_abandoned > 0
+    }
+
     fn tick(&mut self) {
         let threads_abandoned = self.executor.abandoned();
         if threads_abandoned != self.status.threads_abandoned {

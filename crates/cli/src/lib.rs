@@ -50,6 +50,8 @@ mod small_pages;
 #[cfg(feature = "frame")]
 mod sql;
 mod ssh;
+#[cfg(target_os = "linux")]
+mod startup_pages;
 mod status;
 mod submit;
 mod survival;

@@ -41,6 +41,8 @@ pub(super) enum SchedulerFileUse {
 /// The times after which a node ends by itself.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimeLimits {
+    /// The longest time until the node has joined a cluster that has a leader.
+    pub(super) death_timeout: Option<Duration>,
     pub(super) lifetime: Option<Duration>,
     /// The longest time without a leader, once the node has started.
     pub(super) scheduler_timeout: Option<Duration>,
@@ -93,7 +95,7 @@ pub(super) async fn serve_until_stopped(
     let manager = ServiceManager::of_process();
     let listens = !config.listen.is_empty();
     let node = tokio::select! {
-        node = start(config, mesh, scheduler_file.as_ref()) => node?,
+        node = start(config, mesh, scheduler_file.as_ref(), limits.death_timeout) => node?,
         () = interrupts.next() => return Ok(Ended::Wanted),
         () = lifetime.as_mut() => return Ok(Ended::Old),
         () = lifeline.ends() => return Ok(Ended::Wanted),
@@ -126,6 +128,8 @@ pub(super) async fn serve_until_stopped(
             eprint_line(format_args!("{sentence}"));
         }
     }
+    #[cfg(target_os = "linux")]
+    super::startup_pages::release();
     let end = tokio::select! {
         stopped = node.stopped() => End::Stopped(stopped),
         signal = interrupts.next_signal() => End::Asked(signal),
@@ -182,18 +186,32 @@ async fn wait_until_leaderless(node: &Node, timeout: Option<Duration>) {
     }
 }
 
-/// Starts the node, with the addresses of the scheduler file if it joins by one.
+/// Starts the node, with the addresses of the scheduler file if it joins by one. With a death timeout, it keeps trying
+/// for that time, and needs a leader by then.
 async fn start(
     mut config: NodeConfig,
     mesh: MeshOptions,
     scheduler_file: Option<&SchedulerFileUse>,
+    death_timeout: Option<Duration>,
 ) -> Result<Node, CliError> {
+    let begun = Instant::now();
     if let Some(SchedulerFileUse::Join(path)) = scheduler_file {
         let secret = config.secret.clone();
         let connect = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
-        config.join = parse_addrs(&find_cluster(path, &connect, scheduler_file::PATIENCE).await?)?;
+        let patience = death_timeout.unwrap_or(scheduler_file::PATIENCE);
+        config.join = parse_addrs(&find_cluster(path, &connect, patience).await?)?;
     }
-    Ok(Node::start_with(config, mesh).await?)
+    let Some(timeout) = death_timeout else { return Ok(Node::start_with(config, mesh).await?) };
+    let node = Node::start_with(config, mesh.death_timeout(timeout.saturating_sub(begun.elapsed()))).await?;
+    // A worker has registered by now. A node that may lead starts without a leader, too.
+    while node.role().may_lead() && node.status().leader.is_none() {
+        if begun.elapsed() >= timeout {
+            node.shutdown().await;
+            return Err(CliError::NoLeader);
+        }
+        sleep(LEADER_CHECK_INTERVAL).await;
+    }
+    Ok(node)
 }
 
 /// The line that says that a node has started.

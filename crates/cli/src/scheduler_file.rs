@@ -18,7 +18,8 @@ use super::{CliError, eprint_line};
 
 /// The longest time that nodes and commands wait for the file.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
-/// The longest time for an answer from the file's addresses, before the file is read again.
+/// The longest time for an answer from the file's addresses, before the file is read again. It grows with the
+/// wait, since questions that are given up only add to the load of a scheduler that many nodes join.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time between two looks at the file.
 const AGAIN_AFTER: Duration = Duration::from_millis(250);
@@ -67,11 +68,13 @@ pub(super) async fn find_cluster(
     connect: &ConnectOptions,
     patience: Duration,
 ) -> Result<Vec<String>, CliError> {
-    let deadline = Instant::now() + patience;
+    let begun = Instant::now();
+    let deadline = begun + patience;
     let mut has_said = false;
     loop {
+        let within = begun.elapsed().min(deadline.saturating_duration_since(Instant::now()));
         let problem = match read(path) {
-            Ok(addrs) => match answering(addrs, connect).await {
+            Ok(addrs) => match answering(addrs, connect, within.clamp(ANSWER_TIMEOUT, PATIENCE)).await {
                 Ok(addrs) => return Ok(addrs),
                 Err(problem) => problem,
             },
@@ -101,7 +104,7 @@ fn read(path: &Path) -> Result<Vec<String>, String> {
 }
 
 /// Asks all addresses at the same time, and puts the first that answers before the others.
-async fn answering(mut addrs: Vec<String>, connect: &ConnectOptions) -> Result<Vec<String>, String> {
+async fn answering(mut addrs: Vec<String>, connect: &ConnectOptions, within: Duration) -> Result<Vec<String>, String> {
     let mut asked = JoinSet::new();
     for (at, addr) in addrs.iter().cloned().enumerate() {
         let connect = connect.clone();
@@ -119,7 +122,7 @@ async fn answering(mut addrs: Vec<String>, connect: &ConnectOptions) -> Result<V
         }
         None
     };
-    let first = timeout(ANSWER_TIMEOUT, first).await.ok().flatten();
+    let first = timeout(within, first).await.ok().flatten();
     match first {
         Some(at) => {
             addrs[..=at].rotate_right(1);

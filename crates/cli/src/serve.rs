@@ -126,7 +126,7 @@ pub(super) enum RoleOption {
 }
 
 /// Runs a node with these options until it stops, is interrupted, or has reached one of its time limits.
-pub(super) fn serve(options: &NodeOptions, mut mesh: MeshOptions, limits: TimeLimits) -> Result<Ended, CliError> {
+pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<Ended, CliError> {
     let file = ConfigFile::load(options.connection.config.as_deref())?;
     let mut config = node_config(options, &file)?;
     // A directory that was named may be on a volume that moves between machines. The default one belongs to this
@@ -134,6 +134,7 @@ pub(super) fn serve(options: &NodeOptions, mut mesh: MeshOptions, limits: TimeLi
     if options.data_dir.is_none() && file.data_dir.is_none() {
         config.data_dir = config.data_dir.map(DataDir::of_machine);
     }
+    let mut mesh = MeshOptions::default();
     if let Some(count) = options.peers_max.or(file.peers_max) {
         mesh = mesh.peers_max(count.get());
     }

@@ -14,6 +14,8 @@ use rustix::mm::{Advice, madvise};
 const LARGE_KIB: u64 = 32 * 1024;
 /// The time between two looks at the heap. What the process touches meanwhile gets small pages.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// The same while the heap does not change.
+const LOOK_EVERY_IDLE: Duration = Duration::from_millis(500);
 
 /// Has the heap get small pages until it is large. The huge pages that it has by now stay, so call this early. Unlike a
 /// setting of the whole process, it does not reach the programs that tasks start.
@@ -27,8 +29,10 @@ pub(super) fn use_until_heap_is_large() {
     pages.advise(Advice::LinuxNoHugepage);
     let at_start = heap_kib().unwrap_or_default();
     let watch = move || {
-        while heap_kib().is_some_and(|kib| kib < at_start + LARGE_KIB) {
-            std::thread::sleep(LOOK_EVERY);
+        let mut before = 0;
+        while let Some(kib) = heap_kib().filter(|kib| *kib < at_start + LARGE_KIB) {
+            std::thread::sleep(if kib == before { LOOK_EVERY_IDLE } else { LOOK_EVERY });
+            before = kib;
         }
         drop(pages);
     };

@@ -5,8 +5,8 @@ use std::sync::Weak;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use starling_core::ids::NodeId;
-use starling_link::question::{receive_long, send_long};
 use starling_link::Hello;
+use starling_link::question::{receive_long, send_long};
 use starling_runtime::mesh::{Link, Mesh, MeshError};
 
 use crate::node_client::{CurrentNode, NodeClient};

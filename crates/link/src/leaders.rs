@@ -22,7 +22,7 @@ const TRY_TIMEOUT: Duration = Duration::from_secs(3);
 const NEXT_AFTER: Duration = Duration::from_millis(250);
 /// The time after which all nodes are asked again.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
-/// The number of members for which both times hold. They grow with a larger mesh, whose questions would otherwise keep
+/// The number of members for which these three times hold. They grow with a larger mesh, whose questions would otherwise keep
 /// the voters from their election.
 const SMALL_MESH: usize = 8;
 /// The largest factor by which they grow.
@@ -141,7 +141,8 @@ impl Leaders {
     ) -> Result<Option<(Link, Welcome)>, MeshError> {
         mesh.access().require(hello.terms().opener, hello.terms().what)?;
         let deadline = Instant::now() + patience;
-        let limit = TRY_TIMEOUT.max(patience.min(HELLO_TIMEOUT));
+        let slowdown = (mesh.members().len() / SMALL_MESH).clamp(1, SLOWDOWN_MAX) as u32;
+        let limit = (slowdown * TRY_TIMEOUT).max(patience).min(HELLO_TIMEOUT);
         // While a node may still answer, another one may have become the leader.
         let last_round = Instant::now() + patience.max(limit);
         let mut failure = None;
@@ -150,7 +151,6 @@ impl Leaders {
         // The nodes that were asked in this round, or that have not answered yet.
         let mut asked = Vec::new();
         let mut waiting = BTreeSet::new();
-        let slowdown = (mesh.members().len() / SMALL_MESH).clamp(1, SLOWDOWN_MAX) as u32;
         let mut news = self.known.subscribe();
         loop {
             let next = self.next_to_ask(mesh, &asked);

@@ -148,6 +148,8 @@ impl Actors {
     /// Removes hosted actors that have ended, until the mesh ends.
     pub async fn look_after(&self) {
         while !self.shared.mesh.is_closed() {
+            // An idle node seldom wakes, but has to notice the end of the mesh.
+            drop(tokio::time::timeout(20 * SWEEP_EVERY, self.shared.table.filled()).await);
             tokio::time::sleep(SWEEP_EVERY).await;
             self.release(self.shared.table.sweep());
         }

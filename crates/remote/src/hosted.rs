@@ -180,6 +180,7 @@ impl Hosted {
 /// All hosted actors of this node.
 #[derive(Default)]
 pub(crate) struct ActorTable {
+    added: tokio::sync::Notify,
     inner: Mutex<ActorTableState>,
 }
 
@@ -211,6 +212,7 @@ impl ActorTable {
         }
         inner.names.insert(name.to_owned(), hosted.id);
         inner.by_id.insert(hosted.id, hosted.clone());
+        self.added.notify_one();
         Ok(Ok(hosted))
     }
 
@@ -225,6 +227,7 @@ impl ActorTable {
         let mut inner = self.lock();
         inner.groups.entry(group.to_owned()).or_default().push(hosted.id);
         inner.by_id.insert(hosted.id, hosted.clone());
+        self.added.notify_one();
         Ok(hosted)
     }
 
@@ -295,6 +298,13 @@ impl ActorTable {
             }
         }
         released
+    }
+
+    /// Returns when some actor is hosted.
+    pub(crate) async fn filled(&self) {
+        while self.lock().by_id.is_empty() {
+            self.added.notified().await;
+        }
     }
 
     /// Stops hosting all actors.

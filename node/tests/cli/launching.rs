@@ -54,3 +54,17 @@ fn a_file_names_the_process_while_it_runs() {
     assert_eq!(running.exit_code(), Some(0));
     assert!(!file.exists());
 }
+
+#[test]
+fn a_worker_with_a_death_timeout_waits_for_its_scheduler_and_no_longer() {
+    let home = tempfile::tempdir().unwrap();
+    let addr = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let worker =
+        |timeout| node(home.path(), &["--join", &addr, "--insecure", "--no-listen", "--death-timeout", timeout]);
+    let patient = Running::start(worker("10min"));
+    let mut hasty = Running::start(worker("1s"));
+    hasty.line_with("error: nobody listens");
+    assert_ne!(hasty.exit_code(), Some(0));
+    let _scheduler = Running::start(node(home.path(), &["--role", "scheduler", "--insecure", "--listen", &addr]));
+    patient.line_with("is ready");
+}

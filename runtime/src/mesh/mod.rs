@@ -148,9 +148,10 @@ pub struct MeshLimits {
     /// The largest number of inbound connections that are not admitted yet. More are refused until some are admitted or
     /// closed.
     pub strangers_max: usize,
-    /// The time in which a connection has to be set up and admitted.
+    /// The time in which a TCP connection has to be made, and its dialer has to begin the handshake. Between overloaded
+    /// nodes, the handshake may take twelve times as long.
     pub handshake_timeout: Duration,
-    /// The time that [`Mesh::join`] may take in all, for each address.
+    /// The time that [`Mesh::join`] waits, for each address. A handshake goes on after it, for the next call.
     pub join_timeout: Duration,
     /// The largest number of connected nodes. Beyond it, this node dials nobody and admits nobody.
     pub peers_max: usize,
@@ -165,6 +166,14 @@ pub struct MeshLimits {
     pub redial_after: Duration,
     /// The largest number of streams that are relayed for others at a time.
     pub relays_max: usize,
+}
+
+impl MeshLimits {
+    /// The time in which a handshake that has begun has to end. A node that hundreds join at once serves them in turns,
+    /// so each takes long. Were they given up and repeated, none would ever end.
+    fn slow_handshake_timeout(&self) -> Duration {
+        self.handshake_timeout.saturating_mul(12)
+    }
 }
 
 impl Default for MeshLimits {

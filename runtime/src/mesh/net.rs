@@ -16,6 +16,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use libp2p::core::transport::PortUse;
+use libp2p::core::transport::timeout::TransportTimeout;
 use libp2p::core::upgrade::{InboundUpgrade, OutboundUpgrade, UpgradeInfo, Version};
 use libp2p::core::{ConnectedPoint, Endpoint, Transport as _};
 use libp2p::identity::Keypair;
@@ -45,6 +46,12 @@ pub(crate) const RELAY: StreamProtocol = StreamProtocol::new("/starling/relay/1"
 /// The largest number of streams that are requested from one connection at a time. Further requests wait.
 const OPENS_WAITING: usize = 16;
 
+/// The time in which a peer has to accept a stream. Gossip notices sooner that a control connection is dead.
+const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The same for a bulk stream, whose connection nothing else watches.
+const BULK_NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// A swarm that does not listen yet. It leaves `awaited` connections to those who wait for them.
 pub(crate) fn swarm(
     keypair: &Keypair,
@@ -56,7 +63,8 @@ pub(crate) fn swarm(
     let gates = arrivals.clone();
     let transport = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true))
         .map(|stream, _| sockets::set_up(stream))
-        .and_then(move |stream, point| awaited.sort_out(stream, point))
+        .and_then(move |stream, point| awaited.sort_out(stream, point));
+    let transport = TransportTimeout::new(transport, limits.handshake_timeout)
         .upgrade(Version::V1)
         .authenticate(noise)
         .multiplex_ext(move |_, point| match point {
@@ -65,7 +73,7 @@ pub(crate) fn swarm(
             // limited.
             ConnectedPoint::Dialer { .. } => muxer::Upgrade::new(Arc::new(AtomicBool::new(true))),
         })
-        .timeout(limits.handshake_timeout)
+        .timeout(limits.slow_handshake_timeout())
         .boxed();
     let config = swarm::Config::with_tokio_executor()
         .with_idle_connection_timeout(Duration::from_secs(60))
@@ -338,7 +346,7 @@ impl ConnectionHandler for Handler {
 
     fn listen_protocol(&self) -> SubstreamProtocol<Offer> {
         let offer = if self.admitted.load(Ordering::Acquire) { vec![LINK, BULK, RELAY] } else { vec![ADMIT] };
-        SubstreamProtocol::new(Offer(offer), ())
+        SubstreamProtocol::new(Offer(offer), ()).with_timeout(NEGOTIATION_TIMEOUT)
     }
 
     fn connection_keep_alive(&self) -> bool {
@@ -351,9 +359,11 @@ impl ConnectionHandler for Handler {
             return Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(inbound));
         }
         match self.requests.poll_recv(cx) {
-            Poll::Ready(Some(open)) => Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest {
-                protocol: SubstreamProtocol::new(Offer(vec![open.protocol.clone()]), open),
-            }),
+            Poll::Ready(Some(open)) => {
+                let timeout = if open.protocol == BULK { BULK_NEGOTIATION_TIMEOUT } else { NEGOTIATION_TIMEOUT };
+                let protocol = SubstreamProtocol::new(Offer(vec![open.protocol.clone()]), open).with_timeout(timeout);
+                Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol })
+            }
             Poll::Ready(None) | Poll::Pending => Poll::Pending,
         }
     }

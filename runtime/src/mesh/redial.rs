@@ -20,7 +20,14 @@ const BACKOFF_MIN: Duration = Duration::from_millis(400);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The time after which a dial without an outcome is taken for failed.
-const UNHEARD_MAX: Duration = Duration::from_secs(15);
+const UNHEARD_MAX: Duration = Duration::from_secs(60);
+
+/// The time over which first dials are spread, for each member. While hundreds join, a node's nearest members change
+/// many times, and those that it drops meanwhile need no connection.
+const SPREAD_PER_MEMBER: Duration = Duration::from_millis(10);
+
+/// The longest such time.
+const SPREAD_MAX: Duration = Duration::from_secs(3);
 
 struct Redial {
     addrs: Vec<Multiaddr>,
@@ -33,12 +40,14 @@ struct Redial {
 pub(crate) struct Redials {
     me: NodeId,
     dialable: bool,
+    /// The number of live members.
+    pub(crate) members: usize,
     nodes: BTreeMap<NodeId, Redial>,
 }
 
 impl Redials {
     pub(crate) fn new(me: NodeId, dialable: bool) -> Redials {
-        Redials { me, dialable, nodes: BTreeMap::new() }
+        Redials { me, dialable, members: 1, nodes: BTreeMap::new() }
     }
 
     /// Sets the nodes that should be connected and are not. The first addresses count if a node is given several times.
@@ -47,7 +56,8 @@ impl Redials {
         let mut seen = BTreeSet::new();
         let wanted: Vec<_> = wanted.filter(|(node, addrs)| !addrs.is_empty() && seen.insert(*node)).collect();
         // Many nodes that start together should not all dial at the same time.
-        let spread = Duration::from_millis(50) + Duration::from_millis(20) * wanted.len() as u32;
+        let of_mesh = (SPREAD_PER_MEMBER * self.members as u32).min(SPREAD_MAX);
+        let spread = Duration::from_millis(50) + of_mesh.max(Duration::from_millis(20) * wanted.len() as u32);
         for (node, addrs) in wanted {
             let redial = match self.nodes.remove(&node) {
                 Some(redial) if redial.addrs == addrs => redial,

@@ -4,6 +4,7 @@
 //! Gossip forgets a node that left at once, and every other one after a while. These addresses are not forgotten, so
 //! that a node is found again there, even if it is another node by then.
 
+use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use libp2p::{Multiaddr, PeerId};
@@ -116,6 +117,39 @@ impl SeedAddresses {
     }
 }
 
+/// An IP address, and the node that has to answer there, if any.
+type JoinTarget = (Multiaddr, Option<PeerId>);
+type JoinAnswer = oneshot::Receiver<Result<NodeId, MeshError>>;
+
+/// The joins that have timed out, and whose handshakes go on. The next join waits for the same handshake, since another
+/// one would only add to the load of the node there.
+#[derive(Default)]
+pub(crate) struct LateJoins(Mutex<Vec<(JoinTarget, JoinAnswer)>>);
+
+impl LateJoins {
+    fn keep(&self, target: JoinTarget, answer: JoinAnswer) {
+        let mut joins = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if joins.len() >= SEEDS_MAX {
+            joins.remove(0);
+        }
+        joins.push((target, answer));
+    }
+
+    /// The answer of a join that is in progress, or that has led to a connection which is still open.
+    fn take(&self, shared: &MeshShared, target: &JoinTarget) -> Option<JoinAnswer> {
+        let mut joins = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (_, mut answer) = joins.extract_if(.., |(late, _)| late == target).next()?;
+        match answer.try_recv() {
+            Err(oneshot::error::TryRecvError::Empty) => Some(answer),
+            Ok(Ok(node)) if shared.table().has_control(node) => {
+                let (reply, answer) = oneshot::channel();
+                reply.send(Ok(node)).ok().map(|()| answer)
+            }
+            _ => None,
+        }
+    }
+}
+
 /// Joins at an address: see [`Mesh::join`](super::Mesh::join). With `only`, no other node is accepted.
 pub(crate) async fn join(shared: &MeshShared, addr: &Multiaddr, only: Option<NodeId>) -> Result<NodeId, MeshError> {
     let joined = try_all(shared, addr, only.as_ref().and_then(peer_of)).await;
@@ -144,16 +178,25 @@ fn outcome(addr: &Multiaddr, joined: &Result<NodeId, MeshError>) -> JoinOutcome 
 async fn try_all(shared: &MeshShared, addr: &Multiaddr, only: Option<PeerId>) -> Result<NodeId, MeshError> {
     let mut failure = None;
     for ip in addr::resolve(addr).await? {
-        let (reply, answer) = oneshot::channel();
-        let join = Cmd::Join { addr: ip, peer: addr::peer_in(addr).or(only), reply };
-        shared.cmds.send(join).await.map_err(|_| MeshError::Closed)?;
+        let target = (ip.clone(), addr::peer_in(addr).or(only));
+        let mut answer = match shared.late_joins.take(shared, &target) {
+            Some(answer) => answer,
+            None => {
+                let (reply, answer) = oneshot::channel();
+                shared.cmds.send(Cmd::Join { addr: ip, peer: target.1, reply }).await.map_err(|_| MeshError::Closed)?;
+                answer
+            }
+        };
         let timeout = shared.limits.join_timeout;
         let late = || MeshError::Timeout { what: format!("joining at {addr}"), ms: timeout.as_millis() as u64 };
-        match tokio::time::timeout(timeout, answer).await {
+        match tokio::time::timeout(timeout, &mut answer).await {
             Ok(Ok(Ok(node))) => return Ok(node),
             Ok(Ok(Err(error))) => failure.get_or_insert(error),
             Ok(Err(_)) => failure.insert(MeshError::Closed),
-            Err(_) => failure.get_or_insert_with(late),
+            Err(_) => {
+                shared.late_joins.keep(target, answer);
+                failure.get_or_insert_with(late)
+            }
         };
     }
     // The error of the first address tells a person most.

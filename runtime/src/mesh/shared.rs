@@ -21,7 +21,7 @@ use super::direct::AwaitedConnections;
 use super::link::{self, Link, LinkLimits, LinkSender};
 use super::net::{self, Conn, OpenError};
 use super::pool::StreamPool;
-use super::seeds::JoinOutcome;
+use super::seeds::{JoinOutcome, LateJoins};
 use super::traffic::BlockTraffic;
 use super::wire::PeerMsg;
 use super::{BlockStore, DownReason, Member, MemberInfo, MeshError, MeshEvent, MeshLimits, Refusal};
@@ -199,6 +199,7 @@ pub(crate) struct MeshShared {
     table: Mutex<ConnTable>,
     /// Notified whenever a connection is admitted or closed.
     pub(crate) table_changed: watch::Sender<()>,
+    pub(crate) late_joins: LateJoins,
     pub(crate) pool: StreamPool,
     pub(crate) traffic: BlockTraffic,
     /// The connections for blocks that peers are about to make.
@@ -244,6 +245,7 @@ impl MeshShared {
             always_dialed: watch::Sender::default(),
             table: Mutex::default(),
             table_changed: watch::Sender::new(()),
+            late_joins: LateJoins::default(),
             pool: StreamPool::new(limits.bulk_streams_per_node),
             traffic: BlockTraffic::default(),
             awaited,
@@ -402,7 +404,15 @@ impl MeshShared {
     pub(crate) async fn dial(&self, node: NodeId, addrs: Vec<Multiaddr>, plane: Plane) -> Result<Conn, MeshError> {
         let (reply, answer) = oneshot::channel();
         self.cmds.send(Cmd::Dial { node, addrs, plane, reply }).await.map_err(|_| MeshError::Closed)?;
-        answer.await.map_err(|_| MeshError::Closed)??;
+        // A member that is slow is waited for, and one that is silent is soon no member any more.
+        let given_up = async {
+            tokio::time::sleep(self.limits.handshake_timeout).await;
+            drop(self.view.subscribe().wait_for(|view| !view.members.contains_key(&node)).await);
+        };
+        tokio::select! {
+            answer = answer => answer.map_err(|_| MeshError::Closed)??,
+            () = given_up => return Err(MeshError::NoRoute { node, why: "it does not answer".to_owned() }),
+        };
         let lost = || MeshError::NoRoute { node, why: "the connection closed at once".to_owned() };
         self.table().conn(node, plane).ok_or_else(lost)
     }

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use starling_runtime::mesh::{MeshEvent, MeshLimits, Role};
+use futures::FutureExt;
+use starling_runtime::mesh::{MeshError, MeshEvent, MeshLimits, Role, parse_addr};
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::blocks::fetch;
 use crate::common::{Node, Setup, cluster, task, until, value, within};
@@ -58,4 +60,24 @@ async fn a_node_at_its_limit_of_peers_names_the_option() {
     let nodes = cluster(vec![full, Setup::default()]).await;
     let error = Setup::default().start().await.mesh.join(&nodes[0].addr()).await.unwrap_err();
     assert!(error.to_string().ends_with("start it with a larger --peers-max"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join_that_is_tried_again_waits_for_the_same_handshake() {
+    let scheduler = Setup::scheduler().start().await;
+    let port: u16 = scheduler.addr().to_string().rsplit('/').next().unwrap().parse().unwrap();
+    // The proxy plays an overloaded node: it takes the connection, and serves it only after a signal.
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = parse_addr(&proxy.local_addr().unwrap().to_string()).unwrap();
+    let limits = MeshLimits { join_timeout: Duration::from_millis(50), ..MeshLimits::default() };
+    let worker = Setup { limits, ..Setup::dial_out_only() }.start().await;
+    for _ in 0..3 {
+        assert!(matches!(worker.mesh.join(&addr).await, Err(MeshError::Timeout { .. })));
+    }
+
+    let (mut first, _) = proxy.accept().await.unwrap();
+    assert!(proxy.accept().now_or_never().is_none(), "it has dialed again");
+    let mut onward = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+    tokio::spawn(async move { tokio::io::copy_bidirectional(&mut first, &mut onward).await });
+    worker.knows(&[worker.id(), scheduler.id()]).await;
 }

@@ -7,30 +7,21 @@ use std::time::Duration;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, FromArgMatches};
-use starling_actors::{ClusterError, MeshOptions};
-use starling_runtime::mesh::{DEFAULT_PORT, MeshError, Multiaddr, Protocol};
-use tokio::time::{Instant, sleep, timeout_at};
+use starling_runtime::mesh::{DEFAULT_PORT, Multiaddr, Protocol};
 
 use self::pid_file::PidFile;
-use super::ask::resolve_connection;
 use super::config::ConfigFile;
 use super::connection::ConnectionOptions;
 use super::log::LogFormat;
 use super::parse::parse_addrs;
 use super::running::{Ended, TimeLimits};
 use super::serve::{self, NodeOptions, RoleOption};
-use super::status::ask_first;
-use super::{CliError, block_on, read_args};
+use super::{CliError, read_args};
 
 pub(super) mod interface;
 mod lifetime;
 mod pid_file;
 mod workers;
-
-/// The shortest time between two questions for a scheduler. It grows with the wait.
-const AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// The longest time between them.
-const AGAIN_AFTER_MAX: Duration = Duration::from_secs(5);
 
 /// The options for the process of a node.
 #[derive(Debug, Args)]
@@ -128,24 +119,18 @@ pub(super) fn launch(
         let own: Vec<OsString> = std::env::args_os().skip(1).collect();
         return workers::serve(Place::of(given)?.args_of_workers(count, &own)?);
     }
-    let mut mesh = MeshOptions::default();
-    if let Some(patience) = options.death_timeout {
-        let place = Place::of(given)?;
-        if place.is_first()? {
-            return Err(CliError::NoCluster);
-        }
-        let started = Instant::now();
-        block_on(wait_for_scheduler(&place.connection, patience))?;
-        mesh = mesh.death_timeout(patience.saturating_sub(started.elapsed()));
+    if options.death_timeout.is_some() && Place::of(given)?.is_first()? {
+        return Err(CliError::NoCluster);
     }
     let lifetime = options.lifetime.map(|lifetime| {
         let stagger = options.lifetime_stagger.unwrap_or_default();
         lifetime::staggered(lifetime, stagger, rand::random())
     });
-    let limits = TimeLimits { lifetime, scheduler_timeout: options.scheduler_timeout };
+    let limits =
+        TimeLimits { death_timeout: options.death_timeout, lifetime, scheduler_timeout: options.scheduler_timeout };
     let ended = match &options.interface {
-        Some(name) => serve::serve(&on_interface(name, given, args)?, mesh, limits)?,
-        None => serve::serve(node, mesh, limits)?,
+        Some(name) => serve::serve(&on_interface(name, given, args)?, limits)?,
+        None => serve::serve(node, limits)?,
     };
     match ended {
         Ended::Old if options.lifetime_restart => Err(lifetime::restart().into()),
@@ -163,35 +148,6 @@ fn on_interface(name: &str, given: &ArgMatches, args: &[OsString]) -> Result<Nod
     // The arguments were read before, and addresses of the system are right.
     let (cli, _) = read_args(args.iter().cloned().chain(listen)).map_err(|_| LaunchError::TwoPlaces)?;
     Ok(cli.node)
-}
-
-/// Waits until a node of the cluster knows a leader.
-async fn wait_for_scheduler(connection: &ConnectionOptions, patience: Duration) -> Result<(), CliError> {
-    let deadline = Instant::now() + patience;
-    let (addrs, connect) = resolve_connection(connection, patience).await?;
-    // Wrong addresses are found before a connection is made.
-    parse_addrs(&addrs)?;
-    loop {
-        let problem = match timeout_at(deadline, ask_first(&addrs, &connect)).await {
-            Ok(Ok(status)) if status.leader.is_some() => return Ok(()),
-            Ok(Ok(_)) => CliError::NoLeader,
-            Ok(Err(error)) if is_refusal(&error) => return Err(error),
-            Ok(Err(error)) => error,
-            Err(_) => CliError::NoAnswer(addrs.join(", ")),
-        };
-        if Instant::now() + AGAIN_AFTER >= deadline {
-            return Err(problem);
-        }
-        let left = deadline.saturating_duration_since(Instant::now());
-        // Workers that have failed together must not come back together.
-        let backoff = (patience.saturating_sub(left) / 4).min(AGAIN_AFTER_MAX).mul_f64(rand::random_range(0.5..1.0));
-        sleep(backoff.min(left / 2).max(AGAIN_AFTER)).await;
-    }
-}
-
-/// True if the same question would be refused again, as with a wrong secret.
-fn is_refusal(error: &CliError) -> bool {
-    matches!(error, CliError::Cluster(error) if matches!(**error, ClusterError::Mesh(MeshError::Refused { .. })))
 }
 
 /// The options that say which node of a cluster this one is.
@@ -378,16 +334,5 @@ mod tests {
         let args = ["node", "--interface", "lo", "--listen", "127.0.0.1:0"].map(OsString::from);
         let (_, given) = read_args(&args).unwrap();
         assert_eq!(on_interface("lo", &given, &args).unwrap_err().exit_code(), USAGE);
-    }
-
-    #[tokio::test]
-    async fn a_scheduler_that_does_not_come_is_missed_in_time() {
-        // A program that hangs up.
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let join = listener.local_addr().unwrap().to_string();
-        std::thread::spawn(move || listener.incoming().for_each(drop));
-        let place = place(&["--insecure", "--join", &join]);
-        let missed = wait_for_scheduler(&place.connection, Duration::from_millis(1)).await;
-        assert!(missed.is_err());
     }
 }

@@ -9,6 +9,9 @@ use crate::hash::hash_node;
 use crate::table::Entry;
 use crate::{Departure, Ident, Message, Profile, Report, State};
 
+/// The number of nodes up to which each passes on all news.
+const SMALL_MESH: usize = 16;
+
 impl<P: Profile> Membership<P> {
     pub(super) fn report(&self, entry: &Entry<P>) -> Report<P> {
         entry.report(entry.departure.map_or_else(|| self.detector.state(entry.ident.node()), State::Down))
@@ -27,6 +30,7 @@ impl<P: Profile> Membership<P> {
             return None;
         }
         let known = self.table.get(node);
+        let is_newcomer = known.is_none() && report.state == State::Alive;
         let is_live = known.is_some_and(|known| known.departure.is_none());
         let order = known.map_or(Ordering::Greater, |known| report.stamp().cmp(&known.stamp()));
         let state = match report.state {
@@ -56,7 +60,9 @@ impl<P: Profile> Membership<P> {
             }
             State::Alive | State::Down(_) => order == Ordering::Greater,
         };
-        if is_news {
+        // A hub tells everybody of a newcomer itself. The few nodes that reach no hub notice it by their checksums.
+        let is_told_by_hub = is_newcomer && self.node_count() > SMALL_MESH && self.overlay.hubs.contains(&sender);
+        if is_news && !is_told_by_hub {
             self.spread(sender, Report { state, ..report.clone() });
         }
         None

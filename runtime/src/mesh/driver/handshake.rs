@@ -14,7 +14,7 @@ use crate::mesh::{MeshError, MeshEvent, node_of};
 const REFUSAL_LINGER: Duration = Duration::from_secs(1);
 
 pub(super) async fn admit_dialed(shared: Arc<MeshShared>, conn: Conn, plane: Plane, reply: Option<DialReply>) {
-    let (timeout, keyring) = (shared.limits.handshake_timeout, shared.keyring());
+    let (timeout, keyring) = (shared.limits.slow_handshake_timeout(), shared.keyring());
     let handshake = async {
         let node = node_of(&conn.peer).ok_or_else(|| not_starling(&conn, "its key is not an ed25519 key"))?;
         let mut stream = conn

@@ -261,7 +261,7 @@ impl MeshDriver {
         self.shared.spawn(async move {
             tokio::select! {
                 () = conn.closed.cancelled() => {}
-                () = tokio::time::sleep(shared.limits.handshake_timeout) => {
+                () = tokio::time::sleep(shared.limits.slow_handshake_timeout()) => {
                     if !conn.is_admitted() {
                         tracing::debug!(addr = %conn.remote, "a connection was not admitted in time");
                         drop(shared.cmds.send(Cmd::Close { conn: conn.id }).await);
