@@ -328,3 +328,13 @@ async fn read_link(link: Link, peer: PeerLink, inbox: Inbox<RegistryInput>) {
     outbox.close();
     inbox.push(RegistryInput::LinkClosed { peer });
 }
+
+#[cfg(test)]
+mod tests {
+    use starling_layouts::{assert_layouts, layout_of};
+
+    #[test]
+    fn messages_keep_their_layouts() {
+        assert_layouts("actors", [layout_of::<super::Gossip>()]);
+    }
+}

@@ -16,6 +16,8 @@ mod error;
 mod events;
 mod frame;
 mod interpreter;
+#[cfg(test)]
+mod layout_tests;
 mod loans;
 mod memory;
 mod outcome;

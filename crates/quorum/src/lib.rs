@@ -30,6 +30,8 @@ mod config;
 mod disk;
 mod driver;
 mod error;
+#[cfg(test)]
+mod layout_tests;
 mod lease;
 mod log;
 mod machine;

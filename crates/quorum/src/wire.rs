@@ -15,8 +15,9 @@ pub const REQUEST_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The largest snapshot that a node accepts from another one, in bytes.
 pub(crate) const SNAPSHOT_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
 
-/// The version of these messages. Requests of another version are refused.
-const PROTOCOL: u32 = 2;
+/// The version of these messages. Requests of another version are refused, so raising it would stop the quorum during
+/// an upgrade. Append variants instead, as for all messages between nodes.
+pub(crate) const PROTOCOL: u32 = 2;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RequestEnvelope {

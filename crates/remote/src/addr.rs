@@ -643,7 +643,7 @@ impl<A: Actor> PartialEq for RemoteAddr<A> {
 impl<A: Actor> Eq for RemoteAddr<A> {}
 
 #[derive(Serialize, Deserialize)]
-struct SerializedAddr {
+pub(crate) struct SerializedAddr {
     name: Option<String>,
     node: NodeId,
     actor: ActorId,

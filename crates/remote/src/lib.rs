@@ -21,6 +21,8 @@ mod addr;
 mod error;
 mod group;
 mod hosted;
+#[cfg(test)]
+mod layout_tests;
 mod message;
 mod outgoing;
 mod pace;

@@ -32,6 +32,8 @@ mod events;
 #[cfg(target_os = "linux")]
 mod huge_pages;
 mod in_process;
+#[cfg(all(test, target_os = "linux"))]
+mod layout_tests;
 mod link;
 mod listen;
 mod muxer;

@@ -40,7 +40,7 @@ impl StreamService {
 
 /// The first message on a relay stream.
 #[derive(Debug, Serialize, Deserialize)]
-enum RelayHeader {
+pub(super) enum RelayHeader {
     /// Asks the relay to pass the stream on to `target`. The relay answers with one byte. Since protocol 10, the
     /// target as the relay has admitted it follows [`THROUGH`].
     To { target: NodeId, service: StreamService },

@@ -1,18 +1,10 @@
-//! The layouts of messages must be those in the golden file of their protocol.
+//! The messages on links against their golden file.
 
-#![allow(clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
-
-mod layout;
-
-use std::collections::BTreeSet;
-use std::path::Path;
-
-use starling_core::wire::PROTOCOL_VERSION;
 use starling_core::{coordination, directory, ledger, registry, scaling, share, wire};
+use starling_layouts::{assert_layouts, layout_of};
 
-use self::layout::layout_of;
-
-fn messages() -> BTreeSet<String> {
+#[test]
+fn messages_keep_their_layouts() {
     let layouts = [
         layout_of::<starling_link::Hello>(),
         layout_of::<starling_link::Welcome>(),
@@ -37,20 +29,5 @@ fn messages() -> BTreeSet<String> {
         layout_of::<scaling::Demand>(),
         layout_of::<share::JobShare>(),
     ];
-    layouts.into_iter().flatten().collect()
-}
-
-#[test]
-fn no_message_changes_within_a_protocol() {
-    let name = format!("protocol-{PROTOCOL_VERSION}.txt");
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/wire").join(&name);
-    let present = messages();
-    if !path.exists() {
-        std::fs::write(&path, present.into_iter().map(|line| line + "\n").collect::<String>()).unwrap();
-        panic!("{name} was missing and has been written: commit it");
-    }
-    let golden: BTreeSet<String> = std::fs::read_to_string(&path).unwrap().lines().map(str::to_owned).collect();
-    let signed = |line: &String| format!("{} {line}\n", if golden.contains(line) { '-' } else { '+' });
-    let changes: String = golden.symmetric_difference(&present).map(signed).collect();
-    assert!(changes.is_empty(), "raise PROTOCOL_VERSION, or edit {name} if only names have changed:\n{changes}");
+    assert_layouts("link", layouts);
 }

@@ -45,7 +45,7 @@ pub(crate) enum RegistryError {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct Registry {
+pub(crate) struct Registry {
     /// In the order in which their names were first registered.
     entries: Vec<Entry>,
     /// Entries whose calls are being stored or deleted. If their client ends meanwhile, the next change deletes them.

@@ -26,7 +26,7 @@ const COPIED_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
 /// The place of a buffer in shared memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct BufferPlace {
+pub(crate) struct BufferPlace {
     /// The number of the buffer in its block.
     buffer: u32,
     /// The number of the file among those that come with the block.

@@ -13,7 +13,7 @@
 //!   requests for blocks ---->
 //! ```
 
-mod blocks;
+pub(super) mod blocks;
 mod socket;
 
 use std::fs;
@@ -95,7 +95,7 @@ pub(crate) async fn serve(shared: &MeshShared, mesh: &mut Blocks, mark: HostMark
 
 /// The way to a socket that waits for one connection. It is secret.
 #[derive(Serialize, Deserialize)]
-struct Invitation {
+pub(super) struct Invitation {
     name: [u8; 16],
     token: [u8; 32],
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::de::value::{Error, U32Deserializer};
-use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, Visitor};
+use serde::de::{self, Deserialize, DeserializeSeed, Deserializer, Visitor};
 
 /// The depth from which collections are empty, so that recursive types end.
 const DEPTH_MAX: usize = 24;
@@ -11,10 +11,13 @@ const DEPTH_MAX: usize = 24;
 type Names = &'static [&'static str];
 
 /// One line for each struct and each variant in `T`, however deeply nested.
-pub(crate) fn layout_of<T: DeserializeOwned>() -> BTreeSet<String> {
+///
+/// # Panics
+/// If `T` has no fixed layout, or refuses the invented values.
+pub fn layout_of<T: Deserialize<'static>>() -> BTreeSet<String> {
     let mut tracer = Tracer::default();
     for _ in 0..100_000 {
-        T::deserialize(&mut tracer).unwrap();
+        T::deserialize(&mut tracer).expect("the type has a fixed layout");
         tracer.types.clear();
         if tracer.visits.values().all(|(visits, variants)| visits >= variants) {
             return tracer.lines;
@@ -76,7 +79,7 @@ impl Tracer {
 macro_rules! leaves {
     ($($method:ident $visit:ident($($value:expr)?),)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-            self.types.push(stringify!($visit).replace("visit_", ""));
+            self.types.push(stringify!($visit).replace("visit_", "").replace("borrowed_", ""));
             visitor.$visit($($value)?)
         }
     )*};
@@ -91,8 +94,8 @@ impl<'de> Deserializer<'de> for &mut Tracer {
         deserialize_u64 visit_u64(1), deserialize_u128 visit_u128(1),
         deserialize_i8 visit_i8(1), deserialize_i16 visit_i16(1), deserialize_i32 visit_i32(1),
         deserialize_i64 visit_i64(1), deserialize_f32 visit_f32(1.0), deserialize_f64 visit_f64(1.0),
-        deserialize_str visit_str(""), deserialize_string visit_str(""),
-        deserialize_bytes visit_bytes(&[]), deserialize_byte_buf visit_bytes(&[]),
+        deserialize_str visit_borrowed_str(""), deserialize_string visit_str(""),
+        deserialize_bytes visit_borrowed_bytes(&[]), deserialize_byte_buf visit_bytes(&[]),
     }
 
     serde::forward_to_deserialize_any! { unit_struct identifier ignored_any }

@@ -1,0 +1,20 @@
+//! The messages between the Python hosts of different nodes against their golden file.
+
+use starling_layouts::{assert_layouts, layout_of};
+
+use crate::plugins::registry::Registry;
+use crate::requests::{Answer, Request};
+use crate::state::mailbox::{Download, Invoke, Upload};
+
+#[test]
+fn messages_keep_their_layouts() {
+    let layouts = [
+        layout_of::<Request>(),
+        layout_of::<Answer>(),
+        layout_of::<Registry>(),
+        layout_of::<Invoke>(),
+        layout_of::<Upload>(),
+        layout_of::<Download>(),
+    ];
+    assert_layouts("pyhost", layouts);
+}

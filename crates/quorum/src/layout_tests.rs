@@ -1,0 +1,18 @@
+//! The messages between voters against their golden file.
+
+use starling_core::ledger::Ledger;
+use starling_layouts::{assert_layouts, layout_of};
+
+use crate::wire;
+
+#[test]
+fn messages_keep_their_layouts() {
+    let layouts = [
+        [format!("PROTOCOL {}", wire::PROTOCOL)].into(),
+        layout_of::<wire::RequestEnvelope>(),
+        layout_of::<wire::QuorumAnswer>(),
+        // The bytes of a snapshot.
+        layout_of::<Ledger>(),
+    ];
+    assert_layouts("quorum", layouts);
+}

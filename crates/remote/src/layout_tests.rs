@@ -1,0 +1,18 @@
+//! The messages about actors against their golden file.
+
+use starling_layouts::{assert_layouts, layout_of};
+
+use crate::{addr, spawned, wire};
+
+#[test]
+fn messages_keep_their_layouts() {
+    let layouts = [
+        layout_of::<wire::ToHost<'_>>(),
+        layout_of::<wire::ToSender<'_>>(),
+        // These are payloads.
+        layout_of::<wire::ActorInfo>(),
+        layout_of::<spawned::Snapshot>(),
+        layout_of::<addr::SerializedAddr>(),
+    ];
+    assert_layouts("remote", layouts);
+}
