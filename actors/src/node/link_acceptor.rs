@@ -18,7 +18,8 @@ use super::vitals::VitalsTeller;
 use super::{coordination_actor, directory_actor, mesh_transport, scheduler_actor};
 use starling_link::background::spawn;
 use starling_link::{
-    Hello, Leaders, LinkRefusal, NodeLog, Welcome, compare_kinds, encode_one, member_may_lead, question,
+    Hello, Leaders, LinkRefusal, NodeLog, Welcome, compare_kinds, encode_one, kinds_to_compare, member_may_lead,
+    question,
 };
 
 /// Everything that a node needs to answer others.
@@ -124,9 +125,10 @@ impl LinkAcceptor {
                 return mesh_transport::serve(link, quorum_member.quorum.clone()).await;
             }
             (Ok(Hello::Worker { info, kinds }), Some(inboxes)) => {
+                let ours = kinds_to_compare(Tasks::linked().infos(), &kinds, link.protocol());
                 if info.node != link.peer {
                     LinkRefusal::BadHello
-                } else if let Err(refusal) = compare_kinds(&kinds, &Tasks::linked().infos()) {
+                } else if let Err(refusal) = compare_kinds(&kinds, &ours) {
                     refusal
                 } else {
                     return scheduler_actor::serve_worker(link, info, inboxes.scheduler).await;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use starling_core::ids::Term;
-use starling_core::wire::WorkerInfo;
+use starling_core::wire::{PROTOCOL_VERSION, WorkerInfo};
 use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::{Link, Mesh, MeshError, Multiaddr};
 use starling_runtime::task::Tasks;
@@ -15,7 +15,9 @@ use tokio::time::{Instant, sleep};
 use super::worker_actor;
 use crate::node_config::Stopped;
 use starling_client::{NodeClient, NodeError, RegistrationListener};
-use starling_link::{Hello, Leaders, LinkRefusal, MessageReceiver, Outbox, Welcome, join_any, next_messages};
+use starling_link::{
+    Hello, Leaders, LinkRefusal, MessageReceiver, Outbox, Welcome, join_any, kinds_to_compare, next_messages,
+};
 
 /// The longest time of one search for a scheduler, after one was lost.
 const LOOK_FOR: Duration = Duration::from_secs(1);
@@ -57,8 +59,7 @@ pub(crate) struct RegisteredLink {
 impl WorkerLoop {
     /// Registers at the scheduler. `None` if no scheduler is found in time.
     pub(crate) async fn register(&self, patience: Duration) -> Result<Option<RegisteredLink>, NodeError> {
-        let hello = Hello::Worker { info: self.info.clone(), kinds: Tasks::linked().infos() };
-        match self.leaders.open(&self.mesh, &hello, patience).await? {
+        match self.open_link(patience).await? {
             Some((link, Welcome::Worker { worker, term })) => {
                 tracing::info!(
                     worker = worker.number(),
@@ -74,6 +75,34 @@ impl WorkerLoop {
                 Err(NodeError::Refused(LinkRefusal::BadHello))
             }
             None => Ok(None),
+        }
+    }
+
+    /// Opens the worker's link, and returns it with the answer. A scheduler of the previous protocol refuses other built-in
+    /// tasks. The worker then asks for that scheduler's list, as a client does, and tries again.
+    async fn open_link(&self, patience: Duration) -> Result<Option<(Link, Welcome)>, MeshError> {
+        let open = async |hello| self.leaders.open(&self.mesh, &hello, patience).await;
+        let mut kinds = Tasks::linked().infos();
+        loop {
+            let answer = open(Hello::Worker { info: self.info.clone(), kinds: kinds.clone() }).await?;
+            let Some((link, Welcome::Refused(LinkRefusal::TasksDiffer { .. }))) = &answer else { return Ok(answer) };
+            // Another scheduler may take over between any two of these requests.
+            let mut fitting = Tasks::linked().infos();
+            if link.protocol() < PROTOCOL_VERSION {
+                match open(Hello::Client { name: self.info.name.clone() }).await? {
+                    Some((asked, Welcome::Client { kinds: theirs, .. }))
+                        if (asked.peer, asked.protocol()) == (link.peer, link.protocol()) =>
+                    {
+                        fitting = kinds_to_compare(fitting, &theirs, asked.protocol());
+                    }
+                    Some((_, Welcome::Client { .. })) => continue,
+                    other => return Ok(other),
+                }
+            }
+            if fitting == kinds {
+                return Ok(answer);
+            }
+            kinds = fitting;
         }
     }
 

@@ -226,10 +226,15 @@ impl JobLink {
                 return Ok(None);
             }
             match answered {
-                Some((link, Welcome::Client { term, .. })) => match self.resume(SchedulerLink::new(link, term)).await {
-                    Ok(connected) => return Ok(connected),
-                    Err(error) => search.has_failed(error),
-                },
+                Some((link, Welcome::Client { term, kinds, .. })) => {
+                    if let Some(client) = self.client.upgrade() {
+                        client.set_kinds(kinds.into_iter().map(|kind| kind.kind).collect());
+                    }
+                    match self.resume(SchedulerLink::new(link, term)).await {
+                        Ok(connected) => return Ok(connected),
+                        Err(error) => search.has_failed(error),
+                    }
+                }
                 Some(_) => search.has_failed(LinkRefusal::BadHello.to_string()),
                 None => {}
             }

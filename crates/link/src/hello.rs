@@ -12,7 +12,7 @@ use starling_runtime::mesh::{Access, Link, LinkTerms, Mesh, MeshError};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum Hello {
-    /// To the scheduler: a worker registers. It must have the same tasks as the scheduler.
+    /// To the scheduler: a worker registers. It must have the scheduler's [tasks](crate::kinds_to_compare).
     Worker { info: WorkerInfo, kinds: Vec<KindInfo> },
     /// To the scheduler: a client wants to submit tasks.
     Client { name: String },

@@ -1,6 +1,7 @@
 //! Control links, the search for the leader, and questions that any node answers. Both clients and nodes use these.
 
 pub mod background;
+mod built_in;
 mod dashboard_address;
 mod data_report;
 mod directory_link;
@@ -16,6 +17,7 @@ mod node_status;
 mod outbox;
 pub mod question;
 
+pub use self::built_in::kinds_to_compare;
 pub use self::dashboard_address::{DashboardAddress, socket_addr};
 pub use self::data_report::DataReport;
 pub use self::directory_link::{ActorSpawner, DirectoryLink};

@@ -1,5 +1,5 @@
-//! The kind of a task is a hash of its name. Published data sets store kinds, and nodes with different kinds refuse each
-//! other. So built-in tasks keep the names that they were released with, wherever their code moves.
+//! The kind of a task is a hash of its name. Published data sets store kinds, and jobs name them across an
+//! upgrade. So built-in tasks keep the names that they were released with, wherever their code moves.
 
 use std::collections::BTreeSet;
 

@@ -38,7 +38,7 @@ mod workers;
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -93,7 +93,8 @@ pub struct JobClient {
     actors: Actors,
     /// True if the mesh ends with the client.
     owns_mesh: bool,
-    kinds: HashSet<KindId>,
+    /// The functions of the current scheduler.
+    kinds: RwLock<HashSet<KindId>>,
     state: Mutex<JobState>,
     /// Notified when there is something to send.
     queued: Arc<Notify>,
@@ -214,7 +215,7 @@ impl JobClient {
             mesh,
             actors,
             owns_mesh,
-            kinds,
+            kinds: RwLock::new(kinds),
             state: Mutex::default(),
             queued: Arc::default(),
             workers_changed: Notify::new(),
@@ -382,8 +383,16 @@ impl JobClient {
         Ok(kind)
     }
 
+    /// Takes the functions of the next scheduler, which may be of another release.
+    pub(crate) fn set_kinds(&self, kinds: HashSet<KindId>) {
+        let mut state = self.lock();
+        state.kinds.clear();
+        *self.kinds.write().unwrap_or_else(PoisonError::into_inner) = kinds;
+    }
+
     pub(crate) fn check_kinds(&self, defs: &[&'static TaskDef]) -> Result<(), ClientError> {
-        let unknown = defs.iter().filter(|def| !self.kinds.contains(&def.kind()));
+        let kinds = self.kinds.read().unwrap_or_else(PoisonError::into_inner);
+        let unknown = defs.iter().filter(|def| !kinds.contains(&def.kind()));
         let unknown: Vec<_> = unknown.map(|def| def.info()).collect();
         if unknown.is_empty() { Ok(()) } else { Err(ClientError::Rejected(SubmitError::UnknownKinds(unknown))) }
     }

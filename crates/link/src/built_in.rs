@@ -1,0 +1,53 @@
+//! Starling's own tasks, in which two releases may differ during an upgrade.
+//!
+//! A scheduler refuses a worker with other tasks. Between two protocols, that holds only for the program's own tasks. The
+//! node with the later protocol sees to it, because the other one compares whole lists: it takes the other's built-in
+//! tasks for its own. A task fails on a worker that lacks it, with
+//! [`UnknownKind`](starling_core::failure::FailureCause::UnknownKind).
+
+use starling_core::wire::{KindInfo, PROTOCOL_VERSION};
+
+/// The tasks that a node has for the comparison with a peer's, on a link of this protocol. They are in the order of their
+/// ids if `ours` are.
+pub fn kinds_to_compare(ours: Vec<KindInfo>, theirs: &[KindInfo], protocol: u32) -> Vec<KindInfo> {
+    if protocol >= PROTOCOL_VERSION {
+        return ours;
+    }
+    let own = ours.into_iter().filter(|kind| !is_built_in(kind));
+    let mut kinds: Vec<_> = own.chain(theirs.iter().filter(|kind| is_built_in(kind)).cloned()).collect();
+    kinds.sort_by_key(|kind| kind.kind);
+    kinds
+}
+
+fn is_built_in(kind: &KindInfo) -> bool {
+    kind.name.starts_with("starling::") || kind.name.starts_with("starling_")
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_runtime::task::kind_id;
+
+    use super::*;
+    use crate::{LinkRefusal, compare_kinds};
+
+    /// The answer of a scheduler to a worker.
+    fn compare(worker: &[&str], scheduler: &[&str], protocol: u32) -> Result<(), LinkRefusal> {
+        let kind = |name: &&str| KindInfo { kind: kind_id(name, "", 0), name: (*name).into(), signature: "()".into() };
+        let worker: Vec<_> = worker.iter().map(kind).collect();
+        compare_kinds(&worker, &kinds_to_compare(scheduler.iter().map(kind).collect(), &worker, protocol))
+    }
+
+    #[test]
+    fn built_in_tasks_may_differ_only_between_protocols() {
+        let (worker, scheduler) = (["app::load", "starling::old"], ["app::load", "starling_arrays::new"]);
+        assert_eq!(compare(&worker, &scheduler, PROTOCOL_VERSION - 1), Ok(()));
+        assert!(compare(&worker, &scheduler, PROTOCOL_VERSION).is_err());
+    }
+
+    #[test]
+    fn the_tasks_of_the_program_must_be_the_same_between_protocols_too() {
+        let refusal = compare(&["app::load", "starling::old"], &["starlings::count"], PROTOCOL_VERSION - 1);
+        let (only_worker, only_scheduler) = (vec!["app::load ()".into()], vec!["starlings::count ()".into()]);
+        assert_eq!(refusal, Err(LinkRefusal::TasksDiffer { only_worker, only_scheduler }));
+    }
+}
