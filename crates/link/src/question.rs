@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use starling_core::ids::NodeId;
-use starling_runtime::mesh::{Link, LinkError, LinkReceiver, LinkSender, Mesh, MeshError};
+use starling_runtime::mesh::{AccessReport, Link, LinkError, LinkReceiver, LinkSender, Mesh, MeshError};
 use tokio::time::timeout;
 
 use crate::{Hello, encode_one};
@@ -60,6 +60,21 @@ pub async fn ask_within<T: DeserializeOwned>(
 ) -> Result<T, MeshError> {
     let frame = asking(patience, mesh, node, hello).await?;
     postcard::from_bytes(&frame).map_err(|error| MeshError::Protocol { node, why: error.to_string() })
+}
+
+/// The latest protocol that a node speaks.
+pub async fn protocol_of(mesh: &Mesh, node: NodeId) -> Result<u32, MeshError> {
+    let protocol = match ask::<AccessReport>(mesh, node, &Hello::Access).await {
+        Err(MeshError::EarlierProtocol { protocol, .. }) => protocol,
+        answer => return answer.map(|report| report.protocol),
+    };
+    if mesh.peers().contains(&node) {
+        return Ok(protocol);
+    }
+    // The earlier protocol may be that of a relay. A node that does not know the question refuses it.
+    let hello = encode_one(&Hello::Access).map_err(|error| MeshError::Protocol { node, why: error.to_string() })?;
+    let answer = first_frame(&mut mesh.open_link(node, hello).await?, ANSWER_TIMEOUT).await?;
+    Ok(postcard::from_bytes::<AccessReport>(&answer).map_or(protocol, |report| report.protocol))
 }
 
 #[inline(never)]

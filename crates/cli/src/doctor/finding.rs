@@ -2,6 +2,9 @@
 
 use super::super::listing::{Align, table};
 
+/// The largest number of nodes that a finding names for one value.
+const NAMED_MAX: usize = 8;
+
 /// The importance of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
@@ -39,6 +42,12 @@ impl Finding {
     pub(super) fn is_wrong(&self) -> bool {
         self.verdict == Verdict::Wrong
     }
+}
+
+/// The first names, and the number of the others.
+pub(super) fn some_names(names: &[&str]) -> String {
+    let more = if names.len() > NAMED_MAX { format!(" and {} more", names.len() - NAMED_MAX) } else { String::new() };
+    names[..names.len().min(NAMED_MAX)].join(", ") + &more
 }
 
 /// All findings as they are printed, with a line break at the end.

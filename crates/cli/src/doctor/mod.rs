@@ -1,5 +1,6 @@
 //! `node doctor`, which looks for whatever keeps this machine and a cluster from working together.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -7,7 +8,9 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
-use starling_actors::{Cluster, ConnectOptions};
+use starling_actors::{Cluster, ConnectOptions, MemberStatus};
+use starling_core::ids::NodeId;
+use starling_core::wire::PROTOCOL_VERSION;
 use starling_macros::task;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -24,6 +27,7 @@ use super::{CliError, block_on, print_text, units};
 mod finding;
 mod machine;
 mod network;
+mod protocols;
 mod python;
 
 /// The longest wait for a scheduler file.
@@ -98,29 +102,32 @@ async fn cluster_findings(options: &DoctorOptions, here: &Machine) -> Vec<Findin
         findings.push(Finding::wrong("cluster", CliError::NoLeader.to_string()));
         return findings;
     }
-    match worker_findings(&addrs, connect, options.port, reached, here).await {
+    match worker_findings(&addrs, connect, &status.members, options.port, reached, here).await {
         Ok(of_workers) => findings.extend(of_workers),
         Err(error) => findings.push(Finding::wrong("cluster", error.to_string())),
     }
     findings
 }
 
-/// Asks workers about their machines, and has them connect to this one.
+/// Asks the members for their protocols and workers about their machines, and has them connect to this one.
 async fn worker_findings(
     addrs: &[String],
     connect: ConnectOptions,
+    members: &[MemberStatus],
     port: u16,
     reached: Option<SocketAddr>,
     here: &Machine,
 ) -> Result<Vec<Finding>, CliError> {
     let cluster = Cluster::connect_any(&parse_addrs(addrs)?, connect).await?;
-    let findings = ask_workers(&cluster, port, reached, here).await;
+    let protocols = protocols::ask_all(cluster.mesh(), members).await;
+    let findings = ask_workers(&cluster, &protocols, port, reached, here).await;
     cluster.shutdown().await;
-    findings
+    Ok([vec![protocols::verdict(members, &protocols)], findings?].concat())
 }
 
 async fn ask_workers(
     cluster: &Cluster,
+    protocols: &BTreeMap<NodeId, u32>,
     port: u16,
     reached: Option<SocketAddr>,
     here: &Machine,
@@ -156,7 +163,13 @@ async fn ask_workers(
         let worker = workers.iter().find(|worker| worker.node == node);
         let name = worker.map_or_else(|| node.to_string(), |worker| worker.name.clone());
         match answer {
-            Ok(there) => findings.extend(there.verdicts(&name, own, here, begun_us..=ended_us)),
+            Ok(there) => {
+                findings.extend(there.verdicts(&name, own, begun_us..=ended_us));
+                // Another protocol means another release with other tasks, and has a finding of its own.
+                if protocols.get(&node).is_none_or(|protocol| *protocol == PROTOCOL_VERSION) {
+                    findings.extend(there.program_verdicts(&name, here));
+                }
+            }
             Err(error) => findings.push(Finding::wrong("workers", format!("{name} does not answer: {error}"))),
         }
     }
@@ -182,13 +195,7 @@ fn look(asker: Option<SocketAddr>) -> Answer {
 
 impl Answer {
     /// The problems of a worker's machine. The worker has answered within `asked_us` by the clock of this one.
-    fn verdicts(
-        &self,
-        name: &str,
-        own: Option<SocketAddr>,
-        here: &Machine,
-        asked_us: RangeInclusive<u64>,
-    ) -> Vec<Finding> {
+    fn verdicts(&self, name: &str, own: Option<SocketAddr>, asked_us: RangeInclusive<u64>) -> Vec<Finding> {
         let there = &self.machine;
         let mut findings = there.verdicts(name);
         findings.retain(|finding| !finding.is_good());
@@ -208,10 +215,15 @@ impl Answer {
             let text = format!("the clock of {name} is {by} {direction} this one: {remedy}");
             findings.push(Finding::wrong("clock", text));
         }
+        findings
+    }
+
+    /// The differences between the worker's program and this one.
+    fn program_verdicts(&self, name: &str, here: &Machine) -> Vec<Finding> {
+        let (there, mut findings) = (&self.machine, Vec::new());
         if there.version != here.version {
-            let text =
-                format!("{name} runs {}, this is {}: run the same release everywhere", there.version, here.version);
-            findings.push(Finding::wrong("versions", text));
+            let text = format!("{name} runs {}, this is {}: upgrade the earlier one", there.version, here.version);
+            findings.push(Finding::note("versions", text));
         }
         if there.tasks != here.tasks {
             let remedy = "start all nodes from the same program";
@@ -233,8 +245,8 @@ mod tests {
     fn subjects(there: Machine, has_connected: bool) -> Vec<&'static str> {
         let own = Some("127.0.0.1:9".parse().unwrap());
         let answer = Answer { machine: there, has_connected };
-        let findings = answer.verdicts("beta", own, &healthy(), 10 * SECOND..=11 * SECOND);
-        findings.into_iter().map(|finding| finding.about).collect()
+        let findings = answer.verdicts("beta", own, 10 * SECOND..=11 * SECOND);
+        findings.into_iter().chain(answer.program_verdicts("beta", &healthy())).map(|finding| finding.about).collect()
     }
 
     fn on_time() -> Machine {
@@ -280,7 +292,8 @@ mod tests {
     async fn workers_reach_a_port_of_this_machine() {
         let cluster = Cluster::local(1).await.unwrap();
         let here = Machine::read(&[]);
-        let findings = ask_workers(&cluster, 0, Some("127.0.0.1:9".parse().unwrap()), &here).await.unwrap();
+        let findings =
+            ask_workers(&cluster, &BTreeMap::new(), 0, Some("127.0.0.1:9".parse().unwrap()), &here).await.unwrap();
         cluster.shutdown().await;
         assert!(findings.iter().all(|finding| finding.about != "ports here"), "{findings:?}");
     }

@@ -5,10 +5,7 @@ use std::collections::BTreeMap;
 use starling_core::wire::WorkerInfo;
 use starling_pyhost::python_of;
 
-use super::finding::Finding;
-
-/// The largest number of workers that are named for one version.
-const NAMED_MAX: usize = 8;
+use super::finding::{Finding, some_names};
 
 /// The verdict on the workers' versions. `None` if no worker runs Python.
 pub(super) fn versions(workers: &[WorkerInfo]) -> Option<Finding> {
@@ -20,10 +17,8 @@ pub(super) fn versions(workers: &[WorkerInfo]) -> Option<Finding> {
         return only.map(|version| Finding::good("python", format!("all workers run Python {version}")));
     }
     let described = names.iter().map(|(version, names)| {
-        let more =
-            if names.len() > NAMED_MAX { format!(" and {} more", names.len() - NAMED_MAX) } else { String::new() };
         let version = version.map_or_else(|| "no Python".to_owned(), |version| format!("Python {version}"));
-        format!("{version} on {}{more}", names[..names.len().min(NAMED_MAX)].join(", "))
+        format!("{version} on {}", some_names(names))
     });
     let advice = "a client's tasks go only to workers of its version, so give all the same --python";
     Some(Finding::note("python", format!("{}: {advice}", described.collect::<Vec<_>>().join("; "))))
