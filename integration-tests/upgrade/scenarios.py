@@ -1,0 +1,112 @@
+"""Replaces the nodes of clusters one by one, while a client of each build stays connected and computes.
+
+`check` runs this: `scenarios.py PROTOCOL OLD_PROGRAM OLD_PACKAGE NEW_PROGRAM NEW_PACKAGE`.
+"""
+
+import json
+import re
+import sys
+import time
+
+from processes import Build, Cluster, wait_for
+
+
+def upgrade(cluster, name, new):
+    """Replaces a node, and has both clients use it together with each worker."""
+    node = cluster.nodes[name]
+    node.stop()
+    node.start(new)
+    wait_for("leader with all voters", lambda: is_whole(cluster, new))
+    workers = sorted(cluster.workers(), key=lambda worker: worker != name)
+    for client in cluster.clients:
+        client.ask("exchange", *workers)
+    for each in cluster.nodes.values():
+        each.check()
+
+
+def is_whole(cluster, build):
+    status = json.loads(cluster.command(build, "status", "--output", "json") or "{}")
+    voters = sum(node.role != "worker" for node in cluster.nodes.values())
+    live = sum(voter["is_live"] for voter in status.get("voters", ()))
+    return status.get("leader") and live == voters and len(status["members"]) == len(cluster.nodes)
+
+
+def assert_doctor_names_protocols(cluster, old, new):
+    findings = cluster.command(new, "doctor")
+    for build, end in ((old, ";"), (new, ":")):
+        names = sorted(name for name, node in cluster.nodes.items() if node.build == build)
+        assert f"protocol {build.protocol} on {', '.join(names)}{end}" in findings, findings
+    # The other findings depend on the machine.
+    wrong = {line.split()[1] for line in findings.splitlines() if line.startswith("WRONG")}
+    assert not wrong & {"cluster", "protocols", "tasks", "versions", "workers"}, findings
+
+
+def start_relayed_workers(cluster, build):
+    """Two workers that nobody can dial. They reach each other, and clients reach them, through a relay."""
+    for name in ("relayed-1", "relayed-2"):
+        cluster.start_node(name, build, "worker", listens=False, is_remote=True)
+
+
+def workers_then_the_pinned_scheduler(cluster, old, new):
+    cluster.start_node("scheduler", old, "scheduler")
+    cluster.start_node("local", old, "worker")
+    cluster.start_node("remote", old, "worker", is_remote=True)
+    start_relayed_workers(cluster, old)
+    cluster.connect(old)
+    client = cluster.connect(new)
+    upgrade(cluster, "relayed-1", new)
+    upgrade(cluster, "local", new)
+    assert_doctor_names_protocols(cluster, old, new)
+    upgrade(cluster, "remote", new)
+    upgrade(cluster, "relayed-2", new)
+    if new.has_command("sql") and not old.has_command("sql"):
+        answer = client.ask("sql")
+        assert "the cluster does not know starling_" in str(answer), answer
+    upgrade(cluster, "scheduler", new)
+    if new.has_command("sql"):
+        answer = client.ask("sql")
+        assert answer == 6, answer
+
+
+def three_voters_then_the_workers(cluster, old, new):
+    voters = ["voter-1", "voter-2", "voter-3"]
+    for name in voters:
+        cluster.start_node(name, old, "auto", is_remote=name == "voter-3")
+    wait_for("three voters", lambda: is_whole(cluster, old))
+    start_relayed_workers(cluster, old)
+    cluster.connect(old)
+    cluster.connect(new)
+    for name in [*voters, "relayed-1"]:
+        upgrade(cluster, name, new)
+    assert_doctor_names_protocols(cluster, old, new)
+    upgrade(cluster, "relayed-2", new)
+
+
+def a_task_that_the_worker_lacks_fails_with_its_name(cluster, old, new):
+    cluster.start_node("scheduler", new, "scheduler")
+    cluster.start_node("local", old, "worker")
+    client = cluster.connect(new)
+    if new.has_command("sql") and not old.has_command("sql"):
+        answer = str(client.ask("sql"))
+        assert re.search(r"task starling_\w+::.* is not in the nodes' program", answer), answer
+    upgrade(cluster, "local", new)
+
+
+def main():
+    protocol = int(sys.argv[1])
+    old, new = Build(protocol - 1, *sys.argv[2:4]), Build(protocol, *sys.argv[4:6])
+    for scenario in (
+        workers_then_the_pinned_scheduler,
+        three_voters_then_the_workers,
+        a_task_that_the_worker_lacks_fails_with_its_name,
+    ):
+        begun = time.monotonic()
+        with Cluster() as cluster:
+            scenario(cluster, old, new)
+            rounds = [client.finish() for client in cluster.clients]
+            assert all(rounds), "a client has computed nothing"
+        print(f"ok {scenario.__name__}: {time.monotonic() - begun:.0f} s, rounds of the clients: {rounds}", flush=True)
+
+
+if __name__ == "__main__":
+    main()
