@@ -1,6 +1,6 @@
 ---
-# Replaces the program on all machines, one after the other. Another release needs starling_stop_all, because its nodes
-# cannot work together with those of the present one.
+# Replaces the program on one machine after the other, the workers first, while jobs keep running. A program that cannot
+# work together with the running one needs starling_stop_all: then all workers stop, and the scheduler is replaced first.
 
 - name: Check the hosts file and the program
   hosts: localhost
@@ -30,7 +30,7 @@
         starling_upgrades: true
 
 # The scheduler stops last, so that it still knows the workers' outputs when they leave.
-- name: Stop the workers for another release
+- name: Stop all workers, if that is asked for
   hosts: compute
   gather_facts: false
   any_errors_fatal: true
@@ -41,7 +41,7 @@
         name: starling
         tasks_from: stop_for_release
 
-- name: Replace the program of the scheduler
+- name: Replace the program of the scheduler, if all workers have stopped
   hosts: master
   gather_facts: false
   any_errors_fatal: true
@@ -51,6 +51,7 @@
       ansible.builtin.import_role:
         name: starling
         tasks_from: replace
+      when: starling_stop_all | bool
 
 - name: Replace the program of each worker
   hosts: compute
@@ -63,6 +64,18 @@
       ansible.builtin.import_role:
         name: starling
         tasks_from: replace
+
+- name: Replace the program of the scheduler, after the workers
+  hosts: master
+  gather_facts: false
+  any_errors_fatal: true
+  become: true
+  tasks:
+    - name: Replace
+      ansible.builtin.import_role:
+        name: starling
+        tasks_from: replace
+      when: not starling_stop_all | bool
 
 - name: Wait for the workers
   hosts: master

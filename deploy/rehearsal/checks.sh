@@ -107,7 +107,8 @@ write_posts() {
     }'
 }
 
-# Makes another build of the program, called $1: for another processor, of an older or newer release, or only rebuilt.
+# Makes another build of the program, called $1: for another processor, of an older release, of a newer one that
+# cannot work together with this one, or only rebuilt.
 variant() {
     python3 - "$node" "$hosts/$1" "$1" "$("$node" --version)" <<'PYTHON'
 import pathlib, re, sys
@@ -121,7 +122,9 @@ match kind:
     case "older":
         program = program.replace(release, re.sub(rb"\d", b"0", release))
     case "newer":
-        program = program.replace(release, b"9" + release[1:])
+        signed = b"starling admission, listener"
+        assert signed in program, "the proofs of the admission have changed"
+        program = program.replace(release, b"9" + release[1:]).replace(signed, signed.upper())
     case "rebuilt":
         program += b"rebuilt"
 path = pathlib.Path(target)

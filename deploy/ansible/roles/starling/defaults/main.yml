@@ -31,7 +31,7 @@ starling_systemd: true
 # The longest time to wait for all workers, in seconds.
 starling_wait_seconds: 120
 
-# Whether upgrade.yml may stop the whole cluster, which another release needs.
+# Whether upgrade.yml stops the whole cluster, which a program that cannot work with the running one needs.
 starling_stop_all: false
 
 # Set by upgrade.yml, which alone may replace an installed program.

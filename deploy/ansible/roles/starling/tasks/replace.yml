@@ -23,4 +23,4 @@
 
 - name: Wait until the others are back, too
   ansible.builtin.include_tasks: status.yml
-  when: starling_differs and not starling_other_release
+  when: starling_differs and not starling_stop_all | bool

@@ -44,6 +44,15 @@
   failed_when: false
   register: starling_old_release
 
+# The nodes admit it only if they have a protocol version in common.
+- name: Try the given program on the running cluster
+  ansible.builtin.command:
+    argv: ["{{ starling_staged }}", status, --config=/etc/starling/node.toml, --secret-file=/etc/starling/secret]
+  when: starling_differs and starling_exists and starling_upgrades and not starling_stop_all | bool
+  changed_when: false
+  failed_when: false
+  register: starling_trial
+
 - name: Delete the copy of a refused program
   ansible.builtin.file:
     path: "{{ starling_staged }}"

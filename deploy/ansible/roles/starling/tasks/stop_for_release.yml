@@ -4,4 +4,4 @@
   vars:
     starling_unit: starling-worker
     starling_state: stopped
-  when: starling_other_release
+  when: starling_differs and starling_stop_all | bool

@@ -26,7 +26,6 @@ starling_exists: "{{ starling_installed.stat.exists }}"
 starling_differs: "{{ starling_given.stat.checksum != starling_installed.stat.checksum | default('') }}"
 starling_new: "{{ starling_new_release.stdout | default('') | split | last | default('0') }}"
 starling_old: "{{ starling_old_release.stdout | default('') | split | last | default('0') }}"
-starling_other_release: "{{ starling_differs and starling_new != starling_old }}"
 
 # Why the program must not be installed, or nothing. The first reason that holds counts.
 starling_refusal: "{{ starling_reasons | selectattr('holds') | map(attribute='remedy') | first | default('') }}"
@@ -45,7 +44,8 @@ starling_reasons:
     remedy: >-
       {{ inventory_hostname }} has another build of Starling than {{ starling_binary }}; run upgrade.yml to replace it on
       all machines, or name the build that they have with -e starling_binary=PATH
-  - holds: "{{ starling_other_release and starling_upgrades and not starling_stop_all | bool }}"
+  - holds: "{{ starling_trial.rc | default(0) != 0 }}"
     remedy: >-
-      nodes of Starling {{ starling_old }} and {{ starling_new }} cannot work together, so all nodes must stop at the same
-      time; let running programs finish (`starling jobs`), then run upgrade.yml with -e starling_stop_all=true
+      {{ starling_binary }} cannot work together with the cluster, or the cluster is down. To stop all nodes at the same
+      time, let running programs finish (`starling jobs`), then run upgrade.yml with -e starling_stop_all=true. On
+      {{ inventory_hostname }} the new program says: {{ starling_trial.stderr | default('') | trim }}
