@@ -1,4 +1,5 @@
-//! Two processes of each service form one cluster, submit tasks from their handlers, and share an actor.
+//! Two processes of each service form one cluster, submit tasks from their handlers, and share an actor. The
+//! processes of `rolling_upgrade` are replaced while requests go on.
 
 #![allow(clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
 
@@ -6,10 +7,14 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use starling::mesh::parse_addr;
+use starling::{ClusterSecret, DataDir, Node, NodeConfig, NodeRole, Ticket, TicketRole};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const SECRET: &str = "STARLING_SECRET";
@@ -29,30 +34,39 @@ struct Service {
     child: Child,
     /// The address for requests.
     address: String,
-    /// The address at which other nodes join.
-    node: String,
+    /// The address at which other nodes join, if the service has printed one.
+    node: Option<String>,
 }
 
 impl Service {
     fn start(program: &PathBuf, join: Option<&str>, secret: &str) -> Service {
-        let mut command = Command::new(program);
-        command.args(["--listen", "127.0.0.1:0"]).env(SECRET, secret).stdout(Stdio::piped());
-        let mut child = command.args(join.iter().flat_map(|join| ["--join", join])).spawn().unwrap();
-        let mut said = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
-        let mut after = |word: &str| {
-            let line = said.find(|line| line.contains(word)).expect("the service says where it is");
-            line.split_once(word).unwrap().1.to_owned()
-        };
-        let node = after("--join ");
-        let address = after("http://");
-        Service { child, address, node }
+        Service::run(Command::new(program).env(SECRET, secret).args(join.iter().flat_map(|join| ["--join", join])))
+    }
+
+    fn run(command: &mut Command) -> Service {
+        let mut child = command.args(["--listen", "127.0.0.1:0"]).stdout(Stdio::piped()).spawn().unwrap();
+        let said = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+        let mut service = Service { child, address: String::new(), node: None };
+        for line in said {
+            if let Some((_, node)) = line.split_once("--join ") {
+                service.node = Some(node.to_owned());
+            } else if let Some((_, address)) = line.split_once("http://") {
+                service.address = address.to_owned();
+                return service;
+            }
+        }
+        panic!("the service has ended at its start");
     }
 
     fn words(&self, text: &str) -> serde_json::Value {
+        self.request(&format!("GET /words?text={text}"))
+    }
+
+    fn request(&self, request: &str) -> serde_json::Value {
         let mut stream = TcpStream::connect(&self.address).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         let address = &self.address;
-        write!(stream, "GET /words?text={text} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
+        write!(stream, "{request} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).unwrap();
         let (head, body) = answer.split_once("\r\n\r\n").unwrap();
@@ -82,10 +96,10 @@ impl Drop for Service {
 
 fn two_services_share_an_actor(name: &str) {
     let Some(program) = example(name) else { return };
-    let secret = starling::ClusterSecret::generate();
+    let secret = ClusterSecret::generate();
     let first = Service::start(&program, None, secret.to_text());
     assert_eq!(first.words("to+be+or+not+to+be"), serde_json::json!({ "words": 6, "total": 6 }));
-    let second = Service::start(&program, Some(&first.node), secret.to_text());
+    let second = Service::start(&program, first.node.as_deref(), secret.to_text());
     assert_eq!(second.words("that+is"), serde_json::json!({ "words": 2, "total": 8 }));
     assert_eq!(first.words("the+question"), serde_json::json!({ "words": 2, "total": 10 }));
     second.end();
@@ -101,4 +115,71 @@ fn an_axum_service_is_a_node() {
 #[test]
 fn an_actix_web_service_is_a_node() {
     two_services_share_an_actor("actix_web_service");
+}
+
+/// Reserves seats at all services by turns, like a load balancer, until they are dropped. Each guest must get the next
+/// seat, so no answered reservation may be lost or made twice.
+fn reserve_seats(services: &Weak<Mutex<Vec<Service>>>, reserved: &AtomicUsize) {
+    for guest in 1.. {
+        let Some(services) = services.upgrade() else { return };
+        let services = services.lock().unwrap();
+        assert_eq!(services[guest % services.len()].request(&format!("POST /seats/guest-{guest}")), guest);
+        drop(services);
+        reserved.store(guest, Ordering::Relaxed);
+        // The lock is not fair.
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+#[test]
+fn a_named_actor_keeps_answering_while_all_processes_are_replaced() {
+    let Some(program) = example("rolling_upgrade") else { return };
+    let (runtime, folder) = (tokio::runtime::Runtime::new().unwrap(), tempfile::tempdir().unwrap());
+    let secret = ClusterSecret::generate();
+    let start_scheduler = |listen| {
+        let (secret, data_dir) = (Some(secret.clone()), Some(DataDir::At(folder.path().to_owned())));
+        let config = NodeConfig { listen, secret, data_dir, ..NodeConfig::new(NodeRole::Scheduler) };
+        runtime.block_on(Node::start(config)).unwrap()
+    };
+    let scheduler = start_scheduler(vec![parse_addr("/ip4/127.0.0.1/tcp/0").unwrap()]);
+    let addrs = scheduler.listen_addrs();
+    let ticket = Ticket::issue(&secret, TicketRole::Worker, Duration::from_hours(1), &addrs).unwrap();
+    let start_service = || Service::run(Command::new(&program).env("TICKET", ticket.to_text()));
+    let reserved = &AtomicUsize::new(0);
+    // After a failure, too, the services are dropped and the requests end.
+    std::thread::scope(|scope| {
+        let services = Arc::new(Mutex::new(vec![start_service(), start_service()]));
+        let balanced = Arc::downgrade(&services);
+        let guests = scope.spawn(move || reserve_seats(&balanced, reserved));
+        let wait_for_more_seats = || {
+            let wanted = reserved.load(Ordering::Relaxed) + 20;
+            while reserved.load(Ordering::Relaxed) < wanted {
+                assert!(!guests.is_finished(), "a request has failed");
+                std::thread::sleep(Duration::from_millis(10));
+            }
+        };
+        let replace_services = || {
+            for _ in 0..2 {
+                let new = start_service();
+                let old = {
+                    let mut services = services.lock().unwrap();
+                    services.push(new);
+                    services.remove(0)
+                };
+                old.end();
+                wait_for_more_seats();
+            }
+        };
+
+        wait_for_more_seats();
+        replace_services();
+        runtime.block_on(scheduler.shutdown());
+        let scheduler = start_scheduler(addrs.clone());
+        wait_for_more_seats();
+        replace_services();
+
+        drop(services);
+        guests.join().unwrap();
+        runtime.block_on(scheduler.shutdown());
+    });
 }

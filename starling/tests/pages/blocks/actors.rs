@@ -129,3 +129,14 @@ mod services {
         Ok(())
     }
 }
+
+mod services_with_tickets {
+    async fn run() -> Result<(), Box<dyn std::error::Error>> {
+        use starling::{Node, NodeConfig, NodeRole, Ticket};
+
+        let ticket: Ticket = std::env::var("TICKET")?.parse()?;         // from `node ticket --role worker`
+        let node = Node::start(NodeConfig::new(NodeRole::Service).with_ticket(&ticket)).await?;
+
+        Ok(())
+    }
+}
