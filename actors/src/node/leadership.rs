@@ -167,10 +167,16 @@ impl Leadership {
         (workers.into_iter().collect(), patience)
     }
 
-    /// The nodes that may hold names of actors, according to the mesh.
+    /// The nodes that may hold names of actors, according to the mesh. A lone scheduler leads again before the mesh has
+    /// found them, and would start their spawned actors a second time. So it also expects an id that never reports, and
+    /// the directory waits for its whole time.
     fn nodes(&self) -> Vec<NodeId> {
+        let quorum = &self.quorum_member.quorum;
+        let is_lone = quorum.view().borrow().voters.len() == 1;
+        let unknown = (is_lone && !quorum.ledger().actors.is_empty()).then(NodeId::default);
         let members = self.mesh.members();
-        members.iter().filter(|member| member.info.role != Role::Client).map(|member| member.node).collect()
+        let known = members.iter().filter(|member| member.info.role != Role::Client).map(|member| member.node);
+        known.chain(unknown).collect()
     }
 
     /// Tells every node that this one leads, so that none waits for a scheduler that is gone.
