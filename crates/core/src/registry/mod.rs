@@ -250,7 +250,7 @@ impl Registry {
                 .take(most)
                 .map(|(&number, &(task, _))| self.change(origin, task, number, &mut sets))
                 .collect();
-            let is_all = changes.last().is_none_or(|last| known.changes.range(last.number + 1..).next().is_none());
+            let is_all = changes.last().is_none_or(|last| known.changes.keys().next_back() == Some(&last.number));
             let upto = if is_all { known.heard } else { changes.last().map_or(known.heard, |last| last.number) };
             room = room.saturating_sub(changes.len());
             let left_out = known.left_out;
@@ -314,6 +314,10 @@ impl Registry {
     fn apply(&mut self, node: NodeId, task: TaskId, number: u64, holding: Option<Holding>) {
         let Some(origin) = self.nodes.get_mut(&node) else { return };
         if origin.latest.get(&task).is_some_and(|&latest| latest >= number) {
+            return;
+        }
+        // No node gives one number to two changes. The second would not count for any bound.
+        if origin.changes.contains_key(&number) {
             return;
         }
         // A node that keeps to its share never lists this many outputs.

@@ -232,3 +232,31 @@ proptest! {
         assert_same(&registries);
     }
 }
+
+/// A delta of node 1 that lists one output for each of these numbers.
+fn delta_with_numbers(numbers: &[u64]) -> Delta {
+    let change = |(index, &number)| Change {
+        task: task(index),
+        number,
+        nbytes: Some(1),
+        attempt: Attempt(0),
+        places: smallvec![],
+    };
+    let changes = (0..).zip(numbers).map(change).collect();
+    Delta { origin: node(1), after: 0, upto: u64::MAX, is_whole: false, left_out: 0, sets: Vec::new(), changes }
+}
+
+#[test]
+fn changes_with_one_number_do_not_get_past_the_bound() {
+    let registry = &mut mesh(2)[0];
+    registry.merge(&delta_with_numbers(&[1; 3]));
+    registry.check_invariants();
+    assert_eq!(registry.len(), 1);
+}
+
+#[test]
+fn a_change_with_the_highest_number_is_passed_on() {
+    let (registry, delta) = (&mut mesh(2)[0], delta_with_numbers(&[u64::MAX]));
+    registry.merge(&delta);
+    assert_eq!(registry.lacking(&Digest::new(), 10), [delta]);
+}
