@@ -8,6 +8,10 @@ use super::{FRAMES_MAX, STACKS_MAX};
 
 /// The largest number of different names that are sent.
 const NAMES_MAX: usize = 100_000;
+
+/// The length to which a table's names are cut, since each frame gets a copy of its name.
+const RECEIVED_NAME_BYTES_MAX: usize = 512;
+
 /// The frame in place of those that are left out.
 const OTHER_FUNCTIONS: &str = "(other functions)";
 /// The function in place of those whose stacks are left out.
@@ -105,7 +109,11 @@ fn number_of<'a>(name: &'a str, numbers: &mut HashMap<&'a str, u32>, names: &mut
 impl ProfileTable {
     /// The stacks with their names. Leaves out what is beyond the bounds of a profile, and names that are missing.
     pub fn into_stacks(self) -> Vec<ProfileStack> {
-        let name = |number: u32| self.names.get(number as usize).cloned();
+        let name = |number: u32| {
+            self.names
+                .get(number as usize)
+                .map(|name| name[..name.floor_char_boundary(RECEIVED_NAME_BYTES_MAX)].to_owned())
+        };
         let stacks = self.stacks.iter().take(STACKS_MAX).filter_map(|(function, frames, samples)| {
             let frames = frames.iter().take(FRAMES_MAX).filter_map(|frame| name(*frame)).collect();
             Some(ProfileStack { function: name(*function)?, frames, samples: *samples })
@@ -121,6 +129,12 @@ mod tests {
     fn stack(function: &str, frames: &[&str], samples: u64) -> ProfileStack {
         let frames = frames.iter().map(|frame| (*frame).to_owned()).collect();
         ProfileStack { function: function.to_owned(), frames, samples }
+    }
+
+    #[test]
+    fn a_long_name_in_a_table_is_not_copied_into_each_frame() {
+        let table = ProfileTable { names: vec!["€".repeat(1000)], stacks: vec![(0, vec![0; FRAMES_MAX], 1)] };
+        assert_eq!(table.into_stacks()[0].frames, vec!["€".repeat(RECEIVED_NAME_BYTES_MAX / 3); FRAMES_MAX]);
     }
 
     #[test]

@@ -47,7 +47,7 @@ impl ItemBlock {
     /// The encoded items, in order. Fails if the block contradicts itself, as one from a faulty peer may.
     pub fn items(&self) -> Result<Items<'_>, FailureCause> {
         let total: u64 = lens(&self.lens).map(|len| len as u64).sum();
-        if self.lens.len() as u64 != self.count * 4 || total != self.bytes.len() as u64 {
+        if self.count.checked_mul(4) != Some(self.lens.len() as u64) || total != self.bytes.len() as u64 {
             return Err(FailureCause::Codec { message: format!("a block of {} items is damaged", self.count) });
         }
         Ok(Items { lens: &self.lens, bytes: &self.bytes, cancellation: Cancellation::current() })
