@@ -201,8 +201,19 @@ fn timestamps<P: ArrowTimestampType>(data_type: &DataType, rows: usize, zone: Tz
 
 fn decimals<P: DecimalType>(data_type: &DataType, rows: usize, precision: u8, scale: i8) -> Box<dyn TextColumn> {
     primitive::<P>(data_type, rows, move |text| {
-        parse_decimal::<P>(std::str::from_utf8(text).ok()?, precision, scale).ok()
+        let text = std::str::from_utf8(text).ok().filter(|text| has_few_digits(text, P::MAX_PRECISION.into()))?;
+        parse_decimal::<P>(text, precision, scale).ok()
     })
+}
+
+/// False for a number whose digits or exponent would overflow in Arrow's parser, which reads `1e65536` as 1.
+fn has_few_digits(number: &str, digits_max: usize) -> bool {
+    let digits = |part: &str| part.trim_start_matches(['+', '-', '0']).bytes().filter(u8::is_ascii_digit).count();
+    match memchr::memchr2(b'e', b'E', number.as_bytes()) {
+        Some(at) => digits(&number[..at]) <= digits_max && digits(&number[at + 1..]) <= 4,
+        // Without an exponent, decimals beyond the scale are skipped.
+        None => number.len() <= digits_max || number.split('.').next().is_some_and(|whole| digits(whole) <= digits_max),
+    }
 }
 
 /// Parses an integer of up to 18 digits, the most common case. Returns `None` for all other texts.
@@ -403,4 +414,17 @@ fn broken_row(offsets: &[i32], bytes: &[u8]) -> usize {
         text.is_none_or(|text| std::str::from_utf8(text).is_err())
     };
     offsets.windows(2).position(is_broken).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_decimal_with_too_many_digits_is_no_value() {
+        let is_value = |text: &str| column(&DataType::Decimal128(20, 4), 1).unwrap().push(text.as_bytes()).is_ok();
+        let long = "1".repeat(260);
+        assert!(["1.5e+003", "-1e-300", &format!("001.{long}")].into_iter().all(is_value));
+        assert!(!["1e65536", &long, &format!("0.{long}e0")].into_iter().any(is_value));
+    }
 }
