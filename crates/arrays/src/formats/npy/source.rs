@@ -54,6 +54,11 @@ impl NpySource {
         if nbytes < end {
             return Err(short(end));
         }
+        // An array without elements needs no bytes, but the strides of its other axes must not overflow.
+        let span = shape.iter().try_fold(dtype.nbytes(), |span, len| span.checked_mul((*len).max(1)));
+        if span.is_none_or(|span| isize::try_from(span).is_err()) {
+            return Err(failed(format!("the shape {shape:?} is too large, so the file is damaged: copy it again")));
+        }
         drop(open);
         Ok(NpySource { file, dtype, shape, is_swapped, is_fortran, start })
     }
