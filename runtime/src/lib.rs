@@ -5,6 +5,8 @@
 
 pub mod deep;
 pub mod executor;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 pub mod inbox;
 pub mod memory;
 pub mod mesh;

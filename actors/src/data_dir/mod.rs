@@ -1,6 +1,8 @@
 //! The directory in which a node keeps its identity from one start to the next. The quorum's log and the list of
 //! `peers` are there, too. This folder imports nothing else of the crate.
 
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 mod machine;
 pub(crate) mod peers;
 

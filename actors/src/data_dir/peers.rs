@@ -64,15 +64,15 @@ pub(crate) fn read(directory: &Path) -> Vec<Member> {
             return Vec::new();
         }
     };
-    match serde_json::from_slice::<PeersFile>(&content) {
-        Ok(content) if content.format == FORMAT => {
-            content.peers.into_iter().filter_map(SavedPeer::member).take(PEERS_MAX).collect()
-        }
-        _ => {
-            tracing::warn!(path = %path.display(), "the file of former peers is damaged or of another version");
-            Vec::new()
-        }
-    }
+    decode(&content).unwrap_or_else(|| {
+        tracing::warn!(path = %path.display(), "the file of former peers is damaged or of another version");
+        Vec::new()
+    })
+}
+
+pub(super) fn decode(bytes: &[u8]) -> Option<Vec<Member>> {
+    let content = serde_json::from_slice::<PeersFile>(bytes).ok().filter(|content| content.format == FORMAT)?;
+    Some(content.peers.into_iter().filter_map(SavedPeer::member).take(PEERS_MAX).collect())
 }
 
 /// Writes the file whenever the peers change, until the sender is dropped.
@@ -90,9 +90,12 @@ pub(crate) async fn keep(directory: PathBuf, mut peers: watch::Receiver<Vec<Memb
 }
 
 fn write(directory: &Path, peers: &[Member]) -> io::Result<()> {
+    whole_file::write_private(&directory.join(FILE), &encode(peers)?)
+}
+
+pub(super) fn encode(peers: &[Member]) -> io::Result<Vec<u8>> {
     let content = PeersFile { format: FORMAT, peers: peers.iter().filter_map(SavedPeer::of).collect() };
-    let text = serde_json::to_vec_pretty(&content).map_err(io::Error::other)?;
-    whole_file::write_private(&directory.join(FILE), &text)
+    serde_json::to_vec_pretty(&content).map_err(io::Error::other)
 }
 
 #[cfg(test)]

@@ -30,6 +30,8 @@ pub mod explain;
 mod extension;
 pub mod failure;
 pub mod fixed;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 pub mod graph;
 pub mod ids;
 pub mod label;

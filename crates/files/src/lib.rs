@@ -22,6 +22,8 @@ pub mod csv_parse;
 #[doc(hidden)]
 pub mod drafts;
 mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 pub mod input;
 mod listing;
 mod mesh;

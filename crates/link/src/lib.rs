@@ -5,6 +5,8 @@ mod built_in;
 mod dashboard_address;
 mod data_report;
 mod directory_link;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 mod hello;
 mod leader_route;
 mod leaders;

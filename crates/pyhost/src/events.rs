@@ -28,7 +28,7 @@ const LOG_LINES_MAX: usize = 1_000;
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Message {
+pub(crate) enum Message {
     /// A topic, and a message in base64.
     Event(String, String),
     Log(LogLine),

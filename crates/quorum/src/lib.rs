@@ -30,6 +30,8 @@ mod config;
 mod disk;
 mod driver;
 mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 #[cfg(test)]
 mod layout_tests;
 mod lease;

@@ -30,7 +30,7 @@ pub(crate) const LOG: &str = "log";
 pub(crate) const SNAPSHOT: &str = "snapshot";
 
 /// The version of the file format. Files of another version are refused.
-const FORMAT: u32 = 2;
+pub(crate) const FORMAT: u32 = 2;
 
 /// The pause before a write to a full disk is tried again. It grows from the first value to the second.
 const ROOM_RETRY_MIN: Duration = Duration::from_millis(100);

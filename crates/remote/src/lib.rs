@@ -19,6 +19,8 @@
 mod actors;
 mod addr;
 mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 mod group;
 mod hosted;
 #[cfg(test)]

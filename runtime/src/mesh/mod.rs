@@ -29,6 +29,8 @@ mod direct;
 mod driver;
 mod error;
 mod events;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 #[cfg(target_os = "linux")]
 mod huge_pages;
 mod in_process;

@@ -229,7 +229,7 @@ async fn answer(stream: &mut CountedStream, answer: u8) -> io::Result<()> {
     stream.flush().await
 }
 
-async fn write_header(stream: &mut CountedStream, header: &impl Serialize) -> io::Result<()> {
+pub(super) async fn write_header(stream: &mut (impl AsyncWrite + Unpin), header: &impl Serialize) -> io::Result<()> {
     let body = postcard::to_stdvec(header).map_err(io::Error::other)?;
     let length = u8::try_from(body.len()).map_err(io::Error::other)?;
     stream.write_all(&[length]).await?;
@@ -237,7 +237,7 @@ async fn write_header(stream: &mut CountedStream, header: &impl Serialize) -> io
     stream.flush().await
 }
 
-async fn read_header<H: DeserializeOwned>(stream: &mut CountedStream) -> io::Result<H> {
+pub(super) async fn read_header<H: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<H> {
     let mut length = [0];
     stream.read_exact(&mut length).await?;
     let mut body = vec![0; length[0].into()];

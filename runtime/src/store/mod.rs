@@ -28,6 +28,8 @@
 
 mod config;
 mod disk;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 mod scratch;
 mod spill;
 

@@ -56,7 +56,7 @@ enum Reached {
 type ArrayItem<'a> = (u64, Result<&'a [u8], String>);
 
 /// Reads the items of a text that is one JSON array.
-struct ArrayItems<R> {
+pub(super) struct ArrayItems<R> {
     input: R,
     buffer: Vec<u8>,
     /// The place in `buffer` up to which items were read.
@@ -68,11 +68,11 @@ struct ArrayItems<R> {
 }
 
 impl<R: Read> ArrayItems<R> {
-    fn new(input: R, item_bytes_max: u64) -> ArrayItems<R> {
+    pub(super) fn new(input: R, item_bytes_max: u64) -> ArrayItems<R> {
         ArrayItems { input, buffer: Vec::new(), at: 0, offset: 0, reached: Reached::Nothing, item_bytes_max }
     }
 
-    fn next(&mut self) -> io::Result<Option<ArrayItem<'_>>> {
+    pub(super) fn next(&mut self) -> io::Result<Option<ArrayItem<'_>>> {
         while let Some(next) = self.peek()? {
             match (self.reached, next) {
                 (Reached::Nothing, b'[') => self.reached = Reached::Items,

@@ -10,6 +10,8 @@ mod avro;
 mod csv;
 #[cfg(test)]
 mod format_tests;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 #[cfg(feature = "parquet")]
 mod parquet;
 mod read;

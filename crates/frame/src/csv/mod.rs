@@ -15,6 +15,8 @@ mod digits;
 mod exec;
 mod factory;
 mod fault;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 mod kinds;
 mod notes;
 mod options;

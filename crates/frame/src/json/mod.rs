@@ -12,6 +12,8 @@ mod columns;
 mod encoding;
 mod error;
 mod format;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 mod infer;
 mod layout;
 mod misfit;

@@ -10,6 +10,8 @@
 //! A set may have more keys than the join, and a filter may keep more rows than its set: the join still decides.
 
 mod exec;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 mod place;
 mod set;
 

@@ -115,7 +115,7 @@ impl KeySet {
         head.iter().chain(&self.words).map(|word| word.to_le_bytes()).collect::<Vec<_>>().into_flattened()
     }
 
-    fn decode(bytes: &[u8]) -> Option<KeySet> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<KeySet> {
         let (head, words) = bytes.as_chunks().0.split_first_chunk().filter(|(_, words)| !words.is_empty())?;
         let [least, largest, is_exact] = head.map(i64::from_le_bytes);
         let words = words.iter().copied().map(u64::from_le_bytes).collect();

@@ -16,6 +16,8 @@
 mod column;
 mod condition;
 mod file;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 mod plain;
 mod runs;
 mod scan;

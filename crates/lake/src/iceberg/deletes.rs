@@ -19,7 +19,7 @@ use super::{FILES_AT_ONCE, IcebergSnapshot, check_readable};
 use crate::{DataFile, DeletedRows, EqualityDeletes, LakeError};
 
 /// The first bytes of a deletion vector, behind its length.
-const VECTOR_MAGIC: [u8; 4] = [0xD1, 0xD3, 0x39, 0x64];
+pub(super) const VECTOR_MAGIC: [u8; 4] = [0xD1, 0xD3, 0x39, 0x64];
 
 /// Deleted positions, by the URI of their data file.
 type Positions = HashMap<String, RoaringTreemap>;
@@ -94,7 +94,7 @@ fn decode_parquet(uri: &str, bytes: Bytes) -> Result<Positions, LakeError> {
 }
 
 /// Decodes a Puffin blob of the type `deletion-vector-v1`: length, magic, bitmap and checksum.
-fn decode_vector(blob: &[u8]) -> Option<RoaringTreemap> {
+pub(super) fn decode_vector(blob: &[u8]) -> Option<RoaringTreemap> {
     let (body, checksum) = blob.get(4..)?.split_last_chunk()?;
     let bitmap = body.strip_prefix(&VECTOR_MAGIC).filter(|_| crc32fast::hash(body) == u32::from_be_bytes(*checksum))?;
     RoaringTreemap::deserialize_from(bitmap).ok()

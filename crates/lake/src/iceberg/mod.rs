@@ -3,6 +3,8 @@
 mod deletes;
 mod evolution;
 mod filter;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 mod history;
 mod schema;
 mod storage;

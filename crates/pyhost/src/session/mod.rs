@@ -4,6 +4,8 @@
 //! that takes time runs on the async runtime, and one more thread writes the replies.
 
 mod actors;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 mod inspection;
 mod keeping;
 mod lineage;

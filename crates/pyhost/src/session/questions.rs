@@ -22,7 +22,7 @@ use crate::{address, lock};
 /// a lock.
 #[derive(Debug, PartialEq, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case")]
-enum Question {
+pub(super) enum Question {
     Workers,
     WaitForWorkers { count: usize },
     WhoHas { tasks: Vec<u64> },

@@ -47,7 +47,7 @@ pub(super) fn restore(shared: &MeshShared, path: PathBuf) -> Result<(), MeshErro
     Ok(())
 }
 
-fn decode(bytes: &[u8]) -> io::Result<(Vec<TicketId>, Vec<Authority>)> {
+pub(crate) fn decode(bytes: &[u8]) -> io::Result<(Vec<TicketId>, Vec<Authority>)> {
     let AccessFile { format, revoked, retired } = serde_json::from_slice(bytes)?;
     if format != FORMAT {
         return Err(io::Error::other(format!("it has format {format}, and this release reads {FORMAT}")));

@@ -15,6 +15,8 @@
 //! ```
 
 mod cipher;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 
 use std::collections::HashMap;
 use std::io;

@@ -13,6 +13,8 @@
 //!   requests for blocks ---->
 //! ```
 
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 pub(super) mod blocks;
 mod socket;
 

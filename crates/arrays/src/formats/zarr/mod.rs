@@ -1,6 +1,8 @@
 //! The format Zarr: descriptions in JSON, and a file for each chunk.
 
 pub(crate) mod fill_value;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 pub(crate) mod json;
 pub(crate) mod metadata;
 pub(crate) mod options;

@@ -1,0 +1,408 @@
+//! The machines under any messages of their peers, and the reader of records. A machine's input is a sequence of steps:
+//! the messages, and between them what its own node does.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use starling_fuzzing::{decoder, encode, invent, round_trip, sequence, sessions};
+
+use crate::coordination::{Coordinator, FromSession, SessionId};
+use crate::directory::{ActorSpec, Directory, FromNode, NodeInfo, Placement, Restart};
+use crate::ids::{Attempt, ClientId, JobId, KindId, NodeId, TaskId, Term, Time, WorkerId};
+use crate::ledger::{Entry, Ledger};
+use crate::record::{Encoder, Header, Item, Reader};
+use crate::registry::{Delta, Digest, Registry};
+use crate::scheduler::Event;
+use crate::spec::{Amount, TaskOptions, TaskSpec};
+use crate::wire::{Assignment, FromClient, FromWorker, InputAt, KindInfo, Priority, ToWorker, WorkerInfo};
+use crate::worker::{Effect, Outcome, Worker};
+use crate::{coordination, directory, scheduler, worker};
+
+/// The time that a step named `Wait` takes for each unit.
+const WAIT_US: u64 = 100_000;
+
+fn node(number: u8) -> NodeId {
+    NodeId([number; 32])
+}
+
+fn task(index: u32) -> TaskId {
+    TaskId::new(JobId(0), index)
+}
+
+#[derive(Serialize, Deserialize)]
+enum SchedulerStep {
+    WorkerJoins(u8, WorkerInfo),
+    Worker(u8, FromWorker),
+    WorkerLost(u8),
+    ClientJoins(u8),
+    Client(u8, FromClient),
+    ClientLost(u8),
+    /// The worker of the oldest assignment finishes it, with an output of this size.
+    Finish(u64),
+    Logged,
+    Recovered,
+    Wait(u8),
+}
+
+decoder!(scheduler_messages, "scheduler", scheduler_sessions());
+
+/// The first byte says whether the scheduler takes over from another one.
+fn scheduler_messages(bytes: &[u8]) {
+    run_scheduler(bytes, |_, _| ());
+}
+
+fn header(has_ledger: bool) -> Header {
+    let kinds = vec![KindInfo { kind: KindId(1), name: "work".into(), signature: "fn()".into() }];
+    let config = scheduler::Config { kinds, tasks_max: 20, ..scheduler::Config::default() };
+    let (term, first_job) = if has_ledger { (Term(1), JobId(1)) } else { (Term(0), JobId(0)) };
+    Header { config, term, first_job, has_ledger, started_unix_ms: 0 }
+}
+
+fn run_scheduler(bytes: &[u8], mut observe: impl FnMut(Time, &Event)) {
+    let Some((first, steps)) = bytes.split_first() else { return };
+    let (mut machine, mut effects, mut now) = (header(first % 2 == 1).scheduler(), scheduler::Effects::default(), 0);
+    let (worker_id, client_id) = (|number: u8| WorkerId(number.into()), |number: u8| ClientId(number.into()));
+    for step in sequence(steps) {
+        let event = match step {
+            SchedulerStep::WorkerJoins(id, info) => Event::WorkerJoined { worker: worker_id(id), info },
+            SchedulerStep::Worker(id, message) => Event::FromWorker { worker: worker_id(id), message },
+            SchedulerStep::WorkerLost(id) => Event::WorkerLost { worker: worker_id(id) },
+            SchedulerStep::ClientJoins(id) => Event::ClientJoined { client: client_id(id) },
+            SchedulerStep::Client(id, message) => Event::FromClient { client: client_id(id), message },
+            SchedulerStep::ClientLost(id) => Event::ClientLost { client: client_id(id) },
+            SchedulerStep::Finish(nbytes) => {
+                let mut assignments = effects.to_workers.extract_if(.., |sent| matches!(sent.1, ToWorker::Compute(_)));
+                let Some((worker, ToWorker::Compute(Assignment { task, attempt, .. }))) = assignments.next() else {
+                    continue;
+                };
+                let message = FromWorker::Finished { task, attempt, nbytes, run_us: nbytes, inline: None };
+                Event::FromWorker { worker, message }
+            }
+            SchedulerStep::Logged if effects.to_log.is_empty() => continue,
+            SchedulerStep::Logged => Event::Logged(effects.to_log.remove(0)),
+            SchedulerStep::Recovered => Event::Recovered,
+            SchedulerStep::Wait(units) => {
+                now += u64::from(units) * WAIT_US;
+                Event::Tick
+            }
+        };
+        observe(Time(now), &event);
+        machine.handle(Time(now), event, &mut effects);
+        machine.check_invariants();
+    }
+}
+
+fn scheduler_sessions() -> Vec<Vec<u8>> {
+    use SchedulerStep::{Client, ClientJoins, ClientLost, Finish, Logged, Recovered, Wait, WorkerJoins, WorkerLost};
+    let spec = |(index, inputs): (u32, &[u32])| TaskSpec {
+        task: task(index),
+        kind: KindId(1),
+        payload: Bytes::new(),
+        inputs: inputs.into(),
+        options: TaskOptions::default(),
+    };
+    let tasks: Vec<_> = (0..).zip([&[][..], &[], &[0, 1], &[2], &[2, 0]]).map(spec).collect();
+    let joins = |id| WorkerJoins(id, WorkerInfo { node: node(id), nthreads: 1, ..WorkerInfo::default() });
+    let (job, token, name) = (JobId(0), 0, String::from("job"));
+    let restore =
+        FromClient::Restore { job, token, tasks: tasks.clone(), values: vec![], failed: vec![], end: Some(5) };
+    let beginnings = [
+        [FromClient::OpenJob { name: name.clone(), token }, FromClient::Submit { job, token, kinds: vec![], tasks }],
+        [FromClient::Resume { token, job, name }, restore],
+    ];
+    let of_clients = invent().into_iter().map(|message| Client(0, message));
+    let of_workers = invent().into_iter().map(|message| SchedulerStep::Worker(1, message));
+    let others: Vec<_> = of_clients.chain(of_workers).collect();
+    let mut samples = Vec::new();
+    for (first, [open, submit]) in (0..).zip(beginnings) {
+        let start = [ClientJoins(0), joins(0), joins(1), Client(0, open), Client(0, submit), Recovered];
+        let run = [Finish(10), Finish(1 << 30), Logged, Wait(1), Finish(10), WorkerLost(0), Finish(10), ClientLost(0)];
+        let sound: Vec<_> = start.into_iter().chain(run).collect();
+        samples.extend(sessions(&sound, &others).into_iter().map(|steps| [vec![first], steps].concat()));
+    }
+    samples
+}
+
+decoder!(
+    recording,
+    "scheduler",
+    scheduler_sessions().iter().map(|session| {
+        let mut events = Vec::new();
+        run_scheduler(session, |now, event| events.push(Item::Event(now, event.clone())));
+        record_of(&header(false), &events)
+    })
+);
+
+fn recording(bytes: &[u8]) {
+    for file in [bytes, &with_checksums(bytes.to_vec())] {
+        let Ok(reader) = Reader::open(file) else { continue };
+        let header = reader.header().clone();
+        let items: Vec<Item> = reader.map_while(Result::ok).collect();
+        let again = record_of(&header, &items);
+        assert_eq!(Reader::open(&again[..]).ok().map(|reader| reader.flatten().count()), Some(items.len()));
+    }
+}
+
+fn record_of(header: &Header, items: &[Item]) -> Vec<u8> {
+    let (mut encoder, mut file) = (Encoder::new(header, u64::MAX), Vec::new());
+    for item in items {
+        match item {
+            Item::Event(now, event) => _ = encoder.record(*now, event),
+            Item::Ended(now, ending) => encoder.end(*now, *ending),
+        }
+    }
+    encoder.take(&mut file);
+    file
+}
+
+/// The record with the checksums of its damaged blocks, so that the reader gets to their content.
+fn with_checksums(mut file: Vec<u8>) -> Vec<u8> {
+    let mut rest = file.get_mut(16..).unwrap_or_default();
+    while let Some(([a, b, c, d, checksum @ ..], after)) = rest.split_first_chunk_mut::<8>() {
+        let length = after.len().min(u32::from_le_bytes([*a, *b, *c, *d]) as usize);
+        let (block, after) = after.split_at_mut(length);
+        [*a, *b, *c, *d] = (length as u32).to_le_bytes();
+        *checksum = crc32fast::hash(block).to_le_bytes();
+        rest = after;
+    }
+    file
+}
+
+#[derive(Serialize, Deserialize)]
+enum WorkerStep {
+    Scheduler(ToWorker),
+    /// The oldest fetch, search or execution ends with an output of this size, or fails.
+    End(Option<u32>),
+    Reconnect,
+    Wait(u8),
+}
+
+decoder!(worker_messages, "machines", worker_sessions());
+
+fn worker_messages(bytes: &[u8]) {
+    let resources = [("gpu".to_owned(), Amount::whole(1))].into();
+    let config = worker::Config { node: node(0), nthreads: 2, fetches_max: 2, fetch_bytes_max: 1 << 20, resources };
+    let (mut machine, mut effects, mut now) = (Worker::new(config), Vec::new(), 0);
+    machine.handle(Time(now), worker::Event::Registered, &mut effects);
+    for step in sequence(bytes) {
+        let events = match step {
+            WorkerStep::Scheduler(message) => vec![worker::Event::FromScheduler(message)],
+            WorkerStep::End(nbytes) => {
+                let nbytes = nbytes.map(u64::from);
+                let mut oldest = std::iter::from_fn(|| (!effects.is_empty()).then(|| effects.remove(0)));
+                oldest.find_map(|effect| end_of(effect, nbytes)).into_iter().collect()
+            }
+            WorkerStep::Reconnect => vec![worker::Event::SchedulerLost, worker::Event::Registered],
+            WorkerStep::Wait(units) => {
+                now += u64::from(units) * WAIT_US;
+                vec![worker::Event::Tick]
+            }
+        };
+        for event in events {
+            machine.handle(Time(now), event, &mut effects);
+            machine.check_invariants();
+        }
+    }
+}
+
+/// The event with which a node ends what this effect has begun.
+fn end_of(effect: Effect, nbytes: Option<u64>) -> Option<worker::Event> {
+    Some(match effect {
+        Effect::Fetch { from, tasks, .. } => {
+            worker::Event::Fetched { from, outcome: tasks.into_iter().map(|task| (task, nbytes)).collect() }
+        }
+        Effect::Seek { task, .. } => worker::Event::Sought { task, nbytes },
+        Effect::TakeBack { task, attempt } => worker::Event::TakenBack { task, attempt, execution: None },
+        Effect::Execute(worker::Execution { task, attempt, .. }) => {
+            let cause = crate::failure::FailureCause::Error { message: String::new(), sources: Vec::new() };
+            let failed = Outcome::Failed { name: String::new(), cause };
+            let outcome = nbytes.map_or(failed, |nbytes| Outcome::Stored { nbytes, inline: None });
+            worker::Event::Executed { task, attempt, run_us: 1_000, outcome }
+        }
+        _ => return None,
+    })
+}
+
+fn worker_sessions() -> Vec<Vec<u8>> {
+    use WorkerStep::{End, Reconnect, Scheduler, Wait};
+    let attempt = Attempt(1);
+    let input = |index: &u32| InputAt { task: task(*index), nbytes: 10, attempt, holders: [WorkerId(1)][..].into() };
+    let compute = |index, inputs: &[u32]| {
+        Scheduler(ToWorker::Compute(Assignment {
+            task: task(index),
+            attempt,
+            kind: KindId(1),
+            payload: Bytes::new(),
+            inputs: inputs.iter().map(input).collect(),
+            priority: Priority::default(),
+            inline_result: false,
+            may_be_told_late: true,
+            timeout_ms: index * 50,
+            requirements: None,
+            part: None,
+        }))
+    };
+    let peer = Scheduler(ToWorker::Worker { worker: WorkerId(1), node: node(1) });
+    let done = || End(Some(10));
+    let sound =
+        [peer, compute(0, &[]), compute(1, &[2, 3]), compute(4, &[1]), done(), done(), Wait(1), Reconnect, done()];
+    sessions(&sound, &invent().into_iter().map(Scheduler).collect::<Vec<_>>())
+}
+
+/// A step of a machine whose peers have links. Each peer has the number of its node.
+#[derive(Serialize, Deserialize)]
+enum LinkStep<M> {
+    Opens(u8),
+    Says(u8, M),
+    Closes(u8),
+    NodeDown(u8),
+    Logged,
+    Wait(u8),
+}
+
+/// Two peers say the `first` messages, and then any.
+fn link_sessions<M: Serialize + for<'de> Deserialize<'de>>(first: impl IntoIterator<Item = M>) -> Vec<Vec<u8>> {
+    use LinkStep::{Closes, Logged, NodeDown, Opens, Says, Wait};
+    let first = first.into_iter().flat_map(|message| [Says(0, message), Logged]);
+    let last = [Wait(30), Logged, Closes(0), Wait(200), NodeDown(0), Logged];
+    let sound: Vec<_> = [Opens(0), Opens(1)].into_iter().chain(first).chain(last).collect();
+    let others = (0..2).cycle().zip(invent()).map(|(peer, message)| Says(peer, message));
+    sessions(&sound, &others.collect::<Vec<_>>())
+}
+
+decoder!(
+    coordination_messages,
+    "machines",
+    link_sessions::<FromSession>([]).into_iter().chain({
+        let request = |(number, ask)| FromSession::Request { number, seen: 0, wait_ms: Some(1_000), ask };
+        let changes = invent().into_iter().map(coordination::Ask::Change);
+        let asks = changes.chain(invent().into_iter().map(coordination::Ask::Read)).chain(invent());
+        let says: Vec<_> = (1..).zip(asks).map(|ask| LinkStep::Says(0, request(ask))).collect();
+        sessions(&[LinkStep::Opens(0), LinkStep::Logged, LinkStep::Wait(20), LinkStep::Logged], &says)
+    })
+);
+
+fn coordination_messages(bytes: &[u8]) {
+    use coordination::{Event, LinkId};
+    let (mut machine, mut ledger) = (Coordinator::new(Time(0), 0, Default::default()), Ledger::default());
+    let (mut effects, mut now) = (coordination::Effects::default(), 0);
+    // A link that was replaced never gives its id to another one.
+    let mut links = [LinkId(0); 256];
+    for (number, step) in (1..).zip(sequence(bytes)) {
+        let event = match step {
+            LinkStep::Opens(peer) => {
+                links[usize::from(peer)] = LinkId(number);
+                Event::Joined { link: LinkId(number), node: node(peer), session: SessionId(peer.into()), is_new: true }
+            }
+            LinkStep::Says(peer, message) => Event::Said { link: links[usize::from(peer)], message },
+            LinkStep::Closes(peer) => Event::LinkClosed(links[usize::from(peer)]),
+            LinkStep::NodeDown(peer) => Event::NodeLeft(node(peer)),
+            LinkStep::Logged => {
+                let Some(steps) = effects.to_log.take() else { continue };
+                ledger.apply(Entry::Coordinate(Arc::new(steps)));
+                Event::Logged
+            }
+            LinkStep::Wait(units) => {
+                now += u64::from(units) * WAIT_US;
+                Event::Tick
+            }
+        };
+        machine.handle(Time(now), event, &mut effects);
+    }
+    assert_eq!(round_trip(&encode(&ledger)), Some(ledger));
+}
+
+decoder!(
+    directory_messages,
+    "machines",
+    link_sessions({
+        let (name, type_name) = (String::from("a"), String::from("b"));
+        let info = NodeInfo { name: name.clone(), can_host: true, types: vec![type_name.clone()] };
+        let (placement, restart) = (Placement::Any, Restart::default());
+        let spec = ActorSpec { name: name.clone(), id: 1, type_name, args: Bytes::new(), placement, restart };
+        let incarnation = directory::Incarnation { term: Term(1), number: 1 };
+        [
+            FromNode::Introduce(info),
+            FromNode::Names { names: Vec::new(), is_last: true },
+            FromNode::Ask { ask: 0, question: directory::Ask::Spawn(Arc::new(spec)) },
+            FromNode::Started { name: name.clone(), incarnation, outcome: Ok(1) },
+            FromNode::Ended { name, incarnation, end: directory::End::Panicked },
+        ]
+    })
+);
+
+fn directory_messages(bytes: &[u8]) {
+    use directory::{Event, LinkId};
+    let (mut machine, mut effects, mut now) =
+        (Directory::new(Term(1), Time(0), [node(0)]), directory::Effects::default(), 0);
+    let mut links = [LinkId(0); 256];
+    for (number, step) in (1..).zip(sequence(bytes)) {
+        let event = match step {
+            LinkStep::Opens(peer) => {
+                links[usize::from(peer)] = LinkId(number);
+                Event::Linked { link: LinkId(number), node: node(peer) }
+            }
+            LinkStep::Says(peer, message) => Event::FromNode { link: links[usize::from(peer)], message },
+            LinkStep::Closes(peer) => Event::Unlinked { link: links[usize::from(peer)] },
+            LinkStep::NodeDown(peer) => Event::NodeDown { node: node(peer) },
+            LinkStep::Logged if effects.to_log.is_empty() => continue,
+            LinkStep::Logged => Event::Logged(effects.to_log.remove(0)),
+            LinkStep::Wait(units) => {
+                now += u64::from(units) * WAIT_US;
+                Event::Tick
+            }
+        };
+        machine.handle(Time(now), event, &mut effects);
+        machine.check();
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+enum RegistryStep {
+    Delta(Delta),
+    Digest(Digest),
+}
+
+decoder!(registry_messages, "machines", {
+    let mut peer = Registry::new(node(1), 1);
+    let mut sound = Vec::new();
+    for index in 0..3 {
+        let digest = peer.digest();
+        peer.publish(task(index), 10);
+        peer.withdraw(task(index.wrapping_sub(1)));
+        sound.extend(
+            peer.lacking(&if index == 0 { Digest::new() } else { digest }, 10).into_iter().map(RegistryStep::Delta),
+        );
+    }
+    sound.push(RegistryStep::Digest([(node(1), 2)].into()));
+    let others = invent().into_iter().map(|delta| RegistryStep::Delta(Delta { origin: node(1), ..delta }));
+    sessions(&sound, &others.collect::<Vec<_>>())
+});
+
+fn registry_messages(bytes: &[u8]) {
+    let mut registry = Registry::new(node(0), 1);
+    registry.node_up(node(1));
+    registry.publish(task(0), 10);
+    for step in sequence(bytes) {
+        match step {
+            RegistryStep::Delta(delta) => _ = registry.merge(&delta),
+            RegistryStep::Digest(digest) => _ = registry.lacking(&digest, 2),
+        }
+        registry.check_invariants();
+        registry.lacking(&Digest::new(), 2);
+        registry.data_sets().iter().for_each(|set| _ = set.nbytes());
+    }
+}
+
+decoder!(ledger_entries, "machines", {
+    let steps = invent().into_iter().map(|step| Entry::Coordinate(Arc::new(vec![step])));
+    let open = Entry::Coordinate(Arc::new(vec![coordination::Step::Open(SessionId(0))]));
+    sessions(&[Entry::Founded(Term(1)), open, Entry::JobsBelow(JobId(1))], &steps.chain(invent()).collect::<Vec<_>>())
+});
+
+fn ledger_entries(bytes: &[u8]) {
+    let mut ledger = Ledger::default();
+    sequence(bytes).for_each(|entry| ledger.apply(entry));
+    assert_eq!(round_trip(&encode(&ledger)), Some(ledger));
+}

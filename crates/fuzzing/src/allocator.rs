@@ -1,0 +1,52 @@
+//! Notices allocations by a length that the input only claims. libFuzzer's `-malloc_limit_mb` needs a sanitizer, and so
+//! a nightly compiler.
+
+#![allow(unsafe_code, reason = "an allocator cannot be written without it")]
+
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
+
+/// The largest allocation that a decoder may make. Inputs have a few KiB.
+pub const ALLOCATION_BYTES_MAX: usize = 64 << 20;
+
+thread_local! {
+    static OVERSIZED: Cell<Option<usize>> = const { Cell::new(None) };
+}
+
+/// The size of this thread's last allocation above the limit, if there was one since the last call.
+pub(crate) fn take_oversized() -> Option<usize> {
+    OVERSIZED.take()
+}
+
+fn note_size(nbytes: usize) {
+    if nbytes > ALLOCATION_BYTES_MAX {
+        OVERSIZED.set(Some(nbytes));
+    }
+}
+
+struct WatchedAllocator;
+
+#[global_allocator]
+static ALLOCATOR: WatchedAllocator = WatchedAllocator;
+
+// SAFETY: every call goes to `System` unchanged, and `note_size` neither allocates nor unwinds.
+unsafe impl GlobalAlloc for WatchedAllocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        note_size(layout.size());
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        note_size(layout.size());
+        unsafe { System.alloc_zeroed(layout) }
+    }
+
+    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+        note_size(new_size);
+        unsafe { System.realloc(pointer, layout, new_size) }
+    }
+
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        unsafe { System.dealloc(pointer, layout) }
+    }
+}

@@ -1,0 +1,111 @@
+//! The frames of Python processes and the requests of other nodes, with any content.
+
+use bytes::Bytes;
+use starling_fuzzing::{decoder, invent_encoded, round_trip, socket_with};
+use starling_runtime::profile::ProfileTable;
+use starling_runtime::value::Buffer;
+
+use super::options::Request;
+use super::order::order_of;
+use super::questions::Question;
+use crate::frame::{HEADER_BYTES, Header, Kind};
+use crate::interpreter::version_in;
+use crate::outcome::Outcome;
+use crate::socket::{FrameReader, Received};
+use crate::value::{PyValue, write_pieces};
+use crate::{events, requests, task};
+
+fn body_of(pieces: &[&[u8]]) -> Vec<u8> {
+    let mut body = Vec::new();
+    write_pieces(&pieces.iter().map(|piece| Buffer::from(piece.to_vec())).collect::<Vec<_>>(), &mut body);
+    body
+}
+
+fn words(numbers: &[u32]) -> Vec<u8> {
+    numbers.iter().flat_map(|number| number.to_le_bytes()).collect()
+}
+
+decoder!(frames, "python", {
+    let frame = |kind, body: &[u8]| {
+        [&Header { length: body.len(), kind, has_descriptor: false, flags: 1, number: 7 }.encode(), body].concat()
+    };
+    [[frame(Kind::Hello, b"{}"), frame(Kind::Cancel, b""), frame(Kind::Return, &body_of(&[b"pickle"]))].concat()]
+});
+
+fn frames(bytes: &[u8]) {
+    let (mut reader, mut rest) = (FrameReader::new(socket_with(bytes)), bytes);
+    while let Ok(Received::Frame(frame)) = reader.next() {
+        rest = rest[HEADER_BYTES..].strip_prefix(&frame.body[..]).expect("a frame has the bytes after its header");
+    }
+}
+
+decoder!(
+    values,
+    "python",
+    [
+        body_of(&[b"pickle", b"", b"buffer"]),
+        // A value in two parts, a graph of three tasks, a piece in shared memory, and an exception.
+        body_of(&[&words(&[1, 2]), b"a", b"b", b"c"]),
+        body_of(&[&words(&[0, 1, 3]), &words(&[0, 0, 1])]),
+        words(&[1, 8, 0, 16, 0]),
+        [&words(&[5]), &b"errorpickle"[..]].concat(),
+    ]
+);
+
+fn values(bytes: &[u8]) {
+    let body = Bytes::copy_from_slice(bytes);
+    drop((Outcome::raised(body.clone()), PyValue::read_from(body.clone(), Some(Bytes::from_static(&[0; 64])))));
+    let Ok(value) = PyValue::read_from(body, None) else { return };
+    let mut again = Vec::new();
+    write_pieces(value.pieces(), &mut again);
+    assert!(bytes.starts_with(&again));
+    drop((order_of(&value), value.into_parts()));
+}
+
+decoder!(submissions, "python", [
+    r#"{"workers": ["a"], "resources": {"gpu": 0.5}, "retries": 2, "priority": -1, "timeout_ms": 10, "label": "b"}"#,
+    r#"{"part": [1, 2, 1], "allow_other_workers": true}"#,
+    "",
+]
+.map(|options| {
+    let (lengths, calls) = (words(&[options.len() as u32, 1]), body_of(&[&words(&[3, 0]), b"head", b"tail"]));
+    [&lengths, options.as_bytes(), &words(&[1, 0]), &calls].concat()
+}));
+
+fn submissions(bytes: &[u8]) {
+    let Ok(request) = Request::read(Bytes::copy_from_slice(bytes), None) else { return };
+    drop(request.calls().map(Iterator::count));
+    if let Ok(options) = request.options {
+        let call = task::call(request.value, Vec::new(), options.part());
+        drop(options.apply(call));
+    }
+}
+
+decoder!(
+    json_bodies,
+    "python",
+    [
+        r#"{"protocol": 4, "python": "3.11"}"#,
+        r#"{"ask": "acquire", "name": "a", "wait": 0.5, "leases": 2}"#,
+        r#"{"ask": "set_metadata", "path": ["a"], "value": {"b": [1, null]}}"#,
+        r#"{"log": {"at_ms": 1, "level": "INFO", "text": "a"}}"#,
+        r#"{"names": ["a", "b"], "stacks": [[0, [1, 0], 3]]}"#,
+    ]
+);
+
+fn json_bodies(bytes: &[u8]) {
+    drop(version_in(bytes));
+    drop((serde_json::from_slice::<Question>(bytes), serde_json::from_slice::<events::Message>(bytes)));
+    drop(serde_json::from_slice(bytes).map(ProfileTable::into_stacks));
+}
+
+decoder!(
+    node_requests,
+    "python",
+    [invent_encoded::<requests::Request>(), invent_encoded::<requests::Answer>()].concat()
+);
+
+fn node_requests(bytes: &[u8]) {
+    round_trip::<requests::Request>(bytes);
+    round_trip::<requests::Answer>(bytes);
+}

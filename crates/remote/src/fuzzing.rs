@@ -1,0 +1,25 @@
+//! The frames between senders and hosts of actors, with any content.
+
+use starling_fuzzing::{decoder, encode_all, sequence};
+
+use crate::wire::{NoReply, ToHost, ToSender, Version};
+
+decoder!(frames, "nodes", {
+    let (target, message, ask, name, payload) = (1, 2, 3, "name", &b"payload"[..]);
+    let to_host = [
+        ToHost::Define { name, version: 1, schema: 2 },
+        ToHost::Bind { actor: 1 },
+        ToHost::Tell { target, message, payload },
+        ToHost::Ask { target, message, ask, payload },
+        ToHost::StoreSnapshot { ask, name, version: Version::default(), state: payload },
+    ];
+    let why = NoReply::UnknownMessage { known: vec![1, 2] };
+    [encode_all(to_host), encode_all([ToSender::Reply { ask, payload }, ToSender::NoReply { ask, why }])]
+});
+
+fn frames(bytes: &[u8]) {
+    let to_host = encode_all(sequence::<ToHost<'_>>(bytes));
+    assert_eq!(encode_all(sequence::<ToHost<'_>>(&to_host)), to_host);
+    let to_sender = encode_all(sequence::<ToSender<'_>>(bytes));
+    assert_eq!(encode_all(sequence::<ToSender<'_>>(&to_sender)), to_sender);
+}

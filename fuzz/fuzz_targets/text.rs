@@ -1,0 +1,9 @@
+//! CSV, lines, gzip members, JSON arrays and XML rows.
+
+#![no_main]
+
+use starling_bag as _;
+use starling_files as _;
+use starling_fuzzing::target;
+
+libfuzzer_sys::fuzz_target!(init: target::init("text"), |input| target::run(input));

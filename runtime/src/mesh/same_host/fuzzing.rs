@@ -1,0 +1,37 @@
+//! Blocks from another process of the host, with any places in its shared memory.
+
+use std::io;
+use std::sync::Arc;
+
+use futures::AsyncWriteExt;
+use starling_fuzzing::{decoder, encode};
+use tokio::net::UnixStream;
+
+use super::FileSocket;
+use crate::fuzzing::block_on;
+use crate::mesh::block::{BlockShape, Received};
+use crate::mesh::bulk_io::{Blocks, BulkIo};
+use crate::mesh::fuzzing::{BLOCK_BYTES_MAX, STALL};
+use crate::value::Encoded;
+use crate::value::shared::SharedWriter;
+
+// The number of files, and for each shared buffer its number, file and offset.
+decoder!(buffer_places, "mesh", [encode(&(1_u32, vec![(0_u32, 0_u32, 0_u64), (1, 0, 64)]))]);
+
+fn buffer_places(bytes: &[u8]) {
+    drop(block_on(send_and_read(&bytes[..bytes.len().min(4096)])));
+}
+
+/// Reads a block with two buffers from a peer that sends this header, one file, and no other bytes of the block.
+async fn send_and_read(header: &[u8]) -> io::Result<Received> {
+    let (near, far) = UnixStream::pair()?;
+    let (mut peer, mut memory) = (FileSocket::new(far), SharedWriter::for_at_least(128)?);
+    memory.append_buffer(&[7; 128])?;
+    peer.write_all(&[&(header.len() as u32).to_le_bytes(), header].concat()).await?;
+    peer.send_next(Arc::new(memory.seal()?));
+    // The file's byte, and the checksum of no bytes.
+    peer.write_all(&[0; 5]).await?;
+    drop(peer);
+    let shape = BlockShape::of(&Encoded { buffers: vec![vec![7; 64].into(); 2], ..Encoded::default() });
+    Blocks::on(BulkIo::Host(FileSocket::new(near)), STALL).read_value(&shape, BLOCK_BYTES_MAX).await
+}
