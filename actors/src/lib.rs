@@ -14,16 +14,21 @@ mod node_config;
 mod order_tests;
 
 pub use data_dir::DataDir;
+#[doc(hidden)]
+pub use node::raise_open_files;
 pub use node::spawning::ActorDef;
 pub use node::{Node, NodeHandle};
 pub use node_config::{MeshOptions, NodeConfig, NodeRole, RecordConfig, Stopped};
 pub use starling_client::{
-    ActorEnv, ActorsError, BoxError, Cluster, ClusterError, ConnectOptions, CurrentNode, DataError, Detached,
-    LocalOptions, NodeError, ProcessesError, ProfileError, RemoteActor, ReportError, ScatterOptions, SchedulerInfo,
-    Scope, Snapshot, SpawnError, Spawning, TaskRecording, TaskStream, WeakCluster, blocking, coordination,
+    AccessControl, AccessError, ActorEnv, ActorsError, BoxError, Cluster, ClusterError, Confirmation, ConnectOptions,
+    CurrentNode, DataError, Detached, LocalOptions, MemberProblem, NodeError, ProcessesError, ProfileError,
+    RemoteActor, ReportError, RotateOptions, Rotation, ScatterOptions, SchedulerInfo, Scope, Snapshot, SpawnError,
+    Spawning, TaskRecording, TaskStream, WeakCluster, blocking, coordination,
 };
 #[doc(hidden)]
 pub use starling_client::{EndListener, TaskEnd};
 pub use starling_core::directory::{ActorState, ActorStatus, Placement, Restart};
+#[doc(hidden)]
+pub use starling_link::ServedDashboard;
 pub use starling_link::{DataReport, LogLine, MemberStatus, NodeLog, NodeStatus, QuorumStatus, WorkerVitals};
 pub use starling_runtime::profile::{Profile, ProfileStack};

@@ -76,6 +76,8 @@ nav:
       - lakes.md
   - Clusters:
       - cluster.md
+      - tickets.md
+      - security.md
       - deployment.md
       - ansible.md
       - batch-systems.md

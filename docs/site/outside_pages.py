@@ -18,6 +18,7 @@ SOURCES = {
     "index.md": ROOT / "README.md",
     "changelog.md": ROOT / "CHANGELOG.md",
     "contributing.md": ROOT / "CONTRIBUTING.md",
+    "security.md": ROOT / "SECURITY.md",
     "benchmarks.md": ROOT / "bench" / "README.md",
     "ansible.md": ROOT / "deploy" / "ansible" / "README.md",
     "posts.ipynb": ROOT / "python" / "examples" / "posts.ipynb",

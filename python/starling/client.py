@@ -61,7 +61,8 @@ class Client(
     ----------
     address
         The address of any node, such as `"10.12.0.10:8786"`, or a :class:`Cluster`. In a task, the address of a node of
-        its own cluster needs no secret: the client uses the worker's connection.
+        its own cluster needs no secret: the client uses the worker's connection. A ticket from `starling ticket` stands
+        for both address and secret. With a viewer ticket, only calls that read the cluster's state work.
     timeout
         The longest wait for the cluster to answer: seconds, or a string like `"10s"`.
     set_as_default
@@ -122,7 +123,8 @@ class Client(
         if address is not None and scheduler_file is not None:
             raise ValueError("both an address and a scheduler file are given: leave out one")
         if (running := address or scheduler_file) and (unknown := sorted(options.keys() - _WITHOUT_EFFECT)):
-            raise TypeError(f"{', '.join(unknown)}: the cluster at {running} is already running with its own options")
+            where = "of this ticket" if addresses.is_ticket(running) else f"at {running}"
+            raise TypeError(f"{', '.join(unknown)}: the cluster {where} is already running with its own options")
         if isinstance(address, Cluster):
             self.cluster = address
             self._session = address._companion.session
@@ -137,8 +139,8 @@ class Client(
             self._owned = connecting.join(address, scheduler_file, name, secret_file, insecure, seconds(timeout))
             self._session = self._owned.session
         self._start(set_as_default)
-        # The client of a task would print on its worker.
-        if self._session.before_waiting is None:
+        # The client of a task would print on its worker, and a viewer may not read topics.
+        if self._session.before_waiting is None and not (isinstance(self._owned, Companion) and self._owned.is_viewer):
             self._subscriptions.add_defaults()
 
     @classmethod
@@ -971,7 +973,7 @@ def _client_of_task_at(address: str) -> Client | None:
     """In a task whose cluster has a node at this address: the client of the tasks."""
     from starling._worker import slot
 
-    if slot._slot is None or slot._is_forked or slot.is_waiting_for_tasks():
+    if addresses.is_ticket(address) or slot._slot is None or slot._is_forked or slot.is_waiting_for_tasks():
         return None
     client = slot._slot.client()
     return client if addresses.is_among(address, client._describe_scheduler()["endpoints"]) else None

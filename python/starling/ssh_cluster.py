@@ -100,8 +100,7 @@ class SSHCluster(Cluster):
             self.secret_file = write_secret(None)
             """The file for `Client(cluster.scheduler_address, secret_file=...)` in other programs."""
             undo.callback(Path(self.secret_file).unlink, missing_ok=True)
-            self._secret = Path(self.secret_file).read_text()
-            node = RemoteNode(first, _scheduler_arguments(scheduler), self._secret)
+            node = RemoteNode(first, _scheduler_arguments(scheduler), self._read_secret())
             undo.callback(node.stop)
             node.wait_until_ready(seconds(timeout))
             contacts = [scheduler.contact_address] if scheduler.contact_address else map(_address, _for_others(node))
@@ -166,8 +165,12 @@ class SSHCluster(Cluster):
             if len(neighbours) >= _LOGINS_MAX:
                 with contextlib.suppress(RuntimeError, TimeoutError):
                     neighbours[-_LOGINS_MAX].wait_until_ready(_CONNECT_SECONDS)
-            neighbours.append(RemoteNode(host, [*self._worker_arguments, f"--name={worker}"], self._secret))
+            neighbours.append(RemoteNode(host, [*self._worker_arguments, f"--name={worker}"], self._read_secret()))
         self._nodes[name] = neighbours[-count:]
+
+    def _read_secret(self) -> str:
+        """The present secret. The companion replaces the file after a rotation."""
+        return Path(self.secret_file).read_text().strip()
 
     def _stop_job(self, name: str) -> None:
         for node in self._nodes.pop(name):

@@ -41,9 +41,9 @@ class Nodes:
         role = ["--role", "worker", "--join", self.address, "--listen", "/ip4/127.0.0.1/tcp/0", "--threads", "1"]
         self.start(name, [*role, *options], *before)
 
-    def start(self, name: str, options: list[str], *before: Path) -> Path:
+    def start(self, name: str, options: list[str], *before: Path, secret: Path | None = None) -> Path:
         """Returns the node's log."""
-        command = [self.program, "--name", name, "--secret-file", str(self.secret), *options]
+        command = [self.program, "--name", name, "--secret-file", str(secret or self.secret), *options]
         paths = os.pathsep.join(map(str, [*before, TESTS, TESTS.parent]))
         environment = {**os.environ, "PYTHONPATH": paths, "HOME": str(self.folder), "TMPDIR": str(self.folder)}
         log = self.folder / f"{name}.log"

@@ -45,6 +45,7 @@
 //! [`Node`] embeds a node in your program, and [`main`] makes your program a full `node` with your tasks.
 
 pub use starling_actors::blocking;
+pub use starling_actors::{AccessControl, AccessError, Confirmation, MemberProblem, RotateOptions, Rotation};
 pub use starling_actors::{
     Cluster, ClusterError, ConnectOptions, DataDir, DataError, DataReport, Detached, LocalOptions, MemberStatus,
     MeshOptions, Node, NodeConfig, NodeError, NodeRole, NodeStatus, ProcessesError, Profile, ProfileError,

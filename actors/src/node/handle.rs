@@ -1,7 +1,6 @@
 //! A handle on a running node, for tasks that run beside it.
 
 use std::fmt;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use starling_core::ids::NodeId;
@@ -11,7 +10,7 @@ use super::quorum_member::QuorumMember;
 use starling_client::Cluster;
 use starling_client::ClusterError;
 use starling_client::NodeClient;
-use starling_link::{DashboardAddress, Leaders, NodeLog, NodeStatus};
+use starling_link::{Leaders, NodeLog, NodeStatus, ServedDashboard};
 
 /// A handle on a node, from [`Node::handle`](super::Node::handle). It does not keep the node running: once that has
 /// stopped, its questions fail.
@@ -30,6 +29,11 @@ impl fmt::Debug for NodeHandle {
 }
 
 impl NodeHandle {
+    /// As [`Node::mesh`](super::Node::mesh).
+    pub fn mesh(&self) -> &Mesh {
+        &self.mesh
+    }
+
     /// As [`Node::status`](super::Node::status).
     pub fn status(&self) -> NodeStatus {
         super::status::gather(&self.mesh, self.node_client.name(), &self.leaders, self.quorum_member.as_ref(), None)
@@ -44,8 +48,8 @@ impl NodeHandle {
 
     /// Lets the node tell clients of its dashboard. The first one counts.
     #[doc(hidden)]
-    pub fn announce_dashboard(&self, addr: SocketAddr, token: Option<String>) {
-        self.node_client.dashboard().get_or_init(|| DashboardAddress { addr, token });
+    pub fn announce_dashboard(&self, dashboard: ServedDashboard) {
+        self.node_client.dashboard().get_or_init(|| dashboard);
     }
 
     /// As [`Node::cluster`](super::Node::cluster).

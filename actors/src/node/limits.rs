@@ -12,7 +12,7 @@ const FILES_LEFT_MIN: u64 = 64;
 
 /// Raises the limit of open files as far as the process may. The default of 1,024 is for programs that wait by
 /// `select`.
-pub(crate) fn raise_open_files() {
+pub fn raise_open_files() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| {
         if soft < hard { setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map(|()| Some((soft, hard))) } else { Ok(None) }
     });

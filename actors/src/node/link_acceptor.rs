@@ -107,8 +107,9 @@ impl LinkAcceptor {
                 return question::answer(link, &holders).await;
             }
             (Ok(Hello::Dashboard), _) => {
-                let dashboard = self.node_client.upgrade().and_then(|node| node.dashboard().get().cloned());
-                return question::answer(link, &dashboard).await;
+                let dashboard = self.node_client.upgrade().map(|node| node.dashboard());
+                let address = dashboard.and_then(|served| Some(served.get()?.address_for(link.ticket())));
+                return question::answer(link, &address).await;
             }
             (Ok(Hello::Access), _) => return question::answer(link, &self.mesh.access_report()).await,
             (Ok(Hello::Vitals), _) => return self.vitals.answer(link).await,

@@ -46,6 +46,7 @@ use tokio::time::timeout;
 
 use self::actor_host::ActorHost;
 pub use self::handle::NodeHandle;
+pub use self::limits::raise_open_files;
 use self::quorum_member::QuorumMember;
 use self::registry_actor::Locations;
 use self::spawning::Spawner;
@@ -55,7 +56,7 @@ use starling_client::Cluster;
 use starling_client::ClusterError;
 use starling_client::NodeClient;
 use starling_client::NodeError;
-use starling_client::{ActorsError, RemoteActor, Spawning, list_actors, stop_actor};
+use starling_client::{AccessControl, ActorsError, RemoteActor, Spawning, list_actors, stop_actor};
 use starling_link::{DataReport, Leaders, NodeStatus};
 
 /// The longest time that a leaving worker waits for a new scheduler.
@@ -148,6 +149,11 @@ impl Node {
     /// The node's handle on the mesh.
     pub fn mesh(&self) -> &Mesh {
         &self.parts().mesh
+    }
+
+    /// Issues and revokes the tickets of this node's cluster, and rotates its secret.
+    pub fn access_control(&self) -> AccessControl {
+        AccessControl::of(self.mesh())
     }
 
     /// The state of the cluster as this node sees it.

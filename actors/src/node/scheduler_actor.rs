@@ -16,7 +16,7 @@ use starling_core::record::Header;
 use starling_core::scheduler::{Effects, Event, Scheduler, TICK_US};
 use starling_core::wire::{FromClient, FromWorker, Inventory, KeptName, ToClient, ToWorker, WorkerInfo};
 use starling_runtime::inbox::Inbox;
-use starling_runtime::mesh::Link;
+use starling_runtime::mesh::{Access, Link};
 use starling_runtime::recorder::{Recorder, Recording};
 use starling_runtime::spans::Spans;
 use starling_runtime::task::Tasks;
@@ -29,7 +29,7 @@ use super::serving;
 use super::spans::SchedulerSpans;
 use crate::node_config::NTHREADS_MAX;
 use starling_link::background::spawn_on;
-use starling_link::{Outbox, Welcome};
+use starling_link::{Outbox, Welcome, forbidden_to_viewers};
 
 /// The time in which a client may come back after its link was lost, as long as its node is alive.
 const CLIENT_GRACE: Duration = Duration::from_secs(15);
@@ -518,7 +518,7 @@ pub(crate) async fn serve_worker(link: Link, mut info: WorkerInfo, inbox: Inbox<
     inbox.push(SchedulerInput::WorkerLinkClosed { worker });
 }
 
-/// Serves a client's link until it is closed.
+/// Serves a client's link until it is closed, or until a viewer sends more than questions.
 pub(crate) async fn serve_client(link: Link, name: String, inbox: Inbox<SchedulerInput>) {
     let outbox = Outbox::new();
     let (welcome, client) = oneshot::channel();
@@ -526,7 +526,14 @@ pub(crate) async fn serve_client(link: Link, name: String, inbox: Inbox<Schedule
     let Ok((client, term)) = client.await else { return };
     tracing::info!(client = client.0, peer = %link.peer, name, "client connected");
     let kinds = Tasks::linked().infos();
-    let input = |messages| SchedulerInput::FromClient { client, messages };
-    serving::serve(link, term, Welcome::Client { client, term, kinds }, &outbox, &inbox, input).await;
+    let (peer, is_viewer) = (link.peer, link.access() < Access::Client);
+    let input = |messages: Vec<FromClient>| {
+        if is_viewer && let Some(action) = messages.iter().find_map(forbidden_to_viewers) {
+            tracing::warn!(%peer, action, "a viewer has sent a message that its ticket does not allow: its link is closed");
+            return None;
+        }
+        Some(SchedulerInput::FromClient { client, messages })
+    };
+    serving::serve_while_allowed(link, term, Welcome::Client { client, term, kinds }, &outbox, &inbox, input).await;
     inbox.push(SchedulerInput::ClientLinkClosed { client });
 }

@@ -22,6 +22,21 @@ pub(super) async fn serve<Said, Heard, I>(
     Said: Serialize + Send + 'static,
     Heard: DeserializeOwned,
 {
+    serve_while_allowed(link, term, welcome, outbox, inbox, |messages| Some(input(messages))).await;
+}
+
+/// As [`serve`], and closes the link when `input` refuses messages.
+pub(super) async fn serve_while_allowed<Said, Heard, I>(
+    link: Link,
+    term: Term,
+    welcome: Welcome,
+    outbox: &Outbox<Said>,
+    inbox: &Inbox<I>,
+    input: impl Fn(Vec<Heard>) -> Option<I>,
+) where
+    Said: Serialize + Send + 'static,
+    Heard: DeserializeOwned,
+{
     let Ok(frame) = encode_one(&welcome) else { return };
     // The message may name all tasks, and the link may last long.
     drop(welcome);
@@ -29,7 +44,8 @@ pub(super) async fn serve<Said, Heard, I>(
         outbox.start(link.tx, term);
         let mut messages = MessageReceiver::new(link.rx, term);
         while let Some(messages) = next_messages(&mut messages, link.peer).await {
-            inbox.extend_when_free([input(messages)]).await;
+            let Some(input) = input(messages) else { return };
+            inbox.extend_when_free([input]).await;
         }
     }
 }

@@ -1,13 +1,12 @@
 //! Keeps a worker registered at the current leader.
 
-use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use starling_core::ids::Term;
 use starling_core::wire::{PROTOCOL_VERSION, WorkerInfo};
 use starling_runtime::inbox::Inbox;
-use starling_runtime::mesh::{Link, Mesh, MeshError, Multiaddr};
+use starling_runtime::mesh::{Access, Link, Mesh, MeshError, Multiaddr, Refusal};
 use starling_runtime::task::Tasks;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
@@ -27,6 +26,9 @@ const LOOK_FOR_OVERLOADED: Duration = Duration::from_secs(10);
 const AGAIN_MIN: Duration = Duration::from_millis(50);
 /// The longest pause between two tries.
 const AGAIN_MAX: Duration = Duration::from_secs(2);
+
+/// The time for which a worker waits for its renewed ticket, or for a scheduler that has the rotated secret.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The length below which a link counts as short. A pause follows it, which doubles with each such link. It ends when
 /// another scheduler takes over, since that one soon has the outputs of absent workers computed again.
@@ -135,7 +137,7 @@ impl WorkerLoop {
             }
             let registered = tokio::select! {
                 registered = self.register_again() => registered,
-                never = self.join_again() => match never {},
+                refusal = self.join_again() => Err(LinkRefusal::NotAllowed(refusal.to_string())),
             };
             match registered {
                 Ok(registered) => next = Some(registered),
@@ -164,17 +166,33 @@ impl WorkerLoop {
     }
 
     /// Dials the addresses that the worker was told to join again and again, in case the mesh has lost all its nodes. A
-    /// dial to a host that is gone may take seconds, so this runs beside the search.
-    async fn join_again(&self) -> Infallible {
+    /// dial to a host that is gone may take seconds, so this runs beside the search. Returns if the worker's ticket has
+    /// ended while it was not connected, so that nobody could tell it.
+    async fn join_again(&self) -> Refusal {
         let since = Instant::now();
         loop {
             sleep(pause(since)).await;
             // Further handshakes would only add to the load of a leader that is slow to answer.
             let is_connected = self.leaders.known().is_some_and(|(_, leader)| self.mesh.peers().contains(&leader));
             if !is_connected && let Err(error) = join_any(&self.mesh, &self.join).await {
+                if let MeshError::Refused { refusal, .. } = error
+                    && self.has_ticket_ended(refusal, since)
+                {
+                    return refusal;
+                }
                 tracing::debug!(%error, "could not join again");
             }
         }
+    }
+
+    /// True if this refusal is final for a worker with a ticket that has been without a scheduler `since` then.
+    fn has_ticket_ended(&self, refusal: Refusal, since: Instant) -> bool {
+        self.mesh.access() < Access::Full
+            && match refusal {
+                Refusal::TicketExpired | Refusal::TicketRevoked => true,
+                Refusal::Rotated => since.elapsed() > RENEWAL_TIMEOUT,
+                _ => false,
+            }
     }
 
     /// Serves the scheduler's link until it is closed, or until another scheduler has taken over.

@@ -75,7 +75,7 @@ pub(super) async fn resolve_connection(
     let secret = secret(options, &file, false)?;
     let connect = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
     let addrs = match entry {
-        Entry::Addresses(addrs) => addrs.to_vec(),
+        Entry::Addresses(addrs) => addrs,
         Entry::SchedulerFile(path) => scheduler_file::find_cluster(path, &connect, patience).await?,
     };
     Ok((addrs, connect))

@@ -10,6 +10,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use starling_actors::Cluster;
 use starling_core::ids::Time;
 use starling_core::scaling::{Autoscaler, Demand, ScalingPolicy};
+use starling_runtime::mesh::{Access, Mesh};
 use starling_runtime::secret::{SECRET_ENV, in_environment};
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
@@ -91,8 +92,9 @@ pub(super) fn autoscale(options: &AutoscaleOptions) -> Result<(), CliError> {
     }
     block_on(async {
         let cluster = connect_as(&options.connection, Some("autoscale".to_owned())).await?;
+        cluster.mesh().access().require(Access::Client, "scaling a cluster")?;
         let mut interrupts = Interrupts::listen()?;
-        let mut launcher = Launcher::new(options);
+        let mut launcher = Launcher::new(options, InheritedSecret::of(cluster.mesh()));
         eprint_line(format_args!("keeping {} to {} groups of workers", options.minimum, options.maximum));
         let outcome = tokio::select! {
             outcome = launcher.run(&cluster) => outcome,
@@ -115,10 +117,26 @@ struct Launcher<'a> {
     /// The `--up` commands that still run, by group.
     ups: BTreeMap<String, Child>,
     stopping: JoinSet<()>,
+    secret: InheritedSecret,
+}
+
+/// The secret in the environment of the commands. It has the mesh if that uses the same one, to follow its rotations.
+#[derive(Clone)]
+struct InheritedSecret(Option<Mesh>);
+
+impl InheritedSecret {
+    fn of(mesh: &Mesh) -> InheritedSecret {
+        let is_used = mesh.secret().zip(in_environment()).is_some_and(|(used, text)| used.to_text() == text.trim());
+        InheritedSecret(is_used.then(|| mesh.clone()))
+    }
+
+    fn text(&self) -> Option<String> {
+        self.0.as_ref().and_then(Mesh::secret).map(|secret| secret.to_text().to_owned()).or_else(in_environment)
+    }
 }
 
 impl Launcher<'_> {
-    fn new(options: &AutoscaleOptions) -> Launcher<'_> {
+    fn new(options: &AutoscaleOptions, secret: InheritedSecret) -> Launcher<'_> {
         let mut policy = ScalingPolicy::between(options.minimum, options.maximum);
         policy.group_threads = options.group_threads;
         policy.target_duration = options.target_duration;
@@ -126,7 +144,7 @@ impl Launcher<'_> {
         policy.start_timeout = Some(options.start_timeout);
         // Machines of an earlier run may still have their names.
         let autoscaler = Autoscaler::new(&options.prefix, rand::random_range(100_000..900_000), policy);
-        Launcher { options, autoscaler, origin: Instant::now(), ups: BTreeMap::new(), stopping: JoinSet::new() }
+        Launcher { options, autoscaler, origin: Instant::now(), ups: BTreeMap::new(), stopping: JoinSet::new(), secret }
     }
 
     fn clock(&self) -> impl Fn() -> Time + use<> {
@@ -175,7 +193,7 @@ impl Launcher<'_> {
 
     fn start(&mut self, group: String) {
         eprint_line(format_args!("starting {group}"));
-        match spawn(&self.options.up, &group) {
+        match spawn(&self.options.up, &group, &self.secret) {
             Ok(up) => drop(self.ups.insert(group, up)),
             Err(error) => self.on_up_failed(group, &error),
         }
@@ -200,23 +218,23 @@ impl Launcher<'_> {
 
     fn stop(&mut self, group: String) {
         eprint_line(format_args!("stopping {group}"));
-        let (up, down) = (self.ups.remove(&group), self.options.down.clone());
+        let (up, down, secret) = (self.ups.remove(&group), self.options.down.clone(), self.secret.clone());
         self.stopping.spawn(async move {
             if let Some(up) = up {
                 // How it ends no longer matters.
                 let _ = wait_or_end(up, UP_GRACE).await;
             }
             if let Some(down) = down {
-                run_down(&down, &group).await;
+                run_down(&down, &group, &secret).await;
             }
         });
     }
 }
 
-async fn run_down(command: &str, group: &str) {
+async fn run_down(command: &str, group: &str, secret: &InheritedSecret) {
     for pause in DOWN_PAUSES {
         sleep(Duration::from_secs(pause)).await;
-        match async { check_status(wait_or_end(spawn(command, group)?, DOWN_TIMEOUT).await?) }.await {
+        match async { check_status(wait_or_end(spawn(command, group, secret)?, DOWN_TIMEOUT).await?) }.await {
             Ok(()) => return,
             Err(error) => eprint_line(format_args!("warning: --down has failed for {group}: {error}")),
         }
@@ -225,8 +243,8 @@ async fn run_down(command: &str, group: &str) {
 }
 
 /// Starts a command in a process group of its own, which Ctrl-C does not reach.
-fn spawn(command: &str, group: &str) -> io::Result<Child> {
-    let secret = in_environment().map(|text| (SECRET_ENV, text));
+fn spawn(command: &str, group: &str, secret: &InheritedSecret) -> io::Result<Child> {
+    let secret = secret.text().map(|text| (SECRET_ENV, text));
     Command::new("sh")
         .args(["-c", command])
         .env(GROUP_ENV, group)

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use starling_core::spec::Resources;
-use starling_runtime::secret::{Exposure, exposure};
+use starling_runtime::secret::{Exposure, Ticket, exposure};
 
 use super::parse::{parse_memory_limit, parse_record_limit, parse_resources, parse_size};
 use super::serve::RoleOption;
@@ -56,7 +56,9 @@ pub(super) enum ConfigError {
     /// The parser's own text is left out: it shows the wrong line, which may hold the secret.
     #[error("the configuration file {path} is wrong in line {line}: {message}")]
     Parse { path: PathBuf, line: usize, message: String },
-    #[error("the configuration file {path} holds the secret and can be read by others: run `chmod 600 {path}`")]
+    #[error(
+        "the configuration file {path} holds the secret or a ticket, and can be read by others: run `chmod 600 {path}`"
+    )]
     Exposed { path: PathBuf },
     #[error("{option} in the configuration file: {problem}")]
     Value { option: &'static str, problem: String },
@@ -108,7 +110,8 @@ impl ConfigFile {
             ConfigError::Parse { path: path.clone(), line, message: error.message().replace('\n', " ") }
         })?;
         let is_open = |metadata| matches!(exposure(&path, &metadata), Exposure::Open { .. });
-        if file.secret.is_some() && std::fs::metadata(&path).is_ok_and(is_open) {
+        let is_confidential = file.secret.is_some() || file.join.iter().any(|text| Ticket::is_meant(text));
+        if is_confidential && std::fs::metadata(&path).is_ok_and(is_open) {
             return Err(ConfigError::Exposed { path });
         }
         Ok(file)

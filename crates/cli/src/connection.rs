@@ -3,16 +3,21 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use starling_runtime::secret::{ClusterSecret, SecretError, in_environment};
+use starling_actors::ConnectOptions;
+use starling_runtime::mesh::parse_addr;
+use starling_runtime::secret::{
+    ClusterSecret, MACHINE_PATH, SecretError, SecretSource, Ticket, TicketRole, in_environment,
+};
 
 use super::config::{ConfigError, ConfigFile};
+use super::ticket_text::{addresses, addresses_of, ticket_among};
 use super::{CliError, eprint_line, local_secret};
 
 /// The options of every command that joins or queries a cluster.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(super) struct ConnectionOptions {
     /// The address of any node of the cluster: 10.12.0.10:8786, a host name, or /ip4/10.12.0.10/tcp/8786. May be given
-    /// several times; the first node that answers is used.
+    /// several times; the first node that answers is used. A ticket from `node ticket` stands for addresses and secret.
     #[arg(long, value_name = "ADDRESS")]
     pub(super) join: Vec<String>,
 
@@ -21,7 +26,7 @@ pub(super) struct ConnectionOptions {
     #[arg(long, value_name = "FILE")]
     pub(super) scheduler_file: Option<PathBuf>,
 
-    /// The file that holds the cluster's secret.
+    /// The file that holds the cluster's secret, or a ticket.
     #[arg(long, value_name = "FILE")]
     pub(super) secret_file: Option<PathBuf>,
 
@@ -35,28 +40,32 @@ pub(super) struct ConnectionOptions {
 }
 
 /// The way in which a node or a command finds its cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Entry<'a> {
     /// The addresses of nodes, at least one.
-    Addresses(&'a [String]),
+    Addresses(Vec<String>),
     /// A file with the addresses of nodes.
     SchedulerFile(&'a Path),
 }
 
 /// Finds the cluster's secret, or creates one for the first node of a cluster. `None` is for a node that runs without a
-/// secret. The places are searched in this order: `--secret-file`, [that of a Python program's
+/// secret. The places are searched in this order: a ticket in `--join`, `--secret-file`, [that of a Python program's
 /// cluster](local_secret), `STARLING_SECRET`, the configuration file, the default places.
 pub(super) fn secret(
     options: &ConnectionOptions,
     file: &ConfigFile,
     is_first: bool,
 ) -> Result<Option<ClusterSecret>, CliError> {
-    if options.insecure || (file.insecure && !is_secret_given(options.secret_file.as_deref())) {
+    if let Some(ticket) = options.ticket_in_join(file)? {
+        return Ok(Some(ticket.to_secret()));
+    }
+    if options.is_insecure(file) {
         return Ok(None);
     }
     if !is_first {
         let mut published = options.join.iter().filter_map(|addr| local_secret::find(addr));
         if options.secret_file.is_none()
+            && !has_ticket_for(&options.join)
             && let Some(secret) = published.next()
         {
             return Ok(Some(secret));
@@ -80,19 +89,37 @@ pub(super) fn secret(
 pub(super) fn find_or_make_secret(
     named: Option<&Path>,
     file: &ConfigFile,
-) -> Result<(ClusterSecret, Option<PathBuf>), SecretError> {
-    if is_secret_given(named) || file.secret_file.is_some() || file.secret.is_some() {
-        return Ok((find_secret(named, file)?, None));
-    }
-    let (secret, path, made) = ClusterSecret::create_default()?;
-    Ok((secret, made.then_some(path)))
+) -> Result<(ClusterSecret, Option<PathBuf>), CliError> {
+    let (secret, made) = if is_secret_given(named) || file.secret_file.is_some() || file.secret.is_some() {
+        (find_secret(named, file)?, None)
+    } else {
+        let (secret, path, is_made) = ClusterSecret::create_default()?;
+        (secret, is_made.then_some(path))
+    };
+    if secret.ticket().is_some() { Err(CliError::NeedsSecret("leading a cluster")) } else { Ok((secret, made)) }
+}
+
+/// True if these options have only a viewer ticket, which runs no tasks.
+pub(super) fn is_viewer(connect: &ConnectOptions) -> bool {
+    connect.secret.as_ref().and_then(ClusterSecret::ticket).is_some_and(|ticket| ticket.role() == TicketRole::Viewer)
+}
+
+/// True if the environment has a ticket that names one of these addresses.
+fn has_ticket_for(join: &[String]) -> bool {
+    let ticket = in_environment().and_then(|text| text.parse::<Ticket>().ok());
+    ticket
+        .is_some_and(|ticket| join.iter().any(|addr| parse_addr(addr).is_ok_and(|addr| ticket.addrs().contains(&addr))))
 }
 
 fn find_secret(named: Option<&Path>, file: &ConfigFile) -> Result<ClusterSecret, SecretError> {
-    let from_file = file.secret_file.as_deref().filter(|_| !is_secret_given(named));
-    let (secret, from) = ClusterSecret::find(named.or(from_file), file.secret.as_deref())?;
+    let (secret, from) = locate_secret(named, file)?;
     tracing::info!(%from, "found the cluster's secret");
     Ok(secret)
+}
+
+fn locate_secret(named: Option<&Path>, file: &ConfigFile) -> Result<(ClusterSecret, SecretSource), SecretError> {
+    let from_file = file.secret_file.as_deref().filter(|_| !is_secret_given(named));
+    ClusterSecret::find(named.or(from_file), file.secret.as_deref())
 }
 
 /// True if the command line or the environment has a secret, which go before the configuration file.
@@ -101,7 +128,7 @@ fn is_secret_given(named: Option<&Path>) -> bool {
 }
 
 impl ConnectionOptions {
-    /// The addresses by which a scheduler joins others: those given by `--join`, or else those of the configuration
+    /// The addresses or the ticket by which a node joins others: those given by `--join`, or else those of the configuration
     /// file. The latter do not count beside `--scheduler-file`, which begins another cluster.
     pub(super) fn join_or<'a>(&'a self, file: &'a ConfigFile) -> &'a [String] {
         if self.names_cluster() { &self.join } else { &file.join }
@@ -119,16 +146,41 @@ impl ConnectionOptions {
     }
 
     /// The entry to the cluster for everybody but a scheduler. `None` if no option names one.
+    /// A ticket in the place of the secret names one, too.
     pub(super) fn entry<'a>(&'a self, file: &'a ConfigFile) -> Result<Option<Entry<'a>>, CliError> {
-        match (&self.join[..], self.scheduler_file.as_deref()) {
-            ([_, ..], Some(_)) => Err(CliError::TwoEntries),
-            ([], Some(path)) => Ok(Some(Entry::SchedulerFile(path))),
-            (addrs @ [_, ..], None) => Ok(Some(Entry::Addresses(addrs))),
-            ([], None) => Ok(match (&file.join[..], file.scheduler_file.as_deref()) {
-                (addrs @ [_, ..], _) => Some(Entry::Addresses(addrs)),
-                ([], path) => path.map(Entry::SchedulerFile),
-            }),
+        let scheduler_file = if self.names_cluster() { &self.scheduler_file } else { &file.scheduler_file };
+        Ok(match (self.join_or(file), scheduler_file) {
+            ([_, ..], Some(_)) if self.names_cluster() => return Err(CliError::TwoEntries),
+            (join @ [_, ..], _) => Some(Entry::Addresses(addresses(join)?)),
+            ([], Some(path)) => Some(Entry::SchedulerFile(path)),
+            ([], None) => self.ticket_for_secret(file).map(|ticket| Entry::Addresses(addresses_of(&ticket))),
+        })
+    }
+
+    /// The ticket in `--join`, or else that in the configuration's `join` unless a secret goes before it.
+    pub(super) fn ticket_in_join(&self, file: &ConfigFile) -> Result<Option<Ticket>, CliError> {
+        match ticket_among(&self.join)? {
+            Some(_) if self.insecure => Err(CliError::TwoCredentials("--insecure")),
+            Some(_) if self.secret_file.is_some() => Err(CliError::TwoCredentials("--secret-file")),
+            None if self.insecure || is_secret_given(self.secret_file.as_deref()) => Ok(None),
+            None => ticket_among(self.join_or(file)),
+            ticket => Ok(ticket),
         }
+    }
+
+    /// The ticket that this user has in the place of a secret. Errors are left to the search for the secret.
+    fn ticket_for_secret(&self, file: &ConfigFile) -> Option<Ticket> {
+        let named = self.secret_file.as_deref();
+        // A pipe can be read only once.
+        if self.is_insecure(file) || named.is_some_and(|path| !path.is_file()) {
+            return None;
+        }
+        let (secret, from) = locate_secret(named, file).ok()?;
+        secret.ticket().filter(|_| from != SecretSource::Default(MACHINE_PATH.into()))
+    }
+
+    fn is_insecure(&self, file: &ConfigFile) -> bool {
+        self.insecure || (file.insecure && !is_secret_given(self.secret_file.as_deref()))
     }
 }
 
@@ -163,7 +215,7 @@ mod tests {
     #[test]
     fn an_address_on_the_command_line_goes_before_a_scheduler_file_in_the_configuration() {
         let (options, file) = (options(&["10.12.0.10"], None), file(&[], Some("there")));
-        assert_eq!(options.entry(&file).unwrap(), Some(Entry::Addresses(&["10.12.0.10".to_owned()])));
+        assert_eq!(options.entry(&file).unwrap(), Some(Entry::Addresses(vec!["10.12.0.10".to_owned()])));
     }
 
     #[test]

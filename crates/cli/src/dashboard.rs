@@ -3,7 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use clap::Args;
-use starling_actors::{MemberStatus, Node, NodeConfig, NodeStatus};
+use starling_actors::{Cluster, ConnectOptions, MemberStatus, Node, NodeConfig, NodeStatus};
+use starling_link::DashboardAddress;
 use starling_observe::{Dashboard, DashboardConfig, PORT_DEFAULT, Token};
 use starling_runtime::mesh::{Multiaddr, Protocol};
 use starling_runtime::secret::ClusterSecret;
@@ -11,6 +12,7 @@ use starling_runtime::secret::ClusterSecret;
 use super::ask::resolve_connection;
 use super::config::{ConfigError, ConfigFile};
 use super::connection::ConnectionOptions;
+use super::parse::parse_addrs;
 use super::status::{StatusView, ask_first};
 use super::{CliError, block_on, eprint_line, print, scheduler_file};
 
@@ -133,9 +135,21 @@ pub(super) fn link(options: &LinkOptions) -> Result<(), CliError> {
         let leader = status.members.iter().find(|member| Some(member.node) == status.leader);
         let ip = leader.ok_or(CliError::NoLeader).map(reachable_ip)?;
         let host = ip.map_or_else(|| "localhost".to_owned(), host_text);
-        let token = connect.secret.map(|secret| format!("#token={}", Token::of(&secret))).unwrap_or_default();
+        let token = match &connect.secret {
+            Some(secret) if secret.ticket().is_some() => token_of_ticket(&addrs, connect).await?,
+            secret => secret.as_ref().map(|secret| Token::of(secret).to_string()),
+        };
+        let token = token.map(|token| format!("#token={token}")).unwrap_or_default();
         print(format_args!("http://{host}:{}/{token}", options.port))
     })
+}
+
+/// Asks a node for the token that ends with this command's ticket.
+async fn token_of_ticket(addrs: &[String], connect: ConnectOptions) -> Result<Option<String>, CliError> {
+    let cluster = Cluster::connect_any(&parse_addrs(addrs)?, connect).await?;
+    let found = DashboardAddress::find(cluster.mesh()).await;
+    cluster.shutdown().await;
+    Ok(found.ok_or(CliError::NoDashboard)?.1.token)
 }
 
 /// The address at which other machines most likely reach a node; `None` if only its own machine does.

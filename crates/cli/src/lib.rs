@@ -8,14 +8,15 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
-use starling_actors::{ActorsError, ClusterError, NodeError};
+use starling_actors::{AccessError, ActorsError, ClusterError, NodeError};
 use starling_core::ids::{JobId, TaskId};
 use starling_core::record::ReadError;
 use starling_files::FilesError;
-use starling_runtime::secret::{SecretError, take_from_environment};
+use starling_runtime::secret::{SecretError, TicketError, take_from_environment};
 use starling_runtime::store::MemoryConfigError;
 use starling_runtime::task::{ClientError, JsonCallError, JsonResultError};
 
+mod access;
 mod actors;
 mod ask;
 mod autoscale;
@@ -56,6 +57,7 @@ mod status;
 mod submit;
 mod survival;
 mod terminal;
+mod ticket_text;
 #[cfg(feature = "dashboard")]
 mod top;
 #[cfg_attr(not(feature = "traces"), path = "no_traces.rs")]
@@ -63,6 +65,7 @@ mod traces;
 mod units;
 
 use config::ConfigError;
+use ticket_text::hide_tickets;
 
 /// The exit code for wrong options or arguments. Nothing was started.
 const USAGE: u8 = 2;
@@ -113,6 +116,11 @@ enum NodeCommand {
     /// Show the leader, the voters and the nodes of a running cluster, and which losses it does not survive. Fails if
     /// no node leads.
     Status(status::StatusOptions),
+    /// Print a ticket, with which somebody can join this cluster in one role for a limited time, or revoke one.
+    Ticket(access::TicketOptions),
+    /// Manage the secret of a running cluster.
+    #[command(subcommand)]
+    Secret(access::SecretCommand),
     /// Show the value of each option of a node, and where it comes from. Takes the options of a node.
     Config(Box<settings::SettingsOptions>),
     /// Look for whatever keeps this machine and a cluster from working together. Fails if something is wrong.
@@ -213,6 +221,22 @@ enum CliError {
     Memory(#[from] MemoryConfigError),
     #[error(transparent)]
     Secret(#[from] SecretError),
+    #[error(transparent)]
+    Ticket(#[from] TicketError),
+    #[error("--join has a ticket, which takes the place of {0}: leave out one of them")]
+    TwoCredentials(&'static str),
+    #[error("{0} needs the cluster's secret, and this command has only a ticket")]
+    NeedsSecret(&'static str),
+    #[error("{}", listing::printable(&.0.to_string()))]
+    Access(#[from] AccessError),
+    #[cfg(feature = "dashboard")]
+    #[error(transparent)]
+    Dismissed(starling_runtime::mesh::Refusal),
+    #[cfg(feature = "dashboard")]
+    #[error("no node of this cluster serves a dashboard: start one without --no-dashboard")]
+    NoDashboard,
+    #[error("these nodes have not confirmed: {members}; {remedy}")]
+    Unconfirmed { members: String, remedy: &'static str },
     #[error("the async runtime could not be started: {0}")]
     Runtime(std::io::Error),
     #[error("the handlers for Ctrl-C and SIGTERM could not be installed: {0}")]
@@ -275,6 +299,9 @@ impl CliError {
             | CliError::WorkerWithoutJoin
             | CliError::NoCluster
             | CliError::TwoEntries
+            | CliError::Ticket(_)
+            | CliError::TwoCredentials(_)
+            | CliError::NeedsSecret(_)
             | CliError::SchedulerFileWithoutPort
             | CliError::NoThreads
             | CliError::MinimumAboveMaximum
@@ -286,11 +313,15 @@ impl CliError {
             CliError::Sql(error) if error.is_usage() => USAGE,
             #[cfg(feature = "frame")]
             CliError::Sql(_) => FAILURE,
+            #[cfg(feature = "dashboard")]
+            CliError::Dismissed(_) | CliError::NoDashboard => FAILURE,
             CliError::Ssh(error) if error.is_usage() => USAGE,
             CliError::Launch(error) if error.is_usage() => USAGE,
             #[cfg(feature = "manual")]
             CliError::WriteManual { .. } => FAILURE,
             CliError::Secret(_)
+            | CliError::Access(_)
+            | CliError::Unconfirmed { .. }
             | CliError::WriteSchedulerFile { .. }
             | CliError::NotFoundByFile { .. }
             | CliError::StillMissing { .. }
@@ -368,7 +399,12 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(read) => read,
         Err(error) => {
             // clap reports `--help` and `--version` as errors too. Printing fails only if the output is closed.
-            let _ = error.print();
+            let (text, hidden) = (error.to_string(), hide_tickets(&error.to_string()));
+            if text == hidden {
+                let _ = error.print();
+            } else {
+                eprint_line(format_args!("{}", hidden.trim_end()));
+            }
             let is_success = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
             return if is_success { ExitCode::SUCCESS } else { ExitCode::from(USAGE) };
         }
@@ -389,6 +425,8 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Some(NodeCommand::Config(options)) => {
             settings::settings(&options, matches.subcommand().map_or(&matches, |(_, given)| given))
         }
+        Some(NodeCommand::Ticket(options)) => access::ticket(&options),
+        Some(NodeCommand::Secret(command)) => access::secret_command(&command),
         Some(NodeCommand::Doctor(options)) => doctor::doctor(&options),
         #[cfg(feature = "dashboard")]
         Some(NodeCommand::Dashboard(options)) => dashboard::link(&options),
@@ -411,7 +449,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprint_line(format_args!("error: {error}"));
+            eprint_line(format_args!("error: {}", hide_tickets(&error.to_string())));
             ExitCode::from(error.exit_code())
         }
     }

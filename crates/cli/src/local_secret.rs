@@ -1,44 +1,86 @@
 //! The secrets of the clusters that this user's Python programs host on this machine, by their addresses. With them,
 //! the address is enough for the same user's other programs, and for nobody else's.
 //!
-//! Each is a file in a private folder. It counts only while its cluster holds a lock on it, so the file of a killed
-//! cluster is not taken for a later cluster at the same address.
+//! Each is a file in a private folder. It counts only while its cluster holds a lock on it, or on the file beside it, so
+//! the file of a killed cluster is not taken for a later cluster at the same address.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustix::process::geteuid;
 use starling_link::socket_addr;
-use starling_runtime::mesh::{Multiaddr, parse_addr};
+use starling_runtime::mesh::{Mesh, Multiaddr, parse_addr};
 use starling_runtime::secret::ClusterSecret;
+use starling_runtime::whole_file;
 
-/// The locked files with a cluster's secret, one for each address.
-pub(super) struct PublishedSecret(Vec<(PathBuf, File)>);
+/// The extension of the file that is only locked.
+const LOCK: &str = "lock";
+
+/// The files with a cluster's secret, one for each address. Empty once they are withdrawn.
+pub(super) struct PublishedSecret(Mutex<Vec<PublishedFile>>);
+
+struct PublishedFile {
+    path: PathBuf,
+    /// The file as it was first written, and the one beside it whose lock outlasts the replacement of the first.
+    _locked: [File; 2],
+}
 
 impl PublishedSecret {
     pub(super) fn publish(secret: &ClusterSecret, addrs: &[Multiaddr]) -> io::Result<PublishedSecret> {
         DirBuilder::new().recursive(true).mode(0o700).create(folder())?;
         check_private(&folder())?;
-        let write = |path: PathBuf| {
-            let mut file = File::options().write(true).create(true).truncate(false).mode(0o600).open(&path)?;
+        let lock = |path: &Path| -> io::Result<File> {
+            let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
             // A cluster in another network namespace may have the same address.
             file.try_lock()?;
+            Ok(file)
+        };
+        let write = |path: PathBuf| {
+            let (beside, mut file) = (lock(&path.with_added_extension(LOCK))?, lock(&path)?);
             file.set_len(0)?;
             writeln!(file, "{}", secret.to_text())?;
-            Ok((path, file))
+            Ok(PublishedFile { path, _locked: [file, beside] })
         };
-        addrs.iter().filter_map(path_of).map(write).collect::<io::Result<_>>().map(PublishedSecret)
+        let files = addrs.iter().filter_map(path_of).map(write).collect::<io::Result<_>>()?;
+        Ok(PublishedSecret(Mutex::new(files)))
     }
 
-    pub(super) fn path(&self) -> Option<&Path> {
-        self.0.first().map(|(path, _)| path.as_path())
+    /// Publishes each rotated secret of this mesh, until the future is dropped.
+    pub(super) async fn follow(self: Arc<Self>, mesh: Mesh) {
+        let mut report = mesh.access_report();
+        loop {
+            let before = report.authority;
+            report = mesh.access_changed(&report).await;
+            let Some(secret) = mesh.secret().filter(|_| report.authority != before) else { continue };
+            for PublishedFile { path, .. } in self.files().iter() {
+                // `write_private` replaces the last extension for its own draft, which would otherwise be the port.
+                let draft = path.with_added_extension("draft");
+                let written = whole_file::write_private(&draft, secret.to_text().as_bytes());
+                if let Err(error) = written.and_then(|()| fs::rename(&draft, path)) {
+                    tracing::error!(%error, "other programs will not find this cluster's new secret");
+                }
+            }
+        }
+    }
+
+    pub(super) fn path(&self) -> Option<PathBuf> {
+        self.files().first().map(|file| file.path.clone())
     }
 
     /// Removes the files. One that stays loses its lock with this process.
     pub(super) fn withdraw(&self) {
-        self.0.iter().for_each(|(path, _)| drop(fs::remove_file(path)));
+        for PublishedFile { path, .. } in self.files().drain(..) {
+            for path in [path.with_added_extension("previous"), path.with_added_extension(LOCK), path] {
+                drop(fs::remove_file(path));
+            }
+        }
+    }
+
+    fn files(&self) -> MutexGuard<'_, Vec<PublishedFile>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -46,8 +88,10 @@ impl PublishedSecret {
 pub(super) fn find(addr: &str) -> Option<ClusterSecret> {
     check_private(&folder()).ok()?;
     let path = path_of(&parse_addr(&addr.replace("localhost", "127.0.0.1")).ok()?)?;
-    let is_held = matches!(File::open(&path).ok()?.try_lock_shared(), Err(TryLockError::WouldBlock));
-    is_held.then(|| ClusterSecret::read(&path).ok())?
+    let is_held = |path: &Path| {
+        File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+    };
+    (is_held(&path) || is_held(&path.with_added_extension(LOCK))).then(|| ClusterSecret::read(&path).ok())?
 }
 
 /// It does not follow `TMPDIR`, which differs between a program, its tasks and a terminal.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use starling_actors::{ConnectOptions, MeshOptions, Node, NodeConfig, NodeRole, Stopped};
 use starling_runtime::mesh::Multiaddr;
+use starling_runtime::secret::ClusterSecret;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
@@ -63,10 +64,10 @@ enum End {
 }
 
 /// The reason why a node has ended without an error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Ended {
-    /// Its lifetime was over, and nobody has asked it to end.
-    Old,
+    /// Its lifetime was over, and nobody has asked it to end. It had this secret last, if it has run.
+    Old(Option<ClusterSecret>),
     /// Somebody wanted it to end, or it was of no more use.
     Wanted,
 }
@@ -97,7 +98,7 @@ pub(super) async fn serve_until_stopped(
     let node = tokio::select! {
         node = start(config, mesh, scheduler_file.as_ref(), limits.death_timeout) => node?,
         () = interrupts.next() => return Ok(Ended::Wanted),
-        () = lifetime.as_mut() => return Ok(Ended::Old),
+        () = lifetime.as_mut() => return Ok(Ended::Old(None)),
         () = lifeline.ends() => return Ok(Ended::Wanted),
     };
     let addrs = node.listen_addrs();
@@ -138,6 +139,7 @@ pub(super) async fn serve_until_stopped(
         () = wait_until_leaderless(&node, limits.scheduler_timeout) => End::Leaderless,
     };
     manager.say_stopping();
+    let mesh = node.mesh().clone();
     let is_old = matches!(end, End::Old);
     let mut asked = match end {
         End::Asked(signal) => Some(signal),
@@ -169,7 +171,7 @@ pub(super) async fn serve_until_stopped(
         outcome = leaving => outcome?,
         () = interrupts.hastened(&mut asked) => eprint_line(format_args!("stopping at once")),
     }
-    Ok(if is_old && asked.is_none() { Ended::Old } else { Ended::Wanted })
+    Ok(if is_old && asked.is_none() { Ended::Old(mesh.secret()) } else { Ended::Wanted })
 }
 
 /// Waits until the node has known no leader for this long. Without a timeout it never returns.

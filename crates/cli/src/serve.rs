@@ -17,6 +17,7 @@ use super::dashboard::DashboardOptions;
 use super::memory::MemoryOptions;
 use super::parse::{parse_addrs, parse_record_limit, parse_resources};
 use super::running::{Ended, SchedulerFileUse, TimeLimits, is_loopback, serve_until_stopped};
+use super::ticket_text::addresses;
 use super::traces::TraceOptions;
 use super::{CliError, block_on, eprint_line};
 
@@ -193,11 +194,11 @@ fn node_config(options: &NodeOptions, file: &ConfigFile) -> Result<NodeConfig, C
     let role = options.role.or(file.role);
     let entry = match role {
         // A scheduler writes the scheduler file, and joins others only by their addresses.
-        Some(RoleOption::Scheduler) => Some(Entry::Addresses(options.connection.join_or(file))),
+        Some(RoleOption::Scheduler) => Some(Entry::Addresses(addresses(options.connection.join_or(file))?)),
         _ => options.connection.entry(file)?,
     };
     let (join, is_first) = match entry {
-        Some(Entry::Addresses(addrs)) => (parse_addrs(addrs)?, addrs.is_empty()),
+        Some(Entry::Addresses(addrs)) => (parse_addrs(&addrs)?, addrs.is_empty()),
         // The addresses are read when the node starts.
         Some(Entry::SchedulerFile(_)) => (Vec::new(), false),
         None => (Vec::new(), true),
@@ -245,6 +246,10 @@ fn node_config(options: &NodeOptions, file: &ConfigFile) -> Result<NodeConfig, C
     };
     let voters = options.voters.or(file.voters).unwrap_or(defaults.voters);
     let secret = secret(&options.connection, file, is_first)?;
+    let has_ticket = secret.as_ref().is_some_and(|secret| secret.ticket().is_some());
+    if has_ticket && matches!(role, NodeRole::Scheduler | NodeRole::Auto) {
+        return Err(CliError::NeedsSecret("leading a cluster"));
+    }
     if secret.is_none() {
         eprint_line(format_args!(
             "warning: running without a secret: anybody who can reach this node may run code on it (--insecure)"

@@ -11,9 +11,11 @@ use starling_runtime::mesh::MeshLimits;
 use starling_runtime::secret::{ClusterSecret, in_environment};
 
 use super::config::ConfigFile;
+use super::connection::ConnectionOptions;
 use super::listing::{Align, ListFormat, table};
 use super::memory::MemoryOptions;
 use super::serve::NodeOptions;
+use super::ticket_text::hide_tickets;
 use super::{CliError, print_text, units};
 
 /// The options of `node config`: those of a node, which it does not start.
@@ -123,7 +125,11 @@ fn node_settings(given: &ArgMatches, file: &ConfigFile, in_file: &InFile) -> Res
         } else {
             (BY_DEFAULT, default_of(arg, given, file)?)
         };
-        settings.push(Setting { option: name.to_owned(), from: from.to_owned(), value: without_password(value) });
+        settings.push(Setting {
+            option: name.to_owned(),
+            from: from.to_owned(),
+            value: hide_tickets(&without_password(value)),
+        });
     }
     Ok(settings)
 }
@@ -175,7 +181,16 @@ fn default_of(arg: &Arg, given: &ArgMatches, file: &ConfigFile) -> Result<String
 
 /// The source of the cluster's secret. The secret itself is not shown.
 fn secret(given: &ArgMatches, file: &ConfigFile) -> Setting {
-    let setting = |from: String, value: &str| Setting { option: "secret".to_owned(), from, value: value.to_owned() };
+    let setting = |from: String, value: &str| Setting { option: "secret".to_owned(), from, value: hide_tickets(value) };
+    let hidden = |secret: &ClusterSecret| match secret.ticket() {
+        Some(ticket) => format!("{} ticket {} (not shown)", ticket.role(), ticket.id()),
+        None => "(not shown)".to_owned(),
+    };
+    match ConnectionOptions::from_arg_matches(given).map(|connection| connection.ticket_in_join(file)) {
+        Ok(Ok(Some(ticket))) => return setting("join".to_owned(), &hidden(&ticket.to_secret())),
+        Ok(Err(error)) => return setting("join".to_owned(), &error.to_string()),
+        Ok(Ok(None)) | Err(_) => {}
+    }
     let is_in_environment = in_environment().is_some();
     let named = given.get_one::<PathBuf>("secret_file");
     if given.get_flag("insecure") || (file.insecure && named.is_none() && !is_in_environment) {
@@ -183,7 +198,7 @@ fn secret(given: &ArgMatches, file: &ConfigFile) -> Setting {
     }
     let in_file = file.secret_file.as_ref().filter(|_| !is_in_environment);
     match ClusterSecret::find(named.or(in_file).map(PathBuf::as_path), file.secret.as_deref()) {
-        Ok((_, from)) => setting(from.to_string(), "(not shown)"),
+        Ok((secret, from)) => setting(from.to_string(), &hidden(&secret)),
         Err(error) => setting(BY_DEFAULT.to_owned(), &error.to_string()),
     }
 }

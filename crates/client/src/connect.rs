@@ -10,14 +10,14 @@ use starling_core::directory::NodeInfo;
 use starling_core::ids::{JobId, NodeId, Term};
 use starling_core::wire::{FromClient, ToClient};
 use starling_remote::Actors;
-use starling_runtime::mesh::{Link, LinkSender, Mesh, MeshError, MeshEvent, Multiaddr};
+use starling_runtime::mesh::{Access, Link, LinkSender, Mesh, MeshError, MeshEvent, Multiaddr};
 use starling_runtime::task::ClientError;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::cluster_error::ClusterError;
-use super::job::{Connection, EmbeddedNodes, JobClient};
+use super::job::{Connection, EmbeddedNodes, JobClient, NO_JOB};
 use starling_link::background::spawn;
 use starling_link::{
     DirectoryLink, Hello, LeaderRoute, Leaders, LinkRefusal, MessageReceiver, Welcome, frame_with, remote_actors,
@@ -93,7 +93,7 @@ pub(super) async fn open(
         connected.send(&FromClient::ForTasks).await.map_err(lost)?;
     }
     let open = FromClient::OpenJob { name: name.clone(), token: 0 };
-    let (job, early) = connected.open_job(&open).await.map_err(lost)?;
+    let (job, early) = connected.open_job(mesh, open).await.map_err(lost)?;
 
     let kinds = kinds.into_iter().map(|kind| kind.kind).collect();
     let client = JobClient::new(job, mesh.clone(), actors.clone(), kinds, matches!(hold, MeshHold::Own { .. }));
@@ -103,6 +103,7 @@ pub(super) async fn open(
     let mut tasks = vec![spawn(lose_on_panic(Arc::downgrade(&client), job_link.keep(connected).boxed()))];
     let nodes = match hold {
         MeshHold::Own { events, nodes } => {
+            tasks.push(spawn(lose_on_dismissal(Arc::downgrade(&client), mesh.clone())));
             tasks.push(spawn(listen(mesh.clone(), events, leaders.clone())));
             nodes
         }
@@ -118,6 +119,14 @@ async fn lose_on_panic(client: Weak<JobClient>, work: BoxFuture<'static, ()>) {
         && let Some(client) = client.upgrade()
     {
         client.lose("the client's link to it ended in a panic, which is a bug");
+    }
+}
+
+/// Fails all futures of the client when its ticket has expired or is revoked.
+async fn lose_on_dismissal(client: Weak<JobClient>, mesh: Mesh) {
+    let refusal = mesh.dismissed().await;
+    if let Some(client) = client.upgrade() {
+        client.lose(&refusal.to_string());
     }
 }
 
@@ -150,8 +159,10 @@ impl SchedulerLink {
     }
 
     /// Opens or resumes a job. Returns the job's id, and the messages about workers that came before the answer.
-    async fn open_job(&mut self, message: &FromClient) -> Result<(JobId, Vec<ToClient>), String> {
-        self.send(message).await?;
+    /// A viewer has no job, and gets these messages by an empty question.
+    async fn open_job(&mut self, mesh: &Mesh, message: FromClient) -> Result<(JobId, Vec<ToClient>), String> {
+        let is_viewer = mesh.access() == Access::Viewer;
+        self.send(&if is_viewer { FromClient::WhoHas { token: 0, tasks: Vec::new() } } else { message }).await?;
         let opened = timeout(JOB_TIMEOUT, job_opened(&mut self.messages, self.peer)).await.ok().flatten();
         opened.ok_or_else(|| "it did not open a job".to_owned())
     }
@@ -250,7 +261,7 @@ impl JobLink {
             connected.send(&offer).await?;
         }
         let resume = FromClient::Resume { token: 0, job: self.job, name: self.name.clone() };
-        let (_, early) = connected.open_job(&resume).await?;
+        let (_, early) = connected.open_job(&self.route.mesh, resume).await?;
         let Some(client) = self.client.upgrade() else { return Ok(None) };
         for message in client.resume(early) {
             connected.send(&message).await?;
@@ -268,6 +279,7 @@ async fn job_opened(messages: &mut MessageReceiver<ToClient>, peer: NodeId) -> O
         for message in messages.recv(peer).await.ok()?? {
             match message {
                 ToClient::JobOpened { job, .. } => opened = Some(job),
+                ToClient::WhoHas { token: 0, .. } => opened = Some(NO_JOB),
                 other => early.push(other),
             }
         }

@@ -2,10 +2,12 @@
 //!
 //! - `cluster`: the handle. `coordination`, `embed`, `report` and `spawning` add methods to it.
 //! - `job`: the submitted tasks with their outcomes. `connect`: the link to the scheduler.
+//! - `access`: tickets and the secret of a running cluster. `visit`: a mesh without a job.
 //! - `node_client`: the client that the tasks and actors of a node share.
 //!
 //! Nodes have clients, but clients know nothing of nodes. Hidden items are for Starling's own crates.
 
+mod access;
 pub mod blocking;
 mod cluster;
 mod cluster_error;
@@ -22,7 +24,9 @@ mod query_answerer;
 mod registration_listener;
 mod report;
 mod spawning;
+mod visit;
 
+pub use access::{AccessControl, AccessError, Confirmation, MemberProblem, RotateOptions, Rotation};
 pub use cluster::{
     Cluster, ConnectOptions, Detached, ProfileError, ScatterOptions, SchedulerInfo, Scope, TaskRecording, TaskStream,
     WeakCluster,

@@ -19,7 +19,7 @@ use super::connect::{MeshHold, PATIENCE, open};
 use super::job::JobClient;
 use super::pinning::PinListener;
 use starling_link::background::spawn_on;
-use starling_link::{DashboardAddress, Leaders};
+use starling_link::{Leaders, ServedDashboard};
 
 /// The client that the tasks and actors of a node share. It connects when it is used for the first time.
 #[doc(hidden)]
@@ -106,7 +106,7 @@ impl NodeClient {
     }
 
     /// The node's dashboard, once it has one.
-    pub fn dashboard(&self) -> Arc<OnceLock<DashboardAddress>> {
+    pub fn dashboard(&self) -> Arc<OnceLock<ServedDashboard>> {
         self.slots.get_or_init(OnceLock::new)
     }
 

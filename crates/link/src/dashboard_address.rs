@@ -3,7 +3,10 @@
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
-use starling_runtime::mesh::{Multiaddr, Protocol};
+use starling_runtime::mesh::{Member, Mesh, Multiaddr, Protocol};
+use starling_runtime::secret::TicketId;
+
+use crate::{Hello, member_may_lead, question};
 
 /// Where a dashboard listens.
 #[derive(Clone, Serialize, Deserialize)]
@@ -12,6 +15,35 @@ pub struct DashboardAddress {
     pub addr: SocketAddr,
     /// The token that requests from other machines need; `None` in a cluster without a secret.
     pub token: Option<String>,
+}
+
+impl DashboardAddress {
+    /// The dashboard of any node that has one, with that node. All of them show the same, and take the same token.
+    pub async fn find(mesh: &Mesh) -> Option<(Member, DashboardAddress)> {
+        for member in mesh.members() {
+            if member_may_lead(mesh, member.node)
+                && let Ok(Some(address)) = question::ask(mesh, member.node, &Hello::Dashboard).await
+            {
+                return Some((member, address));
+            }
+        }
+        None
+    }
+}
+
+/// The dashboard of this node.
+pub struct ServedDashboard {
+    /// The address.
+    pub addr: SocketAddr,
+    /// Gives the present token for the holder of a ticket, or else for those of the secret.
+    pub token_for: Box<dyn Fn(Option<TicketId>) -> Option<String> + Send + Sync>,
+}
+
+impl ServedDashboard {
+    /// The answer to a peer with this ticket, or with the secret.
+    pub fn address_for(&self, ticket: Option<TicketId>) -> DashboardAddress {
+        DashboardAddress { addr: self.addr, token: (self.token_for)(ticket) }
+    }
 }
 
 /// The IP address and port in an address of the mesh; `None` if it has a host name.

@@ -244,6 +244,10 @@ impl Directory for DirectoryLink {
     }
 
     fn ask(&self, actors: &Actors, question: Ask) -> BoxFuture<'static, Result<Answer, String>> {
+        let terms = Hello::Directory.terms();
+        if let Err(error) = self.shared.mesh.access().require(terms.opener, terms.what) {
+            return Box::pin(std::future::ready(Err(error.to_string())));
+        }
         self.start(actors);
         let shared = self.shared.clone();
         let patience = match question {

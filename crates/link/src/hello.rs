@@ -14,7 +14,7 @@ use starling_runtime::mesh::{Access, Link, LinkTerms, Mesh, MeshError};
 pub enum Hello {
     /// To the scheduler: a worker registers. It must have the scheduler's [tasks](crate::kinds_to_compare).
     Worker { info: WorkerInfo, kinds: Vec<KindInfo> },
-    /// To the scheduler: a client wants to submit tasks.
+    /// To the scheduler: a client wants to submit tasks, or a viewer to [ask questions](crate::forbidden_to_viewers).
     Client { name: String },
     /// To the scheduler: a client opens a session of the coordination. `is_new` is true until the client has heard once
     /// that the session is open.
@@ -63,7 +63,7 @@ impl Hello {
         use Access::{Client, Full, Viewer, Worker};
         match self {
             Hello::Worker { .. } => LinkTerms::new("running tasks", Worker, Full),
-            Hello::Client { .. } => LinkTerms::new("a connection with the scheduler", Client, Full),
+            Hello::Client { .. } => LinkTerms::new("a connection with the scheduler", Viewer, Full),
             Hello::Session { .. } => LinkTerms::new("locks, queues and variables", Client, Full),
             Hello::Directory => LinkTerms::new("the names of actors", Client, Full),
             Hello::Registry => LinkTerms::new("the locations of data", Worker, Worker),

@@ -36,7 +36,7 @@ impl LeaderRoute {
     /// Begins a search for the leader.
     pub fn search(&self) -> LeaderSearch<'_> {
         let deadline = Instant::now() + self.patience;
-        LeaderSearch { route: self, deadline, why: "no other scheduler was found".to_owned() }
+        LeaderSearch { route: self, deadline, why: "no other scheduler was found".to_owned(), is_forbidden: false }
     }
 }
 
@@ -46,6 +46,8 @@ pub struct LeaderSearch<'a> {
     deadline: Instant,
     /// The reason why the last try has failed.
     why: String,
+    /// True if this node's ticket does not allow the link, so that further tries are of no use.
+    is_forbidden: bool,
 }
 
 impl LeaderSearch<'_> {
@@ -57,7 +59,10 @@ impl LeaderSearch<'_> {
             Ok(Some((_, Welcome::Refused(refusal)))) => self.why = refusal.to_string(),
             Ok(Some(answered)) => return Some(answered),
             Ok(None) => {}
-            Err(error) => self.why = error.to_string(),
+            Err(error) => {
+                self.is_forbidden = matches!(error, MeshError::NotAllowed { .. });
+                self.why = error.to_string();
+            }
         }
         None
     }
@@ -83,7 +88,7 @@ impl LeaderSearch<'_> {
         if leaders.are_shut_down(mesh) {
             return Err("the cluster was shut down".to_owned());
         }
-        if !is_wanted {
+        if !is_wanted || self.is_forbidden {
             return Err(self.why.clone());
         }
         if Instant::now() >= self.deadline {

@@ -18,9 +18,10 @@ mod node_log;
 mod node_status;
 mod outbox;
 pub mod question;
+mod viewers;
 
 pub use self::built_in::kinds_to_compare;
-pub use self::dashboard_address::{DashboardAddress, socket_addr};
+pub use self::dashboard_address::{DashboardAddress, ServedDashboard, socket_addr};
 pub use self::data_report::DataReport;
 pub use self::directory_link::{ActorSpawner, DirectoryLink};
 pub use self::hello::{Hello, LinkRefusal, Welcome, compare_kinds, encode_one};
@@ -33,6 +34,7 @@ pub use self::no_outputs::NoOutputs;
 pub use self::node_log::{LogLine, NodeLog};
 pub use self::node_status::{MemberStatus, NodeStatus, QuorumStatus};
 pub use self::outbox::{Outbox, frame_with};
+pub use self::viewers::forbidden_to_viewers;
 pub use starling_core::vitals::WorkerVitals;
 
 /// The end of a worker's reason to refuse a value, if that reason passes by itself.

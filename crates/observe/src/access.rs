@@ -4,7 +4,8 @@
 //! to this machine, so a request must name the machine by an address or by its own name.
 //!
 //! The token is derived from the cluster's secret, so every node knows it, and the secret cannot be computed from it. It
-//! only lets people look. The page gets it behind the `#` of its address, which browsers send to nobody, and exchanges
+//! only lets people look, and changes with the secret. The holder of a ticket gets a token of its own, which begins with
+//! the ticket's id and ends with the ticket. The page gets it behind the `#` of its address, which browsers send to nobody, and exchanges
 //! it for a cookie.
 
 use std::fmt;
@@ -15,13 +16,17 @@ use axum::http::HeaderMap;
 use axum::http::header::{AUTHORIZATION, COOKIE, HOST};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
-use starling_runtime::secret::ClusterSecret;
+use starling_runtime::mesh::Mesh;
+use starling_runtime::secret::{ClusterSecret, TicketId};
 use tokio::sync::Semaphore;
 
 /// The time that a wrong token costs.
 const WRONG_TOKEN_DELAY: Duration = Duration::from_secs(1);
 /// The number of wrong tokens that are refused in that time. Others wait for their turn.
 const WRONG_TOKENS_AT_ONCE: usize = 16;
+
+/// The length of a [`Token`] as text.
+const TOKEN_DIGITS: usize = 64;
 
 /// A token that lets its owner look at a cluster's dashboards.
 #[derive(Clone, PartialEq, Eq)]
@@ -43,16 +48,45 @@ impl fmt::Display for Token {
 impl Token {
     /// The token of the cluster with this secret.
     pub fn of(secret: &ClusterSecret) -> Token {
-        let key = secret.to_text().as_bytes();
-        let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("hmac takes keys of every length");
-        mac.update(b"starling dashboard token 1");
-        Token(mac.finalize().into_bytes().into())
+        Token::derive(secret, "starling dashboard token 1")
     }
 
-    /// True if `text` is this token. The time does not tell how much of it is right.
-    fn is(&self, text: &str) -> bool {
-        let own = self.to_string();
-        own.len() == text.len() && own.bytes().zip(text.bytes()).fold(0, |wrong, (a, b)| wrong | (a ^ b)) == 0
+    fn derive(secret: &ClusterSecret, purpose: &str) -> Token {
+        let key = secret.to_text().as_bytes();
+        let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("hmac takes keys of every length");
+        mac.update(purpose.as_bytes());
+        Token(mac.finalize().into_bytes().into())
+    }
+}
+
+/// The source of a dashboard's tokens.
+#[derive(Clone, Debug)]
+pub(crate) enum Tokens {
+    /// A secret that never changes.
+    Fixed(ClusterSecret),
+    /// The present secret of a mesh, which also knows the revoked tickets.
+    OfMesh(Mesh),
+}
+
+impl Tokens {
+    /// The token for the holder of a ticket, or else for those of the secret. `None` if the ticket has ended.
+    pub(crate) fn text_for(&self, ticket: Option<TicketId>) -> Option<String> {
+        let secret = match self {
+            Tokens::Fixed(secret) => ticket.is_none().then(|| secret.clone()),
+            Tokens::OfMesh(mesh) => mesh.secret().filter(|_| ticket.is_none_or(|ticket| mesh.honours(ticket))),
+        }?;
+        Some(match ticket {
+            Some(id) => format!("{id}{}", Token::derive(&secret, &format!("starling dashboard token of ticket {id}"))),
+            None => Token::of(&secret).to_string(),
+        })
+    }
+
+    /// True if `text` is a valid token. The time does not tell how much of it is right.
+    fn accept(&self, text: &str) -> bool {
+        let ticket = text.len().checked_sub(TOKEN_DIGITS).and_then(|end| text.get(..end)?.parse().ok());
+        self.text_for(ticket).is_some_and(|own| {
+            own.len() == text.len() && own.bytes().zip(text.bytes()).fold(0, |wrong, (a, b)| wrong | (a ^ b)) == 0
+        })
     }
 }
 
@@ -73,7 +107,7 @@ pub(crate) enum Verdict {
 #[derive(Debug)]
 pub(crate) struct Access {
     /// `None` in a cluster without a secret, where everybody may do everything.
-    token: Option<Token>,
+    tokens: Option<Tokens>,
     /// The name of the cookie. Browsers share cookies between the ports of a host, so it names the port.
     cookie: String,
     /// The names of this machine in lower case.
@@ -84,26 +118,20 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    pub(crate) fn new(secret: Option<&ClusterSecret>, port: u16, names: Vec<String>, is_private: bool) -> Access {
+    pub(crate) fn new(tokens: Option<Tokens>, port: u16, names: Vec<String>, is_private: bool) -> Access {
         let cookie = format!("starling-{port}");
-        Access {
-            token: secret.map(Token::of),
-            cookie,
-            names,
-            is_private,
-            refusing: Semaphore::new(WRONG_TOKENS_AT_ONCE),
-        }
+        Access { tokens, cookie, names, is_private, refusing: Semaphore::new(WRONG_TOKENS_AT_ONCE) }
     }
 
     pub(crate) fn judge(&self, peer: IpAddr, headers: &HeaderMap) -> Verdict {
         if text_of(headers, "sec-fetch-site") == Some("cross-site") {
             return Verdict::OtherSite;
         }
-        let Some(token) = &self.token else {
+        let Some(tokens) = &self.tokens else {
             return if self.is_own(&host_of(headers)) { Verdict::Admitted } else { Verdict::OtherName };
         };
         match self.given(headers) {
-            Some(given) if token.is(given) => Verdict::Admitted,
+            Some(given) if tokens.accept(given) => Verdict::Admitted,
             _ if !self.is_private && is_local(peer, headers) => Verdict::Admitted,
             Some(_) => Verdict::WrongToken,
             None => Verdict::NoToken,
@@ -125,8 +153,8 @@ impl Access {
     /// The cookie that lets a browser look from now on. `None` for a request without the token: people on this machine
     /// may look without it, but do not get it.
     pub(crate) fn cookie(&self, headers: &HeaderMap) -> Option<String> {
-        let token = self.token.as_ref()?;
-        self.given(headers).filter(|given| token.is(given))?;
+        let tokens = self.tokens.as_ref()?;
+        let token = self.given(headers).filter(|given| tokens.accept(given))?;
         // A proxy such as JupyterHub's has other people's servers under other paths, which must not get the token.
         // Without a path, the cookie holds for the folder of the request as the browser sees it: `PREFIX/api`.
         let path = if is_forwarded(headers) { "" } else { "; Path=/" };
@@ -192,7 +220,7 @@ mod tests {
     }
 
     fn access(secret: Option<&ClusterSecret>) -> Access {
-        Access::new(secret, 8787, vec!["alpha".to_owned()], false)
+        Access::new(secret.cloned().map(Tokens::Fixed), 8787, vec!["alpha".to_owned()], false)
     }
 
     fn map_of(headers: &[(&'static str, &str)]) -> HeaderMap {

@@ -23,6 +23,7 @@ use starling_runtime::secret::ClusterSecret;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
+use crate::access::Tokens;
 use crate::source::{HasWhat, Source, SourceError};
 use crate::{Dashboard, Token, Viewer};
 
@@ -347,7 +348,8 @@ async fn tasks_are_recorded_from_the_first_look_on_while_somebody_leads() {
 async fn through_a_proxy_only_the_token_is_admitted_and_a_wrong_one_waits() {
     let secret = ClusterSecret::generate();
     let (cluster, listen) = (PlayedCluster { has_leader: true }, SocketAddr::from(([127, 0, 0, 1], 0)));
-    let dashboard = Dashboard::of_source(Box::new(cluster), listen, Some(&secret), false).await.unwrap();
+    let dashboard =
+        Dashboard::of_source(Box::new(cluster), listen, Some(Tokens::Fixed(secret.clone())), false).await.unwrap();
     let status_with = async |header: String| {
         let mut stream = TcpStream::connect(dashboard.addr()).await.unwrap();
         let head = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nVia: 1.1 proxy\r\nConnection: close\r\n";

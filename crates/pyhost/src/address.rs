@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use starling_client::Cluster;
 use starling_core::ids::NodeId;
-use starling_link::{DashboardAddress, Hello, member_may_lead, question, socket_addr};
+use starling_link::{DashboardAddress, socket_addr};
 use starling_runtime::mesh::{Mesh, Multiaddr, Protocol, parse_addr};
 
 use crate::lock;
@@ -61,20 +61,13 @@ pub(crate) async fn of_scheduler(cluster: &Cluster) -> Option<String> {
     preferred_endpoint(&addrs_of(cluster.mesh(), leader)).map(|endpoint| format!("tcp://{endpoint}"))
 }
 
-/// The dashboard of any node that has one. All of them show the same.
+/// A dashboard of the cluster, at an address that other machines reach.
 pub(crate) async fn of_dashboard(mesh: &Mesh) -> Option<DashboardAddress> {
-    for member in mesh.members() {
-        if member_may_lead(mesh, member.node)
-            && let Ok(Some(DashboardAddress { mut addr, token })) =
-                question::ask(mesh, member.node, &Hello::Dashboard).await
-        {
-            if addr.ip().is_unspecified() {
-                addr.set_ip(preferred(&member.addrs).and_then(socket_addr).unwrap_or(addr).ip());
-            }
-            return Some(DashboardAddress { addr, token });
-        }
+    let (member, DashboardAddress { mut addr, token }) = DashboardAddress::find(mesh).await?;
+    if addr.ip().is_unspecified() {
+        addr.set_ip(preferred(&member.addrs).and_then(socket_addr).unwrap_or(addr).ip());
     }
-    None
+    Some(DashboardAddress { addr, token })
 }
 
 async fn await_gossip(mesh: &Mesh, nodes: &[NodeId]) {

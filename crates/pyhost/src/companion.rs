@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use serde::Serialize;
 use serde_json::json;
 use starling_client::Cluster;
+use starling_runtime::mesh::Access;
 use tokio::runtime::Handle;
 
 use crate::error::HostError;
@@ -59,7 +60,8 @@ impl Companion {
     /// # Errors
     /// The program does not keep to the protocol, or the socket fails.
     pub fn serve(self, cluster: Cluster, hosted: Option<HostedInfo>, runtime: Handle) -> Result<(), HostError> {
-        self.greet(&json!({"protocol": PROTOCOL, "hosted": hosted}))?;
+        let is_viewer = cluster.mesh().access() == Access::Viewer;
+        self.greet(&json!({"protocol": PROTOCOL, "hosted": hosted, "is_viewer": is_viewer}))?;
         let is_local = hosted.is_some_and(|hosted| hosted.is_local);
         let whereabouts = if is_local { Whereabouts::WithWorkers } else { Whereabouts::Apart };
         if whereabouts == Whereabouts::Apart {

@@ -4,6 +4,7 @@
 
 mod launching;
 mod pages;
+mod tickets;
 mod watching;
 
 use std::io::{BufRead, BufReader, Read};

@@ -94,6 +94,11 @@ def get_ip(host: str = "198.51.100.1", port: int = 80) -> str:
         return loopback
 
 
+def is_ticket(address: object) -> bool:
+    """True for the text of a ticket, whole or not, which must stay out of messages and of other processes."""
+    return isinstance(address, str) and "starling://" in address
+
+
 def to_join(address: str) -> str:
     """An address as the program's `--join` takes it."""
     scheme, location = parse_address(address)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import platform
@@ -15,6 +16,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from starling import errors
+from starling._client.addresses import is_ticket
 from starling._client.session import Session
 from starling._protocol import wire
 from starling._protocol.wire import Connection
@@ -48,20 +50,30 @@ def program() -> str:
     return found
 
 
+def _is_stray_ticket(name: str, value: str) -> bool:
+    """True for a variable such as `DASK_SCHEDULER_ADDRESS` with a ticket. The program hides its own variable itself."""
+    return name != "STARLING_SECRET" and is_ticket(value)
+
+
 class Companion:
     """A running companion with its session."""
 
-    def __init__(self, arguments: Sequence[str], timeout: float | None, environment: dict[str, str]) -> None:
+    def __init__(
+        self, arguments: Sequence[str], timeout: float | None, environment: dict[str, str], ticket: str | None = None
+    ) -> None:
         own, its = socket.socketpair()
         command = [program(), "client", "--fd", str(its.fileno()), *arguments]
+        # Other users can read the arguments, and the tasks of a local cluster inherit the environment.
+        command += ["--join-from-stdin"] if ticket else []
+        inherited = {name: value for name, value in os.environ.items() if not _is_stray_ticket(name, value)}
         try:
             # A session of its own keeps Ctrl-C in the terminal from ending it.
             self._process = subprocess.Popen(
                 command,
                 pass_fds=[its.fileno()],
-                stdin=subprocess.DEVNULL,
+                stdin=subprocess.PIPE if ticket else subprocess.DEVNULL,
                 start_new_session=True,
-                env={"STARLING_LOG": _LOG, **os.environ, **environment},
+                env={"STARLING_LOG": _LOG, **inherited, **environment},
             )
         except OSError as error:
             own.close()
@@ -70,6 +82,10 @@ class Companion:
             its.close()
         self.connection = Connection(own)
         try:
+            if ticket and self._process.stdin:
+                # The greeting tells why the process has ended.
+                with contextlib.suppress(BrokenPipeError), self._process.stdin as pipe:
+                    pipe.write(ticket.encode(errors="replace"))
             self.hello = self._greet(own, timeout)
         except BaseException:
             self.connection.close()
@@ -77,6 +93,8 @@ class Companion:
             self._process.wait()
             raise
         self.session = Session(self.connection)
+        self.is_viewer = bool(self.hello.get("is_viewer"))
+        """True if the companion has only a viewer ticket."""
         threading.Thread(target=self.session.read, name="starling-reader", daemon=True).start()
 
     def _greet(self, own: socket.socket, timeout: float | None) -> dict[str, Any]:

@@ -38,11 +38,21 @@ def join(
     insecure: bool,
     timeout: float | None,
 ) -> Companion:
-    """Starts a companion that joins the cluster at the address, or else that of the file."""
-    arguments = ["--scheduler-file", str(scheduler_file)] if address is None else ["--join", addresses.to_join(address)]
+    """Starts a companion that joins the cluster at the address or of the ticket, or else that of the file."""
+    ticket = address if addresses.is_ticket(address) else None
+    if ticket and (secret_file or insecure):
+        raise ValueError("a ticket takes the place of the secret: leave out secret_file and insecure")
+    if address is None:
+        arguments = ["--scheduler-file", str(scheduler_file)]
+    else:
+        arguments = [] if ticket else ["--join", addresses.to_join(address)]
     arguments += ["--name", name] if name else []
     arguments += ["--secret-file", secret_file] if secret_file else []
     arguments += ["--insecure"] if insecure else []
-    companion = Companion(arguments, timeout, {})
-    threading.Thread(target=versions.watch, args=(companion.session,), name="starling-versions", daemon=True).start()
+    companion = Companion(arguments, timeout, {}, ticket)
+    # The comparison of versions runs tasks.
+    if not companion.is_viewer:
+        threading.Thread(
+            target=versions.watch, args=(companion.session,), name="starling-versions", daemon=True
+        ).start()
     return companion

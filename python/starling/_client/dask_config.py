@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
-from starling._client import file_locks, import_hooks, native_hooks, p2p
+from starling._client import addresses, file_locks, import_hooks, native_hooks, p2p
 from starling._client.base import ClientBase
 
 if TYPE_CHECKING:
@@ -76,6 +76,7 @@ def for_tasks() -> dict[str, str]:
         return {}
     # A task that computes a collection does so by itself, and objects such as clients cannot be sent.
     settings = {name: value for name, value in config.config.items() if name != "scheduler" and _is_json(value)}
+    settings = {name: value for name, value in settings.items() if not addresses.is_ticket(value)}
     text = config.serialize(settings)
     inherited = {"DASK_INTERNAL_INHERIT_CONFIG": text} if len(text) <= _VARIABLE_BYTES_MAX else {}
     chosen = {**(config.get(_PRE_SPAWN_ENVIRON, None) or {}), **(config.get(_ENVIRON, None) or {})}

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use starling_actors::{Cluster, Node, NodeConfig, NodeRole};
 use starling_client::embed::{EmbeddedNodes, PATIENCE};
-use starling_runtime::mesh::{Multiaddr, link_in_memory};
+use starling_runtime::mesh::{Mesh, Multiaddr, link_in_memory};
 use starling_runtime::secret::ClusterSecret;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
@@ -21,11 +21,12 @@ pub(super) struct HostedCluster {
     /// The scheduler's addresses.
     pub(super) addrs: Vec<Multiaddr>,
     /// `None` if it could not be written. Then only the companion's own client can use the cluster.
-    pub(super) published: Option<PublishedSecret>,
-    secret: ClusterSecret,
+    pub(super) published: Option<Arc<PublishedSecret>>,
+    /// The scheduler's mesh, which has the present secret.
+    mesh: Mesh,
     /// The scheduler's node and its dashboard, until they have left.
     scheduler: Mutex<Option<(Node, Box<dyn Any + Send>)>>,
-    /// The configuration of each worker, but for its name.
+    /// The configuration of each worker, but for its name and secret.
     worker: NodeConfig,
     /// A task for each worker, which owns its node.
     workers: Mutex<JoinSet<()>>,
@@ -49,11 +50,15 @@ impl HostedCluster {
         let addrs = scheduler.listen_addrs();
         let published = PublishedSecret::publish(&secret, &addrs)
             .inspect_err(|error| tracing::error!(%error, "other programs will not find this cluster's secret"));
+        let (published, mesh) = (published.ok().map(Arc::new), scheduler.mesh().clone());
+        if let Some(published) = &published {
+            tokio::spawn(Arc::clone(published).follow(mesh.clone()));
+        }
         Ok(HostedCluster {
-            worker: NodeConfig { join: addrs.clone(), secret: Some(secret.clone()), ..worker },
+            worker: NodeConfig { join: addrs.clone(), ..worker },
             addrs,
-            published: published.ok(),
-            secret,
+            published,
+            mesh,
             scheduler: Mutex::new(Some((scheduler, dashboard))),
             workers: Mutex::default(),
             is_closing: watch::Sender::new(false),
@@ -63,13 +68,13 @@ impl HostedCluster {
     /// Connects the client with which the nodes end.
     pub(super) async fn connect(self: &Arc<Self>) -> Result<Cluster, CliError> {
         let nodes = Box::new(Embedded(Arc::clone(self)));
-        Ok(Cluster::connect_to(&self.addrs, Some(self.secret.clone()), "local".into(), Some(nodes), PATIENCE).await?)
+        Ok(Cluster::connect_to(&self.addrs, self.mesh.secret(), "local".into(), Some(nodes), PATIENCE).await?)
     }
 
     /// Starts a worker, and waits until it has registered.
     pub(super) async fn start_worker(&self, name: String) -> Result<(), CliError> {
         let slots = starling_pyhost::AddedSlots::new(self.worker.nthreads as usize);
-        let node = Node::start(NodeConfig { name, ..self.worker.clone() }).await?;
+        let node = Node::start(NodeConfig { name, secret: self.mesh.secret(), ..self.worker.clone() }).await?;
         let mut is_closing = self.is_closing.subscribe();
         let mut workers = self.workers.lock().await;
         while workers.try_join_next().is_some() {}
@@ -87,7 +92,7 @@ impl HostedCluster {
     }
 
     async fn leave(&self) {
-        self.published.iter().for_each(PublishedSecret::withdraw);
+        self.published.iter().for_each(|published| published.withdraw());
         // The workers leave first, so that they do not look for another scheduler.
         self.is_closing.send_replace(true);
         while self.workers.lock().await.join_next().await.is_some() {}

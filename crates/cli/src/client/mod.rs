@@ -21,6 +21,7 @@ use super::dashboard::DashboardOptions;
 use super::launch::interface;
 use super::parse::{parse_addrs, parse_memory_limit, parse_resources};
 use super::running::is_loopback;
+use super::ticket_text::hide_tickets;
 use super::{CliError, ask, io_threads, start_runtime};
 
 /// The options of `starling client`.
@@ -36,6 +37,10 @@ pub(super) struct ClientOptions {
 
     #[command(flatten)]
     connection: ConnectionOptions,
+
+    /// Read one more value of --join from standard input: a ticket, which other users could see among the arguments.
+    #[arg(long)]
+    join_from_stdin: bool,
 
     /// Start a cluster with this number of workers in this process, and use that.
     #[arg(long, value_name = "N", conflicts_with = "join")]
@@ -91,7 +96,7 @@ pub(super) fn client(options: &ClientOptions) -> Result<(), CliError> {
         Ok(started) => started,
         Err(error) => {
             // The program raises it as an exception, so it is not printed as well.
-            companion.refuse(&error.to_string());
+            companion.refuse(&hide_tickets(&error.to_string()));
             return Ok(());
         }
     };
@@ -105,7 +110,11 @@ pub(super) fn client(options: &ClientOptions) -> Result<(), CliError> {
 /// The cluster, and the Python processes of its workers if these are in this process.
 async fn cluster(options: &ClientOptions) -> Result<(Cluster, Option<HostedInfo>, Option<Hosting>), CliError> {
     let Some(workers) = options.workers else {
-        return Ok((ask::connect_as(&options.connection, options.name.clone()).await?, None, None));
+        let mut connection = options.connection.clone();
+        if options.join_from_stdin {
+            connection.join.push(std::io::read_to_string(std::io::stdin()).map_err(HostError::from)?);
+        }
+        return Ok((ask::connect_as(&connection, options.name.clone()).await?, None, None));
     };
     let mut local = options.worker_config(workers)?;
     let interpreter = options.python.clone().map(|path| match options.python_version.clone() {
@@ -129,7 +138,7 @@ async fn cluster(options: &ClientOptions) -> Result<(Cluster, Option<HostedInfo>
     let cluster = hosted.connect().await?;
     cluster.wait_for_workers(workers).await?;
     let info = HostedInfo {
-        secret_file: hosted.published.as_ref().and_then(|published| published.path().map(PathBuf::from)),
+        secret_file: hosted.published.as_ref().and_then(|published| published.path()),
         threads,
         memory_limit,
         is_local: options.python.is_some() && hosted.addrs.iter().all(is_loopback),

@@ -8,7 +8,7 @@ use clap::Args;
 use starling_files::{self, CopyProgress, Listing, MeshFile, Targets};
 
 use super::ask::{connect, resolve_connection};
-use super::connection::ConnectionOptions;
+use super::connection::{ConnectionOptions, is_viewer};
 use super::listing::ListFormat;
 use super::parse::{parse_addrs, parse_targets};
 use super::{CliError, block_on, eprint_line, print, print_text, progress, scheduler_file, status};
@@ -147,6 +147,10 @@ pub(super) fn data(options: &DataOptions) -> Result<(), CliError> {
         if has_sets {
             // Scripts read the list of files on standard output.
             eprint_line(format_args!("{}", sets::summary(&report)));
+        }
+        if is_viewer(&connect) {
+            eprint_line(format_args!("files are not listed for a viewer ticket, since that runs tasks"));
+            return Ok(());
         }
         if !status::has_leader(&addrs, &connect).await? {
             eprint_line(format_args!("files are not listed while nobody leads"));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
@@ -12,6 +12,7 @@ use starling_actors::{Cluster, ConnectOptions, MemberStatus};
 use starling_core::ids::NodeId;
 use starling_core::wire::PROTOCOL_VERSION;
 use starling_macros::task;
+use starling_runtime::secret::ClusterSecret;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
@@ -19,9 +20,10 @@ use self::finding::Finding;
 use self::machine::{Machine, unix_us};
 use super::ask::resolve_connection;
 use super::config::ConfigFile;
-use super::connection::ConnectionOptions;
+use super::connection::{ConnectionOptions, is_viewer};
 use super::parse::parse_addrs;
 use super::status::ask_first;
+use super::ticket_text::hide_tickets;
 use super::{CliError, block_on, print_text, units};
 
 mod finding;
@@ -59,7 +61,7 @@ pub(super) fn doctor(options: &DoctorOptions) -> Result<(), CliError> {
     findings.extend(memory_limit(file.memory_limit_bytes()?, here.memory));
     block_on(async {
         findings.extend(cluster_findings(options, &here).await);
-        print_text(&finding::text(&findings))?;
+        print_text(&hide_tickets(&finding::text(&findings)))?;
         if findings.iter().any(Finding::is_wrong) { Err(CliError::Unwell) } else { Ok(()) }
     })
 }
@@ -100,6 +102,14 @@ async fn cluster_findings(options: &DoctorOptions, here: &Machine) -> Vec<Findin
     findings.insert(0, network::names(&status.members));
     if status.leader.is_none() {
         findings.push(Finding::wrong("cluster", CliError::NoLeader.to_string()));
+        return findings;
+    }
+    if let Some(ticket) = connect.secret.as_ref().and_then(ClusterSecret::ticket) {
+        let left = units::span(ticket.id().expires_at().duration_since(SystemTime::now()).unwrap_or_default());
+        findings.push(Finding::good("cluster", format!("this {} ticket expires in {left}", ticket.role())));
+    }
+    if is_viewer(&connect) {
+        findings.push(Finding::note("workers", "they are not asked, since a viewer ticket runs no tasks"));
         return findings;
     }
     match worker_findings(&addrs, connect, &status.members, options.port, reached, here).await {

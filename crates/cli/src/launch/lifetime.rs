@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use starling_runtime::secret::{SECRET_ENV, in_environment};
+use starling_runtime::secret::{ClusterSecret, SECRET_ENV, in_environment};
 
+use super::super::ticket_text::take_from_args;
 use super::LaunchError;
 
 /// A lifetime that is longer or shorter by up to `stagger`. `chance` is from 0 to 1.
@@ -15,14 +16,17 @@ pub(super) fn staggered(lifetime: Duration, stagger: Duration, chance: f64) -> D
     lifetime.saturating_add(stagger.mul_f64(2.0 * chance)).saturating_sub(stagger)
 }
 
-/// Runs this process's command anew in its place. Returns only if that fails.
-pub(super) fn restart() -> LaunchError {
+/// Runs this process's command anew in its place. Returns only if that fails. `present` is the node's last secret or
+/// ticket, which a rotation may have changed.
+pub(super) fn restart(present: Option<ClusterSecret>) -> LaunchError {
     // If an upgrade has replaced the program's file, the system names one that is gone, but the command still works.
     let own = std::env::current_exe().ok().filter(|program| program.exists()).map(PathBuf::into_os_string);
     match own.or_else(|| std::env::args_os().next()) {
         Some(program) => {
-            let secret = in_environment().map(|secret| (SECRET_ENV, secret));
-            LaunchError::Restart(Command::new(program).args(std::env::args_os().skip(1)).envs(secret).exec())
+            let (args, ticket) = take_from_args(std::env::args_os().skip(1));
+            let unsaved = present.filter(|secret| secret.file().is_none()).map(|secret| secret.to_text().to_owned());
+            let secret = unsaved.or(ticket.map(|ticket| ticket.to_text())).or_else(in_environment);
+            LaunchError::Restart(Command::new(program).args(args).envs(secret.map(|text| (SECRET_ENV, text))).exec())
         }
         None => LaunchError::Restart(ErrorKind::NotFound.into()),
     }

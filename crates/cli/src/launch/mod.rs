@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, FromArgMatches};
 use starling_runtime::mesh::{DEFAULT_PORT, Multiaddr, Protocol};
+use starling_runtime::secret::in_environment;
 
 use self::pid_file::PidFile;
 use super::config::ConfigFile;
@@ -16,6 +17,7 @@ use super::log::LogFormat;
 use super::parse::parse_addrs;
 use super::running::{Ended, TimeLimits};
 use super::serve::{self, NodeOptions, RoleOption};
+use super::ticket_text::take_from_args;
 use super::{CliError, read_args};
 
 pub(super) mod interface;
@@ -116,8 +118,12 @@ pub(super) fn launch(
         if parse_addrs(&listen)?.iter().any(|addr| *addr != on_free_port(addr)) {
             return Err(LaunchError::SharedPort.into());
         }
-        let own: Vec<OsString> = std::env::args_os().skip(1).collect();
-        return workers::serve(Place::of(given)?.args_of_workers(count, &own)?);
+        let place = Place::of(given)?;
+        // The workers would not notice options that conflict with a ticket.
+        place.connection.ticket_in_join(&place.file)?;
+        let (own, ticket) = take_from_args(std::env::args_os().skip(1));
+        let secret = ticket.map(|ticket| ticket.to_text()).or_else(in_environment);
+        return workers::serve(place.args_of_workers(count, &own)?, secret.as_deref());
     }
     if options.death_timeout.is_some() && Place::of(given)?.is_first()? {
         return Err(CliError::NoCluster);
@@ -133,8 +139,8 @@ pub(super) fn launch(
         None => serve::serve(node, limits)?,
     };
     match ended {
-        Ended::Old if options.lifetime_restart => Err(lifetime::restart().into()),
-        Ended::Old | Ended::Wanted => Ok(()),
+        Ended::Old(secret) if options.lifetime_restart => Err(lifetime::restart(secret).into()),
+        Ended::Old(_) | Ended::Wanted => Ok(()),
     }
 }
 

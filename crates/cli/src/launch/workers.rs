@@ -6,7 +6,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use starling_runtime::secret::{SECRET_ENV, in_environment};
+use starling_runtime::secret::SECRET_ENV;
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 use tokio::sync::broadcast;
@@ -26,7 +26,8 @@ const SIGNALS_WAITING: usize = 4;
 const OF_ALL: [&str; 3] = ["--nworkers", "--name", "--pid-file"];
 
 /// Starts a worker with each of these lists of arguments, and returns when all have ended. Signals go to all of them.
-pub(super) fn serve(workers: Vec<Vec<OsString>>) -> Result<(), CliError> {
+/// They get `secret` in their environment.
+pub(super) fn serve(workers: Vec<Vec<OsString>>, secret: Option<&str>) -> Result<(), CliError> {
     let program = std::env::current_exe().map_err(LaunchError::StartWorker)?;
     block_on(async move {
         let mut interrupts = Interrupts::listen()?;
@@ -38,7 +39,7 @@ pub(super) fn serve(workers: Vec<Vec<OsString>>) -> Result<(), CliError> {
             let mut command = Command::new(&program);
             // The terminal sends Ctrl-C to this process alone, which passes it on once.
             command.args(args).stdin(Stdio::piped()).process_group(0).env_remove("NOTIFY_SOCKET");
-            command.envs(in_environment().map(|secret| (SECRET_ENV, secret)));
+            command.envs(secret.map(|secret| (SECRET_ENV, secret)));
             let worker = command.spawn().map_err(LaunchError::StartWorker)?;
             running.spawn(follow(worker, stop.subscribe()));
         }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use starling_runtime::mesh::Multiaddr;
-use starling_runtime::secret::ClusterSecret;
+use starling_runtime::secret::{ClusterSecret, Ticket};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -161,6 +161,11 @@ impl SshOptions {
         let mut all = self.worker_options.iter().chain(&self.program).chain([&self.listen]);
         if let Some(wrong) = all.find(|text| text.contains(['\n', '\r'])) {
             return Err(SshError::LineBreak(wrong.clone()).into());
+        }
+        if self.worker_options.iter().any(|text| Ticket::is_meant(text)) {
+            return Err(
+                SshError::WorkerOptions("they have a ticket, and these workers get the secret".to_owned()).into()
+            );
         }
         let args = ["node".to_owned()].into_iter().chain(self.worker_args(&["127.0.0.1".to_owned()]));
         super::check(args).map_err(|text| {

@@ -70,7 +70,7 @@ async fn watch_cluster(
 ) -> Result<(), CliError> {
     let status = ask_first(&addrs, connect).await?;
     let losses = Box::new(|status: &NodeStatus| StatusView::of(status).cannot_survive);
-    let viewer = Viewer::start(cluster, status, losses).await;
+    let viewer = Viewer::start(cluster.clone(), status, losses).await;
     let first = Seen { overview: viewer.overview().await, outputs: viewer.outputs().await };
     let (sender, seen) = watch::channel(Arc::new(first));
     let showing = async {
@@ -81,20 +81,24 @@ async fn watch_cluster(
         }
     };
     tokio::select! {
-        () = keep_looking(&viewer, addrs, connect, sender) => Ok(()),
+        refusal = cluster.mesh().dismissed() => Err(CliError::Dismissed(refusal)),
+        () = keep_looking(&viewer, addrs, &cluster, sender) => Ok(()),
         shown = showing => shown,
     }
 }
 
 /// Looks at the cluster until the future is dropped.
-async fn keep_looking(viewer: &Viewer, addrs: Vec<String>, connect: &ConnectOptions, sender: watch::Sender<Arc<Seen>>) {
+async fn keep_looking(viewer: &Viewer, addrs: Vec<String>, cluster: &Cluster, sender: watch::Sender<Arc<Seen>>) {
     let mut outputs = sender.borrow().outputs.clone();
     for turn in 1_u64.. {
         sleep(EVERY).await;
         if turn.is_multiple_of(SELDOM) {
             outputs = viewer.outputs().await;
+            // The secret may have been rotated since the start.
+            let secret = cluster.mesh().secret();
+            let connect = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
             // If no node answers, the last status stays, and the figures have the problem.
-            if let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, ask_first(&addrs, connect)).await {
+            if let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, ask_first(&addrs, &connect)).await {
                 viewer.set_status(status);
             }
         }

@@ -10,17 +10,18 @@ use starling_core::explain::Explanation;
 use starling_core::ids::{NodeId, TaskId, WorkerId};
 use starling_core::wire::WorkerInfo;
 use starling_remote::{Actors, RemoteAddr, RemoteError};
-use starling_runtime::mesh::{MemberInfo, Mesh, MeshConfig, MeshLimits, Multiaddr, Role, parse_addr};
-use starling_runtime::secret::{ClusterSecret, SecretError};
+use starling_runtime::mesh::{MemberInfo, Mesh, MeshConfig, MeshError, MeshLimits, Multiaddr, Role, parse_addr};
+use starling_runtime::secret::{ClusterSecret, SecretError, Ticket, TicketError};
 use starling_runtime::task::{
     Call, CallParts, ClientError, Delayed, Future, Graph, GraphClient, Input, IntoCall, ResultSource,
 };
 
+use crate::access::AccessControl;
 use crate::cluster_error::ClusterError;
 use crate::connect::{MeshHold, PATIENCE, connect};
 use crate::job::{ClientHandle, EmbeddedNodes, EndListener, JobClient};
+use crate::visit::{Visit, visit};
 use starling_link::NoOutputs;
-use starling_link::background::spawn;
 use starling_link::{DataReport, Hello, LeaderRoute, NodeStatus, question};
 
 mod keeping;
@@ -49,7 +50,7 @@ pub(crate) const UNACCEPTED_STEP: usize = 4 * 1024;
 /// The options of connecting to a running cluster.
 #[derive(Clone, Debug, Default)]
 pub struct ConnectOptions {
-    /// The cluster's secret, if the program gives it.
+    /// The cluster's secret or a [ticket](Ticket::to_secret), if the program gives it.
     pub secret: Option<ClusterSecret>,
     /// The file with the secret. The default is `STARLING_SECRET`, or the file in the default place.
     pub secret_file: Option<PathBuf>,
@@ -63,7 +64,17 @@ pub struct ConnectOptions {
 }
 
 impl ConnectOptions {
-    fn secret(&self) -> Result<Option<ClusterSecret>, SecretError> {
+    /// The addresses that an address or a ticket stands for, and the options for them. A ticket replaces the secret.
+    pub(crate) fn at(self, addr: &str) -> Result<(Vec<Multiaddr>, ConnectOptions), MeshError> {
+        if !Ticket::is_meant(addr) {
+            return Ok((vec![parse_addr(addr)?], self));
+        }
+        let damaged = |why: TicketError| MeshError::BadAddress { text: "starling://...".into(), why: why.to_string() };
+        let ticket: Ticket = addr.parse().map_err(damaged)?;
+        Ok((ticket.addrs().to_vec(), ConnectOptions { secret: Some(ticket.to_secret()), insecure: false, ..self }))
+    }
+
+    pub(crate) fn secret(&self) -> Result<Option<ClusterSecret>, SecretError> {
         match (self.insecure, &self.secret) {
             (true, _) => Ok(None),
             (false, Some(secret)) => Ok(Some(secret.clone())),
@@ -124,14 +135,16 @@ impl Cluster {
     }
 
     /// Connects to the cluster of the node at `addr`, such as `/ip4/10.12.0.10/tcp/8786`, `10.12.0.10:8786` or
-    /// `10.12.0.10`. [`ClusterSecret::find`] says where the secret is looked for.
+    /// `10.12.0.10`. [`ClusterSecret::find`] says where the secret is looked for. The text of a [`Ticket`] stands for
+    /// both address and secret, here and wherever a client takes an address as a string.
     pub async fn connect(addr: &str) -> Result<Cluster, ClusterError> {
         Cluster::connect_with(addr, ConnectOptions::default()).await
     }
 
     /// As [`Cluster::connect`], with options.
     pub async fn connect_with(addr: &str, options: ConnectOptions) -> Result<Cluster, ClusterError> {
-        Cluster::connect_any(&[parse_addr(addr)?], options).await
+        let (addrs, options) = options.at(addr)?;
+        Cluster::connect_any(&addrs, options).await
     }
 
     /// As [`Cluster::connect_with`], with the first of these addresses that answers.
@@ -499,6 +512,11 @@ impl Cluster {
         self.actors().lookup(name).await
     }
 
+    /// Issues and revokes this cluster's tickets, and rotates its secret.
+    pub fn access_control(&self) -> AccessControl {
+        AccessControl::of(self.mesh())
+    }
+
     /// The client's handle on the mesh.
     pub fn mesh(&self) -> &Mesh {
         self.client.mesh()
@@ -529,17 +547,9 @@ impl Cluster {
 
 /// Asks a node a question that it can answer without a scheduler.
 async fn ask_node<T: DeserializeOwned>(addr: &str, options: ConnectOptions, hello: Hello) -> Result<T, ClusterError> {
-    let secret = options.secret()?;
-    let member = MemberInfo { name: "status".to_owned(), role: Role::Client, room: 0, keeps: false };
-    let config = MeshConfig { keypair: None, listen: Vec::new(), secret, member, limits: MeshLimits::default() };
-    let (mesh, mut events) = Mesh::start(config, Arc::new(NoOutputs)).await?;
-    let listening = spawn(async move { while events.recv().await.is_some() {} });
-    let asked = async {
-        let node = mesh.join(&parse_addr(addr)?).await?;
-        question::ask(&mesh, node, &hello).await
-    };
-    let answer = asked.await;
-    listening.abort();
+    let (addrs, options) = options.at(addr)?;
+    let Visit { mesh, node, .. } = visit(&addrs, options.secret()?, "status").await?;
+    let answer = question::ask(&mesh, node, &hello).await;
     mesh.shutdown().await;
     Ok(answer?)
 }

@@ -47,6 +47,7 @@ impl JobClient {
     }
 
     async fn ask_with(&self, token: u64, message: FromClient) -> Result<ToClient, ClientError> {
+        self.check_allowed(&message)?;
         let (answer, answered) = oneshot::channel();
         let guard = {
             let mut state = self.lock();
@@ -146,13 +147,14 @@ impl JobClient {
         self.queue_messages([message]);
     }
 
-    /// Queues messages that have no answer.
+    /// Queues messages that have no answer. A viewer's orders are left out: it has no tasks to cancel.
     pub(super) fn queue_messages(&self, messages: impl IntoIterator<Item = FromClient>) {
         let mut state = self.lock();
         if state.check_not_lost().is_err() {
             return;
         }
-        state.queue.extend(messages.into_iter().map(Queued::Message));
+        let allowed = messages.into_iter().filter(|message| self.check_allowed(message).is_ok());
+        state.queue.extend(allowed.map(Queued::Message));
         drop(state);
         self.queued.notify_one();
     }

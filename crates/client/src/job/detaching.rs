@@ -51,6 +51,7 @@ impl JobClient {
         mut calls: Vec<CallParts>,
         priority: i32,
     ) -> Result<JobId, ClientError> {
+        self.check_not_viewer("detach")?;
         let with_input = calls.iter().find_map(|parts| Some((parts, parts.inputs.first()?)));
         if let Some((parts, input)) = with_input {
             return Err(match input {

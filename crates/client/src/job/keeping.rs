@@ -138,6 +138,7 @@ impl JobClient {
 
     /// Watches these tasks until their futures are released.
     pub(crate) fn watch(&self, tasks: &[TaskId]) -> Result<(), ClientError> {
+        self.check_not_viewer("result")?;
         let mut state = self.lock();
         state.check_not_lost()?;
         for task in tasks {

@@ -34,6 +34,7 @@ mod sharing;
 mod streaming;
 #[cfg(test)]
 mod tests;
+mod viewing;
 mod workers;
 
 use std::any::Any;
@@ -50,7 +51,7 @@ use starling_core::share::Weight;
 use starling_core::spec::TaskSpec;
 use starling_core::wire::{FromClient, ResultAt, SubmitError, ToClient, WorkerInfo};
 use starling_remote::Actors;
-use starling_runtime::mesh::Mesh;
+use starling_runtime::mesh::{Access, Mesh};
 use starling_runtime::slots::Slots;
 use starling_runtime::task::{
     CallParts, ClientError, FutureStatus, Graph, GraphParts, Input, ResultSource, TaskDef, Tasks,
@@ -68,6 +69,7 @@ pub(crate) use self::keeping::KeptResults;
 pub use self::listening::{EndListener, TaskEnd};
 pub use self::resending::ResendableValue;
 pub(crate) use self::streaming::PendingPage;
+pub(crate) use self::viewing::NO_JOB;
 
 use self::detaching::Detaching;
 use self::keeping::KeptTask;
@@ -93,6 +95,8 @@ pub struct JobClient {
     actors: Actors,
     /// True if the mesh ends with the client.
     owns_mesh: bool,
+    /// True if the client has only a viewer ticket.
+    is_viewer: bool,
     /// The functions of the current scheduler.
     kinds: RwLock<HashSet<KindId>>,
     state: Mutex<JobState>,
@@ -212,6 +216,7 @@ impl JobClient {
     ) -> Arc<JobClient> {
         Arc::new_cyclic(|own| JobClient {
             job,
+            is_viewer: mesh.access() == Access::Viewer,
             mesh,
             actors,
             owns_mesh,
@@ -390,7 +395,9 @@ impl JobClient {
         *self.kinds.write().unwrap_or_else(PoisonError::into_inner) = kinds;
     }
 
+    /// Fails unless this client can submit calls of these functions.
     pub(crate) fn check_kinds(&self, defs: &[&'static TaskDef]) -> Result<(), ClientError> {
+        self.check_not_viewer(defs.first().map_or("submit", |def| def.name))?;
         let kinds = self.kinds.read().unwrap_or_else(PoisonError::into_inner);
         let unknown = defs.iter().filter(|def| !kinds.contains(&def.kind()));
         let unknown: Vec<_> = unknown.map(|def| def.info()).collect();

@@ -116,7 +116,7 @@ impl JobClient {
         let value = Arc::new(ResendableValue { workers, copies, nbytes, state });
         let (placed, on) = oneshot::channel();
         let mut state = self.lock();
-        if let Err(error) = state.check_not_lost() {
+        if let Err(error) = self.check_not_viewer("scatter").and_then(|()| state.check_not_lost()) {
             return (TaskId::new(self.job, state.fail_unsent(error)), value);
         }
         if !std::mem::replace(&mut state.resending.is_offered, true) {

@@ -24,7 +24,9 @@ impl JobClient {
             state.forget_resending(self.job);
             let mut messages: Vec<FromClient> = state.labels.take_all().into_iter().collect();
             messages.extend(state.weight_message(self.job));
-            messages.extend(state.restore_messages(self.job));
+            if !self.is_viewer {
+                messages.extend(state.restore_messages(self.job));
+            }
             messages.extend(state.restore_detaching());
             messages.extend(state.watch_messages());
             state.requeue_questions();

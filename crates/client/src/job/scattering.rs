@@ -27,7 +27,7 @@ impl JobClient {
         let (done, outcome) = oneshot::channel();
         let (task, targets) = {
             let mut state = self.lock();
-            if let Err(error) = state.check_not_lost() {
+            if let Err(error) = self.check_not_viewer("scatter").and_then(|()| state.check_not_lost()) {
                 // The receiver is returned in the next line.
                 let _ = done.send(Err(error.clone()));
                 return (TaskId::new(self.job, state.fail_unsent(error)), outcome);

@@ -16,6 +16,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 impl JobClient {
     pub(crate) fn set_weight(&self, weight: Weight) {
+        if self.is_viewer {
+            return;
+        }
         let mut state = self.lock();
         state.weight = Some(weight);
         state.queue.push_back(Queued::Message(FromClient::set_weight(self.job, weight)));

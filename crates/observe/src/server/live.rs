@@ -1,17 +1,22 @@
 //! The live stream: the state of the cluster, then its changes, as server-sent events.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::State;
+use axum::extract::{ConnectInfo, State};
+use axum::http::HeaderMap;
+use axum::response::IntoResponse;
 use axum::response::sse::{Event, KeepAlive, Sse};
-use futures::stream::{self, Stream};
+use futures::stream;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 
 use super::Site;
+use crate::access::Verdict;
+use crate::listener::Caller;
 use crate::watcher::Message;
 
 /// The time without a message after which a keep-alive is sent, so that no proxy closes the connection.
@@ -20,6 +25,8 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// A viewer's place in the stream.
 struct Viewer {
     site: Arc<Site>,
+    /// The request, which is judged again for each message, since its token may end.
+    request: (IpAddr, HeaderMap),
     /// `None` before the first message, and after the viewer was too slow.
     messages: Option<Receiver<Message>>,
     closed: watch::Receiver<()>,
@@ -27,17 +34,27 @@ struct Viewer {
 
 /// Answers with the live stream. A viewer that is too slow gets the whole state again in place of the messages that it
 /// has missed.
-pub(super) async fn stream(State(site): State<Arc<Site>>) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
+pub(super) async fn stream(
+    State(site): State<Arc<Site>>,
+    ConnectInfo(Caller(peer)): ConnectInfo<Caller>,
+    headers: HeaderMap,
+) -> impl IntoResponse {
     let closed = site.closed.clone();
-    let viewer = Viewer { site, messages: None, closed };
+    let viewer = Viewer { site, request: (peer.ip(), headers), messages: None, closed };
     let events = stream::unfold(viewer, |mut viewer| async move {
-        let message = viewer.next().await?;
-        Some((Ok(Event::default().event(message.event).data(message.json)), viewer))
+        let message = viewer.next().await.filter(|_| viewer.is_admitted())?;
+        Some((Ok::<_, Infallible>(Event::default().event(message.event).data(message.json)), viewer))
     });
-    Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL))
+    // Without this header, nginx holds the events back until its buffer is full.
+    ([("x-accel-buffering", "no")], Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL)))
 }
 
 impl Viewer {
+    fn is_admitted(&self) -> bool {
+        let (peer, headers) = &self.request;
+        self.site.access.judge(*peer, headers) == Verdict::Admitted
+    }
+
     /// The next message; `None` once the dashboard is closed.
     async fn next(&mut self) -> Option<Message> {
         if let Some(messages) = &mut self.messages {

@@ -11,13 +11,13 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use starling_actors::NodeHandle;
+use starling_actors::{NodeHandle, ServedDashboard};
 use starling_runtime::secret::ClusterSecret;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-use crate::access::{Access, Token, Verdict};
+use crate::access::{Access, Tokens, Verdict};
 use crate::api::Problem;
 use crate::assets;
 use crate::listener::{Caller, LimitedListener};
@@ -44,8 +44,8 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
 pub struct DashboardConfig {
     /// The address to listen on. If its port is in use, the next free one is taken.
     pub listen: SocketAddr,
-    /// The cluster's secret, from which the token is derived. `None` in a cluster without a secret, where everybody may
-    /// look.
+    /// The cluster's secret, from which the token is derived. If the node has a secret, the token follows that one through
+    /// its rotations. `None` in a cluster without a secret, where everybody may look.
     pub secret: Option<ClusterSecret>,
     /// Tells the losses that a cluster with this status does not survive, in sentences.
     pub losses: Losses,
@@ -98,16 +98,20 @@ impl Dashboard {
 
     async fn of_node(node: NodeHandle, config: DashboardConfig, is_private: bool) -> Result<Dashboard, DashboardError> {
         let source = ClusterSource { asked: Asked::Node(node.clone()), losses: config.losses };
-        let dashboard =
-            Dashboard::of_source(Box::new(source), config.listen, config.secret.as_ref(), is_private).await?;
-        node.announce_dashboard(dashboard.addr, config.secret.map(|secret| Token::of(&secret).to_string()));
+        let tokens = config.secret.map(|secret| match node.mesh().secret() {
+            Some(_) => Tokens::OfMesh(node.mesh().clone()),
+            None => Tokens::Fixed(secret),
+        });
+        let dashboard = Dashboard::of_source(Box::new(source), config.listen, tokens.clone(), is_private).await?;
+        let token_for = Box::new(move |ticket| tokens.as_ref()?.text_for(ticket));
+        node.announce_dashboard(ServedDashboard { addr: dashboard.addr, token_for });
         Ok(dashboard)
     }
 
     pub(crate) async fn of_source(
         source: Box<dyn Source>,
         listen: SocketAddr,
-        secret: Option<&ClusterSecret>,
+        tokens: Option<Tokens>,
         is_private: bool,
     ) -> Result<Dashboard, DashboardError> {
         let listening = |source| DashboardError::Listen { addr: listen, source };
@@ -116,7 +120,7 @@ impl Dashboard {
         let (open, mut closed) = watch::channel(());
         let watcher = Arc::new(Watcher::new(source));
         tokio::spawn(Arc::clone(&watcher).run(closed.clone()));
-        let access = Access::new(secret, addr.port(), own_names(), is_private);
+        let access = Access::new(tokens, addr.port(), own_names(), is_private);
         let site =
             Arc::new(Site { watcher, access, profiles: Semaphore::new(profile::AT_ONCE_MAX), closed: closed.clone() });
         let service = router(site).into_make_service_with_connect_info::<Caller>();
@@ -216,7 +220,7 @@ async fn admit(
         Verdict::WrongToken => {
             tracing::warn!(%peer, "a wrong token for the dashboard");
             site.access.slow_down().await;
-            "this token is wrong, or of another cluster: `node dashboard` prints a link with the right one"
+            "this token is wrong, has ended, or is of another cluster: `node dashboard` prints a link with the right one"
         }
     };
     let mut response = problem(StatusCode::UNAUTHORIZED, text);

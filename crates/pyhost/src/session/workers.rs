@@ -6,6 +6,7 @@ use std::time::Duration;
 use starling_client::{Cluster, PythonAnswerer};
 use starling_core::ids::NodeId;
 use starling_core::wire::WorkerInfo;
+use starling_runtime::mesh::MeshError;
 use starling_runtime::task::Future;
 
 use super::options::{self, Options};
@@ -107,15 +108,16 @@ async fn prepare(cluster: &Cluster, worker: &WorkerInfo) {
 /// Asks a worker, as soon as it can be reached. `None` if the link broke after the request was sent.
 ///
 /// # Errors
-/// The worker is no longer in the cluster.
+/// The worker is no longer in the cluster, or the client is a viewer.
 pub(super) async fn ask(cluster: &Cluster, node: NodeId, request: &Request) -> Result<Option<Answer>, Failure> {
     let unreadable = |error: postcard::Error| Failure::other(format!("a worker's answer is damaged: {error}"));
     let request = request.encode();
     loop {
-        if let Ok(answer) = PythonAnswerer::ask(cluster.mesh(), node, request.clone()).await {
-            return answer.map(|answer| postcard::from_bytes(&answer).map_err(unreadable)).transpose();
+        match PythonAnswerer::ask(cluster.mesh(), node, request.clone()).await {
+            Ok(answer) => return answer.map(|answer| postcard::from_bytes(&answer).map_err(unreadable)).transpose(),
+            Err(error @ MeshError::NotAllowed { .. }) => return Err(Failure::other(error.to_string())),
+            Err(_) => tokio::time::sleep(RETRY_AFTER).await,
         }
-        tokio::time::sleep(RETRY_AFTER).await;
         let workers = cluster.settled_workers().await.map_err(|error| Failure::from(&error))?;
         if workers.iter().all(|worker| worker.node != node) {
             return Err(has_left(&node.hex()));

@@ -14,3 +14,4 @@ mod readme;
 mod sharing;
 mod sql;
 mod tasks;
+mod tickets;

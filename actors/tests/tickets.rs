@@ -1,0 +1,162 @@
+//! Clients and workers with tickets: what a viewer may do, and what revocations and rotations do to jobs.
+
+#![allow(missing_docs, clippy::unwrap_used)]
+
+use std::time::Duration;
+
+use starling_actors::{AccessError, Cluster, ConnectOptions, Node, NodeConfig, NodeRole, RotateOptions, Stopped};
+use starling_core::wire::{FromClient, KeptName, ToClient};
+use starling_link::{Hello, LinkRefusal, MessageReceiver, Welcome, encode_one, frame_with};
+use starling_macros::task;
+use starling_runtime::mesh::parse_addr;
+use starling_runtime::secret::{ClusterSecret, Ticket, TicketRole};
+
+#[task(crate = starling_runtime)]
+fn double(x: u64) -> u64 {
+    2 * x
+}
+
+async fn within<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(50), work).await.expect("it ends in time")
+}
+
+fn config(role: NodeRole) -> NodeConfig {
+    NodeConfig { listen: vec![parse_addr("127.0.0.1:0").unwrap()], nthreads: 1, ..NodeConfig::new(role) }
+}
+
+async fn first(secret: &ClusterSecret) -> Node {
+    Node::start(NodeConfig { secret: Some(secret.clone()), ..config(NodeRole::Auto) }).await.unwrap()
+}
+
+fn ticket(node: &Node, role: TicketRole) -> Ticket {
+    node.access_control().issue_ticket(role, Duration::from_hours(1)).unwrap()
+}
+
+async fn connect(ticket: &Ticket) -> Cluster {
+    Cluster::connect(&ticket.to_text()).await.unwrap()
+}
+
+#[track_caller]
+fn assert_refused<T>(outcome: Result<T, impl ToString>) {
+    let error = outcome.err().expect("a viewer may not do this").to_string();
+    assert!(error.contains("a viewer ticket"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_viewer_reads_the_state_and_its_other_calls_fail_at_once() {
+    let node = first(&ClusterSecret::generate()).await;
+    let owner = connect(&ticket(&node, TicketRole::Client)).await;
+    let job = owner.submit_detached(double::task(21_u64)).await.unwrap().job();
+    let viewing = ticket(&node, TicketRole::Viewer);
+    let viewer = connect(&viewing).await;
+    within(async {
+        assert_refused(viewer.submit(double::task(1_u64)).result().await);
+        assert_refused(viewer.submit_detached(double::task(1_u64)).await);
+        assert_refused(viewer.scatter(1_u64).await);
+        assert_refused(viewer.detached::<u64>(job).await);
+        assert_refused(viewer.cancel_job(job).await);
+        assert_refused(viewer.forget(job).await);
+        assert_refused(viewer.retire_workers([node.id().hex()]).await);
+        assert_refused(viewer.actors_list().await);
+        assert_refused(viewer.metadata().get::<u64>(["key"]).await);
+        assert_refused(viewer.access_control().revoke_ticket(viewing.id()).await);
+        assert!(viewer.jobs().await.unwrap().iter().any(|listed| listed.job == job));
+        assert_eq!(viewer.settled_workers().await.unwrap().len(), 1);
+    })
+    .await;
+    let status = Cluster::status_of(&viewing.to_text(), ConnectOptions::default()).await.unwrap();
+    assert_eq!(status.leader, Some(node.id()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_closes_the_link_of_a_viewer_that_sends_more_than_questions() {
+    let node = first(&ClusterSecret::generate()).await;
+    let owner = connect(&ticket(&node, TicketRole::Client)).await;
+    let job = owner.submit_detached(double::task(21_u64)).await.unwrap().job();
+    let kept = owner.detached::<u64>(job).await.unwrap();
+    assert_eq!(kept[0].result().await.unwrap(), 42);
+    let viewer = connect(&ticket(&node, TicketRole::Viewer)).await;
+
+    let is_answered = async |message: FromClient| {
+        let mut link = Hello::Client { name: "viewer".into() }.open(viewer.mesh(), node.id()).await.unwrap();
+        let welcome: Welcome = postcard::from_bytes(&link.rx.recv().await.unwrap()).unwrap();
+        let term = welcome.term().unwrap();
+        for message in [message, FromClient::Jobs { token: 2 }] {
+            // The link may be closed already.
+            let _ = link.tx.send(frame_with(term, &message).unwrap()).await;
+        }
+        let mut answers = MessageReceiver::<ToClient>::new(link.rx, term);
+        while let Some(answers) = answers.recv(node.id()).await.unwrap() {
+            if answers.iter().any(|answer| !matches!(answer, ToClient::Worker { .. })) {
+                return true;
+            }
+        }
+        false
+    };
+    assert!(within(is_answered(FromClient::Explain { token: 1, task: kept[0].task() })).await);
+    for message in [
+        FromClient::OpenJob { name: "mine".into(), token: 1 },
+        FromClient::Resume { token: 1, job: owner.job(), name: "mine".into() },
+        FromClient::Watch { tasks: vec![kept[0].task()] },
+        FromClient::Forget { token: 1, name: KeptName::Job(job) },
+        FromClient::cancel_any_job(1, job),
+        FromClient::shrink(vec![node.id()]),
+    ] {
+        assert!(!within(is_answered(message.clone())).await, "{message:?}");
+    }
+    for hello in [Hello::Directory, Hello::Actors, Hello::Python, Hello::Registry, Hello::Quorum] {
+        let mut link = viewer.mesh().open_link(node.id(), encode_one(&hello).unwrap()).await.unwrap();
+        let welcome: Welcome = postcard::from_bytes(&within(link.rx.recv()).await.unwrap()).unwrap();
+        assert!(matches!(welcome, Welcome::Refused(LinkRefusal::NotAllowed(_))), "{hello:?}");
+    }
+    assert!(owner.detached::<u64>(job).await.is_ok());
+    assert_eq!(owner.submit(double::task(2_u64)).result().await.unwrap(), 4);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_viewer_follows_the_next_leader() {
+    let secret = ClusterSecret::generate();
+    let leader = first(&secret).await;
+    let joining = NodeConfig { secret: Some(secret), join: leader.listen_addrs(), ..config(NodeRole::Auto) };
+    let others = [Node::start(joining.clone()).await.unwrap(), Node::start(joining).await.unwrap()];
+    let has_voters = |node: &Node| node.status().quorum.is_some_and(|quorum| quorum.voters.len() == 3);
+    within(async {
+        while !others.iter().chain([&leader]).all(has_voters) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
+    let viewer = connect(&ticket(&leader, TicketRole::Viewer)).await;
+    let lost = leader.id();
+    drop(leader);
+
+    within(viewer.jobs()).await.unwrap();
+    assert_ne!(viewer.leader(), Some(lost));
+    within(viewer.wait_for_workers(2)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_outlasts_a_rotation_and_ends_with_its_ticket() {
+    let folder = tempfile::tempdir().unwrap();
+    let (old, _) = ClusterSecret::create(&folder.path().join("secret")).unwrap();
+    let scheduler = Node::start(NodeConfig { secret: Some(old), ..config(NodeRole::Scheduler) }).await.unwrap();
+    let [working, submitting] = [TicketRole::Worker, TicketRole::Client].map(|role| ticket(&scheduler, role));
+    let worker = Node::start(config(NodeRole::Worker).with_ticket(&working)).await.unwrap();
+    let client = connect(&submitting).await;
+    let before = client.submit(double::task(3_u64));
+    let access = scheduler.access_control();
+
+    let rotation = access.rotate_secret(RotateOptions::default()).await.unwrap();
+    assert_eq!((rotation.confirmation.confirmed, rotation.is_in_place), (2, true));
+    assert_eq!(rotation.confirmation.not_saved.iter().map(|it| it.node).collect::<Vec<_>>(), [worker.id()]);
+    assert_eq!(client.submit(double::task(&before)).result().await.unwrap(), 12);
+    let unchanged = RotateOptions::default().new_secret_file(&rotation.file);
+    assert!(matches!(access.rotate_secret(unchanged).await, Err(AccessError::Mesh(_))));
+
+    assert!(access.revoke_ticket(working.id()).await.unwrap().unconfirmed.is_empty());
+    assert!(matches!(within(worker.stopped()).await, Stopped::Refused(_)));
+    let pending = client.submit(double::task(4_u64));
+    access.revoke_ticket(submitting.id()).await.unwrap();
+    let error = within(pending.result()).await.unwrap_err().to_string();
+    assert!(error.contains("the ticket was revoked"), "{error}");
+}

@@ -1,0 +1,205 @@
+//! `node ticket`, `node ticket revoke` and `node secret rotate`, which decide who may join a cluster.
+
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use clap::{Args, Subcommand};
+use starling_actors::{AccessControl, AccessError, Confirmation, ConnectOptions, MemberProblem, raise_open_files};
+use starling_runtime::mesh::{DEFAULT_PORT, MeshError};
+use starling_runtime::secret::{ClusterSecret, Ticket, TicketError, TicketId, TicketRole};
+
+use super::ask::resolve_connection;
+use super::connection::{ConnectionOptions, secret};
+use super::launch::parse_time;
+use super::listing::printable;
+use super::parse::parse_addrs;
+use super::running::is_loopback;
+use super::{CliError, block_on, eprint_line, print, scheduler_file, units};
+
+const ISSUING: &str = "issuing a ticket";
+
+/// The options of `node ticket`.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(super) struct TicketOptions {
+    #[command(subcommand)]
+    command: Option<TicketCommand>,
+
+    /// What the holder may do: a `viewer` sees the cluster's state, a `client` also runs code on its workers, and a
+    /// `worker` also joins as a worker.
+    #[arg(long, value_name = "worker|client|viewer", required = true)]
+    role: Option<TicketRole>,
+
+    /// The time after which the ticket ends, such as 30min, 12h or 90d.
+    #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "12h")]
+    expires: Duration,
+
+    /// The address at which the holder reaches the cluster, such as a DNS name or the outside of a NAT. May be given up
+    /// to 8 times. The cluster is then not asked, and need not run.
+    #[arg(long, value_name = "ADDRESS")]
+    address: Vec<String>,
+
+    #[command(flatten)]
+    connection: ConnectionOptions,
+}
+
+#[derive(Debug, Subcommand)]
+enum TicketCommand {
+    /// Disconnect the holders of a ticket, and admit them no more.
+    Revoke(RevokeOptions),
+}
+
+#[derive(Debug, Args)]
+struct RevokeOptions {
+    /// The ticket, or the id that `node ticket` has printed beside it.
+    #[arg(value_name = "TICKET|ID")]
+    ticket: String,
+
+    #[command(flatten)]
+    connection: ConnectionOptions,
+}
+
+/// The subcommands of `node secret`.
+#[derive(Debug, Subcommand)]
+pub(super) enum SecretCommand {
+    /// Replace the secret of a running cluster. Connected nodes and clients go on; the old secret and all other tickets
+    /// are refused.
+    Rotate(RotateOptions),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RotateOptions {
+    /// The file with the new secret, which is made if it is missing. The default is a generated secret.
+    #[arg(long, value_name = "FILE")]
+    new_secret_file: Option<PathBuf>,
+
+    /// Rotate even if nodes cannot be reached. They are shut out until they get the new secret.
+    #[arg(long)]
+    force: bool,
+
+    #[command(flatten)]
+    connection: ConnectionOptions,
+}
+
+/// Runs `node ticket`.
+pub(super) fn ticket(options: &TicketOptions) -> Result<(), CliError> {
+    if let Some(TicketCommand::Revoke(options)) = &options.command {
+        return revoke(options);
+    }
+    let role = options.role.ok_or(TicketError::BadRole)?;
+    let ticket = if options.address.is_empty() {
+        with_cluster(&options.connection, ISSUING, async |access| {
+            let ticket = access.issue_ticket(role, options.expires)?;
+            let earlier = access.members_without_tickets().await;
+            warn_of(&earlier, "these nodes refuse tickets until they are upgraded");
+            if ticket.addrs().iter().all(is_loopback) {
+                warn("the ticket works only on this machine: name another address with --address");
+            }
+            Ok(ticket)
+        })?
+    } else {
+        let secret = secret(&options.connection, &options.connection.config_file()?, false)?;
+        Ticket::issue(
+            require_secret(secret.as_ref(), ISSUING)?,
+            role,
+            options.expires,
+            &parse_addrs(&options.address)?,
+        )?
+    };
+    print(format_args!("{}", ticket.to_text()))?;
+    let id = ticket.id();
+    eprint_line(format_args!(
+        "this {role} ticket has the id {id}, and expires in {}; to end it sooner: node ticket revoke {id}",
+        units::span(options.expires)
+    ));
+    Ok(())
+}
+
+fn revoke(options: &RevokeOptions) -> Result<(), CliError> {
+    let text = options.ticket.trim();
+    let id: TicketId = if Ticket::is_meant(text) { text.parse::<Ticket>()?.id() } else { text.parse()? };
+    with_cluster(&options.connection, "revoking a ticket", async |access| {
+        let confirmation = access.revoke_ticket(id).await?;
+        if id.expires_at() <= SystemTime::now() {
+            return print(format_args!("ticket {id} has expired already"));
+        }
+        print(format_args!("ticket {id} is revoked on {}", counted(&confirmation)))?;
+        if !access.stores_revocations() {
+            warn("no node has a data directory, so the ticket is valid again after all nodes have restarted");
+        }
+        warn_of(&confirmation.not_saved, "check the files of these nodes before they restart");
+        check_confirmed(&confirmation, "run this command again once they answer")
+    })
+}
+
+/// Runs `node secret`.
+pub(super) fn secret_command(SecretCommand::Rotate(options): &SecretCommand) -> Result<(), CliError> {
+    let mut rotate = starling_actors::RotateOptions::default().force(options.force);
+    if let Some(path) = &options.new_secret_file {
+        rotate = rotate.new_secret_file(path);
+    }
+    with_cluster(&options.connection, "rotating the secret", async |access| {
+        let rotation = access.rotate_secret(rotate).await?;
+        let file = rotation.file.display();
+        print(format_args!("the secret is rotated on {}", counted(&rotation.confirmation)))?;
+        if rotation.is_in_place {
+            print(format_args!("the new secret is in {file}, and the old one beside it in a file named *.previous"))?;
+        } else {
+            print(format_args!("the new secret is in {file}: put it wherever the old one came from"))?;
+        }
+        let remedy = "give these nodes the new secret, or a new ticket, before they restart";
+        warn_of(&rotation.confirmation.not_saved, remedy);
+        check_confirmed(&rotation.confirmation, "restart them with the new secret, or a new ticket")
+    })
+}
+
+/// Joins the cluster that the options name, or else that of this machine, for work that needs the secret.
+fn with_cluster<T>(
+    connection: &ConnectionOptions,
+    what: &'static str,
+    work: impl AsyncFnOnce(&AccessControl) -> Result<T, CliError>,
+) -> Result<T, CliError> {
+    // Each member is asked over a connection of its own.
+    raise_open_files();
+    block_on(async {
+        let (addrs, connect) = match resolve_connection(connection, scheduler_file::PATIENCE).await {
+            Err(CliError::NoCluster) => {
+                let secret = secret(connection, &connection.config_file()?, false)?;
+                (vec![format!("127.0.0.1:{DEFAULT_PORT}")], ConnectOptions { secret, ..ConnectOptions::default() })
+            }
+            named => named?,
+        };
+        require_secret(connect.secret.as_ref(), what)?;
+        let access = AccessControl::connect(&parse_addrs(&addrs)?, connect).await?;
+        let outcome = work(&access).await;
+        access.shutdown().await;
+        outcome
+    })
+}
+
+/// Fails for `--insecure`, and for a ticket in the place of the secret.
+fn require_secret<'a>(secret: Option<&'a ClusterSecret>, what: &'static str) -> Result<&'a ClusterSecret, CliError> {
+    let secret = secret.ok_or(AccessError::Mesh(MeshError::Insecure { what }))?;
+    if secret.ticket().is_some() { Err(CliError::NeedsSecret(what)) } else { Ok(secret) }
+}
+
+fn counted(confirmation: &Confirmation) -> String {
+    format!("{} of {} nodes", confirmation.confirmed, confirmation.confirmed + confirmation.unconfirmed.len())
+}
+
+fn check_confirmed(confirmation: &Confirmation, remedy: &'static str) -> Result<(), CliError> {
+    match &confirmation.unconfirmed[..] {
+        [] => Ok(()),
+        members => Err(CliError::Unconfirmed { members: printable(&MemberProblem::list(members)), remedy }),
+    }
+}
+
+fn warn_of(members: &[MemberProblem], what: &str) {
+    if !members.is_empty() {
+        warn(&format!("{what}: {}", printable(&MemberProblem::list(members))));
+    }
+}
+
+fn warn(text: &str) {
+    eprint_line(format_args!("warning: {text}"));
+}

@@ -1,0 +1,94 @@
+//! Tickets among addresses and arguments: finds them, and keeps them out of messages and of other processes' arguments.
+
+use std::ffi::OsString;
+
+use starling_runtime::secret::Ticket;
+
+use super::CliError;
+
+const SCHEME: &str = "starling://";
+
+/// The ticket among the values of `join`, if there is one.
+pub(super) fn ticket_among(join: &[String]) -> Result<Option<Ticket>, CliError> {
+    let mut tickets = join.iter().filter(|text| Ticket::is_meant(text));
+    match (tickets.next(), tickets.next()) {
+        (_, Some(_)) => Err(CliError::TwoCredentials("another ticket")),
+        (ticket, None) => Ok(ticket.map(|text| text.parse()).transpose()?),
+    }
+}
+
+/// A ticket's addresses as values of `--join`.
+pub(super) fn addresses_of(ticket: &Ticket) -> Vec<String> {
+    ticket.addrs().iter().map(ToString::to_string).collect()
+}
+
+/// The values of `join`, with its addresses in the place of a ticket.
+pub(super) fn addresses(join: &[String]) -> Result<Vec<String>, CliError> {
+    let of_ticket = ticket_among(join)?.as_ref().map(addresses_of).unwrap_or_default();
+    Ok(join
+        .iter()
+        .flat_map(|text| if Ticket::is_meant(text) { of_ticket.clone() } else { vec![text.clone()] })
+        .collect())
+}
+
+/// Replaces the ticket of `--join` by its addresses, for a process that gets the ticket in its environment.
+pub(super) fn take_from_args(args: impl IntoIterator<Item = OsString>) -> (Vec<OsString>, Option<Ticket>) {
+    let (mut plain, mut found) = (Vec::<OsString>::new(), None);
+    for arg in args {
+        let text = arg.to_string_lossy();
+        let joined = text.strip_prefix("--join=");
+        let value = joined.or(plain.last().is_some_and(|option| option == "--join").then_some(&*text));
+        let Some(ticket) = value.and_then(|value| value.parse::<Ticket>().ok()) else {
+            plain.push(arg);
+            continue;
+        };
+        if joined.is_none() {
+            plain.pop();
+        }
+        plain.extend(addresses_of(&ticket).into_iter().map(|addr| format!("--join={addr}").into()));
+        found = Some(ticket);
+    }
+    (plain, found)
+}
+
+/// The text without the credentials of tickets, whole or damaged.
+pub(super) fn hide_tickets(text: &str) -> String {
+    let mut pieces = text.split(SCHEME);
+    let first = pieces.next().unwrap_or_default().to_owned();
+    pieces.fold(first, |shown, piece| {
+        let rest = piece.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "-_:.".contains(c));
+        format!("{shown}{SCHEME}...{rest}")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use starling_runtime::mesh::parse_addr;
+    use starling_runtime::secret::{ClusterSecret, TicketRole};
+
+    use super::*;
+
+    fn ticket() -> Ticket {
+        let addrs = ["10.0.0.1:1", "head:2"].map(|addr| parse_addr(addr).unwrap());
+        Ticket::issue(&ClusterSecret::generate(), TicketRole::Worker, Duration::from_hours(1), &addrs).unwrap()
+    }
+
+    #[test]
+    fn arguments_keep_only_the_addresses_of_a_ticket() {
+        let ticket = ticket();
+        for join in [vec!["--join".to_owned(), ticket.to_text()], vec![format!("--join={}", ticket.to_text())]] {
+            let (plain, found) = take_from_args(join.into_iter().chain(["--attached".to_owned()]).map(OsString::from));
+            assert_eq!(plain, ["--join=/ip4/10.0.0.1/tcp/1", "--join=/dns4/head/tcp/2", "--attached"]);
+            assert_eq!(found.as_ref(), Some(&ticket));
+        }
+    }
+
+    #[test]
+    fn messages_lose_the_credential_of_a_ticket() {
+        let text = ticket().to_text();
+        let hidden = hide_tickets(&format!("'{text}' and {} are wrong", &text[..60]));
+        assert_eq!(hidden, "'starling://...@10.0.0.1:1,head:2' and starling://... are wrong");
+    }
+}

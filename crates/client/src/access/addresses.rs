@@ -1,0 +1,86 @@
+//! Chooses the addresses that a ticket names.
+
+use starling_link::socket_addr;
+use starling_runtime::mesh::{Member, Multiaddr, Protocol};
+
+use super::may_lead;
+
+/// The largest number of addresses in a ticket.
+const ADDRS_MAX: usize = 8;
+
+/// The address at which the issuer has joined, and then those of the members that may lead, the oldest first. A mesh
+/// of services has none of these, and all its members count. Loopback addresses are used only if there are no others.
+pub(super) fn for_ticket(mut members: Vec<Member>, joined_at: Option<&Multiaddr>) -> Vec<Multiaddr> {
+    if members.iter().any(may_lead) {
+        members.retain(may_lead);
+    }
+    members.sort_by_key(|member| (member.info.role, member.incarnation));
+    // Each member gets one address before any gets a second.
+    let mut ranked: Vec<_> = members.iter().flat_map(|member| member.addrs.iter().enumerate()).collect();
+    ranked.sort_by_key(|(rank, _)| *rank);
+    let mut all: Vec<Multiaddr> = Vec::new();
+    for addr in joined_at.filter(|addr| !is_loopback(addr)).into_iter().chain(ranked.into_iter().map(|(_, addr)| addr))
+    {
+        // A ticket has only hosts and ports.
+        let addr: Multiaddr = addr.iter().take(2).collect();
+        if !all.contains(&addr) {
+            all.push(addr);
+        }
+    }
+    if !all.iter().all(is_loopback) {
+        all.retain(|addr| !is_loopback(addr));
+    }
+    all.truncate(ADDRS_MAX);
+    all
+}
+
+fn is_loopback(addr: &Multiaddr) -> bool {
+    match addr.iter().next() {
+        Some(Protocol::Dns(host) | Protocol::Dns4(host) | Protocol::Dns6(host)) => host == "localhost",
+        _ => socket_addr(addr).is_some_and(|addr| addr.ip().is_loopback() || addr.ip().is_unspecified()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_core::ids::NodeId;
+    use starling_runtime::mesh::{MemberInfo, Role, parse_addr};
+
+    use super::*;
+
+    fn addrs(texts: &[&str]) -> Vec<Multiaddr> {
+        texts.iter().map(|text| parse_addr(text).unwrap()).collect()
+    }
+
+    fn member(role: Role, texts: &[&str]) -> Member {
+        let info = MemberInfo { name: String::new(), role, room: 0, keeps: false };
+        Member { node: NodeId([0; 32]), info, addrs: addrs(texts), incarnation: 0 }
+    }
+
+    #[test]
+    fn a_ticket_names_the_entry_and_then_each_node_that_may_lead() {
+        let members = vec![
+            member(Role::Worker, &["10.0.0.9"]),
+            member(Role::Auto, &["10.0.0.2"]),
+            member(Role::Auto, &["127.0.0.1"]),
+            member(Role::Scheduler, &["10.0.0.1", "10.1.0.1"]),
+        ];
+        let chosen = |joined_at| for_ticket(members.clone(), Some(&parse_addr(joined_at).unwrap()));
+        assert_eq!(chosen("head"), addrs(&["head", "10.0.0.1", "10.0.0.2", "10.1.0.1"]));
+        assert_eq!(chosen("10.1.0.1"), addrs(&["10.1.0.1", "10.0.0.1", "10.0.0.2"]));
+        assert_eq!(chosen("localhost"), addrs(&["10.0.0.1", "10.0.0.2", "10.1.0.1"]));
+    }
+
+    #[test]
+    fn loopback_and_services_count_where_there_is_nothing_else() {
+        assert_eq!(for_ticket(vec![member(Role::Service, &["127.0.0.1:9"])], None), addrs(&["127.0.0.1:9"]));
+    }
+
+    #[test]
+    fn a_large_cluster_fits_into_a_ticket() {
+        let members = (1..30).map(|host| member(Role::Auto, &[&format!("10.0.0.{host}")])).collect();
+        let (secret, addrs) = (starling_runtime::secret::ClusterSecret::generate(), for_ticket(members, None));
+        let (role, time) = (starling_runtime::secret::TicketRole::Viewer, std::time::Duration::from_hours(1));
+        assert!(starling_runtime::secret::Ticket::issue(&secret, role, time, &addrs).is_ok());
+    }
+}

@@ -1,0 +1,164 @@
+//! Issues and revokes the tickets of a running cluster, and rotates its secret. The mesh spreads these changes; this
+//! folder checks beforehand that they are safe, and afterwards which members have them.
+
+mod addresses;
+mod rotating;
+mod survey;
+
+use std::time::{Duration, SystemTime};
+
+use starling_runtime::mesh::{Access, AccessReport, Member, Mesh, MeshError, Multiaddr, Refusal, Role};
+use starling_runtime::secret::{ClusterSecret, SecretError, Ticket, TicketError, TicketId, TicketRole};
+
+pub use self::rotating::{RotateOptions, Rotation};
+use self::survey::{CONFIRM_TIMEOUT, NoReport, survey};
+pub use self::survey::{Confirmation, MemberProblem};
+use crate::cluster::ConnectOptions;
+use crate::cluster_error::ClusterError;
+use crate::visit::{Visit, visit};
+
+/// Manages who may join a cluster. It needs the cluster's secret, and no leader.
+///
+/// ```no_run
+/// # use std::time::Duration;
+/// # use starling_client::{AccessError, Cluster, RotateOptions};
+/// # use starling_runtime::secret::TicketRole;
+/// # async fn run(cluster: Cluster) -> Result<(), AccessError> {
+/// let access = cluster.access_control();
+/// let ticket = access.issue_ticket(TicketRole::Client, Duration::from_hours(12))?;
+/// println!("{}", ticket.to_text());
+///
+/// assert!(access.revoke_ticket(ticket.id()).await?.unconfirmed.is_empty());
+/// access.rotate_secret(RotateOptions::default()).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct AccessControl {
+    mesh: Mesh,
+    /// The address at which the mesh has joined, if it belongs to this value.
+    joined_at: Option<Multiaddr>,
+}
+
+/// The errors of [`AccessControl`]. Unless a variant says otherwise, the cluster is unchanged.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum AccessError {
+    /// This node has only a ticket, the cluster has no secret, or the new secret is not new.
+    #[error(transparent)]
+    Mesh(#[from] MeshError),
+    /// The ticket cannot be issued.
+    #[error(transparent)]
+    Ticket(#[from] TicketError),
+    /// The new secret cannot be stored, or its file cannot be read.
+    #[error("the secret was not rotated: {}", not_stored(.0))]
+    NewSecret(#[source] SecretError),
+    /// These members speak a protocol without rotations.
+    #[error("the secret was not rotated, since some nodes would be shut out: upgrade {}", MemberProblem::list(.0))]
+    EarlierProtocol(Vec<MemberProblem>),
+    /// These members or voters would miss a rotation. [`RotateOptions::force`] goes on without them.
+    #[error(
+        "the secret was not rotated, since some nodes would be shut out: {}; bring them back, or rotate with --force and \
+         copy the new secret to them",
+        MemberProblem::list(.0)
+    )]
+    Unreachable(Vec<MemberProblem>),
+    /// Somebody else has rotated the secret at the same time, and the cluster has taken that secret.
+    #[error("another rotation at the same time has won: take the secret from the file of a node")]
+    Overtaken,
+}
+
+fn not_stored(error: &SecretError) -> String {
+    match error {
+        SecretError::Io { path, source } => {
+            format!("{} cannot be used: {source}; name another file with --new-secret-file", path.display())
+        }
+        SecretError::NoHome => "there is no place for the new one: name a file with --new-secret-file".to_owned(),
+        error => error.to_string(),
+    }
+}
+
+impl AccessControl {
+    /// Manages the cluster of this mesh.
+    pub fn of(mesh: &Mesh) -> AccessControl {
+        AccessControl { mesh: mesh.clone(), joined_at: None }
+    }
+
+    /// Joins a cluster at the first address that answers, even if nobody leads it. Call
+    /// [`shutdown`](AccessControl::shutdown) at the end.
+    ///
+    /// # Errors
+    /// There is no secret, or no node admits this one.
+    pub async fn connect(addrs: &[Multiaddr], options: ConnectOptions) -> Result<AccessControl, ClusterError> {
+        let name = options.name.as_deref().unwrap_or("access");
+        let Visit { mesh, addr, .. } = visit(addrs, options.secret()?, name).await?;
+        Ok(AccessControl { mesh, joined_at: Some(addr) })
+    }
+
+    /// Leaves the cluster after [`connect`](AccessControl::connect). Otherwise it does nothing.
+    pub async fn shutdown(self) {
+        if self.joined_at.is_some() {
+            self.mesh.shutdown().await;
+        }
+    }
+
+    /// Issues a ticket with the addresses of the nodes that may lead. [`Ticket::issue`] takes other addresses.
+    ///
+    /// # Errors
+    /// This node lacks the secret, the time is outside its limits, or no node can be dialed.
+    pub fn issue_ticket(&self, role: TicketRole, valid_for: Duration) -> Result<Ticket, AccessError> {
+        let addrs = addresses::for_ticket(self.members(), self.joined_at.as_ref());
+        Ok(Ticket::issue(&self.secret("issuing a ticket")?, role, valid_for, &addrs)?)
+    }
+
+    /// The members whose release knows no tickets, and so refuses their holders. Asks each member once.
+    pub async fn members_without_tickets(&self) -> Vec<MemberProblem> {
+        let answers = survey(&self.mesh, self.members(), Duration::ZERO, &|_| true).await;
+        let earlier = answers.into_iter().filter_map(|(member, answer)| match answer {
+            Err(why @ NoReport::EarlierProtocol(_)) => Some(MemberProblem::of(&member, &why)),
+            _ => None,
+        });
+        earlier.collect()
+    }
+
+    /// Revokes a ticket, and waits until all members have confirmed that, or for about 15 seconds. Its holders are
+    /// disconnected. Members that miss the news get it when they are connected again.
+    ///
+    /// # Errors
+    /// This node lacks the secret, or too many tickets are revoked.
+    pub async fn revoke_ticket(&self, ticket: TicketId) -> Result<Confirmation, AccessError> {
+        self.mesh.revoke(ticket)?;
+        // Nodes do not keep the ids of tickets that have long expired.
+        let has_expired = ticket.expires_at() <= SystemTime::now();
+        let knows = |report: &AccessReport| has_expired || report.revoked.contains(&ticket);
+        let mut answers = survey(&self.mesh, self.members(), CONFIRM_TIMEOUT, &knows).await;
+        // The holders of the ticket are among those that are gone or refused.
+        answers.retain(|(_, answer)| {
+            !matches!(
+                answer,
+                Err(NoReport::Down | NoReport::Failed(MeshError::Refused { refusal: Refusal::TicketRevoked, .. }))
+            )
+        });
+        Ok(Confirmation::of(answers))
+    }
+
+    /// True if a member has a data directory, in which revocations outlast a restart of all nodes.
+    pub fn stores_revocations(&self) -> bool {
+        self.members().iter().any(|member| may_lead(member) && member.info.keeps)
+    }
+
+    /// The present secret. `what` names the action that needs it.
+    fn secret(&self, what: &'static str) -> Result<ClusterSecret, MeshError> {
+        self.mesh.access().require(Access::Full, what)?;
+        self.mesh.secret().ok_or(MeshError::Insecure { what })
+    }
+
+    /// All members but clients, which answer no questions.
+    fn members(&self) -> Vec<Member> {
+        self.mesh.members().into_iter().filter(|member| member.info.role != Role::Client).collect()
+    }
+}
+
+fn may_lead(member: &Member) -> bool {
+    matches!(member.info.role, Role::Scheduler | Role::Auto)
+}

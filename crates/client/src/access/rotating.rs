@@ -1,0 +1,137 @@
+//! Rotates a cluster's secret: checks that no member would be shut out, stores the new secret, announces it, and waits
+//! for the members' confirmations. The order matters: no node has a secret that is not on a disk.
+
+use std::path::{Path, PathBuf};
+
+use starling_link::{Hello, NodeStatus, question};
+use starling_runtime::mesh::AccessReport;
+use starling_runtime::secret::{ClusterSecret, SecretError, default_path};
+use tokio::time::timeout;
+
+use super::survey::{CONFIRM_TIMEOUT, Confirmation, MemberProblem, NoReport, survey};
+use super::{AccessControl, AccessError, may_lead};
+
+/// The options of [`AccessControl::rotate_secret`].
+#[derive(Clone, Debug, Default)]
+pub struct RotateOptions {
+    new_secret_file: Option<PathBuf>,
+    force: bool,
+}
+
+impl RotateOptions {
+    /// Takes the new secret from this file, which is made if it is missing. The default is a generated secret.
+    #[must_use]
+    pub fn new_secret_file(mut self, path: impl Into<PathBuf>) -> RotateOptions {
+        self.new_secret_file = Some(path.into());
+        self
+    }
+
+    /// Rotates even if members or voters cannot be reached. They are shut out until somebody gives them the new secret.
+    #[must_use]
+    pub fn force(mut self, force: bool) -> RotateOptions {
+        self.force = force;
+        self
+    }
+}
+
+/// The outcome of a rotation.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Rotation {
+    /// The file on this machine that holds the new secret.
+    pub file: PathBuf,
+    /// True if that is the file from which the old secret came, which is now beside it as `FILE.previous`.
+    pub is_in_place: bool,
+    /// The members' answers.
+    pub confirmation: Confirmation,
+}
+
+impl AccessControl {
+    /// Replaces the cluster's secret while jobs go on. Connected nodes and clients get the new secret, or their ticket
+    /// renewed. The old secret and all other tickets are refused from then on.
+    ///
+    /// Unless the options name a file, the new secret is first written to `FILE.new-XXXXXXXX` beside the old one, or
+    /// else in `~/.config/starling`. That file is removed once the old one is replaced. So it has the secret if this call
+    /// is cancelled, or its process is killed.
+    ///
+    /// # Errors
+    /// This node lacks the secret, a member would be shut out, or the new secret cannot be stored. Members that fail
+    /// after the announcement are no error, but are listed in the outcome.
+    pub async fn rotate_secret(&self, options: RotateOptions) -> Result<Rotation, AccessError> {
+        let old = self.secret("rotating the secret")?;
+        let missing = self.check_members(options.force).await?;
+        let (new, stored_in) = match &options.new_secret_file {
+            Some(path) => ClusterSecret::create(path).map(|(new, _)| (new, path.clone())),
+            None => store_new(old.file()),
+        }
+        .map_err(AccessError::NewSecret)?;
+        self.mesh.rotate_secret(&new)?;
+
+        let authority = new.authority();
+        let has_it = |report: &AccessReport| report.authority == authority;
+        let mut members = self.members();
+        members.retain(|member| missing.iter().all(|missing| missing.node != member.node));
+        let mut confirmation = Confirmation::of(survey(&self.mesh, members, CONFIRM_TIMEOUT, &has_it).await);
+        confirmation.unconfirmed.extend(missing);
+        let saved = async {
+            let mut own = self.mesh.access_report();
+            while !has_it(&own) {
+                own = self.mesh.access_changed(&own).await;
+            }
+        };
+        // After a timeout, the old file does not count as replaced.
+        let _ = timeout(CONFIRM_TIMEOUT, saved).await;
+        if self.mesh.secret().as_ref() != Some(&new) {
+            return Err(AccessError::Overtaken);
+        }
+
+        let replaced = old.file().filter(|path| ClusterSecret::read(path).is_ok_and(|stored| stored == new));
+        if replaced.is_some() && options.new_secret_file.is_none() {
+            // A copy that stays is as private as the file itself.
+            let _ = std::fs::remove_file(&stored_in);
+        }
+        Ok(Rotation { file: replaced.map_or(stored_in, Path::to_owned), is_in_place: replaced.is_some(), confirmation })
+    }
+
+    /// Fails if a member or voter would miss a rotation. With `force`, returns those that cannot be reached.
+    async fn check_members(&self, force: bool) -> Result<Vec<MemberProblem>, AccessError> {
+        let (mut earlier, mut missing, mut voter) = (Vec::new(), Vec::new(), None);
+        for (member, answer) in survey(&self.mesh, self.members(), CONFIRM_TIMEOUT, &|_| true).await {
+            match answer {
+                Ok(_) => voter = voter.or(may_lead(&member).then_some(member.node)),
+                Err(why @ NoReport::EarlierProtocol(_)) => earlier.push(MemberProblem::of(&member, &why)),
+                Err(why) => missing.push(MemberProblem::of(&member, &why)),
+            }
+        }
+        // Voters that are down are no members, but are expected back.
+        if let Some(voter) = voter
+            && let Ok(NodeStatus { quorum: Some(quorum), .. }) = question::ask(&self.mesh, voter, &Hello::Status).await
+        {
+            for away in quorum.away {
+                if self.mesh.member(away.node).is_none() && missing.iter().all(|known| known.node != away.node) {
+                    missing.push(MemberProblem {
+                        node: away.node,
+                        name: away.name,
+                        problem: NoReport::Down.to_string(),
+                    });
+                }
+            }
+        }
+        if !earlier.is_empty() {
+            return Err(AccessError::EarlierProtocol(earlier));
+        }
+        if missing.is_empty() || force { Ok(missing) } else { Err(AccessError::Unreachable(missing)) }
+    }
+}
+
+/// Generates a secret in a new file beside the old one, or else beside the user's default place.
+fn store_new(old: Option<&Path>) -> Result<(ClusterSecret, PathBuf), SecretError> {
+    let beside = |path: &Path| {
+        let path = path.with_added_extension(format!("new-{:08x}", rand::random::<u32>()));
+        ClusterSecret::create(&path).map(|(new, _)| (new, path))
+    };
+    match old.map(beside) {
+        Some(Ok(stored)) => Ok(stored),
+        _ => beside(&default_path().ok_or(SecretError::NoHome)?),
+    }
+}

@@ -1,0 +1,139 @@
+//! Asks the members of a cluster for their secret and revocations.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt};
+use starling_core::ids::NodeId;
+use starling_link::{Hello, question};
+use starling_runtime::mesh::{AccessReport, Member, Mesh, MeshError};
+use tokio::time::{Instant, sleep, timeout};
+
+/// The time for which members that have not confirmed are asked again.
+pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
+/// The longest wait for one answer, with its connection.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between two rounds of questions.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of members that are asked at a time.
+const ASKED_AT_ONCE: usize = 64;
+/// The largest number of members that a message names for one problem.
+const NAMED_MAX: usize = 20;
+
+/// The members' answers to a revocation or a rotation. Clients are not asked.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Confirmation {
+    /// The number of members that have the change.
+    pub confirmed: usize,
+    /// The members that may not have it.
+    pub unconfirmed: Vec<MemberProblem>,
+    /// The members that have it, but will not find it at their next start.
+    pub not_saved: Vec<MemberProblem>,
+}
+
+/// A member, and what is wrong with it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberProblem {
+    /// The member's id.
+    pub node: NodeId,
+    /// Its name.
+    pub name: String,
+    /// The problem, for people.
+    pub problem: String,
+}
+
+/// The reasons why a member has not given the expected report.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NoReport {
+    #[error("it speaks protocol {0}")]
+    EarlierProtocol(u32),
+    #[error("it is down")]
+    Down,
+    #[error("it does not answer")]
+    Silent,
+    #[error("it has not heard of the change")]
+    Behind,
+    #[error(transparent)]
+    Failed(MeshError),
+}
+
+pub(super) type Answer = (Member, Result<AccessReport, NoReport>);
+type IsExpected<'a> = &'a (dyn Fn(&AccessReport) -> bool + Sync);
+
+/// Asks each member until its report is the expected one, and at least once. No round begins later than `patience`
+/// after the first has ended. Members that leave in order meanwhile are left out.
+pub(super) async fn survey(
+    mesh: &Mesh,
+    mut members: Vec<Member>,
+    patience: Duration,
+    is_expected: IsExpected<'_>,
+) -> Vec<Answer> {
+    let (mut answers, mut deadline) = (Vec::new(), None);
+    while !members.is_empty() {
+        let asked: Vec<_> = members.drain(..).map(|member| ask(mesh, member, is_expected)).collect();
+        let round: Vec<Answer> = stream::iter(asked).buffer_unordered(ASKED_AT_ONCE).collect().await;
+        let has_time = Instant::now() < *deadline.get_or_insert_with(|| Instant::now() + patience);
+        for (member, answer) in round {
+            match answer {
+                Err(_) if mesh.has_left(member.node) => {}
+                Err(_) if mesh.member(member.node).is_none() => answers.push((member, Err(NoReport::Down))),
+                Err(NoReport::Silent | NoReport::Behind | NoReport::Failed(_)) if has_time => members.push(member),
+                answer => answers.push((member, answer)),
+            }
+        }
+        if !members.is_empty() {
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+    answers.sort_by(|(one, _), (other, _)| one.info.name.cmp(&other.info.name));
+    answers
+}
+
+async fn ask(mesh: &Mesh, member: Member, is_expected: IsExpected<'_>) -> Answer {
+    let answer = match timeout(ANSWER_TIMEOUT, question::ask(mesh, member.node, &Hello::Access)).await {
+        Ok(Ok(report)) if is_expected(&report) => Ok(report),
+        Ok(Ok(_)) => Err(NoReport::Behind),
+        Ok(Err(MeshError::EarlierProtocol { protocol, .. })) => Err(NoReport::EarlierProtocol(protocol)),
+        Ok(Err(error)) => Err(NoReport::Failed(error)),
+        Err(_) => Err(NoReport::Silent),
+    };
+    (member, answer)
+}
+
+impl Confirmation {
+    pub(super) fn of(answers: Vec<Answer>) -> Confirmation {
+        let mut all = Confirmation::default();
+        for (member, answer) in answers {
+            match answer {
+                Ok(report) => {
+                    all.confirmed += 1;
+                    all.not_saved.extend(report.not_saved.map(|why| MemberProblem::of(&member, &why)));
+                }
+                Err(why) => all.unconfirmed.push(MemberProblem::of(&member, &why)),
+            }
+        }
+        all
+    }
+}
+
+impl MemberProblem {
+    pub(super) fn of(member: &Member, problem: &dyn fmt::Display) -> MemberProblem {
+        MemberProblem { node: member.node, name: member.info.name.clone(), problem: problem.to_string() }
+    }
+
+    /// The members in one line for people, grouped by their problems: `a, b (it is down); c (it does not answer)`.
+    pub fn list(members: &[MemberProblem]) -> String {
+        let mut by_problem: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for member in members {
+            by_problem.entry(&member.problem).or_default().push(&member.name);
+        }
+        let groups = by_problem.into_iter().map(|(problem, names)| match names.split_at_checked(NAMED_MAX) {
+            Some((named, more @ [_, ..])) => format!("{} and {} more ({problem})", named.join(", "), more.len()),
+            _ => format!("{} ({problem})", names.join(", ")),
+        });
+        groups.collect::<Vec<_>>().join("; ")
+    }
+}

@@ -1,0 +1,35 @@
+//! What the holder of a viewer ticket may send to the scheduler. A viewer has no job, and only asks questions.
+
+use starling_core::wire::FromClient;
+
+/// The action of a message that a viewer may not send, for errors. `None` for one that changes no task and reveals no
+/// result.
+pub fn forbidden_to_viewers(message: &FromClient) -> Option<&'static str> {
+    match message {
+        FromClient::WhoHas { .. }
+        | FromClient::Query { .. }
+        | FromClient::Explain { .. }
+        | FromClient::Jobs { .. }
+        | FromClient::Kept { .. }
+        | FromClient::TaskStream { .. }
+        | FromClient::EndTaskStream => None,
+        FromClient::OpenJob { .. }
+        | FromClient::Resume { .. }
+        | FromClient::Restore { .. }
+        | FromClient::Submit { .. }
+        | FromClient::Scattered { .. }
+        | FromClient::Labels { .. }
+        | FromClient::ForTasks => Some("submit"),
+        // The answers to both may contain a result.
+        FromClient::Watch { .. } | FromClient::Unreachable { .. } => Some("result"),
+        FromClient::Cancel { .. } | FromClient::CancelJob { .. } => Some("cancel"),
+        FromClient::Replicate { .. } if message.as_cancel_any_job().is_some() => Some("cancel"),
+        FromClient::Replicate { .. } => Some("replicate"),
+        FromClient::Release { .. } => Some("release"),
+        FromClient::Retry { .. } => Some("retry"),
+        FromClient::Rebalance { .. } => Some("rebalance"),
+        FromClient::Retire { .. } => Some("retire"),
+        FromClient::Keep { .. } => Some("keep"),
+        FromClient::Forget { .. } => Some("forget"),
+    }
+}
