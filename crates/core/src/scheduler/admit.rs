@@ -5,6 +5,9 @@
 //! limit gives way where it would block all progress: when no known task has anything left to do, or when all running
 //! tasks wait for tasks that they have submitted themselves.
 //!
+//! It also gives way to a client that has fewer unfinished tasks than there are threads, while other clients have some.
+//! So every client has tasks for its share of the threads, and exceeds the limit by at most one submission at a time.
+//!
 //! Tasks that submit further tasks have a limit for each node: it counts only the tasks that tasks of that node have
 //! submitted. So other clients never hold them back. That matters because the submitting task may wait for them and
 //! hold resources that the others need, even after it was cancelled.
@@ -19,7 +22,7 @@ use crate::wire::{FromClient, SubmitError, ToClient};
 
 use super::board::Board;
 use super::record::JobTable;
-use super::{Effects, Scheduler, TaskState};
+use super::{Effects, Scheduler, StateCounts, TaskState};
 
 /// The largest number of tasks in a client's backlog. Further submissions are refused.
 const BACKLOG_TASKS_MAX: usize = 1_000_000;
@@ -164,6 +167,21 @@ impl Scheduler {
         jobs.filter_map(|job| self.board.jobs.job(*job)).map(|job| job.counts.total()).sum()
     }
 
+    /// True if a message with `more` tasks of this client cannot be accepted at the moment.
+    fn must_wait(&self, client: ClientId, more: usize) -> bool {
+        self.is_full(client, more) && self.board.has_progress() && !self.is_short_of_share(client)
+    }
+
+    /// True if this client has too few unfinished tasks to compete with the others for all threads.
+    fn is_short_of_share(&self, client: ClientId) -> bool {
+        if !self.board.rules.admits_by_share || self.admission.for_tasks.contains(&client) {
+            return false;
+        }
+        let jobs = self.clients.get(&client).into_iter().flatten();
+        let own: u64 = jobs.filter_map(|job| self.board.jobs.job(*job)).map(|job| unfinished(&job.counts)).sum();
+        own < self.board.pool.nthreads() && own < unfinished(&self.board.counts())
+    }
+
     /// Puts a message into its client's backlog. Returns the message if the scheduler can accept it at once.
     pub(super) fn put_off(
         &mut self,
@@ -172,9 +190,9 @@ impl Scheduler {
         effects: &mut Effects,
     ) -> Option<FromClient> {
         let more = new_tasks_in(&message);
-        let is_full = self.is_full(client, more) && self.board.has_progress();
+        let must_wait = self.must_wait(client, more);
         let backlog = self.admission.backlogs.entry(client).or_default();
-        if backlog.is_empty() && !is_full {
+        if backlog.is_empty() && !must_wait {
             self.admission.backlogs.remove(&client);
             return Some(message);
         }
@@ -224,7 +242,7 @@ impl Scheduler {
     /// Accepts messages from the backlogs while there is room for their tasks, or nothing else to do.
     pub(super) fn admit_backlogs(&mut self, effects: &mut Effects) {
         while let Some((client, more)) = self.next_in_backlogs() {
-            if more > 0 && self.is_full(client, more) && self.board.has_progress() {
+            if more > 0 && self.must_wait(client, more) {
                 return;
             }
             let Some(backlog) = self.admission.backlogs.get_mut(&client) else { return };
@@ -269,7 +287,7 @@ impl Scheduler {
     }
 
     /// The client whose turn it is, and the number of tasks that its next message adds. First come clients that submit
-    /// on behalf of tasks and have room, then all clients in turn.
+    /// on behalf of tasks and have room, then those that are short of their share, then all clients in turn.
     fn next_in_backlogs(&self) -> Option<(ClientId, usize)> {
         let next_of = |client: ClientId| {
             let message = self.admission.backlogs.get(&client)?.messages.front()?;
@@ -278,6 +296,14 @@ impl Scheduler {
         let mut for_tasks = self.admission.for_tasks.iter().filter_map(|client| next_of(*client));
         if let Some(next) = for_tasks.find(|(client, more)| !self.is_full(*client, *more)) {
             return Some(next);
+        }
+        if self.board.rules.admits_by_share {
+            let waiting = || self.admission.backlogs.keys().filter_map(|client| next_of(*client));
+            // A message that adds no tasks belongs to the one that was just accepted.
+            let next = waiting().find(|(_, more)| *more == 0);
+            if let Some(next) = next.or_else(|| waiting().find(|(client, _)| self.is_short_of_share(*client))) {
+                return Some(next);
+            }
         }
         let after_last = (std::ops::Bound::Excluded(self.admission.last), std::ops::Bound::Unbounded);
         let (client, _) =
@@ -333,6 +359,10 @@ impl Scheduler {
             // The messages are accepted in order, so that the indices continue.
             self.take_one(client, message, effects);
         }
+        if self.board.rules.keeps_cancellations {
+            let of_other_jobs = backlog.given_up.into_iter().filter(|task| task.job != job_id);
+            self.on_cancel(client, of_other_jobs.collect(), effects);
+        }
         debug_assert!(self.board.jobs.job(job_id).is_none_or(|job| job.client == client));
     }
 }
@@ -344,6 +374,11 @@ impl Board {
         let in_flight = self.pool.iter().any(|(_, worker)| worker.in_flight() > 0);
         in_flight || (self.counts().get(TaskState::Queued) > 0 && self.pool.iter().all(|(_, it)| it.phases().1 == 0))
     }
+}
+
+fn unfinished(counts: &StateCounts) -> u64 {
+    let states = [TaskState::Waiting, TaskState::Queued, TaskState::NoWorker, TaskState::Processing];
+    states.into_iter().map(|state| counts.get(state)).sum()
 }
 
 /// True if the job has not reached this index yet.

@@ -17,6 +17,10 @@ pub(super) struct Rules {
     pub(super) survives_processes: bool,
     /// True if jobs of equal priority share the threads. Otherwise the earlier submission goes first.
     pub(super) shares_threads: bool,
+    /// True if the limit on known tasks gives way to a client that has too few tasks to use its share.
+    pub(super) admits_by_share: bool,
+    /// True if the cancellation of a job keeps the cancellations of its client's other tasks in the backlog.
+    pub(super) keeps_cancellations: bool,
 }
 
 impl Rules {
@@ -28,6 +32,8 @@ impl Rules {
             distrusts_new_labels: version >= 8,
             survives_processes: version >= 8,
             shares_threads: version >= 9,
+            admits_by_share: version >= 10,
+            keeps_cancellations: version >= 10,
         }
     }
 }

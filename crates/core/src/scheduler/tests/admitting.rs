@@ -181,8 +181,6 @@ fn a_submission_that_is_too_large_for_the_backlog_keeps_nobody_else_waiting() {
     let mut other = spec(0, &[]);
     other.task.job = JobId(1);
     env.client(1, FromClient::Submit { job: JobId(1), token: 9, kinds: vec![], tasks: vec![other] });
-    env.expect(&[]);
-    env.release(&[0, 1, 2, 3]);
     let lines = env.take();
     assert!(lines.contains(&"c1 < accepted".to_owned()), "{lines:?}");
 }

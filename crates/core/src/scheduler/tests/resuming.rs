@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::env::{Env, failure, inner, spec, task};
 use crate::ids::{Attempt, ClientId, JobId, KindId, TaskId, WorkerId};
 use crate::scheduler::{Event, TaskState};
+use crate::spec::TaskSpec;
 use crate::spec::{Amount, PartOf, Requirements};
 use crate::wire::{FromClient, FromWorker, Inventory, StillRunning};
 
@@ -127,19 +128,22 @@ fn submissions_that_the_old_link_had_waiting_are_not_taken_twice() {
 
 #[test]
 fn another_job_of_the_old_link_keeps_what_waits_for_it() {
-    let mut env = Env::with(&[1], |config| config.tasks_max = 1);
+    let mut env = Env::with(&[1], |config| config.tasks_max = 2);
+    let submit_other = |env: &mut Env, index| {
+        let tasks = vec![TaskSpec { task: TaskId::new(JobId(1), index), ..spec(index, &[]) }];
+        env.client(0, FromClient::Submit { job: JobId(1), token: 5, kinds: vec![], tasks });
+    };
     env.quietly(|env| {
         env.client(0, FromClient::OpenJob { name: "other".into(), token: 1 });
         env.submit(vec![spec(0, &[])]);
+        submit_other(env, 0);
     });
-    let mut other = spec(0, &[]);
-    other.task = TaskId::new(JobId(1), 0);
-    env.client(0, FromClient::Submit { job: JobId(1), token: 5, kinds: vec![], tasks: vec![other.clone()] });
+    submit_other(&mut env, 1);
     env.quietly(|env| env.resume(1));
-    env.client(0, FromClient::Release { tasks: vec![other.task] });
+    env.client(0, FromClient::Release { tasks: vec![TaskId::new(JobId(1), 1)] });
     env.restore(1, vec![], 1);
     env.expect(&["w1 < cancel 0#1", "c1 < accepted", "c0 < accepted"]);
-    assert_eq!(env.scheduler.counts().total(), 0);
+    assert_eq!(env.scheduler.counts().total(), 1);
 }
 
 #[test]

@@ -142,6 +142,37 @@ fn any_client_cancels_a_job_with_its_backlog() {
 }
 
 #[test]
+fn a_scheduler_at_its_limit_admits_the_tasks_that_a_client_needs_for_its_share() {
+    for (protocol, expected) in [(9, 0..=0), (10, 8..=11)] {
+        let mut env = Env::with(&[1], |config| config.tasks_max = 30);
+        env.event(Event::OfProtocol(protocol));
+        join(&mut env, 1);
+        [0..30, 30..60].into_iter().for_each(|indices| submit(&mut env, 0, indices, 0));
+        (0..10).for_each(|batch| submit(&mut env, 1, 4 * batch..4 * batch + 4, 0));
+        assert_eq!(env.scheduler.counts().total(), if protocol == 9 { 30 } else { 34 });
+        let of_second: u32 = run(&mut env, 20, 20_000).iter().sum();
+        assert!(expected.contains(&of_second), "{of_second} in protocol {protocol}");
+        assert_eq!(env.state(30), TaskState::Forgotten);
+    }
+}
+
+#[test]
+fn the_cancellation_of_a_job_keeps_those_of_its_clients_other_tasks() {
+    for (protocol, expected) in [(9, TaskState::Processing), (10, TaskState::Erred)] {
+        let mut env = Env::with(&[1], |config| config.tasks_max = 3);
+        env.event(Event::OfProtocol(protocol));
+        env.client(0, FromClient::OpenJob { name: "second".into(), token: 0 });
+        submit(&mut env, 0, 0..3, 0);
+        let other = TaskId::new(JobId(1), 0);
+        let tasks = vec![TaskSpec { task: other, ..spec(0, &[]) }];
+        env.client(0, FromClient::Submit { job: JobId(1), token: 0, kinds: vec![], tasks });
+        env.client(0, FromClient::Cancel { tasks: vec![other] });
+        env.client(0, FromClient::cancel_any_job(9, JobId(0)));
+        assert_eq!(env.scheduler.state(other), expected, "in protocol {protocol}");
+    }
+}
+
+#[test]
 fn a_cancellation_waits_for_the_recovery_and_is_always_answered() {
     let mut env = Env::recovering(Term(1), |_| {});
     env.resume(0);
