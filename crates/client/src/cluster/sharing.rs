@@ -29,8 +29,8 @@ impl Cluster {
     /// client stays connected. A detached job with unfinished tasks is also [forgotten](Cluster::forget).
     ///
     /// # Errors
-    /// [`ClientError::SchedulerLost`] if no scheduler can be found. [`ClientError::NotForgotten`] if the tasks of a
-    /// detached job are cancelled, but the voters still have the job.
+    /// [`ClientError::SchedulerLost`] if no scheduler can be found. [`ClientError::NotForgotten`] if the voters may
+    /// still have a detached job. Then the job goes on, and may be cancelled again.
     pub async fn cancel_job(&self, job: JobId) -> Result<Option<u64>, ClientError> {
         self.client.cancel_any_job(job).await
     }

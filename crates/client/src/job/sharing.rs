@@ -28,21 +28,30 @@ impl JobClient {
 
     /// Cancels the unfinished tasks of any job, and returns their number; `None` if there is no such job.
     pub(crate) async fn cancel_any_job(&self, job: JobId) -> Result<Option<u64>, ClientError> {
+        let forgotten = self.forget_if_unfinished(job).await?;
         loop {
             let answer = self.ask(|token| FromClient::cancel_any_job(token, job)).await?;
             let ToClient::Done { moved: cancelled, problem, .. } = answer else { return Err(another_answer()) };
-            if cancelled > 0 {
-                // Otherwise the next scheduler would run a detached job again.
+            if cancelled > 0 && forgotten.is_none() {
+                // The job may have been detached or restored in between.
                 self.forget(KeptName::Job(job)).await?;
             }
             if problem.is_empty() {
-                return Ok(Some(cancelled));
+                return Ok(forgotten.max(Some(cancelled)));
             }
             if self.jobs().await?.iter().all(|listed| listed.job != job) {
-                return Ok(None);
+                return Ok(forgotten);
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    /// Forgets a detached job that has unfinished tasks, and returns their number. That comes before the cancellation,
+    /// which is not in the ledger: a cancelled job looks finished, and yet the next scheduler would run it again.
+    async fn forget_if_unfinished(&self, job: JobId) -> Result<Option<u64>, ClientError> {
+        let detached = self.jobs().await?.into_iter().find(|listed| listed.job == job && listed.is_detached);
+        let unfinished = detached.map_or(0, |it| it.waiting + it.queued + it.no_worker + it.processing);
+        Ok((unfinished > 0 && self.forget(KeptName::Job(job)).await?).then_some(unfinished))
     }
 }
 

@@ -459,3 +459,40 @@ async fn forgetting_what_was_forgotten_meanwhile_is_no_error() {
         assert_eq!(asking.await.unwrap(), expected);
     }
 }
+
+#[tokio::test]
+async fn a_cancellation_that_the_ledger_did_not_take_can_be_repeated() {
+    let client = client().await;
+    // The test plays a scheduler with a detached job of three tasks, whose ledger fails once.
+    let (mut unfinished, mut is_kept) = (3, true);
+    for problem in ["no quorum", ""] {
+        let mut cancelling = ask(&client, |cluster| async move { cluster.cancel_job(DETACHED).await });
+        let outcome = loop {
+            let message = tokio::select! {
+                outcome = &mut cancelling => break outcome.unwrap(),
+                message = next_message(&client) => message,
+            };
+            client.handle(vec![match message {
+                _ if let Some((token, _)) = message.as_cancel_any_job() => {
+                    let problem = if is_kept { "" } else { "there is no job 70" }.to_owned();
+                    ToClient::Done { token, moved: std::mem::take(&mut unfinished), problem }
+                }
+                FromClient::Jobs { token } => {
+                    let job = JobSummary { job: DETACHED, is_detached: true, queued: unfinished, ..Default::default() };
+                    ToClient::Jobs { token, jobs: is_kept.then_some(job).into_iter().collect() }
+                }
+                FromClient::Kept { token, .. } => ToClient::Kept { token, tasks: is_kept.then(Vec::new) },
+                FromClient::Forget { token, .. } => {
+                    is_kept = !problem.is_empty();
+                    unfinished *= u64::from(is_kept);
+                    ToClient::Done { token, moved: 0, problem: problem.to_owned() }
+                }
+                other => panic!("{other:?}"),
+            }]);
+        };
+        let expected =
+            if problem.is_empty() { Ok(Some(3)) } else { Err(ClientError::NotForgotten(problem.to_owned())) };
+        assert_eq!(outcome, expected);
+    }
+    assert!(!is_kept, "the next scheduler would run the job again");
+}
