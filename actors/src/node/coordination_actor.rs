@@ -299,7 +299,7 @@ pub(crate) async fn serve(link: Link, session: SessionId, is_new: bool, inbox: I
         }
     };
     let input = |messages| CoordinationInput::Said { link: id, messages };
-    serving::serve(link, term, Welcome::Session { term }, &outbox, &inbox, input).await;
+    serving::serve(link, term, Welcome::Session { term }, &outbox, &inbox, |_| false, input).await;
     outbox.close();
     inbox.push(CoordinationInput::LinkClosed(id));
 }

@@ -234,6 +234,6 @@ pub(crate) async fn serve(link: Link, inbox: Inbox<DirectoryInput>) {
     inbox.extend_when_free([DirectoryInput::Link { node: link.peer, outbox: outbox.clone(), welcome }]).await;
     let Ok((id, term)) = welcomed.await else { return };
     let input = |messages| DirectoryInput::FromNode { link: id, messages };
-    serving::serve(link, term, Welcome::Directory { term }, &outbox, &inbox, input).await;
+    serving::serve(link, term, Welcome::Directory { term }, &outbox, &inbox, |_| false, input).await;
     inbox.push(DirectoryInput::LinkClosed { link: id });
 }

@@ -49,6 +49,7 @@ impl NodeHandle {
     /// Lets the node tell clients of its dashboard. The first one counts.
     #[doc(hidden)]
     pub fn announce_dashboard(&self, dashboard: ServedDashboard) {
+        self.mesh.announce_dashboard(dashboard.addr.port());
         self.node_client.dashboard().get_or_init(|| dashboard);
     }
 

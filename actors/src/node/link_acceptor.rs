@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_client::{NodeClient, PythonAnswerer};
 use starling_remote::Actors;
-use starling_runtime::mesh::{DownReason, Link, Mesh, MeshEvent, Role};
+use starling_runtime::mesh::{DownReason, Link, Mesh, MeshEvent, Offence, Role};
 use starling_runtime::task::Tasks;
 use tokio::sync::mpsc;
 
@@ -21,6 +21,9 @@ use starling_link::{
     Hello, Leaders, LinkRefusal, NodeLog, Welcome, compare_kinds, encode_one, kinds_to_compare, member_may_lead,
     question,
 };
+
+/// The largest first message of a link, in bytes. That of a worker lists its tasks, and has room for tens of thousands.
+const HELLO_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Everything that a node needs to answer others.
 #[derive(Clone)]
@@ -88,36 +91,37 @@ impl LinkAcceptor {
         // them.
         let still_leads = self.quorum_member.as_ref().is_some_and(|member| member.quorum.still_leads().is_some());
         let leading = self.inboxes.filter(|inboxes| still_leads && inboxes.term.borrow().is_some());
-        let hello = postcard::from_bytes::<Hello>(&hello).map_err(|_| LinkRefusal::BadHello);
+        let hello = decode_hello(hello);
         let refusal = match (hello.and_then(|hello| hello.check_opener(&link).map(|()| hello)), leading) {
             (Ok(Hello::Registry), _) => return registry_actor::serve(link, self.registry.inbox).await,
             (Ok(Hello::Actors), _) => return self.actors.serve(link).await,
             (Ok(Hello::Leads { term }), _) => return self.leaders.hear_from(&self.mesh, term, link.peer),
             (Ok(Hello::Status), _) => {
                 let quorum_member = self.quorum_member.as_ref();
-                let status = super::status::ask_around(&self.mesh, &self.name, &self.leaders, quorum_member).await;
-                return question::answer(link, &status).await;
+                let status = super::status::ask_around(&self.mesh, &self.name, &self.leaders, quorum_member);
+                return question::answer(link, status).await;
             }
             (Ok(Hello::Data), _) => {
-                let report = self.registry.locations.report(&self.mesh);
-                return question::answer(link, &report).await;
+                return question::answer(link, async { self.registry.locations.report(&self.mesh) }).await;
             }
             (Ok(Hello::WhoHas { task, attempt }), _) => {
-                let holders = self.registry.locations.read().who_has_try(task, attempt);
-                return question::answer(link, &holders).await;
+                let holders = async { self.registry.locations.read().who_has_try(task, attempt) };
+                return question::answer(link, holders).await;
             }
             (Ok(Hello::Dashboard), _) => {
-                let dashboard = self.node_client.upgrade().map(|node| node.dashboard());
-                let address = dashboard.and_then(|served| Some(served.get()?.address_for(link.ticket())));
-                return question::answer(link, &address).await;
+                // A relay with a ticket could name another one, whose token would outlast its own.
+                let dashboard = self.node_client.upgrade().filter(|_| !link.is_relayed_by_ticket());
+                let address = dashboard.and_then(|node| Some(node.dashboard().get()?.address_for(link.ticket())));
+                return question::answer(link, async { address }).await;
             }
-            (Ok(Hello::Access), _) => return question::answer(link, &self.mesh.access_report()).await,
+            (Ok(Hello::Access), _) => return question::answer(link, async { self.mesh.access_report() }).await,
             (Ok(Hello::Vitals), _) => return self.vitals.answer(link).await,
             (Ok(Hello::Python), _) => return PythonAnswerer::serve(link, &self.node_client).await,
-            (Ok(Hello::Log { lines_max }), _) => return question::answer(link, &NodeLog::last_lines(lines_max)).await,
+            (Ok(Hello::Log { lines_max }), _) => {
+                return question::answer(link, async { NodeLog::last_lines(lines_max) }).await;
+            }
             (Ok(Hello::Profile { ms }), _) => {
-                let table = self.profiler.profile(Duration::from_millis(ms.into())).await;
-                return question::answer(link, &*table).await;
+                return question::answer(link, self.profiler.profile(Duration::from_millis(ms.into()))).await;
             }
             (Ok(Hello::Quorum), _)
                 if let Some(quorum_member) = &self.quorum_member
@@ -152,11 +156,18 @@ impl LinkAcceptor {
             LinkRefusal::NotScheduler { .. } => {
                 tracing::debug!(peer = %link.peer, "told a peer where the scheduler is")
             }
-            refusal => tracing::warn!(peer = %link.peer, %refusal, "refused a link"),
+            LinkRefusal::BadHello => link.rx.account().report(Offence::Malformed, &refusal),
+            refusal => link.rx.account().report(Offence::Refused, refusal),
         }
         if let Ok(frame) = encode_one(&Welcome::Refused(refusal)) {
             // An error means that the peer has gone.
             let _ = link.tx.send(frame).await;
         }
     }
+}
+
+/// Decodes the first frame of a link and drops it, since the link may last long.
+fn decode_hello(frame: Bytes) -> Result<Hello, LinkRefusal> {
+    let hello = (frame.len() <= HELLO_BYTES_MAX).then(|| postcard::from_bytes(&frame).ok());
+    hello.flatten().ok_or(LinkRefusal::BadHello)
 }

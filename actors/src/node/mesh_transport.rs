@@ -10,7 +10,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use starling_core::ids::NodeId;
 use starling_quorum::{Quorum, Transport, TransportError};
-use starling_runtime::mesh::{Link, LinkReceiver, LinkSender, Mesh};
+use starling_runtime::mesh::{Link, LinkReceiver, LinkSender, Mesh, Offence};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
@@ -162,8 +162,7 @@ pub(crate) async fn serve(link: Link, quorum: Quorum) {
     let room = Arc::new(Semaphore::new(ANSWERED_MAX));
     while let Some(frame) = rx.recv().await {
         let Some((number, request)) = read_numbered(frame) else {
-            tracing::warn!(%peer, "a request to the quorum is too short");
-            return;
+            return rx.account().report(Offence::Malformed, &"a request to the quorum is too short");
         };
         let Ok(permit) = Arc::clone(&room).acquire_owned().await else { return };
         let (quorum, tx) = (quorum.clone(), tx.clone());

@@ -20,7 +20,7 @@ use tokio::runtime::Handle;
 
 use super::actor_host::NodeActor;
 use starling_link::background::spawn_on;
-use starling_link::{DataReport, Hello, MessageReceiver, Outbox};
+use starling_link::{DataReport, Hello, MessageReceiver, Outbox, next_messages};
 
 /// The time between two rounds while there are changes.
 const ROUND: Duration = Duration::from_millis(200);
@@ -315,15 +315,8 @@ async fn read_link(link: Link, peer: PeerLink, inbox: Inbox<RegistryInput>) {
     outbox.start(link.tx, OF_NO_TERM);
     inbox.extend_when_free([RegistryInput::Link { peer, outbox: outbox.clone() }]).await;
     let mut messages = MessageReceiver::new(link.rx, OF_NO_TERM);
-    loop {
-        match messages.recv(peer.node).await {
-            Ok(Some(messages)) => inbox.extend_when_free([RegistryInput::FromPeer { peer, messages }]).await,
-            Ok(None) => break,
-            Err(error) => {
-                tracing::warn!(%error, "a link about the places of data is closed");
-                break;
-            }
-        }
+    while let Some(messages) = next_messages(&mut messages, peer.node).await {
+        inbox.extend_when_free([RegistryInput::FromPeer { peer, messages }]).await;
     }
     outbox.close();
     inbox.push(RegistryInput::LinkClosed { peer });

@@ -134,6 +134,9 @@ struct ClientLink {
 /// The largest number of refused jobs and data sets that the actor remembers.
 const REFUSED_KEEPS_MAX: usize = 1_000;
 
+/// The largest number of characters of a client's name in the log.
+const LOGGED_NAME_CHARS_MAX: usize = 128;
+
 /// The capacity, in messages, that a reused list keeps.
 const UNSENT_KEPT_MAX: usize = 4_096;
 
@@ -508,18 +511,21 @@ fn send_grouped<K: Copy + Eq + Hash, M: Serialize + Send + 'static>(
 
 /// Serves a worker's link until it is closed.
 pub(crate) async fn serve_worker(link: Link, mut info: WorkerInfo, inbox: Inbox<SchedulerInput>) {
+    serving::pace_registration(&link).await;
     info.nthreads = info.nthreads.clamp(1, NTHREADS_MAX);
     let outbox = Outbox::new();
     let (welcome, worker) = oneshot::channel();
     inbox.extend_when_free([SchedulerInput::WorkerLink { info, outbox: outbox.clone(), welcome }]).await;
     let Ok((worker, term)) = worker.await else { return };
     let input = |messages| SchedulerInput::FromWorker { worker, messages };
-    serving::serve(link, term, Welcome::Worker { worker, term }, &outbox, &inbox, input).await;
+    serving::serve(link, term, Welcome::Worker { worker, term }, &outbox, &inbox, |_| false, input).await;
     inbox.push(SchedulerInput::WorkerLinkClosed { worker });
 }
 
 /// Serves a client's link until it is closed, or until a viewer sends more than questions.
-pub(crate) async fn serve_client(link: Link, name: String, inbox: Inbox<SchedulerInput>) {
+pub(crate) async fn serve_client(link: Link, mut name: String, inbox: Inbox<SchedulerInput>) {
+    name = name.chars().take(LOGGED_NAME_CHARS_MAX).collect();
+    serving::pace_registration(&link).await;
     let outbox = Outbox::new();
     let (welcome, client) = oneshot::channel();
     inbox.extend_when_free([SchedulerInput::ClientLink { node: link.peer, outbox: outbox.clone(), welcome }]).await;
@@ -534,6 +540,20 @@ pub(crate) async fn serve_client(link: Link, name: String, inbox: Inbox<Schedule
         }
         Some(SchedulerInput::FromClient { client, messages })
     };
-    serving::serve_while_allowed(link, term, Welcome::Client { client, term, kinds }, &outbox, &inbox, input).await;
+    serving::serve_while_allowed(link, term, Welcome::Client { client, term, kinds }, &outbox, &inbox, is_question, input).await;
     inbox.push(SchedulerInput::ClientLinkClosed { client });
+}
+
+/// True for the small messages of a client that cause much work or a large answer, and that no task waits for.
+fn is_question(message: &FromClient) -> bool {
+    matches!(
+        message,
+        FromClient::OpenJob { .. }
+            | FromClient::Jobs { .. }
+            | FromClient::Kept { .. }
+            | FromClient::Query { .. }
+            | FromClient::Explain { .. }
+            | FromClient::TaskStream { .. }
+            | FromClient::Rebalance { .. }
+    )
 }

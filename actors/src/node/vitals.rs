@@ -49,16 +49,13 @@ impl VitalsTeller {
     pub(crate) async fn answer(self, link: Link) {
         let measuring = async {
             let mut measured = self.measured.lock_owned().await;
-            tokio::task::spawn_blocking(move || measured.vitals()).await
+            match tokio::task::spawn_blocking(move || measured.vitals()).await {
+                Ok(vitals) => vitals,
+                // The node ends, and the link with it.
+                Err(_) => std::future::pending().await,
+            }
         };
-        let vitals = tokio::select! {
-            vitals = measuring => vitals,
-            () = link.tx.closed() => return,
-        };
-        // This fails only when the node ends.
-        if let Ok(vitals) = vitals {
-            question::answer(link, &vitals).await;
-        }
+        question::answer(link, measuring).await;
     }
 }
 

@@ -5,17 +5,22 @@ use std::marker::PhantomData;
 use bytes::{Buf, Bytes};
 use serde::de::DeserializeOwned;
 use starling_core::ids::{NodeId, Term};
-use starling_runtime::mesh::LinkReceiver;
+use starling_runtime::mesh::{Budget, LinkReceiver, Offence};
 
 /// The largest number of messages that are decoded at once.
 const DECODED_MAX: usize = 256;
 
-/// Reads the messages of a link.
+/// The number of first bytes by which a repeated frame is recognized, and the number of its bytes that cost a request.
+const PREFIX_BYTES: usize = 64;
+
+/// Reads the messages of a link. A peer that keeps repeating a frame is slowed down.
 pub struct MessageReceiver<M> {
     frames: LinkReceiver,
     term: Term,
     /// The bytes of the last frame that are not decoded yet.
     rest: Bytes,
+    /// The length and the first bytes of the last frame.
+    last_frame: (usize, [u8; PREFIX_BYTES]),
     messages: PhantomData<fn() -> M>,
 }
 
@@ -32,11 +37,20 @@ impl<M: DeserializeOwned> MessageReceiver<M> {
     /// Creates a receiver for messages of this term. A frame of another term comes from a former scheduler, or was
     /// meant for one.
     pub fn new(frames: LinkReceiver, term: Term) -> MessageReceiver<M> {
-        MessageReceiver { frames, term, rest: Bytes::new(), messages: PhantomData }
+        MessageReceiver { frames, term, rest: Bytes::new(), last_frame: (0, [0; PREFIX_BYTES]), messages: PhantomData }
     }
 
-    /// Returns the next messages, or `None` when the link is closed. Cancel safe.
+    /// Returns the next messages, or `None` when the link is closed. A bad frame is reported to the peer's account.
+    /// Cancel safe.
     pub async fn recv(&mut self, peer: NodeId) -> Result<Option<Vec<M>>, BadFrame> {
+        self.decode_next(peer).await.inspect_err(|error| {
+            let offence =
+                if matches!(error, BadFrame::NoMessage { .. }) { Offence::Malformed } else { Offence::Refused };
+            self.frames.account().report(offence, error);
+        })
+    }
+
+    async fn decode_next(&mut self, peer: NodeId) -> Result<Option<Vec<M>>, BadFrame> {
         if self.rest.is_empty() {
             let Some(frame) = self.frames.recv().await else { return Ok(None) };
             let (said, messages) =
@@ -45,6 +59,9 @@ impl<M: DeserializeOwned> MessageReceiver<M> {
                 return Err(BadFrame::OtherTerm { peer, said, term: self.term });
             }
             self.rest = frame.slice_ref(messages);
+            if self.is_repeated(&frame) {
+                self.frames.account().spend(Budget::Requests, 1 + frame.len() / PREFIX_BYTES).await;
+            }
         }
         let mut messages = Vec::with_capacity(DECODED_MAX.min(self.rest.len()));
         let mut rest: &[u8] = &self.rest;
@@ -58,15 +75,16 @@ impl<M: DeserializeOwned> MessageReceiver<M> {
         self.rest.advance(decoded);
         Ok(Some(messages))
     }
+
+    /// True if a frame looks like the one before. Messages begin with ids and tokens, so honest ones seldom do.
+    fn is_repeated(&mut self, frame: &[u8]) -> bool {
+        let (mut prefix, length) = ([0; PREFIX_BYTES], frame.len().min(PREFIX_BYTES));
+        prefix[..length].copy_from_slice(&frame[..length]);
+        std::mem::replace(&mut self.last_frame, (frame.len(), prefix)) == self.last_frame
+    }
 }
 
 /// Returns the next messages, or `None` when the link is closed or has sent a bad frame.
 pub async fn next_messages<M: DeserializeOwned>(messages: &mut MessageReceiver<M>, peer: NodeId) -> Option<Vec<M>> {
-    match messages.recv(peer).await {
-        Ok(messages) => messages,
-        Err(error) => {
-            tracing::warn!(%error, "a link is closed");
-            None
-        }
-    }
+    messages.recv(peer).await.ok()?
 }

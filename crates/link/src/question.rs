@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use starling_core::ids::NodeId;
-use starling_runtime::mesh::{AccessReport, Link, LinkError, LinkReceiver, LinkSender, Mesh, MeshError};
+use starling_runtime::mesh::{AccessReport, Budget, Link, LinkError, LinkReceiver, LinkSender, Mesh, MeshError};
 use tokio::time::timeout;
 
 use crate::{Hello, encode_one};
@@ -17,13 +17,26 @@ use crate::{Hello, encode_one};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The largest piece of a long message, in bytes.
 const PIECE_BYTES: usize = 4 * 1024 * 1024;
+/// The number of bytes of an answer that cost as much as its question.
+const ANSWER_BYTES_PER_UNIT: usize = 16 * 1024;
 
-/// Sends the answer to the question that has opened this link.
-pub async fn answer(link: Link, answer: &impl Serialize) {
-    if let Ok(frame) = encode_one(answer) {
+/// Sends the answer to the question that has opened this link. It is computed when the asking node has its turn, and
+/// not at all if that node closes the link or sends more.
+pub async fn answer<A: Serialize>(link: Link, answer: impl Future<Output = A>) {
+    let Link { tx, mut rx, .. } = link;
+    let account = rx.account().clone();
+    let answering = async {
+        account.spend(Budget::Requests, 1).await;
+        let Ok(frame) = encode_one(&answer.await) else { return };
+        let units = frame.len() / ANSWER_BYTES_PER_UNIT;
         // An error means that the peer has gone.
-        let _ = link.tx.send(frame).await;
-        link.tx.closed().await;
+        let _ = tx.send(frame).await;
+        account.spend(Budget::Requests, units).await;
+        tx.closed().await;
+    };
+    tokio::select! {
+        () = answering => {}
+        _ = rx.recv() => {}
     }
 }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use starling_core::ids::NodeId;
-use starling_runtime::mesh::Link;
+use starling_runtime::mesh::{Link, Offence};
 use tokio::sync::watch;
 
 use crate::actors::{Actors, scope};
@@ -140,7 +140,7 @@ pub(crate) async fn serve(link: Link, actors: Actors) {
         }
     };
     if let Err(problem) = outcome {
-        tracing::warn!(%peer, %problem, "closed a node's link to the actors of this node");
+        rx.account().report(Offence::Refused, &format_args!("its link to the actors here is closed: {problem}"));
     }
     out.close();
 }

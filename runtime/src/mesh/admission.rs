@@ -257,7 +257,7 @@ impl Transcript<'_> {
             self.keyring.verify(&self.statement(prover), &signature, grant.as_ref(), SystemTime::now()).map(|()| grant)
         };
         match verdict {
-            Ok(grant) => Ok(Admitted { protocol: self.version, grant }),
+            Ok(grant) => Ok(Admitted { protocol: self.version, grant, is_hearsay: false }),
             Err(refusal) => {
                 let mut body = [0; 32];
                 body[0] = REASONS.iter().position(|reason| *reason == refusal).unwrap_or_default() as u8;

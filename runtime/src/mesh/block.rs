@@ -204,7 +204,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
         }
         self.header.resize(length, 0);
         within(self.stall, self.io.read_exact(&mut self.header)).await?;
-        postcard::from_bytes(&self.header).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+        let header = postcard::from_bytes(&self.header);
+        if length > READ_AHEAD {
+            // An idle stream does not keep the memory of a large header.
+            self.header = Vec::new();
+        }
+        header.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 
     /// Reads the bytes of a block with these lengths.

@@ -23,7 +23,7 @@ use super::net::Conn;
 use super::same_host;
 use super::shared::MeshShared;
 use super::usage::CountedStream;
-use super::{BlockStore, MeshError};
+use super::{BlockStore, MeshError, Offence, PeerAccount};
 use crate::value::Encoded;
 
 /// The largest number of tasks in one request; a longer list is split.
@@ -244,25 +244,32 @@ pub(crate) async fn serve(
     shared: Arc<MeshShared>,
     peer: NodeId,
     admitted: Admitted,
+    account: PeerAccount,
     conn: Option<Conn>,
     stream: CountedStream,
 ) {
     if admitted.access() < TERMS.opener {
-        return tracing::warn!(%peer, "a node with {} has asked to transfer values", admitted.access());
+        return account.report(Offence::Refused, &format_args!("{} does not allow transfers", admitted.access()));
     }
     let mut blocks = Blocks::on(BulkIo::Mesh(stream), shared.limits.stall_timeout);
     loop {
-        let outcome = match next_request(&mut blocks).await {
-            Ok(None) => return,
+        let served = serve_request(&shared, &account, &mut blocks).await;
+        // Only on a stream of the mesh is invalid data the peer's fault for certain.
+        if let Some(error) = served.as_ref().err().filter(|error| error.kind() == io::ErrorKind::InvalidData) {
+            return account.report(Offence::Malformed, error);
+        }
+        let outcome = match (served, &conn) {
+            (Ok(Served::Closed), _) => return,
+            (Ok(Served::Answered), _) => Ok(()),
             #[cfg(target_os = "linux")]
-            Ok(Some(BlockRequest::SameHost { mark })) => same_host::serve(&shared, &mut blocks, mark).await,
-            Ok(Some(request)) => match (request, &conn) {
-                (BlockRequest::Direct(proposal), Some(conn)) => {
-                    direct::serve(&shared, peer, conn, &mut blocks, proposal).await
-                }
-                (request, _) => answer(&shared, &mut blocks, request).await,
-            },
-            Err(error) => Err(error),
+            (Ok(Served::Arranging(BlockRequest::SameHost { mark })), _) => {
+                same_host::serve(&shared, &account, &mut blocks, mark).await
+            }
+            (Ok(Served::Arranging(BlockRequest::Direct(proposal))), Some(conn)) => {
+                direct::serve(&shared, peer, conn, &mut blocks, proposal).await
+            }
+            (Ok(Served::Arranging(request)), _) => answer(&shared, &mut blocks, request).await,
+            (Err(error), _) => Err(error),
         };
         if let Err(error) = outcome {
             tracing::debug!(%peer, %error, "a bulk stream broke");
@@ -274,15 +281,19 @@ pub(crate) async fn serve(
 /// Serves what a stream of the mesh has arranged, once it is open, until it ends or something comes on the stream.
 pub(crate) async fn serve_beside(
     shared: &MeshShared,
+    account: &PeerAccount,
     mesh: &mut Blocks,
     opening: impl Future<Output = io::Result<BulkIo>>,
 ) -> io::Result<()> {
     let serving = async {
         let mut blocks = Blocks::on(opening.await?, shared.limits.stall_timeout);
-        while let Some(request) = next_request(&mut blocks).await? {
-            answer(shared, &mut blocks, request).await?;
+        loop {
+            match serve_request(shared, account, &mut blocks).await? {
+                Served::Closed => return Ok::<_, io::Error>(()),
+                Served::Answered => {}
+                Served::Arranging(request) => answer(shared, &mut blocks, request).await?,
+            }
         }
-        Ok::<_, io::Error>(())
     };
     tokio::select! {
         served = serving => if let Err(error) = served {
@@ -293,9 +304,29 @@ pub(crate) async fn serve_beside(
     Ok(())
 }
 
-/// Waits for the next request; `None` if the peer has closed the stream.
-async fn next_request(blocks: &mut Blocks) -> io::Result<Option<BlockRequest>> {
-    if blocks.wait().await? { blocks.read_header().await.map(Some) } else { Ok(None) }
+enum Served {
+    /// The peer has closed the stream.
+    Closed,
+    Answered,
+    /// The request is for a socket or connection, and has not been answered.
+    Arranging(BlockRequest),
+}
+
+/// Waits for the next request, and answers it in its turn if it is for blocks.
+async fn serve_request(shared: &MeshShared, account: &PeerAccount, blocks: &mut Blocks) -> io::Result<Served> {
+    if !blocks.wait().await? {
+        return Ok(Served::Closed);
+    }
+    let _turn = account.reserve_transfer().await;
+    let served = match blocks.read_header().await {
+        Ok(request @ (BlockRequest::SameHost { .. } | BlockRequest::Direct(_))) => Ok(Served::Arranging(request)),
+        Ok(request) => answer(shared, blocks, request).await.map(|()| Served::Answered),
+        Err(error) => Err(error),
+    };
+    if let Some(error) = served.as_ref().err().filter(|error| error.kind() == io::ErrorKind::TimedOut) {
+        account.report(Offence::Stalled, error);
+    }
+    served
 }
 
 /// Answers a request.

@@ -12,7 +12,7 @@ use tokio_util::compat::TokioAsyncReadCompatExt;
 use super::admission::Plane;
 use super::shared::MeshShared;
 use super::usage::ConnUsage;
-use super::{Link, LinkTerms, MeshEvent};
+use super::{Link, LinkTerms, MeshEvent, PeerAccount};
 
 /// The number of bytes that are on their way in each direction.
 const PIPE_BYTES: usize = 64 * 1024;
@@ -62,10 +62,10 @@ pub(super) async fn connect(own: &MeshShared, peer: &MeshShared, runtime: &Handl
     let (near, far) = tokio::io::duplex(PIPE_BYTES);
     let link = {
         let _entered = runtime.enter();
-        peer.link(far.compat(), own.node, own.keyring().own())
+        peer.link(far.compat(), own.node, own.keyring().own(), PeerAccount::default())
     };
     peer.arrivals.send(MeshEvent::Link { link, hello }).await.ok()?;
     // The link needs the connection, by which the two nodes know each other.
     let usage = own.table().conn(peer.node, Plane::Control).map_or_else(ConnUsage::new, |conn| conn.usage);
-    Some(own.link(usage.count(near.compat()), peer.node, peer.keyring().own()))
+    Some(own.link(usage.count(near.compat()), peer.node, peer.keyring().own(), PeerAccount::default()))
 }

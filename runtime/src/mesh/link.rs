@@ -4,15 +4,19 @@
 //! two nodes that both write never wait for each other. Frames that wait together leave in one write, and arrive in one
 //! batch. Both directions are bounded, in frames and in bytes. A link does not interpret its frames.
 //!
+//! A large frame is read only when there is memory for it: that of one frame of the largest size on each link, and a
+//! further bound for all links of a peer. It counts until the receiver takes it.
+//!
 //! A link closes as a whole: when either side drops its receiver or all its senders, both ends write their queued
 //! frames, and then neither can send any more.
 
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::io::{ReadHalf, WriteHalf};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use starling_core::ids::NodeId;
@@ -21,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::access::{Access, Admitted};
+use super::accounts::{Offence, PeerAccount, frame_permits};
 use crate::secret::TicketId;
 
 /// A stream that can carry a link or blocks.
@@ -37,9 +42,11 @@ const FRAMES_PER_WRITE: usize = 512;
 /// The number of bytes that are read at a time while no large frame is awaited.
 const READ_BYTES: usize = 64 * 1024;
 
-/// The number of bytes by which the buffer of a large frame grows, so that a length takes memory only as the bytes
-/// come.
-const GROW_BYTES: usize = 1024 * 1024;
+/// The size in bytes above which a frame is large. Such a frame is also read in pieces of this size.
+const LARGE_BYTES: usize = 128 * 1024;
+
+/// The number of steps in which the stall timeout runs out. A stall of this node, however long, is only one of them.
+const STALL_STEPS: u32 = 8;
 
 /// The largest number of batches that wait for the receiver. A batch has the frames of one read, or one large frame.
 const BATCHES_WAITING: usize = 16;
@@ -67,6 +74,11 @@ impl Link {
     /// The ticket on which that access rests. `None` if it rests on the secret.
     pub fn ticket(&self) -> Option<TicketId> {
         self.rx.peer.grant.map(|grant| grant.id)
+    }
+
+    /// True if a relay that has only a ticket carries the link. It may have invented the [ticket](Link::ticket).
+    pub fn is_relayed_by_ticket(&self) -> bool {
+        self.rx.peer.is_hearsay
     }
 
     /// The protocol that both ends speak. Neither may send a message of a later one.
@@ -100,6 +112,10 @@ pub(crate) struct LinkLimits {
     pub(crate) frame_bytes_max: usize,
     pub(crate) queue_frames: usize,
     pub(crate) queue_bytes: usize,
+    /// The time in which each piece of a large frame has to come.
+    pub(crate) stall_timeout: Duration,
+    /// True if large frames count for the peer's account.
+    pub(crate) shares_memory: bool,
 }
 
 type QueuedFrame = (Bytes, OwnedSemaphorePermit);
@@ -156,19 +172,41 @@ impl LinkSender {
     }
 }
 
+/// The frames of one read, or one large frame with the permits for its memory.
+#[derive(Debug, Default)]
+struct Batch {
+    frames: Vec<Bytes>,
+    _of_link: Option<OwnedSemaphorePermit>,
+    of_peer: Option<OwnedSemaphorePermit>,
+}
+
+/// A large frame that counts for its peer's account until it is dropped.
+struct CountedFrame {
+    frame: Bytes,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for CountedFrame {
+    fn as_ref(&self) -> &[u8] {
+        &self.frame
+    }
+}
+
 /// The receiving half.
 #[derive(Debug)]
 pub struct LinkReceiver {
-    batches: mpsc::Receiver<Vec<Bytes>>,
+    batches: mpsc::Receiver<Batch>,
     batch: VecDeque<Bytes>,
     peer: Admitted,
+    account: PeerAccount,
+    _counted: Option<Arc<()>>,
 }
 
 impl LinkReceiver {
     /// The next frame; `None` once the link is closed and all its frames are taken. Cancel safe.
     pub async fn recv(&mut self) -> Option<Bytes> {
         if self.batch.is_empty() {
-            self.batch = self.batches.recv().await?.into();
+            self.batch = self.batches.recv().await?.frames.into();
         }
         self.batch.pop_front()
     }
@@ -176,9 +214,26 @@ impl LinkReceiver {
     /// The next frame if one has arrived.
     pub fn try_recv(&mut self) -> Option<Bytes> {
         if self.batch.is_empty() {
-            self.batch = self.batches.try_recv().ok()?.into();
+            self.batch = self.batches.try_recv().ok()?.frames.into();
         }
         self.batch.pop_front()
+    }
+
+    /// The account of the node at the other end, for its offences and for the work that it causes.
+    #[doc(hidden)]
+    pub fn account(&self) -> &PeerAccount {
+        &self.account
+    }
+
+    /// The link's first frame. It will wait in further queues, so a large one counts until it is dropped.
+    pub(crate) async fn recv_hello(&mut self) -> Option<Bytes> {
+        let batch = self.batches.recv().await?;
+        self.batch = batch.frames.into();
+        let frame = self.batch.pop_front()?;
+        Some(match batch.of_peer {
+            Some(permit) => Bytes::from_owner(CountedFrame { frame, _permit: permit }),
+            None => frame,
+        })
     }
 }
 
@@ -188,6 +243,7 @@ pub(crate) fn spawn(
     io: impl Io,
     peer: NodeId,
     admitted: Admitted,
+    account: PeerAccount,
     limits: LinkLimits,
     cancel: CancellationToken,
     on: &TaskTracker,
@@ -200,8 +256,15 @@ pub(crate) fn spawn(
     // The end of the reader ends the writer, too, whatever caused it: nobody listens at one of the two ends.
     let ended = cancel.child_token();
     on.spawn(write_task(write, queued, room.clone(), ended.clone()));
+    let rx = LinkReceiver {
+        batches,
+        batch: VecDeque::new(),
+        peer: admitted,
+        account: account.clone(),
+        _counted: account.count_link(),
+    };
     on.spawn(async move {
-        let reading = read_frames(read, &batches_tx, limits.frame_bytes_max);
+        let reading = read_frames(read, &batches_tx, &account, limits);
         let outcome = tokio::select! {
             outcome = reading => outcome,
             () = cancel.cancelled() => Ok(()),
@@ -213,62 +276,96 @@ pub(crate) fn spawn(
         ended.cancel();
     });
     let tx = LinkSender { queue, room, room_max, frame_bytes_max: limits.frame_bytes_max };
-    Link { peer, tx, rx: LinkReceiver { batches, batch: VecDeque::new(), peer: admitted } }
+    Link { peer, tx, rx }
 }
 
 async fn read_frames(
     mut io: ReadHalf<impl Io>,
-    batches: &mpsc::Sender<Vec<Bytes>>,
-    frame_bytes_max: usize,
+    batches: &mpsc::Sender<Batch>,
+    account: &PeerAccount,
+    limits: LinkLimits,
 ) -> io::Result<()> {
     // The scratch buffer is zeroed once. Small reads go through it, so that the buffer of the frames is never zeroed in
     // vain.
     let mut scratch = vec![0; READ_BYTES];
     let mut buffer = BytesMut::new();
+    let max = limits.frame_bytes_max;
+    let memory = Arc::new(Semaphore::new(frame_permits(max) as usize));
     loop {
-        let mut batch = Vec::new();
-        let missing = loop {
-            match next_frame(&mut buffer, frame_bytes_max)? {
-                NextFrame::Frame(frame) => batch.push(frame),
-                NextFrame::Missing(bytes) => break bytes,
+        let mut frames = Vec::new();
+        let next_length = loop {
+            match buffer.first_chunk().map(|length| u32::from_le_bytes(*length) as usize) {
+                Some(length) if length <= max.min(LARGE_BYTES) && 4 + length <= buffer.len() => {
+                    let mut frame = buffer.split_to(4 + length).freeze();
+                    frame.advance(4);
+                    frames.push(frame);
+                }
+                length => break length.unwrap_or(0),
             }
         };
-        if !batch.is_empty() && batches.send(batch).await.is_err() {
+        if !frames.is_empty() && batches.send(Batch { frames, ..Batch::default() }).await.is_err() {
             return Ok(());
         }
-        if missing <= READ_BYTES {
-            let count = io.read(&mut scratch).await?;
-            if count == 0 {
-                return if buffer.is_empty() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
+        if next_length > max {
+            account.report(Offence::Oversized, &format_args!("it has {next_length} bytes, and the limit is {max}"));
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        if next_length > LARGE_BYTES {
+            let of_link = memory.clone().acquire_many_owned(frame_permits(next_length)).await.ok();
+            let of_peer = if limits.shares_memory { account.reserve_frame(next_length).await } else { None };
+            // The buffer has less than one read of this frame, so it has nothing of the next.
+            let read = read_large(&mut io, &buffer[4..], next_length, account, limits.stall_timeout);
+            let frames = vec![read.await?];
+            buffer.clear();
+            if batches.send(Batch { frames, _of_link: of_link, of_peer }).await.is_err() {
+                return Ok(());
             }
-            buffer.extend_from_slice(&scratch[..count]);
-        } else {
-            let filled = buffer.len();
-            buffer.resize(filled + missing.min(GROW_BYTES), 0);
-            io.read_exact(&mut buffer[filled..]).await?;
+            continue;
+        }
+        let count = io.read(&mut scratch).await?;
+        if count == 0 {
+            return if buffer.is_empty() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
+        }
+        buffer.extend_from_slice(&scratch[..count]);
+    }
+}
+
+/// Reads the rest of a large frame. It gets a buffer of its own, so that the link does not keep that memory.
+async fn read_large(
+    io: &mut ReadHalf<impl Io>,
+    beginning: &[u8],
+    length: usize,
+    account: &PeerAccount,
+    stall_timeout: Duration,
+) -> io::Result<Bytes> {
+    let mut frame = Vec::new();
+    frame.try_reserve_exact(length)?;
+    frame.extend_from_slice(beginning);
+    while frame.len() < length {
+        let filled = frame.len();
+        frame.resize(length.min(filled + LARGE_BYTES), 0);
+        let Some(outcome) = unless_stalled(stall_timeout, io.read_exact(&mut frame[filled..])).await else {
+            account
+                .report(Offence::Stalled, &format_args!("a frame of {length} bytes stands still: its link is closed"));
+            return Err(io::ErrorKind::TimedOut.into());
+        };
+        outcome?;
+    }
+    Ok(frame.into())
+}
+
+/// The output of a future; `None` if there is none after this node has been running for `timeout`.
+pub(crate) async fn unless_stalled<T>(timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
+    let mut future = std::pin::pin!(future);
+    if let Poll::Ready(output) = futures::poll!(&mut future) {
+        return Some(output);
+    }
+    for _ in 0..STALL_STEPS {
+        if let Ok(output) = tokio::time::timeout(timeout / STALL_STEPS, &mut future).await {
+            return Some(output);
         }
     }
-}
-
-enum NextFrame {
-    Frame(Bytes),
-    /// At least this many bytes are missing.
-    Missing(usize),
-}
-
-fn next_frame(buffer: &mut BytesMut, frame_bytes_max: usize) -> io::Result<NextFrame> {
-    let Some(&length) = buffer.first_chunk() else { return Ok(NextFrame::Missing(4 - buffer.len())) };
-    let length = u32::from_le_bytes(length) as usize;
-    if length > frame_bytes_max {
-        let text = format!("a frame of {length} bytes is larger than the limit of {frame_bytes_max}");
-        return Err(io::Error::new(io::ErrorKind::InvalidData, text));
-    }
-    let Some(missing) = (4 + length).checked_sub(buffer.len()).filter(|&missing| missing > 0) else {
-        let mut frame = buffer.split_to(4 + length).freeze();
-        bytes::Buf::advance(&mut frame, 4);
-        return Ok(NextFrame::Frame(frame));
-    };
-    Ok(NextFrame::Missing(missing))
+    None
 }
 
 async fn write_task(

@@ -19,6 +19,7 @@
 //! ```
 
 mod access;
+mod accounts;
 mod addr;
 mod admission;
 mod block;
@@ -31,6 +32,7 @@ mod error;
 mod events;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
+mod http;
 #[cfg(target_os = "linux")]
 mod huge_pages;
 mod in_process;
@@ -42,6 +44,7 @@ mod muxer;
 mod net;
 mod pool;
 mod profile;
+mod raw;
 mod redial;
 mod relay;
 #[cfg(target_os = "linux")]
@@ -67,6 +70,8 @@ use starling_membership::{GOSSIP_PEERS, Ident, Membership};
 use tokio::sync::{mpsc, oneshot};
 
 pub use access::{Access, AccessReport, LinkTerms};
+#[doc(hidden)]
+pub use accounts::{Budget, Offence, PeerAccount};
 pub(crate) use addr::{ADDRS_MAX, host_and_port};
 pub use addr::{DEFAULT_PORT, node_of, parse_addr, peer_of};
 pub use admission::Refusal;
@@ -267,6 +272,7 @@ pub struct Mesh {
 
 struct Handle {
     shared: Arc<MeshShared>,
+    http: http::HttpHint,
 }
 
 impl Drop for Handle {
@@ -311,7 +317,8 @@ impl Mesh {
         let keypair = keypair.unwrap_or_else(Keypair::generate_ed25519);
         let node = node_of(&keypair.public().to_peer_id()).ok_or(MeshError::KeyType)?;
         let awaited = direct::AwaitedConnections::default();
-        let mut swarm = net::swarm(&keypair, &limits, awaited.clone())?;
+        let http = http::HttpHint::default();
+        let mut swarm = net::swarm(&keypair, &limits, awaited.clone(), http.clone())?;
         let (listening, early) = listen::listen(&mut swarm, &listen).await?;
         let advertised = addr::advertised(&listening);
         let dialable = !advertised.is_empty();
@@ -329,7 +336,7 @@ impl Mesh {
         shared.spawn(events::pump(shared.view.subscribe(), arrived, events, node));
         let pooled = shared.clone();
         shared.spawn(async move { pooled.pool.keep_closing_unused().await });
-        Ok((Mesh { handle: Arc::new(Handle { shared }) }, received))
+        Ok((Mesh { handle: Arc::new(Handle { shared, http }) }, received))
     }
 
     /// The id of this node.
@@ -340,6 +347,12 @@ impl Mesh {
     /// The addresses on which this node listens, with the ports that the system gave it.
     pub fn listen_addrs(&self) -> Vec<Multiaddr> {
         self.shared().listening.clone()
+    }
+
+    /// Names this port of the dashboard to browsers that come to the mesh's port. The first one counts.
+    #[doc(hidden)]
+    pub fn announce_dashboard(&self, port: u16) {
+        self.handle.http.set_dashboard_port(port);
     }
 
     /// Connects with the node at an address, and learns of the others from it. The address is remembered even if that
@@ -464,9 +477,9 @@ impl Mesh {
         if let Some(link) = in_process::open(shared, node, &hello, terms).await {
             return Ok(link);
         }
-        let relay::Opened { stream, peer, .. } = relay::open(shared, node, relay::StreamService::Link).await?;
+        let relay::Opened { stream, conn, peer } = relay::open(shared, node, relay::StreamService::Link).await?;
         terms.check(node, peer)?;
-        let link = shared.link(stream, node, peer);
+        let link = shared.link(stream, node, peer, shared.account_on(&conn, node));
         link.tx.send(hello).await.map_err(refused)?;
         Ok(link)
     }

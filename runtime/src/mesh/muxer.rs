@@ -2,7 +2,7 @@
 //!
 //! libp2p's own wrapper of yamux hides the size at which frames are split, 16 KiB, and at that size bulk data moves at
 //! half the speed. This is the same small adapter around the same crate, with the same protocol name and a larger size.
-//! It decides nothing else.
+//! It also bounds the bytes of a stranger, and the rate of inbound streams.
 
 use std::collections::VecDeque;
 use std::future::{Ready, ready};
@@ -11,12 +11,16 @@ use std::iter;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Instant;
 
 use futures::{AsyncRead, AsyncWrite};
 use libp2p::core::muxing::{StreamMuxer, StreamMuxerEvent};
 use libp2p::core::upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade, UpgradeInfo};
+use tokio::time::{Sleep, sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+
+use super::accounts::{RateLimit, STREAMS_PER_SECOND};
 
 /// The largest payload of one frame in bytes. yamux lets a stream begin with 256 KiB of credit, so more would be of no
 /// use.
@@ -25,9 +29,9 @@ const FRAME_BYTES_MAX: usize = 256 * 1024;
 /// The largest number of streams of one connection. A peer that opens more loses the connection.
 const STREAMS_MAX: usize = 512;
 
-/// The largest number of streams that wait for the swarm to take them. One more is dropped, which its opener sees as a
-/// reset.
-const INBOUND_WAITING_MAX: usize = 64;
+/// The largest number of streams that wait for the swarm to take them. yamux makes an opener wait at this number of
+/// unanswered streams. One more is dropped, which its opener sees as a reset.
+const INBOUND_WAITING_MAX: usize = 256;
 
 /// The largest number of bytes that a peer may send before it is admitted. The handshake takes less than a KiB of it.
 const STRANGER_BYTES_MAX: usize = 64 * 1024;
@@ -51,7 +55,14 @@ impl Upgrade {
     fn muxer<C: AsyncRead + AsyncWrite + Send + Unpin + 'static>(self, io: C, mode: yamux::Mode) -> Muxer<C> {
         let io = Metered { io, admitted: self.admitted, taken: 0 };
         let connection = yamux::Connection::new(io, self.config, mode);
-        Muxer { connection, closed: CancellationToken::new(), inbound: VecDeque::new(), inbound_waker: None }
+        Muxer {
+            connection,
+            closed: CancellationToken::new(),
+            inbound: VecDeque::new(),
+            inbound_waker: None,
+            accepted: RateLimit::new(STREAMS_PER_SECOND),
+            pause: None,
+        }
     }
 }
 
@@ -65,7 +76,7 @@ pub(crate) struct Metered<C> {
 
 impl<C: AsyncRead + Unpin> AsyncRead for Metered<C> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut [u8]) -> Poll<io::Result<usize>> {
-        let count = std::task::ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
+        let count = ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
         if !self.admitted.load(Ordering::Acquire) {
             self.taken += count;
             if self.taken > STRANGER_BYTES_MAX {
@@ -136,6 +147,9 @@ pub(crate) struct Muxer<C> {
     inbound: VecDeque<yamux::Stream>,
     /// The waker of the task that waits for an inbound stream.
     inbound_waker: Option<Waker>,
+    accepted: RateLimit,
+    /// The time until the next inbound stream is accepted, if they come too fast.
+    pause: Option<Pin<Box<Sleep>>>,
 }
 
 impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> Muxer<C> {
@@ -158,12 +172,18 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> StreamMuxer for Muxer<C
     type Error = io::Error;
 
     fn poll_inbound(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<Substream>> {
-        if let Some(stream) = self.inbound.pop_front() {
-            return Poll::Ready(Ok(self.substream(stream)));
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.as_mut().poll(cx));
+            self.pause = None;
         }
-        let next = self.poll_next(cx);
+        let next = match self.inbound.pop_front() {
+            Some(stream) => Poll::Ready(Ok(stream)),
+            None => self.poll_next(cx),
+        };
         if next.is_pending() {
             self.inbound_waker = Some(cx.waker().clone());
+        } else {
+            self.pause = self.accepted.take(Instant::now(), 1).map(|delay| Box::pin(sleep(delay)));
         }
         next.map_ok(|stream| self.substream(stream))
     }

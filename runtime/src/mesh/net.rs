@@ -31,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::access::Admitted;
 use super::direct::AwaitedConnections;
+use super::http::HttpHint;
 use super::usage::{ConnUsage, CountedStream};
 use super::{MeshError, MeshLimits, muxer, sockets};
 
@@ -57,13 +58,15 @@ pub(crate) fn swarm(
     keypair: &Keypair,
     limits: &MeshLimits,
     awaited: AwaitedConnections,
+    http: HttpHint,
 ) -> Result<Swarm<Behaviour>, MeshError> {
     let noise = noise::Config::new(keypair).map_err(|error| MeshError::Transport(error.to_string()))?;
     let arrivals = Arrivals::default();
     let gates = arrivals.clone();
     let transport = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true))
         .map(|stream, _| sockets::set_up(stream))
-        .and_then(move |stream, point| awaited.sort_out(stream, point));
+        .and_then(move |stream, point| awaited.sort_out(stream, point))
+        .and_then(move |stream, point| http.intercept(stream, point));
     let transport = TransportTimeout::new(transport, limits.handshake_timeout)
         .upgrade(Version::V1)
         .authenticate(noise)

@@ -18,7 +18,7 @@ use super::admission::Plane;
 use super::net::{BULK, Conn, LINK, OpenError, RELAY};
 use super::shared::MeshShared;
 use super::usage::CountedStream;
-use super::{MeshError, MeshEvent, bulk};
+use super::{MeshError, MeshEvent, Offence, PeerAccount, bulk, link};
 
 /// The purpose of a relayed stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -141,11 +141,17 @@ async fn through(
 }
 
 /// Serves a relay stream that `peer` opened: passes it on, or serves it if it ends here.
-pub(crate) async fn serve(shared: Arc<MeshShared>, peer: NodeId, admitted: Admitted, mut stream: CountedStream) {
+pub(crate) async fn serve(
+    shared: Arc<MeshShared>,
+    peer: NodeId,
+    admitted: Admitted,
+    account: PeerAccount,
+    mut stream: CountedStream,
+) {
     let header = tokio::time::timeout(OPENING_TIMEOUT, read_header(&mut stream)).await;
     let (origin, service, admitted) = match header.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
         Ok(RelayHeader::From { .. } | RelayHeader::FromAdmitted { .. }) if admitted.access() < Access::Worker => {
-            return tracing::warn!(%peer, "a client has claimed to relay for another node");
+            return account.report(Offence::Refused, &"a client may not relay for another node");
         }
         Ok(RelayHeader::From { origin, service }) => (origin, service, admitted),
         Ok(RelayHeader::FromAdmitted { origin, service, admitted: far }) => (origin, service, far.behind(admitted)),
@@ -158,19 +164,32 @@ pub(crate) async fn serve(shared: Arc<MeshShared>, peer: NodeId, admitted: Admit
             }
             return pass_on(&shared, peer, admitted, target, service, stream).await;
         }
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => return account.report(Offence::Malformed, &error),
         Err(error) => return tracing::debug!(%peer, %error, "a relay stream did not say what it is for"),
     };
+    if shared.accounts.is_banned(origin) {
+        return;
+    }
+    let account = account.relaying_for(origin);
     match service {
-        StreamService::Link => accept_link(shared, origin, admitted, stream).await,
-        StreamService::Bulk => bulk::serve(shared, origin, admitted, None, stream).await,
+        StreamService::Link => accept_link(shared, origin, admitted, account, stream).await,
+        StreamService::Bulk => bulk::serve(shared, origin, admitted, account, None, stream).await,
     }
 }
 
 /// Accepts a link that `peer` opened.
-pub(crate) async fn accept_link(shared: Arc<MeshShared>, peer: NodeId, admitted: Admitted, stream: CountedStream) {
-    let mut link = shared.link(stream, peer, admitted);
-    if let Ok(Some(hello)) = tokio::time::timeout(OPENING_TIMEOUT, link.rx.recv()).await {
-        drop(shared.arrivals.send(MeshEvent::Link { link, hello }).await);
+pub(crate) async fn accept_link(
+    shared: Arc<MeshShared>,
+    peer: NodeId,
+    admitted: Admitted,
+    account: PeerAccount,
+    stream: CountedStream,
+) {
+    let mut link = shared.link(stream, peer, admitted, account.clone());
+    match link::unless_stalled(OPENING_TIMEOUT, link.rx.recv_hello()).await {
+        Some(Some(hello)) => drop(shared.arrivals.send(MeshEvent::Link { link, hello }).await),
+        Some(None) => {}
+        None => account.report(Offence::Stalled, &"the first frame of a link has not come: the link is closed"),
     }
 }
 

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::access::{Access, AccessReport, Admitted, Keyring};
+use super::accounts::{PeerAccount, PeerAccounts};
 use super::admission::Plane;
 use super::direct::AwaitedConnections;
 use super::link::{self, Link, LinkLimits, LinkSender};
@@ -24,7 +25,7 @@ use super::pool::StreamPool;
 use super::seeds::{JoinOutcome, LateJoins};
 use super::traffic::BlockTraffic;
 use super::wire::PeerMsg;
-use super::{BlockStore, DownReason, Member, MemberInfo, MeshError, MeshEvent, MeshLimits, Refusal};
+use super::{BlockStore, DownReason, Member, MemberInfo, MeshError, MeshEvent, MeshLimits, Refusal, node_of};
 use crate::secret::Authority;
 
 /// The time that a node has to dial back, if it was asked through a relay.
@@ -200,6 +201,7 @@ pub(crate) struct MeshShared {
     /// Notified whenever a connection is admitted or closed.
     pub(crate) table_changed: watch::Sender<()>,
     pub(crate) late_joins: LateJoins,
+    pub(crate) accounts: PeerAccounts,
     pub(crate) pool: StreamPool,
     pub(crate) traffic: BlockTraffic,
     /// The connections for blocks that peers are about to make.
@@ -229,6 +231,7 @@ impl MeshShared {
         arrivals: mpsc::Sender<MeshEvent>,
     ) -> MeshShared {
         let cancel = CancellationToken::new();
+        let view = watch::Sender::new(Arc::default());
         MeshShared {
             node,
             access_report: watch::Sender::new(AccessReport::of(&keyring, None)),
@@ -240,7 +243,8 @@ impl MeshShared {
             dialable,
             cmds,
             arrivals,
-            view: watch::Sender::new(Arc::default()),
+            accounts: PeerAccounts::new(limits.clone(), view.subscribe()),
+            view,
             overlay: watch::Sender::default(),
             always_dialed: watch::Sender::default(),
             table: Mutex::default(),
@@ -286,10 +290,18 @@ impl MeshShared {
     }
 
     /// Starts a link with a node, which ends when the node is down.
-    pub(crate) fn link(&self, stream: impl link::Io, node: NodeId, peer: Admitted) -> Link {
+    pub(crate) fn link(&self, stream: impl link::Io, node: NodeId, peer: Admitted, account: PeerAccount) -> Link {
         let mut drains = self.node_drains.lock().unwrap_or_else(PoisonError::into_inner);
         let drain = drains.entry(node).or_insert_with(|| self.drain.child_token()).clone();
-        link::spawn(stream, node, peer, self.link_limits(), drain, &self.links)
+        link::spawn(stream, node, peer, account, self.link_limits(), drain, &self.links)
+    }
+
+    /// The account for a stream with `node` on a connection, which may be one with a relay.
+    pub(crate) fn account_on(&self, conn: &Conn, node: NodeId) -> PeerAccount {
+        match node_of(&conn.peer).filter(|peer| *peer != node) {
+            Some(relay) => self.accounts.open(conn, relay, true).relaying_for(node),
+            None => self.accounts.open(conn, node, false),
+        }
     }
 
     /// Ends the links with a node that is down. A node that leaves ends them itself.
@@ -301,8 +313,14 @@ impl MeshShared {
     }
 
     fn link_limits(&self) -> LinkLimits {
-        let MeshLimits { frame_bytes_max, link_queue_frames, link_queue_bytes, .. } = self.limits;
-        LinkLimits { frame_bytes_max, queue_frames: link_queue_frames, queue_bytes: link_queue_bytes }
+        let MeshLimits { frame_bytes_max, link_queue_frames, link_queue_bytes, stall_timeout, .. } = self.limits;
+        LinkLimits {
+            frame_bytes_max,
+            queue_frames: link_queue_frames,
+            queue_bytes: link_queue_bytes,
+            stall_timeout,
+            shares_memory: true,
+        }
     }
 
     pub(crate) fn member(&self, node: NodeId) -> Option<Member> {

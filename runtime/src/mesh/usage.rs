@@ -27,6 +27,10 @@ impl ConnUsage {
         CountedStream { stream, _guard: UsageGuard(self.clone()) }
     }
 
+    pub(crate) fn open_streams(&self) -> usize {
+        self.lock().open
+    }
+
     /// True if the connection has had no stream for this time.
     pub(crate) fn is_idle_for(&self, time: Duration) -> bool {
         let streams = self.lock();

@@ -1,5 +1,7 @@
 //! The messages that nodes exchange on a control connection.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
@@ -11,9 +13,15 @@ use super::link::LinkLimits;
 use super::profile::MemberProfile;
 use crate::secret::TicketId;
 
-/// The limits of the stream of these messages. Gossip that finds the queue full is dropped, which gossip can bear.
-pub(crate) const LIMITS: LinkLimits =
-    LinkLimits { frame_bytes_max: 1024 * 1024, queue_frames: 512, queue_bytes: 8 * 1024 * 1024 };
+/// The limits of the stream of these messages. Gossip that finds the queue full is dropped, which gossip can bear. It
+/// never waits for the memory of other links.
+pub(crate) const LIMITS: LinkLimits = LinkLimits {
+    frame_bytes_max: 1024 * 1024,
+    queue_frames: 512,
+    queue_bytes: 8 * 1024 * 1024,
+    stall_timeout: Duration::from_secs(30),
+    shares_memory: false,
+};
 
 /// A message from a node to a connected one. A peer's message is input, and is not trusted.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -5,6 +5,8 @@
 mod admission;
 mod blocks;
 mod common;
+mod faulty_peers;
+mod http;
 mod links;
 mod members;
 mod routes;

@@ -75,7 +75,7 @@ impl Keyring {
 
     /// This node, as its peers admit it.
     pub(crate) fn own(&self) -> Admitted {
-        Admitted { protocol: PROTOCOL_VERSION, grant: self.grant }
+        Admitted { protocol: PROTOCOL_VERSION, grant: self.grant, is_hearsay: false }
     }
 
     pub(crate) fn authority(&self) -> Authority {

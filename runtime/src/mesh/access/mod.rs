@@ -85,6 +85,9 @@ pub(crate) struct Admitted {
     pub(crate) protocol: u32,
     /// `None` for a node with the secret.
     pub(crate) grant: Option<Grant>,
+    /// True if only a relay with a ticket says so.
+    #[serde(skip)]
+    pub(crate) is_hearsay: bool,
 }
 
 impl Admitted {
@@ -95,7 +98,7 @@ impl Admitted {
     /// The node behind a relay, as the relay describes it. A relay can vouch for no more than it may do itself.
     pub(crate) fn behind(self, relay: Admitted) -> Admitted {
         let grant = if self.access() <= relay.access() { self.grant } else { relay.grant };
-        Admitted { protocol: self.protocol.min(relay.protocol), grant }
+        Admitted { protocol: self.protocol.min(relay.protocol), grant, is_hearsay: relay.grant.is_some() }
     }
 }
 

@@ -228,7 +228,7 @@ pub(crate) async fn serve(
         stream.flush().await?;
         Ok(BulkIo::Direct(Box::new(stream)))
     };
-    bulk::serve_beside(shared, mesh, within(OPENING_TIMEOUT, opening)).await
+    bulk::serve_beside(shared, &shared.account_on(conn, node), mesh, within(OPENING_TIMEOUT, opening)).await
 }
 
 /// Waits for the connection, or dials it if nothing is awaited.

@@ -2,13 +2,14 @@
 
 use std::time::SystemTime;
 
+use libp2p::swarm::ConnectionId;
 use starling_core::ids::NodeId;
 use starling_membership::{Message, Report};
 
 use super::MeshDriver;
 use crate::mesh::profile::MemberProfile;
 use crate::mesh::wire::{Dismissal, PeerMsg};
-use crate::mesh::{Access, Refusal};
+use crate::mesh::{Access, Offence, Refusal};
 
 /// A message without the reports that its sender may not make. Nobody may claim a role beyond its access, and a client
 /// with a ticket may speak only of itself.
@@ -24,9 +25,13 @@ pub(super) fn credible(mut message: Message<MemberProfile>, sender: NodeId, acce
 }
 
 impl MeshDriver {
-    pub(super) fn on_access_news(&self, sender: NodeId, access: Access, news: PeerMsg) {
+    pub(super) fn on_access_news(&self, conn: ConnectionId, sender: NodeId, access: Access, news: PeerMsg) {
         if access < Access::Full {
-            return tracing::warn!(node = %sender, "a node with {access} has sent news of tickets or the secret");
+            if let Some(conn) = self.swarm.behaviour().conn(conn) {
+                let detail = format_args!("{access} does not allow news of tickets or the secret");
+                self.shared.account_on(conn, sender).report(Offence::Refused, &detail);
+            }
+            return;
         }
         let shared = &self.shared;
         match news {

@@ -4,6 +4,7 @@
 //! transfers run in tasks of their own, which report how they ended.
 
 mod access;
+mod accounts;
 mod handshake;
 mod idle;
 mod members;
@@ -33,7 +34,7 @@ use super::seeds::{self, SeedAddresses};
 use super::shared::{Cmd, DialReply, MeshShared};
 use super::siblings::Siblings;
 use super::wire::{self, PeerMsg};
-use super::{DownReason, MeshError, bulk, dialing, link, node_of, peer_of, relay};
+use super::{Budget, DownReason, MeshError, Offence, bulk, dialing, link, node_of, peer_of, relay};
 use crate::secret::Authority;
 
 /// The largest number of inbound streams that are served on one connection.
@@ -256,6 +257,10 @@ impl MeshDriver {
             }
             return;
         }
+        if node_of(&conn.peer).is_some_and(|node| self.shared.accounts.is_banned(node)) {
+            self.swarm.close_connection(conn.id);
+            return;
+        }
         self.unadmitted.insert(conn.id, conn.clone());
         let shared = self.shared.clone();
         self.shared.spawn(async move {
@@ -282,17 +287,20 @@ impl MeshDriver {
         }
         let Some(conn) = self.swarm.behaviour().conn(id).filter(|conn| conn.is_admitted()) else { return };
         let Some(node) = node_of(&conn.peer) else { return };
-        let Some(Ok(permit)) = self.streams.get(&id).map(|streams| streams.clone().try_acquire_owned()) else {
-            tracing::debug!(%node, "a stream was dropped: too many are being served");
-            return;
-        };
         let (link, bulk, conn) = (*protocol == net::LINK, *protocol == net::BULK, conn.clone());
+        let own = shared.accounts.open(&conn, node, false);
+        let has_room = own.add_stream();
+        let account = if link || bulk { own } else { shared.accounts.open(&conn, node, true) };
+        let streams = self.streams.get(&id).filter(|_| has_room);
+        let Some(Ok(permit)) = streams.map(|streams| streams.clone().try_acquire_owned()) else {
+            return account.report(Offence::TooManyStreams, &"further ones are reset");
+        };
         let (stream, admitted) = (conn.usage.count(stream), conn.admitted());
         self.shared.spawn(async move {
             match (link, bulk) {
-                (true, _) => relay::accept_link(shared, node, admitted, stream).await,
-                (_, true) => bulk::serve(shared, node, admitted, Some(conn), stream).await,
-                _ => relay::serve(shared, node, admitted, stream).await,
+                (true, _) => relay::accept_link(shared, node, admitted, account, stream).await,
+                (_, true) => bulk::serve(shared, node, admitted, account, Some(conn), stream).await,
+                _ => relay::serve(shared, node, admitted, account, stream).await,
             }
             drop(permit);
         });
@@ -328,6 +336,11 @@ impl MeshDriver {
             drop(reply.map(|reply| reply.send(Err(MeshError::NoRoute { node, why: why.to_owned() }))));
             return;
         }
+        if let Err(why) = self.account_for(&conn, node) {
+            self.swarm.close_connection(conn.id);
+            drop(reply.map(|reply| reply.send(Err(MeshError::NoRoute { node, why: why.to_owned() }))));
+            return;
+        }
         tracing::debug!(%node, %plane, addr = %conn.remote, dialer = conn.dialer, "connected");
         match plane {
             Plane::Bulk => {
@@ -336,9 +349,9 @@ impl MeshDriver {
                 drop(reply.map(|reply| reply.send(Ok(node))));
             }
             Plane::Control => {
-                let drain = self.shared.drain.clone();
+                let (drain, account) = (self.shared.drain.clone(), self.shared.account_on(&conn, node));
                 let link::Link { tx, rx, .. } =
-                    link::spawn(stream, node, conn.admitted(), wire::LIMITS, drain, &self.shared.links);
+                    link::spawn(stream, node, conn.admitted(), account, wire::LIMITS, drain, &self.shared.links);
                 self.shared.spawn(guard(self.shared.clone(), conn.clone(), authority, Some(tx.clone())));
                 self.redials.connected(node);
                 self.syncing.extend(reply.map(|reply| (conn.id, (node, reply))));
@@ -352,8 +365,8 @@ impl MeshDriver {
 
     /// Sends the only message of a control connection. Its link is not among those that a leaving mesh ends.
     fn send_last(&self, stream: Stream, node: NodeId, conn: &Conn, msg: &PeerMsg) {
-        let cancel = self.shared.cancel.child_token();
-        let link = link::spawn(stream, node, conn.admitted(), wire::LIMITS, cancel, &self.shared.links);
+        let (cancel, account) = (self.shared.cancel.child_token(), self.shared.account_on(conn, node));
+        let link = link::spawn(stream, node, conn.admitted(), account, wire::LIMITS, cancel, &self.shared.links);
         link.tx.try_send(msg.encode()).ok();
     }
 
@@ -398,7 +411,7 @@ impl MeshDriver {
             _ if self.leaving => {}
             PeerMsg::Gossip(message) => self.on_gossip(conn, sender, &access::credible(message, sender, access)),
             PeerMsg::Revoked(_) | PeerMsg::Rotated(_) | PeerMsg::Dismissed(_) => {
-                self.on_access_news(sender, access, msg)
+                self.on_access_news(conn, sender, access, msg)
             }
             PeerMsg::DialBack { from, to, plane } if to == self.shared.node => self.dial_back(from, plane),
             PeerMsg::DialBack { from, to, .. } if from == sender => self.send(&[to], &msg),
@@ -512,9 +525,19 @@ async fn forward_messages(shared: Arc<MeshShared>, conn: Conn, node: NodeId, mut
             return close_later(shared, conn, DownReason::Left).await;
         };
         match PeerMsg::decode(&frame) {
-            Ok(msg) => drop(shared.cmds.send(Cmd::Message { conn: id, node, access, msg }).await),
+            Ok(msg) => {
+                // All peers share the driver's queue, so each waits here for its own excess.
+                let units = accounts::gossip_units(&shared, &msg, frame.len());
+                tokio::select! {
+                    biased;
+                    () = rx.account().spend(Budget::Gossip, units) => {}
+                    // The excess does not outlast its connection.
+                    () = conn.closed.cancelled() => return,
+                }
+                drop(shared.cmds.send(Cmd::Message { conn: id, node, access, msg }).await);
+            }
             Err(error) => {
-                tracing::warn!(%node, %error, "a node sent a message that this release does not know");
+                rx.account().report(Offence::Malformed, &format_args!("its gossip cannot be read: {error}"));
                 break;
             }
         }

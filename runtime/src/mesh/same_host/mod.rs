@@ -34,6 +34,7 @@ use tokio::net::{UnixListener, UnixStream};
 
 pub(crate) use self::blocks::{read_block, write_block};
 pub(crate) use self::socket::FileSocket;
+use super::PeerAccount;
 use super::block::within;
 use super::bulk::{self, BlockRequest};
 use super::bulk_io::{Blocks, BulkIo};
@@ -85,14 +86,19 @@ pub(crate) async fn open(mesh: &mut Blocks, stall: Duration) -> io::Result<Optio
 }
 
 /// Answers a request for a socket, and serves the socket until it ends or something comes on the stream of the mesh.
-pub(crate) async fn serve(shared: &MeshShared, mesh: &mut Blocks, mark: HostMark) -> io::Result<()> {
+pub(crate) async fn serve(
+    shared: &MeshShared,
+    account: &PeerAccount,
+    mesh: &mut Blocks,
+    mark: HostMark,
+) -> io::Result<()> {
     let is_wanted = shared.limits.shared_bytes_min < u64::MAX;
     let permit = shared.pool.permit_arranged();
     let (invitation, listener) = (is_wanted && permit.is_some()).then(|| invite(mark)).flatten().unzip();
     mesh.write_header(&invitation).await?;
     mesh.flush().await?;
     let Some(listener) = listener else { return Ok(()) };
-    bulk::serve_beside(shared, mesh, async { listener.accept().await.map(BulkIo::Host) }).await
+    bulk::serve_beside(shared, account, mesh, async { listener.accept().await.map(BulkIo::Host) }).await
 }
 
 /// The way to a socket that waits for one connection. It is secret.

@@ -35,7 +35,7 @@ async fn however_many_outputs_are_missed_a_node_is_asked_for_a_few_at_a_time() {
         assert!(links.len() <= ASKING_MAX, "{} ask at a time", links.len());
         asked += links.len();
         for link in links {
-            tokio::spawn(async move { question::answer(link, &Vec::<NodeId>::new()).await });
+            tokio::spawn(async move { question::answer(link, async { Vec::<NodeId>::new() }).await });
         }
     }
     assert!(asked > ASKING_MAX, "only {asked} were asked for");

@@ -1,0 +1,280 @@
+//! Bounds what one admitted peer can make this node spend, and names the peers that misbehave.
+//!
+//! Each connected node has an account, which all its connections and streams share. Volume is only slowed down, since an
+//! honest node may have much to say: the reader waits for a rate limit (`rate_limit`) or for memory, and so does the
+//! sender. Only what no honest node ever sends leads to a ban (`offences`). No timeout does.
+//!
+//! The streams that a node relays have a second account. It is never banned, since nobody can tell whether the relay
+//! or the origin is at fault.
+
+mod offences;
+mod rate_limit;
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use libp2p::swarm::ConnectionId;
+use starling_core::ids::NodeId;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+pub use self::offences::Offence;
+use self::offences::{BAN, OffenceRecord};
+pub use self::rate_limit::Budget;
+pub(crate) use self::rate_limit::RateLimit;
+use super::MeshLimits;
+use super::net::Conn;
+use super::shared::MembersView;
+
+/// The largest number of connections with one node. It needs two, and has more for a while after dials that cross.
+const CONNS_MAX: usize = 8;
+
+/// The largest number of streams with one node, on all connections together. It is more than one connection carries.
+const STREAMS_MAX: usize = 768;
+
+/// The number of streams at which a node is named in the log. Soon after it, a connection breaks.
+const STREAMS_NOTICED: usize = 448;
+
+/// The rate at which a connection accepts streams. A node that keeps up half of it is named in the log.
+pub(crate) const STREAMS_PER_SECOND: u32 = 500;
+
+/// The number of lines a second about all nodes together.
+const LINES_PER_SECOND: u32 = 10;
+
+/// The number of frames of the largest size for which one node's links have memory together.
+const LARGEST_FRAMES: usize = 2;
+
+/// The largest number of characters of a peer's text in a line of the log.
+const DETAIL_CHARS_MAX: usize = 2000;
+
+/// The number of accounts below which none are dropped.
+const ACCOUNTS_KEPT: usize = 64;
+
+/// The accounts of the connected nodes, and of those with a recent offence.
+pub(crate) struct PeerAccounts {
+    table: Mutex<AccountTable>,
+    log: Arc<OffenceLog>,
+    limits: MeshLimits,
+}
+
+#[derive(Default)]
+struct AccountTable {
+    /// By node, and by whether the account is for relayed streams.
+    accounts: HashMap<(NodeId, bool), Arc<Account>>,
+    /// The number of accounts at which the unused ones are dropped.
+    prune_at: usize,
+}
+
+struct OffenceLog {
+    view: watch::Receiver<Arc<MembersView>>,
+    /// Bounds the lines about all nodes together.
+    lines: Mutex<RateLimit>,
+}
+
+struct Account {
+    node: NodeId,
+    is_relayed: bool,
+    log: Arc<OffenceLog>,
+    state: Mutex<AccountState>,
+    /// A permit for each KiB of large frames that are being read, or wait for their receiver.
+    frame_memory: Arc<Semaphore>,
+    /// A permit for each request for blocks that is being served.
+    transfers: Arc<Semaphore>,
+    /// Has a clone in the receiver of each link. Its frames may still be worked off after its connection has ended.
+    receivers: Arc<()>,
+    /// Notified when a ban begins.
+    bans: watch::Sender<()>,
+}
+
+struct AccountState {
+    offences: OffenceRecord,
+    /// By [`Budget`].
+    rate_limits: [RateLimit; Budget::ALL.len()],
+    /// Only decides when new streams are worth a line in the log.
+    new_streams: RateLimit,
+    /// The admitted connections, the oldest first. Some may be closed.
+    conns: Vec<Conn>,
+    /// The node's name and address when they were last known.
+    name: String,
+    addr: String,
+}
+
+/// The account of the node at the other end of a stream. The default is that of this process, and has no limits.
+#[derive(Clone, Default)]
+pub struct PeerAccount {
+    account: Option<Arc<Account>>,
+    /// The node for which a relay says that it speaks.
+    origin: Option<NodeId>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl PeerAccounts {
+    pub(crate) fn new(limits: MeshLimits, view: watch::Receiver<Arc<MembersView>>) -> PeerAccounts {
+        let log = Arc::new(OffenceLog { view, lines: Mutex::new(RateLimit::new(LINES_PER_SECOND)) });
+        PeerAccounts { table: Mutex::default(), log, limits }
+    }
+
+    /// The account for the streams that come from `node` itself, or else for those that it relays.
+    pub(crate) fn open(&self, conn: &Conn, node: NodeId, is_relayed: bool) -> PeerAccount {
+        let mut table = lock(&self.table);
+        if table.accounts.len() >= table.prune_at {
+            let now = Instant::now();
+            table.accounts.retain(|_, it| Arc::strong_count(it) > 1 || lock(&it.state).offences.is_recent(now));
+            table.prune_at = ACCOUNTS_KEPT.max(2 * table.accounts.len());
+        }
+        let account = table.accounts.entry((node, is_relayed)).or_insert_with(|| self.create(conn, node, is_relayed));
+        PeerAccount { account: Some(account.clone()), origin: None }
+    }
+
+    fn create(&self, conn: &Conn, node: NodeId, is_relayed: bool) -> Arc<Account> {
+        let MeshLimits { frame_bytes_max, bulk_streams_per_node, relays_max, .. } = self.limits;
+        let state = AccountState {
+            offences: OffenceRecord::default(),
+            rate_limits: Budget::ALL.map(Budget::rate_limit),
+            new_streams: RateLimit::new(STREAMS_PER_SECOND / 2),
+            conns: Vec::new(),
+            name: String::new(),
+            addr: conn.remote.to_string(),
+        };
+        // Requests that the node has given up may still be served.
+        let transfers_max = if is_relayed { relays_max } else { bulk_streams_per_node }.saturating_mul(2);
+        Arc::new(Account {
+            node,
+            is_relayed,
+            log: self.log.clone(),
+            state: Mutex::new(state),
+            frame_memory: Arc::new(Semaphore::new(LARGEST_FRAMES * frame_permits(frame_bytes_max) as usize)),
+            transfers: Arc::new(Semaphore::new(transfers_max.clamp(1, Semaphore::MAX_PERMITS))),
+            receivers: Arc::default(),
+            bans: watch::Sender::new(()),
+        })
+    }
+
+    pub(crate) fn is_banned(&self, node: NodeId) -> bool {
+        let account = lock(&self.table).accounts.get(&(node, false)).cloned();
+        account.is_some_and(|account| lock(&account.state).offences.is_banned(Instant::now()))
+    }
+}
+
+/// The number of permits for the memory of a frame.
+pub(super) fn frame_permits(frame_bytes: usize) -> u32 {
+    u32::try_from(frame_bytes).unwrap_or(u32::MAX).div_ceil(1024)
+}
+
+impl PeerAccount {
+    /// Counts an offence, and logs it unless one of its kind was logged a moment ago. Repeated
+    /// [violations](Offence::is_violation) get the node banned.
+    pub fn report(&self, offence: Offence, detail: &dyn fmt::Display) {
+        let Some(account) = &self.account else { return tracing::warn!(%detail, "a node of this process {offence}") };
+        let (now, mut state) = (Instant::now(), lock(&account.state));
+        let is_ban = offence.is_violation() && !account.is_relayed && state.offences.strike(now);
+        let count = state.offences.count(now, offence, || lock(&account.log.lines).try_take(now));
+        if count.is_none() && !is_ban {
+            return;
+        }
+        let node = self.origin.unwrap_or(account.node);
+        let name = account.log.view.borrow().members.get(&node).map(|member| member.info.name.clone());
+        if let Some(name) = name.as_ref().filter(|_| self.origin.is_none()) {
+            state.name.clone_from(name);
+        }
+        let name = name.or_else(|| self.origin.is_none().then(|| state.name.clone()));
+        let addr = state.addr.clone();
+        drop(state);
+        if let Some(count) = count {
+            let detail: String = detail.to_string().chars().take(DETAIL_CHARS_MAX).collect();
+            // The address is then that of the relay.
+            let relay = self.origin.map(|_| tracing::field::display(account.node));
+            tracing::warn!(%node, name, relay, %addr, count, detail, "a node {offence}");
+        }
+        if is_ban {
+            let seconds = BAN.as_secs();
+            tracing::warn!(%node, name, %addr, "a node keeps breaking the protocol, and is banned for {seconds} s");
+            account.bans.send_replace(());
+        }
+    }
+
+    /// Spends units of a budget, and waits while the node is beyond it. They stay spent if this is cancelled.
+    pub async fn spend(&self, budget: Budget, units: usize) {
+        let Some(account) = &self.account else { return };
+        let delay = lock(&account.state).rate_limits[budget as usize].take(Instant::now(), units);
+        if let Some(delay) = delay {
+            self.report(budget.offence(), &"it is slowed down");
+            tokio::time::sleep(delay).await;
+        }
+    }
+
+    /// The same account for a stream that is said to come from `origin`, or to go there.
+    pub(super) fn relaying_for(self, origin: NodeId) -> PeerAccount {
+        PeerAccount { origin: Some(origin), ..self }
+    }
+
+    /// Counts a link among the node's streams until the result is dropped.
+    pub(super) fn count_link(&self) -> Option<Arc<()>> {
+        self.account.as_ref().map(|account| account.receivers.clone())
+    }
+
+    /// Waits until the node's links may take the memory of another large frame.
+    pub(super) async fn reserve_frame(&self, frame_bytes: usize) -> Option<OwnedSemaphorePermit> {
+        self.account.as_ref()?.frame_memory.clone().acquire_many_owned(frame_permits(frame_bytes)).await.ok()
+    }
+
+    /// Waits until another request for blocks may be served.
+    pub(super) async fn reserve_transfer(&self) -> Option<OwnedSemaphorePermit> {
+        let transfers = &self.account.as_ref()?.transfers;
+        if transfers.available_permits() == 0 {
+            self.report(Offence::TooManyTransfers, &"further ones wait");
+        }
+        transfers.clone().acquire_owned().await.ok()
+    }
+
+    /// Takes in an admitted connection. Returns the one to close if there are too many: the oldest without a stream,
+    /// which may have died silently, and otherwise the new one.
+    pub(super) fn add_conn(&self, conn: &Conn) -> Option<ConnectionId> {
+        let mut state = lock(&self.account.as_ref()?.state);
+        state.addr = conn.remote.to_string();
+        state.conns.retain(Conn::is_open);
+        state.conns.push(conn.clone());
+        if state.conns.len() <= CONNS_MAX {
+            return None;
+        }
+        let surplus = state.conns.iter().position(|conn| conn.usage.open_streams() == 0).unwrap_or(CONNS_MAX);
+        let surplus = state.conns.remove(surplus).id;
+        drop(state);
+        self.report(Offence::TooManyConnections, &"one is closed");
+        Some(surplus)
+    }
+
+    /// Counts a stream that the node has opened. Returns false if there is no room for it.
+    pub(super) fn add_stream(&self) -> bool {
+        let Some(account) = &self.account else { return true };
+        let mut state = lock(&account.state);
+        let streams: usize = state.conns.iter().map(|conn| conn.usage.open_streams()).sum();
+        let streams = streams.max(Arc::strong_count(&account.receivers) - 1);
+        let is_fast = !state.new_streams.try_take(Instant::now());
+        drop(state);
+        if is_fast || streams >= STREAMS_NOTICED {
+            self.report(Offence::TooManyStreams, &format_args!("{streams} are open, and further ones may wait"));
+        }
+        streams < STREAMS_MAX
+    }
+
+    /// Returns once the node is banned.
+    pub(super) async fn banned(&self) {
+        let Some(account) = &self.account else { return std::future::pending().await };
+        let mut bans = account.bans.subscribe();
+        if !lock(&account.state).offences.is_banned(Instant::now()) {
+            // This cannot fail, since the account holds the sender.
+            let _ = bans.changed().await;
+        }
+    }
+}
+
+impl fmt::Debug for PeerAccount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "PeerAccount({:?})", self.account.as_ref().map(|account| account.node))
+    }
+}

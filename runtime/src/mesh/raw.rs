@@ -1,0 +1,29 @@
+//! Lets the tests of other crates play a faulty member, which writes any bytes where the mesh would write its own.
+
+use std::io;
+
+use bytes::Bytes;
+use futures::{AsyncRead, AsyncWrite};
+use starling_core::ids::NodeId;
+
+use super::relay::{self, StreamService};
+use super::{Mesh, MeshError};
+
+#[doc(hidden)]
+impl Mesh {
+    /// Opens the stream of a link, or else one for blocks, and writes nothing on it.
+    pub async fn open_raw(
+        &self,
+        node: NodeId,
+        is_link: bool,
+    ) -> Result<impl AsyncRead + AsyncWrite + Send + Unpin + use<>, MeshError> {
+        let service = if is_link { StreamService::Link } else { StreamService::Bulk };
+        Ok(relay::open(self.shared(), node, service).await?.stream)
+    }
+
+    /// Sends a frame among the gossip for a connected node.
+    pub async fn send_raw_gossip(&self, node: NodeId, frame: Bytes) -> io::Result<()> {
+        let sender = self.shared().table().sender_to(node).cloned().ok_or(io::ErrorKind::NotConnected)?;
+        sender.send(frame).await.map_err(io::Error::other)
+    }
+}
