@@ -30,6 +30,9 @@ const QUIET_ROUND: Duration = Duration::from_secs(5);
 const NEWS_FRESH: Duration = Duration::from_secs(2);
 /// The number of nodes that are asked in a round.
 const ASKED: usize = 2;
+/// The number of nodes up to which a newcomer is news. While hundreds join, no two nodes have the same digest, and all
+/// would exchange theirs in every round.
+const SMALL_MESH: usize = 16;
 /// The term on links about data, which no leader ends.
 const OF_NO_TERM: Term = Term(0);
 /// The largest number of changes in one message.
@@ -243,7 +246,9 @@ impl NodeActor for RegistryActor {
         match input {
             RegistryInput::NodeUp(node) => {
                 self.locations.write().node_up(node);
-                self.last_news = Instant::now();
+                if self.locations.read().digest().len() <= SMALL_MESH {
+                    self.last_news = Instant::now();
+                }
             }
             RegistryInput::NodeDown(node) => {
                 self.locations.write().node_down(node);

@@ -540,7 +540,16 @@ pub(crate) async fn serve_client(link: Link, mut name: String, inbox: Inbox<Sche
         }
         Some(SchedulerInput::FromClient { client, messages })
     };
-    serving::serve_while_allowed(link, term, Welcome::Client { client, term, kinds }, &outbox, &inbox, is_question, input).await;
+    serving::serve_while_allowed(
+        link,
+        term,
+        Welcome::Client { client, term, kinds },
+        &outbox,
+        &inbox,
+        is_question,
+        input,
+    )
+    .await;
     inbox.push(SchedulerInput::ClientLinkClosed { client });
 }
 

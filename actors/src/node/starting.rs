@@ -120,6 +120,9 @@ impl Node {
         let mut joined = None;
         if config.role == NodeRole::Joining {
             joined = retries.run(|| join(&mesh, &config.join, had_peers)).await?;
+            // The role depends on those that may lead, which may be restarting.
+            let may_lead = |member: &Member| matches!(member.info.role, Role::Scheduler | Role::Auto);
+            drop(timeout(retries.time_left(), mesh.met(may_lead)).await);
             let others = mesh.members();
             let is_pinned = others.iter().any(|member| member.info.role == Role::Scheduler);
             config.role = if is_pinned { NodeRole::Worker } else { NodeRole::Auto };

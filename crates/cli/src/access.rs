@@ -125,7 +125,9 @@ fn revoke(options: &RevokeOptions) -> Result<(), CliError> {
         }
         print(format_args!("ticket {id} is revoked on {}", counted(&confirmation)))?;
         if !access.stores_revocations() {
-            warn("no node has a data directory, so the ticket is valid again after all nodes have restarted");
+            warn(
+                "no node has a data directory, so the ticket is valid again after the nodes with the secret have restarted",
+            );
         }
         warn_of(&confirmation.not_saved, "check the files of these nodes before they restart");
         check_confirmed(&confirmation, "run this command again once they answer")

@@ -131,7 +131,8 @@ impl FailureDetector {
     pub(crate) fn overdue(&mut self, now: Duration, slowness: u8, is_peer: impl Fn(NodeId) -> bool) -> Overdue {
         let mut overdue = Overdue::default();
         for (&node, watch) in self.watches.iter_mut().filter(|(_, watch)| now >= watch.heard_at + PROBE_AFTER) {
-            overdue.late_peers += usize::from(is_peer(node));
+            overdue.late_peers +=
+                usize::from(is_peer(node) && now >= watch.heard_at + stretch(PROBE_AFTER, watch.slowness));
             let factor = if is_peer(node) { 1 } else { UNCONNECTED_FACTOR };
             let slowness = slowness.max(watch.slowness);
             if now >= watch.heard_at.max(watch.probed_at) + stretch(PROBE_AFTER * factor, slowness) {

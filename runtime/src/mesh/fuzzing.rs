@@ -19,7 +19,7 @@ use super::bulk::BlockRequest;
 use super::profile::MemberProfile;
 use super::relay::{self, RelayHeader};
 use super::wire::{LIMITS, PeerMsg};
-use super::{MemberInfo, Role, link};
+use super::{MemberInfo, PeerAccount, Role, link};
 use crate::fuzzing::{block_on, secret, ticket, values};
 
 /// The limit of a block. A reader reserves addresses for a block's claimed length up to its limit.
@@ -86,8 +86,15 @@ decoder!(link_frames, "mesh", [framed([&b""[..], b"frame", &[7; 300]])]);
 fn link_frames(bytes: &[u8]) {
     let frames = block_on(async {
         let io = tokio::io::join(Cursor::new(bytes.to_vec()), tokio::io::sink()).compat();
-        let mut link =
-            link::spawn(io, node(1), KEYRINGS[0].own(), LIMITS, CancellationToken::new(), &TaskTracker::new());
+        let mut link = link::spawn(
+            io,
+            node(1),
+            KEYRINGS[0].own(),
+            PeerAccount::default(),
+            LIMITS,
+            CancellationToken::new(),
+            &TaskTracker::new(),
+        );
         let mut frames = Vec::new();
         while let Some(frame) = link.rx.recv().await {
             frames.push(frame);

@@ -50,7 +50,7 @@ const OPENS_WAITING: usize = 16;
 /// The time in which a peer has to accept a stream. Gossip notices sooner that a control connection is dead.
 const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The same for a bulk stream, whose connection nothing else watches.
+/// The same for a stream that may be on a bulk connection, which nothing else watches.
 const BULK_NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A swarm that does not listen yet. It leaves `awaited` connections to those who wait for them.
@@ -363,7 +363,8 @@ impl ConnectionHandler for Handler {
         }
         match self.requests.poll_recv(cx) {
             Poll::Ready(Some(open)) => {
-                let timeout = if open.protocol == BULK { BULK_NEGOTIATION_TIMEOUT } else { NEGOTIATION_TIMEOUT };
+                let may_be_bulk = open.protocol == BULK || open.protocol == RELAY;
+                let timeout = if may_be_bulk { BULK_NEGOTIATION_TIMEOUT } else { NEGOTIATION_TIMEOUT };
                 let protocol = SubstreamProtocol::new(Offer(vec![open.protocol.clone()]), open).with_timeout(timeout);
                 Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol })
             }

@@ -22,7 +22,8 @@ pub(crate) enum NotSaved {
 
 impl ClusterSecret {
     /// Writes this secret or ticket over its predecessor, whose authority is among the `retired` ones. The predecessor
-    /// stays beside it as `FILE.previous`, since other clusters may use it. Several processes may do this at once.
+    /// stays beside it as `FILE.previous`, and earlier ones as `FILE.previous-KEY`, since other clusters may use them.
+    /// Several processes may do this at once.
     pub(crate) fn replace_in_file(&self, retired: &[Authority]) -> Result<(), NotSaved> {
         let path = self.file.as_ref().ok_or(NotSaved::NoFile)?;
         let stored = ClusterSecret::read(path).map_err(|error| NotSaved::Unreadable(path.clone(), error))?;
@@ -36,7 +37,13 @@ impl ClusterSecret {
         let replacing = || {
             let path = fs::canonicalize(path)?;
             let metadata = fs::metadata(&path)?;
-            write_like(&path.with_added_extension("previous"), &stored, &metadata)?;
+            let previous = path.with_added_extension("previous");
+            if let Some(earlier) = ClusterSecret::read(&previous).ok().filter(|earlier| *earlier != stored) {
+                let [a, b, c, d, ..] = earlier.authority().0.0;
+                let name = format!("previous-{:08x}", u32::from_be_bytes([a, b, c, d]));
+                write_like(&path.with_added_extension(name), &earlier, &metadata)?;
+            }
+            write_like(&previous, &stored, &metadata)?;
             write_like(&path, self, &metadata)
         };
         replacing().map_err(|error| NotSaved::Io(path.clone(), error))

@@ -131,6 +131,15 @@ async fn a_rotation_keeps_members_and_links_and_shuts_out_everybody_else() {
     assert_eq!(ClusterSecret::read(&folder.path().join("secret.previous")).unwrap(), old);
     let unsaved = [0, 1, 2].map(|at| nodes[at].mesh.access_report().not_saved.is_some());
     assert_eq!(unsaved, [false, false, true]);
+
+    let third = ClusterSecret::generate();
+    nodes[0].mesh.rotate_secret(&third).unwrap();
+    for node in &nodes {
+        until("the second rotation", || node.mesh.access_report().authority == third.authority()).await;
+    }
+    let files = std::fs::read_dir(folder.path()).unwrap();
+    let kept: Vec<_> = files.map(|file| ClusterSecret::read(&file.unwrap().path()).unwrap()).collect();
+    assert!(kept.len() == 3 && [old, new, third].iter().all(|secret| kept.contains(secret)), "a secret is lost");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

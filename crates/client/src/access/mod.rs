@@ -132,12 +132,11 @@ impl AccessControl {
         let has_expired = ticket.expires_at() <= SystemTime::now();
         let knows = |report: &AccessReport| has_expired || report.revoked.contains(&ticket);
         let mut answers = survey(&self.mesh, self.members(), CONFIRM_TIMEOUT, &knows).await;
-        // The holders of the ticket are among those that are gone or refused.
-        answers.retain(|(_, answer)| {
-            !matches!(
-                answer,
-                Err(NoReport::Down | NoReport::Failed(MeshError::Refused { refusal: Refusal::TicketRevoked, .. }))
-            )
+        // The holders of the ticket are among those that are gone or refused, but not among those that may lead.
+        answers.retain(|(member, answer)| match answer {
+            Err(NoReport::Down) => Access::needed_for(member.info.role) == Access::Full,
+            Err(NoReport::Failed(MeshError::Refused { refusal: Refusal::TicketRevoked, .. })) => false,
+            _ => true,
         });
         Ok(Confirmation::of(answers))
     }

@@ -7,6 +7,7 @@ use starling_core::ids::NodeId;
 use super::{Effect, Membership};
 use crate::detector::HEARTBEAT_INTERVAL;
 use crate::hash::distance;
+use crate::health::stretch;
 use crate::overlay::keep_least;
 use crate::{Ident, Message, Overlay, Profile, State};
 
@@ -38,7 +39,8 @@ impl<P: Profile> Membership<P> {
             }
         }
         if self.now >= self.heartbeat_at {
-            self.heartbeat_at = self.now + HEARTBEAT_INTERVAL;
+            // Peers wait as much longer for a slow node. So an overloaded machine gets less to do.
+            self.heartbeat_at = self.now + stretch(HEARTBEAT_INTERVAL, self.health.slowness());
             self.send_to_all(Message::Heartbeat { checksum: self.table.checksum(), slowness: self.health.slowness() });
             self.is_overlay_stale |= self.table.forget_expired(self.now);
         }
@@ -47,7 +49,8 @@ impl<P: Profile> Membership<P> {
                 self.choose_overlay();
             }
             let peers: Vec<_> = self.peers.keys().copied().collect();
-            self.news.flush(self.now, self.table.live_nodes(), &self.overlay.hubs, &peers, &mut self.effects);
+            let load = (self.table.live_nodes(), self.health.slowness());
+            self.news.flush(self.now, load, &self.overlay.hubs, &peers, &mut self.effects);
         }
     }
 

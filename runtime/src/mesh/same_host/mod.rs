@@ -13,9 +13,9 @@
 //!   requests for blocks ---->
 //! ```
 
+pub(super) mod blocks;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
-pub(super) mod blocks;
 mod socket;
 
 use std::fs;

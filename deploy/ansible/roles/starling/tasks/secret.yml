@@ -35,6 +35,8 @@
     owner: root
     group: starling
     mode: "0640"
+    # After a rotation, this may be the only copy of the new secret.
+    backup: true
   no_log: true
   register: starling_secret_installed
   vars:
