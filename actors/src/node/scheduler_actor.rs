@@ -16,7 +16,7 @@ use starling_core::record::Header;
 use starling_core::scheduler::{Effects, Event, Scheduler, TICK_US};
 use starling_core::wire::{FromClient, FromWorker, Inventory, KeptName, ToClient, ToWorker, WorkerInfo};
 use starling_runtime::inbox::Inbox;
-use starling_runtime::mesh::{Access, Link};
+use starling_runtime::mesh::{Access, Link, Offence};
 use starling_runtime::recorder::{Recorder, Recording};
 use starling_runtime::spans::Spans;
 use starling_runtime::task::Tasks;
@@ -532,10 +532,11 @@ pub(crate) async fn serve_client(link: Link, mut name: String, inbox: Inbox<Sche
     let Ok((client, term)) = client.await else { return };
     tracing::info!(client = client.0, peer = %link.peer, name, "client connected");
     let kinds = Tasks::linked().infos();
-    let (peer, is_viewer) = (link.peer, link.access() < Access::Client);
+    let (account, is_viewer) = (link.rx.account().clone(), link.access() < Access::Client);
     let input = |messages: Vec<FromClient>| {
         if is_viewer && let Some(action) = messages.iter().find_map(forbidden_to_viewers) {
-            tracing::warn!(%peer, action, "a viewer has sent a message that its ticket does not allow: its link is closed");
+            account
+                .report(Offence::Refused, &format_args!("a viewer ticket does not allow {action}: the link is closed"));
             return None;
         }
         Some(SchedulerInput::FromClient { client, messages })

@@ -197,7 +197,7 @@ impl AsRef<[u8]> for CountedFrame {
 pub struct LinkReceiver {
     batches: mpsc::Receiver<Batch>,
     batch: VecDeque<Bytes>,
-    peer: Admitted,
+    peer: Box<Admitted>,
     account: PeerAccount,
     _counted: Option<Arc<()>>,
 }
@@ -259,7 +259,7 @@ pub(crate) fn spawn(
     let rx = LinkReceiver {
         batches,
         batch: VecDeque::new(),
-        peer: admitted,
+        peer: Box::new(admitted),
         account: account.clone(),
         _counted: account.count_link(),
     };
