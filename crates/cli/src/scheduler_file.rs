@@ -198,7 +198,7 @@ mod tests {
     async fn an_address_that_answers_comes_first() {
         let node = scheduler().await;
         let (stranger, live) = (stranger().to_string(), node.listen_addrs()[0].to_string());
-        let found = answering(vec![stranger.clone(), live.clone()], &insecure()).await.unwrap();
+        let found = answering(vec![stranger.clone(), live.clone()], &insecure(), ANSWER_TIMEOUT).await.unwrap();
         assert_eq!(found, [live, stranger]);
     }
 
