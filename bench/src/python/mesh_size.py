@@ -54,6 +54,9 @@ class Mesh:
     def logged(self, names: str, text: str) -> int:
         return sum(log.read_text().count(text) for log in self.folder.glob(f"{names}.log"))
 
+    def registered(self) -> int:
+        return self.logged("scheduler", "worker joined") - self.logged("scheduler", "worker lost")
+
     def cpu_seconds(self) -> float:
         return sum(sum(process.cpu_times()[:2]) for process in self.running())
 
@@ -89,7 +92,7 @@ def form(mesh: Mesh, workers: int) -> dict[str, Any]:
     options += ["--python", sys.executable, "--death-timeout", f"{DEATH_TIMEOUT_SECONDS}s"]
     for worker in range(workers):
         mesh.start(f"worker{worker}", *options)
-    wait_until(mesh, lambda: mesh.logged("scheduler", "worker joined") >= workers + mesh.logged("scheduler", "worker lost"))
+    wait_until(mesh, lambda: mesh.registered() >= workers)
     return {"joined_s": round(time.monotonic() - begun, 1), "cpu_s": round(mesh.cpu_seconds() - cpu_before, 1)}
 
 
