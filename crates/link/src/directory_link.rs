@@ -5,12 +5,13 @@
 //! A client opens a link only when it has a question.
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use starling_core::directory::{ActorSpec, Answer, Ask, FromNode, Incarnation, NodeInfo, ToNode};
+use starling_core::directory::{ActorSpec, Answer, Ask, FromNode, GRACE_US, Incarnation, NodeInfo, ToNode};
 use starling_core::ids::Term;
 use starling_remote::{Actors, Directory};
 use starling_runtime::mesh::{Link, Mesh, Role};
@@ -30,6 +31,8 @@ const LOOK_FOR: Duration = Duration::from_secs(1);
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
 /// The longest wait for the holder of a name, over as many links as it takes.
 const FIND_TIMEOUT: Duration = Duration::from_secs(3);
+/// The further wait on a link to a new directory, which keeps lookups until it has started the actors of the ledger.
+const RESTORE_TIMEOUT: Duration = Duration::from_micros(GRACE_US);
 /// The longest wait for other answers.
 const ASK_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest wait for an actor to be spawned, which the ledger has to record first.
@@ -72,8 +75,8 @@ struct DirectoryLinkShared {
     /// Runs the link.
     runtime: Handle,
     is_started: AtomicBool,
-    /// True if there has been a link.
-    was_linked: AtomicBool,
+    /// The time at which the last link was opened, if there has been one.
+    linked_at: watch::Sender<Option<Instant>>,
     outbox: watch::Sender<Option<Outbox<FromNode>>>,
     /// True once the directory knows the names that this node holds.
     is_confirmed: watch::Sender<bool>,
@@ -100,7 +103,7 @@ impl DirectoryLink {
                 spawner,
                 runtime: Handle::current(),
                 is_started: AtomicBool::new(false),
-                was_linked: AtomicBool::new(false),
+                linked_at: watch::Sender::new(None),
                 outbox: watch::Sender::new(None),
                 is_confirmed: watch::Sender::new(false),
                 reports: Mutex::default(),
@@ -172,7 +175,7 @@ impl DirectoryLink {
         let shared = &*self.shared;
         let outbox = Outbox::new();
         outbox.start(link.tx, term);
-        shared.was_linked.store(true, Ordering::Release);
+        shared.linked_at.send_replace(Some(Instant::now()));
         {
             let mut reports = shared.reports();
             let names = actors.held_names();
@@ -236,11 +239,12 @@ impl DirectoryLink {
 
 impl Directory for DirectoryLink {
     fn is_there(&self) -> bool {
-        let DirectoryLinkShared { mesh, leaders, was_linked, .. } = &*self.shared;
+        let DirectoryLinkShared { mesh, leaders, linked_at, .. } = &*self.shared;
         let may_lead = |role: Role| matches!(role, Role::Scheduler | Role::Auto);
+        let was_linked = linked_at.borrow().is_some();
         // A node whose network is cut sees no other members.
         mesh.members().iter().any(|member| may_lead(member.info.role))
-            || was_linked.load(Ordering::Acquire) && !leaders.have_left(mesh)
+            || was_linked && !leaders.have_left(mesh)
     }
 
     fn ask(&self, actors: &Actors, question: Ask) -> BoxFuture<'static, Result<Answer, String>> {
@@ -256,15 +260,19 @@ impl Directory for DirectoryLink {
             Ask::Claim { .. } | Ask::Stop(_) | Ask::List => ASK_TIMEOUT,
         };
         Box::pin(async move {
-            let deadline = Instant::now() + patience;
-            let asking = async {
+            let mut asking = pin!(async {
                 loop {
                     if let Some(answer) = shared.ask_once(&question).await {
                         return answer;
                     }
                 }
-            };
-            let answer = timeout_at(deadline, asking).await;
+            });
+            let mut answer = timeout(patience, &mut asking).await;
+            let is_linked = shared.outbox.borrow().is_some();
+            let linked_at = shared.linked_at.borrow().filter(|_| is_linked);
+            if let (Err(_), Ask::Find(_), Some(linked_at)) = (&answer, &question, linked_at) {
+                answer = timeout_at(linked_at + RESTORE_TIMEOUT + FIND_TIMEOUT, asking).await;
+            }
             answer.map_err(|_| format!("the cluster's leader has not answered within {patience:?}"))
         })
     }

@@ -192,7 +192,7 @@ impl Directory {
     /// Handles an event and appends its effects.
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Effects) {
         match event {
-            Event::Restored(spec) => self.insert(SpawnedActor::new(spec, SpawnPhase::Waiting { from: Time(0) })),
+            Event::Restored(spec) => self.insert(SpawnedActor::restored(spec)),
             Event::Linked { link, node } => self.on_linked(link, node, effects),
             Event::Unlinked { link } => self.on_unlinked(now, link),
             Event::NodeDown { node } => self.on_node_gone(now, node, effects),
@@ -360,7 +360,11 @@ impl Directory {
             return effects.answer(asker, Answer::Problem(problem.to_owned()));
         }
         match question {
-            Ask::Find(name) => effects.answer(asker, self.find(&name)),
+            Ask::Find(name) => {
+                if !self.spawned.get_mut(&name).is_some_and(|spawned| spawned.defer_lookup(asker)) {
+                    effects.answer(asker, self.find(&name));
+                }
+            }
             Ask::Claim { name, actor, type_name } => {
                 let claimed = self.register(node, &name, actor, &type_name);
                 effects.answer(asker, claimed.err().unwrap_or(Answer::Done));

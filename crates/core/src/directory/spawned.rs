@@ -34,6 +34,9 @@ pub(super) struct SpawnedActor {
     pub(super) phase: SpawnPhase,
     /// The requests that are answered once the actor runs.
     askers: Vec<Asker>,
+    /// The lookups that wait for an actor from the ledger. `None` once this directory has found it, has started it, or
+    /// has failed to.
+    lookups: Option<Vec<Asker>>,
     /// The times of the failures that count.
     failures: VecDeque<Time>,
     /// The node that ran the actor last.
@@ -83,9 +86,27 @@ impl EndCause {
 }
 
 impl SpawnedActor {
-    pub(super) fn new(spec: Arc<ActorSpec>, phase: SpawnPhase) -> SpawnedActor {
-        let failures = VecDeque::new();
-        SpawnedActor { spec, phase, askers: Vec::new(), failures, last: None, restarts: 0, problem: None }
+    fn new(spec: Arc<ActorSpec>, phase: SpawnPhase) -> SpawnedActor {
+        let (askers, failures) = Default::default();
+        SpawnedActor { spec, phase, askers, lookups: None, failures, last: None, restarts: 0, problem: None }
+    }
+
+    /// An actor from the ledger, which may still run somewhere.
+    pub(super) fn restored(spec: Arc<ActorSpec>) -> SpawnedActor {
+        SpawnedActor { lookups: Some(Vec::new()), ..SpawnedActor::new(spec, SpawnPhase::Waiting { from: Time(0) }) }
+    }
+
+    /// Lets a lookup wait for a restored actor. Returns false if it has to be answered now.
+    pub(super) fn defer_lookup(&mut self, asker: Asker) -> bool {
+        let Some(lookups) = self.lookups.as_mut().filter(|lookups| lookups.len() < ASKERS_MAX) else { return false };
+        lookups.push(asker);
+        true
+    }
+
+    fn answer_lookups(&mut self, effects: &mut Effects) {
+        for asker in self.lookups.take().unwrap_or_default() {
+            effects.answer(asker, Answer::Held(self.holder().cloned()));
+        }
     }
 
     pub(super) fn holder(&self) -> Option<&Holder> {
@@ -215,6 +236,7 @@ impl Directory {
         for asker in spawned.askers.drain(..) {
             effects.answer(asker, Answer::Problem(reason.to_owned()));
         }
+        spawned.answer_lookups(effects);
         let holder = match &spawned.phase {
             SpawnPhase::Forgetting { .. } => return,
             SpawnPhase::Running { holder, incarnation } => Some((holder.clone(), *incarnation)),
@@ -326,6 +348,7 @@ impl Directory {
         }
         spawned.last = Some(node);
         spawned.phase = SpawnPhase::Running { holder, incarnation };
+        spawned.answer_lookups(effects);
     }
 
     /// Handles a node's report that it runs a spawned actor. Returns false if the actor has to stop.
@@ -372,6 +395,7 @@ impl Directory {
         spawned.last = spawned.on().or(spawned.last);
         spawned.phase = SpawnPhase::Waiting { from: now };
         spawned.problem = Some(cause.describe());
+        spawned.answer_lookups(effects);
         // Requests wait for the actor's first start, so the problem is reported to them.
         if let (EndCause::NotMade(problem), false) = (cause, spawned.askers.is_empty()) {
             let problem = problem.clone();
@@ -455,6 +479,7 @@ impl Directory {
             Err(problem) => {
                 spawned.problem = Some(problem);
                 spawned.phase = SpawnPhase::Waiting { from: Time(now.0 + RETRY_US) };
+                spawned.answer_lookups(effects);
             }
         }
     }

@@ -282,6 +282,25 @@ fn a_new_directory_hears_who_holds_what_before_it_decides() {
 }
 
 #[test]
+fn a_lookup_waits_until_an_actor_from_the_ledger_runs_or_cannot_be_started() {
+    for (type_name, is_found) in [("Counter", true), ("Unknown", false)] {
+        let mut env = Env::new(1);
+        env.directory = Directory::new(Term(2), env.now, [node(0), node(9)]);
+        env.event(Event::Restored(Arc::new(ActorSpec { type_name: type_name.to_owned(), ..spec("a", TWICE) })));
+        env.link(0);
+        env.ask(0, Ask::Find("a".to_owned()));
+        env.pass(RECOVERY_US);
+        env.ask(0, Ask::Find("a".to_owned()));
+        assert!(env.answers.is_empty());
+
+        env.pass(GRACE_US - RECOVERY_US);
+        env.make_all();
+        let found: Vec<_> = env.answers.values().map(|answer| matches!(answer, Answer::Held(Some(_)))).collect();
+        assert_eq!(found, [is_found; 2]);
+    }
+}
+
+#[test]
 fn an_actor_is_spawned_once_the_ledger_has_it_on_the_emptiest_node_that_can() {
     let mut env = Env::new(3);
     for name in ["a", "b", "c"] {
