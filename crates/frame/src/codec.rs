@@ -44,6 +44,9 @@ use super::write::WriteFilesExec;
 
 const VALUES_LENGTH_BYTES: usize = 4;
 
+/// The largest number of scalar subqueries in a statement.
+const SUBQUERIES_MAX: usize = 1 << 18;
+
 /// The encoded plan of a stage.
 #[derive(Clone, Debug)]
 pub(super) struct EncodedPlan {
@@ -157,6 +160,9 @@ pub(super) fn decode(bytes: &[u8], context: &TaskContext) -> Result<Arc<dyn Exec
         indexed.push((index as usize, value));
     }
     let count = indexed.iter().map(|(index, _)| index + 1).max().unwrap_or_default();
+    if count > SUBQUERIES_MAX {
+        return Err(malformed("it has too many subqueries"));
+    }
     let results = ScalarSubqueryResults::new(count);
     for (index, value) in indexed {
         results.set(SubqueryIndex::new(index), value)?;

@@ -22,6 +22,8 @@ mod casts;
 mod cells;
 mod chains;
 mod codec;
+#[cfg(any(test, feature = "fuzzing"))]
+mod codec_fuzzing;
 mod converter;
 pub mod csv;
 mod cte_copies;

@@ -1,10 +1,13 @@
 //! The messages on links that no machine takes, with any content.
 
+use bytes::Bytes;
+use starling_core::ids::{NodeId, Term};
 use starling_core::wire::ToClient;
 use starling_core::{coordination, directory};
-use starling_fuzzing::{decoder, invent_encoded, round_trip};
+use starling_fuzzing::{decoder, encode, invent_encoded, round_trip};
 use starling_runtime::mesh::AccessReport;
 
+use crate::message_receiver::{strip_term, take_messages};
 use crate::{DashboardAddress, DataReport, Hello, LogLine, NodeStatus, Welcome, WorkerVitals};
 
 decoder!(greetings, "nodes", [invent_encoded::<Hello>(), invent_encoded::<Welcome>()].concat());
@@ -55,4 +58,16 @@ fn answers_of_leaders(bytes: &[u8]) {
     }
     round_trip::<coordination::ToSession>(bytes);
     round_trip::<directory::ToNode>(bytes);
+}
+
+decoder!(frames, "nodes", invent_encoded::<ToClient>().chunks(3).map(|it| [encode(&Term(1)), it.concat()].concat()));
+
+fn frames(bytes: &[u8]) {
+    let peer = NodeId::default();
+    let Ok(mut rest) = strip_term(&Bytes::copy_from_slice(bytes), Term(1), peer) else { return };
+    while !rest.is_empty() {
+        let before = rest.len();
+        let Ok(messages) = take_messages::<ToClient>(&mut rest, peer) else { return };
+        assert!(!messages.is_empty() && rest.len() + messages.len() <= before);
+    }
 }

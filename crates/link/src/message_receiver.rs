@@ -53,27 +53,12 @@ impl<M: DeserializeOwned> MessageReceiver<M> {
     async fn decode_next(&mut self, peer: NodeId) -> Result<Option<Vec<M>>, BadFrame> {
         if self.rest.is_empty() {
             let Some(frame) = self.frames.recv().await else { return Ok(None) };
-            let (said, messages) =
-                postcard::take_from_bytes::<Term>(&frame).map_err(|source| BadFrame::NoMessage { peer, source })?;
-            if said != self.term {
-                return Err(BadFrame::OtherTerm { peer, said, term: self.term });
-            }
-            self.rest = frame.slice_ref(messages);
+            self.rest = strip_term(&frame, self.term, peer)?;
             if self.is_repeated(&frame) {
                 self.frames.account().spend(Budget::Requests, 1 + frame.len() / PREFIX_BYTES).await;
             }
         }
-        let mut messages = Vec::with_capacity(DECODED_MAX.min(self.rest.len()));
-        let mut rest: &[u8] = &self.rest;
-        while !rest.is_empty() && messages.len() < DECODED_MAX {
-            let (message, after) =
-                postcard::take_from_bytes(rest).map_err(|source| BadFrame::NoMessage { peer, source })?;
-            messages.push(message);
-            rest = after;
-        }
-        let decoded = self.rest.len() - rest.len();
-        self.rest.advance(decoded);
-        Ok(Some(messages))
+        take_messages(&mut self.rest, peer).map(Some)
     }
 
     /// True if a frame looks like the one before. Messages begin with ids and tokens, so honest ones seldom do.
@@ -82,6 +67,30 @@ impl<M: DeserializeOwned> MessageReceiver<M> {
         prefix[..length].copy_from_slice(&frame[..length]);
         std::mem::replace(&mut self.last_frame, (frame.len(), prefix)) == self.last_frame
     }
+}
+
+/// The encoded messages of a frame, which must be of this term.
+pub(crate) fn strip_term(frame: &Bytes, term: Term, peer: NodeId) -> Result<Bytes, BadFrame> {
+    let (said, messages) =
+        postcard::take_from_bytes::<Term>(frame).map_err(|source| BadFrame::NoMessage { peer, source })?;
+    if said != term {
+        return Err(BadFrame::OtherTerm { peer, said, term });
+    }
+    Ok(frame.slice_ref(messages))
+}
+
+/// Decodes and removes up to [`DECODED_MAX`] messages.
+pub(crate) fn take_messages<M: DeserializeOwned>(encoded: &mut Bytes, peer: NodeId) -> Result<Vec<M>, BadFrame> {
+    let mut messages = Vec::with_capacity(DECODED_MAX.min(encoded.len()));
+    let mut rest: &[u8] = encoded;
+    while !rest.is_empty() && messages.len() < DECODED_MAX {
+        let (message, after) =
+            postcard::take_from_bytes(rest).map_err(|source| BadFrame::NoMessage { peer, source })?;
+        messages.push(message);
+        rest = after;
+    }
+    encoded.advance(encoded.len() - rest.len());
+    Ok(messages)
 }
 
 /// Returns the next messages, or `None` when the link is closed or has sent a bad frame.

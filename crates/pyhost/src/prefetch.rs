@@ -45,6 +45,14 @@ impl Ticket {
     }
 }
 
+/// The answer at the beginning of these bytes, if the process has written all of it.
+pub(crate) fn decode_answer(bytes: &[u8]) -> Option<Bytes> {
+    let (head, rest) = bytes.split_first_chunk::<8>()?;
+    let head = u64::from_le_bytes(*head);
+    let answer = rest.get(..(!head as u32) as usize)?;
+    (crc32fast::hash(answer) == (head >> 32) as u32).then(|| Bytes::copy_from_slice(answer))
+}
+
 /// The files by which the process takes messages.
 pub(crate) struct TrayFiles {
     pub(crate) memory: OwnedFd,
@@ -138,12 +146,7 @@ impl Tray {
         let mut tickets = tickets.peekable();
         let Some(&Ticket { start, end }) = tickets.peek() else { return Ok(Vec::new()) };
         let read = self.message(Ticket { start, end: (start + LOOKED_AT_BYTES).clamp(end, MEMORY_BYTES) })?;
-        let answer = |ticket: Ticket| {
-            let (head, rest) = read.get(ticket.start.checked_sub(start)? as usize..)?.split_first_chunk::<8>()?;
-            let head = u64::from_le_bytes(*head);
-            let answer = rest.get(..(!head as u32) as usize)?;
-            (crc32fast::hash(answer) == (head >> 32) as u32).then(|| Bytes::copy_from_slice(answer))
-        };
+        let answer = |ticket: Ticket| decode_answer(read.get(ticket.start.checked_sub(start)? as usize..)?);
         Ok(tickets.map_while(answer).collect())
     }
 

@@ -13,7 +13,7 @@ use crate::interpreter::version_in;
 use crate::outcome::Outcome;
 use crate::socket::{FrameReader, Received};
 use crate::value::{PyValue, write_pieces};
-use crate::{events, requests, task};
+use crate::{events, prefetch, requests, task};
 
 fn body_of(pieces: &[&[u8]]) -> Vec<u8> {
     let mut body = Vec::new();
@@ -108,4 +108,12 @@ decoder!(
 fn node_requests(bytes: &[u8]) {
     round_trip::<requests::Request>(bytes);
     round_trip::<requests::Answer>(bytes);
+}
+
+decoder!(prefetched_answer, "python", [[&words(&[!4, crc32fast::hash(b"done")]), &b"done and more"[..]].concat()]);
+
+fn prefetched_answer(bytes: &[u8]) {
+    if let Some(answer) = prefetch::decode_answer(bytes) {
+        assert!(bytes[8..].starts_with(&answer));
+    }
 }
