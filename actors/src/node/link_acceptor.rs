@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_client::{NodeClient, PythonAnswerer};
 use starling_remote::Actors;
-use starling_runtime::mesh::{DownReason, Link, Mesh, MeshEvent, Offence, Role};
+use starling_runtime::mesh::{Budget, DownReason, Link, Mesh, MeshEvent, Offence, Role};
 use starling_runtime::task::Tasks;
 use tokio::sync::mpsc;
 
@@ -24,6 +24,9 @@ use starling_link::{
 
 /// The largest first message of a link, in bytes. That of a worker lists its tasks, and has room for tens of thousands.
 const HELLO_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// The number of requests that a profile costs.
+const PROFILE_UNITS: usize = 40;
 
 /// Everything that a node needs to answer others.
 #[derive(Clone)]
@@ -121,6 +124,7 @@ impl LinkAcceptor {
                 return question::answer(link, async { NodeLog::last_lines(lines_max) }).await;
             }
             (Ok(Hello::Profile { ms }), _) => {
+                link.rx.account().spend(Budget::Requests, PROFILE_UNITS).await;
                 return question::answer(link, self.profiler.profile(Duration::from_millis(ms.into()))).await;
             }
             (Ok(Hello::Quorum), _)

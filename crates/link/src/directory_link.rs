@@ -243,8 +243,7 @@ impl Directory for DirectoryLink {
         let may_lead = |role: Role| matches!(role, Role::Scheduler | Role::Auto);
         let was_linked = linked_at.borrow().is_some();
         // A node whose network is cut sees no other members.
-        mesh.members().iter().any(|member| may_lead(member.info.role))
-            || was_linked && !leaders.have_left(mesh)
+        mesh.members().iter().any(|member| may_lead(member.info.role)) || was_linked && !leaders.have_left(mesh)
     }
 
     fn ask(&self, actors: &Actors, question: Ask) -> BoxFuture<'static, Result<Answer, String>> {

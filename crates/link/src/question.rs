@@ -8,7 +8,9 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use starling_core::ids::NodeId;
-use starling_runtime::mesh::{AccessReport, Budget, Link, LinkError, LinkReceiver, LinkSender, Mesh, MeshError};
+use starling_runtime::mesh::{
+    AccessReport, Budget, Link, LinkError, LinkReceiver, LinkSender, Mesh, MeshError, Offence,
+};
 use tokio::time::timeout;
 
 use crate::{Hello, encode_one};
@@ -17,6 +19,8 @@ use crate::{Hello, encode_one};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The largest piece of a long message, in bytes.
 const PIECE_BYTES: usize = 4 * 1024 * 1024;
+/// The largest long message, in bytes: as much as a block.
+const LONG_BYTES_MAX: u64 = 16 << 30;
 /// The number of bytes of an answer that cost as much as its question.
 const ANSWER_BYTES_PER_UNIT: usize = 16 * 1024;
 
@@ -40,7 +44,7 @@ pub async fn answer<A: Serialize>(link: Link, answer: impl Future<Output = A>) {
     }
 }
 
-/// Sends a message of any length: a frame with its length, and then its pieces.
+/// Sends a long message: a frame with its length, and then its pieces.
 pub async fn send_long(link: &LinkSender, mut message: Bytes) -> Result<(), LinkError> {
     link.send(Bytes::copy_from_slice(&(message.len() as u64).to_le_bytes())).await?;
     while !message.is_empty() {
@@ -49,9 +53,14 @@ pub async fn send_long(link: &LinkSender, mut message: Bytes) -> Result<(), Link
     Ok(())
 }
 
-/// Receives what [`send_long`] has sent. `None` if the link is closed first.
+/// Receives what [`send_long`] has sent. `None` if the link is closed first, or the message has more than 16 GiB.
 pub async fn receive_long(link: &mut LinkReceiver) -> Option<Bytes> {
     let length = u64::from_le_bytes(link.recv().await?[..].try_into().ok()?);
+    if length > LONG_BYTES_MAX {
+        link.account()
+            .report(Offence::Refused, &format_args!("it has {length} bytes, and the limit is {LONG_BYTES_MAX}"));
+        return None;
+    }
     let mut message = Vec::new();
     while (message.len() as u64) < length {
         message.extend_from_slice(&link.recv().await?);

@@ -154,9 +154,13 @@ impl PeerAccounts {
         })
     }
 
+    /// The account of a node that has one. For any other, the result has no limits.
+    pub(crate) fn existing(&self, node: NodeId) -> PeerAccount {
+        PeerAccount { account: lock(&self.table).accounts.get(&(node, false)).cloned(), origin: None }
+    }
+
     pub(crate) fn is_banned(&self, node: NodeId) -> bool {
-        let account = lock(&self.table).accounts.get(&(node, false)).cloned();
-        account.is_some_and(|account| lock(&account.state).offences.is_banned(Instant::now()))
+        self.existing(node).account.is_some_and(|account| lock(&account.state).offences.is_banned(Instant::now()))
     }
 }
 

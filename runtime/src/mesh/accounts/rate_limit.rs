@@ -18,15 +18,18 @@ pub enum Budget {
     Gossip,
     /// Questions, registrations and repeated frames on links.
     Requests,
+    /// Handshakes of a node that was admitted before.
+    Connections,
 }
 
 impl Budget {
-    pub(super) const ALL: [Budget; 2] = [Budget::Gossip, Budget::Requests];
+    pub(super) const ALL: [Budget; 3] = [Budget::Gossip, Budget::Requests, Budget::Connections];
 
     pub(super) fn rate_limit(self) -> RateLimit {
         RateLimit::new(match self {
             Budget::Gossip => 1000,
             Budget::Requests => 2000,
+            Budget::Connections => 4,
         })
     }
 
@@ -35,6 +38,7 @@ impl Budget {
         match self {
             Budget::Gossip => Offence::TooMuchGossip,
             Budget::Requests => Offence::TooManyRequests,
+            Budget::Connections => Offence::TooManyConnections,
         }
     }
 }

@@ -8,7 +8,7 @@ use libp2p::Stream;
 use crate::mesh::admission::{AdmitError, Parties, Plane, dial, listen};
 use crate::mesh::net::{self, Conn, OpenError};
 use crate::mesh::shared::{Cmd, DialReply, MeshShared};
-use crate::mesh::{MeshError, MeshEvent, node_of};
+use crate::mesh::{Budget, MeshError, MeshEvent, node_of};
 
 /// The time that a refused peer has to read the reason.
 const REFUSAL_LINGER: Duration = Duration::from_secs(1);
@@ -57,6 +57,7 @@ pub(super) async fn admit_inbound(shared: Arc<MeshShared>, conn: Conn, mut strea
         drop(shared.cmds.send(Cmd::Close { conn: conn.id }).await);
         return;
     };
+    conn.closed.run_until_cancelled(shared.accounts.existing(node).spend(Budget::Connections, 1)).await;
     let keyring = shared.keyring();
     let parties = Parties { keyring: &keyring, me: shared.node, peer: node };
     let error = match listen(&mut stream, &parties, |peer| conn.admit(peer)).await {
