@@ -42,6 +42,18 @@ struct Watch {
     probed_at: Duration,
     /// As in the member's last heartbeat.
     slowness: u8,
+    /// The silence that does not count.
+    grace: Duration,
+}
+
+impl Watch {
+    fn new(now: Duration) -> Watch {
+        Watch { heard_at: now, probed_at: now, slowness: 0, grace: Duration::ZERO }
+    }
+
+    fn silent_since(&self) -> Duration {
+        self.heard_at + self.grace
+    }
 }
 
 struct Suspicion {
@@ -65,13 +77,16 @@ pub(crate) struct Overdue {
 }
 
 impl FailureDetector {
-    /// Watches these members and no others.
-    pub(crate) fn watch(&mut self, now: Duration, nodes: impl Iterator<Item = NodeId>) {
+    /// Watches these members, each with its grace, and no others.
+    pub(crate) fn watch(&mut self, now: Duration, nodes: Vec<(NodeId, Duration)>) {
         let mut before = std::mem::take(&mut self.watches);
-        for node in nodes {
-            let new = Watch { heard_at: now, probed_at: now, slowness: 0 };
-            self.watches.entry(node).or_insert_with(|| before.remove(&node).unwrap_or(new));
+        for (node, grace) in nodes {
+            self.watches.entry(node).or_insert_with(|| before.remove(&node).unwrap_or(Watch::new(now))).grace = grace;
         }
+    }
+
+    pub(crate) fn watches(&self, node: NodeId) -> bool {
+        self.watches.contains_key(&node)
     }
 
     /// Notes a message of a member. That does not refute a suspicion, but starts its timeout again.
@@ -88,10 +103,9 @@ impl FailureDetector {
         self.watches.get(&node).map_or(0, |watch| watch.slowness)
     }
 
-    pub(crate) fn set_slowness(&mut self, node: NodeId, slowness: u8) {
-        if let Some(watch) = self.watches.get_mut(&node) {
-            watch.slowness = slowness;
-        }
+    /// Notes the slowness of a peer, which is watched from now on if it was not.
+    pub(crate) fn set_slowness(&mut self, now: Duration, node: NodeId, slowness: u8) {
+        self.watches.entry(node).or_insert(Watch::new(now)).slowness = slowness;
     }
 
     /// Begins or confirms a suspicion. Returns true if that is news for others.
@@ -130,16 +144,16 @@ impl FailureDetector {
 
     pub(crate) fn overdue(&mut self, now: Duration, slowness: u8, is_peer: impl Fn(NodeId) -> bool) -> Overdue {
         let mut overdue = Overdue::default();
-        for (&node, watch) in self.watches.iter_mut().filter(|(_, watch)| now >= watch.heard_at + PROBE_AFTER) {
+        for (&node, watch) in self.watches.iter_mut().filter(|(_, watch)| now >= watch.silent_since() + PROBE_AFTER) {
             overdue.late_peers +=
-                usize::from(is_peer(node) && now >= watch.heard_at + stretch(PROBE_AFTER, watch.slowness));
+                usize::from(is_peer(node) && now >= watch.silent_since() + stretch(PROBE_AFTER, watch.slowness));
             let factor = if is_peer(node) { 1 } else { UNCONNECTED_FACTOR };
             let slowness = slowness.max(watch.slowness);
-            if now >= watch.heard_at.max(watch.probed_at) + stretch(PROBE_AFTER * factor, slowness) {
+            if now >= watch.silent_since().max(watch.probed_at) + stretch(PROBE_AFTER * factor, slowness) {
                 watch.probed_at = now;
                 overdue.to_probe.push(node);
             }
-            if now >= watch.heard_at + stretch(SUSPECT_AFTER * factor, slowness) {
+            if now >= watch.silent_since() + stretch(SUSPECT_AFTER * factor, slowness) {
                 overdue.to_suspect.push(node);
             }
         }
@@ -159,7 +173,9 @@ impl FailureDetector {
             };
             let lacking =
                 if suspicion.is_conclusive { 0 } else { accusers_expected.saturating_sub(suspicion.accusers.len()) };
-            (now >= suspicion.since + timeout.mul_f64(size_factor * (1 + lacking) as f64)).then_some((node, departure))
+            let watch = self.watches.get(&node).filter(|watch| !suspicion.hung_up && !watch.grace.is_zero());
+            let since = watch.map_or(suspicion.since, |watch| watch.silent_since().max(suspicion.since));
+            (now >= since + timeout.mul_f64(size_factor * (1 + lacking) as f64)).then_some((node, departure))
         };
         self.suspicions.iter().filter_map(verdict).collect()
     }

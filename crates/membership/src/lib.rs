@@ -25,6 +25,7 @@ mod machine;
 mod message;
 mod news;
 mod overlay;
+mod scale;
 mod table;
 
 pub use ident::{Ident, MemberKind, Profile};

@@ -4,15 +4,8 @@ use std::time::Duration;
 
 use starling_core::ids::NodeId;
 
-use crate::health::stretch;
 use crate::message::REPORTS_MAX;
 use crate::{Effect, Message, Profile, Report};
-
-/// The time between two batches, for each node of the mesh.
-const INTERVAL_PER_NODE: Duration = Duration::from_millis(2);
-
-/// The longest time between two batches, unless the node is slow.
-const INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// The reports that wait for the next batch, each with the node that it came from.
 pub(crate) struct NewsQueue<P> {
@@ -37,13 +30,12 @@ impl<P: Profile> NewsQueue<P> {
     /// Sends all reports to the peers. Those from a hub do not go back to it, or it would get each from everybody.
     pub(crate) fn flush(
         &mut self,
-        now: Duration,
-        (nodes, slowness): (usize, u8),
+        next_due: Duration,
         hubs: &[NodeId],
         peers: &[NodeId],
         effects: &mut Vec<Effect<P>>,
     ) {
-        self.due = now + stretch((INTERVAL_PER_NODE * nodes as u32).min(INTERVAL_MAX), slowness);
+        self.due = next_due;
         let mut reports = std::mem::take(&mut self.reports);
         let hub_of = |source: &NodeId| hubs.iter().position(|hub| hub == source);
         reports.sort_by_key(|(source, _)| hub_of(source));

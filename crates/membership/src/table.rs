@@ -68,6 +68,10 @@ impl<P: Profile> MemberTable<P> {
         self.live_nodes
     }
 
+    pub(crate) fn nbytes(&self) -> usize {
+        self.entries.len() * (size_of::<(NodeId, Entry<P>)>() + size_of::<(NodeId, u64, P)>())
+    }
+
     pub(crate) fn has_room_for(&self, ident: &Ident<P>) -> bool {
         let alike = if ident.is_client() { self.clients } else { self.entries.len() - self.clients };
         alike < MEMBERS_MAX

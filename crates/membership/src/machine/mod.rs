@@ -14,11 +14,9 @@ use crate::detector::{FailureDetector, SUSPECT_AFTER};
 use crate::health::LocalHealth;
 use crate::message::REPORTS_MAX;
 use crate::news::NewsQueue;
+use crate::scale::MeshSize;
 use crate::table::{Entry, MemberTable};
 use crate::{Departure, Ident, Message, Overlay, Profile, Report, State};
-
-/// The time without changes and without another sync after which a differing checksum means that news was lost.
-const SETTLED_AFTER: Duration = Duration::from_secs(1);
 
 /// The number of differing checksums in a row after which a settled table is synced.
 const MISMATCHES_MIN: u8 = 2;
@@ -44,11 +42,12 @@ pub struct Membership<P> {
     detector: FailureDetector,
     health: LocalHealth,
     news: NewsQueue<P>,
-    /// The own time of the present input. All other times are own times, too.
+    /// The own time of the present input. The next two are own times, too.
     now: Duration,
     check_at: Duration,
-    heartbeat_at: Duration,
     settled_at: Duration,
+    /// In real time, since the clocks of the peers go on while this node stalls.
+    heartbeat_at: Duration,
     effects: Vec<Effect<P>>,
 }
 
@@ -134,6 +133,11 @@ impl<P: Profile> Membership<P> {
         self.table.live_nodes()
     }
 
+    /// The size of the list of members, without the allocator's overhead and what profiles have on the heap.
+    pub fn table_bytes(&self) -> usize {
+        self.table.nbytes()
+    }
+
     /// The live members with which this node stays connected.
     pub fn overlay(&self) -> &Overlay {
         &self.overlay
@@ -160,6 +164,10 @@ impl<P: Profile> Membership<P> {
         let hubs = self.overlay.hubs.iter().filter_map(|hub| self.table.get_live(*hub));
         let hello = std::iter::once(&self.me).chain(hubs).map(|entry| self.report(entry)).collect();
         self.send(peer, Message::Hello(hello));
+        if self.announced_slowness() > 0 {
+            // The peer would not wait for the next one.
+            self.send(peer, self.heartbeat());
+        }
         if is_join || was_apart {
             self.request_sync(peer);
         }
@@ -218,6 +226,18 @@ impl<P: Profile> Membership<P> {
         Message::News(vec![Report { version: self.me.version + 1, ..self.me.report(State::Down(Departure::Left)) }])
     }
 
+    fn size(&self) -> MeshSize {
+        MeshSize(self.node_count())
+    }
+
+    /// True if this node leaves newcomers, and members that it has never met, to a hub.
+    fn relies_on_hub(&self) -> bool {
+        let hubs = &self.overlay.hubs;
+        self.size().is_large()
+            && !hubs.contains(&self.me().node())
+            && hubs.iter().any(|hub| self.peers.contains_key(hub))
+    }
+
     fn advance(&mut self, time: Duration) {
         let was_frozen = time >= self.health.real_time(self.check_at) + SUSPECT_AFTER;
         self.now = self.health.own_time(time, self.check_at);
@@ -237,7 +257,9 @@ impl<P: Profile> Membership<P> {
     }
 
     fn on_heartbeat(&mut self, sender: NodeId, checksum: u64, slowness: u8) {
-        self.detector.set_slowness(sender, slowness);
+        if self.peers.contains_key(&sender) && self.member(sender).is_some() {
+            self.detector.set_slowness(self.now, sender, slowness);
+        }
         // The sender may have missed what it has to refute.
         let report = self.table.get(sender).map(|entry| self.report(entry));
         self.send_reports(sender, report.filter(|report| report.state != State::Alive).as_slice());
@@ -250,7 +272,7 @@ impl<P: Profile> Membership<P> {
     }
 
     fn request_sync(&mut self, peer: NodeId) {
-        self.settled_at = self.now + SETTLED_AFTER;
+        self.settled_at = self.now + self.size().settled_after();
         self.send(peer, Message::Sync(self.table.digest()));
     }
 

@@ -4,13 +4,10 @@ use std::cmp::Ordering;
 
 use starling_core::ids::NodeId;
 
-use super::{Effect, Membership, SETTLED_AFTER, VERDICT_VALID};
+use super::{Effect, Membership, VERDICT_VALID};
 use crate::hash::hash_node;
 use crate::table::Entry;
 use crate::{Departure, Ident, Message, Profile, Report, State};
-
-/// The number of nodes up to which each passes on all news.
-const SMALL_MESH: usize = 16;
 
 impl<P: Profile> Membership<P> {
     pub(super) fn report(&self, entry: &Entry<P>) -> Report<P> {
@@ -60,8 +57,9 @@ impl<P: Profile> Membership<P> {
             }
             State::Alive | State::Down(_) => order == Ordering::Greater,
         };
-        // A hub tells everybody of a newcomer itself. The few nodes that reach no hub notice it by their checksums.
-        let is_told_by_hub = is_newcomer && self.node_count() > SMALL_MESH && self.overlay.hubs.contains(&sender);
+        // A hub tells everybody of a newcomer itself. Checksums repair what the few nodes that reach no hub miss.
+        let is_told_by_hub =
+            is_newcomer && (self.relies_on_hub() || self.size().is_large() && self.overlay.hubs.contains(&sender));
         if is_news && !is_told_by_hub {
             self.spread(sender, Report { state, ..report.clone() });
         }
@@ -134,7 +132,7 @@ impl<P: Profile> Membership<P> {
         self.detector.drop_suspicion(node);
         self.detector.hear(self.now, node);
         if !entry.ident.is_client() {
-            self.settled_at = self.now + SETTLED_AFTER;
+            self.settled_at = self.now + self.size().settled_after();
         }
         self.table.insert(self.now, entry);
     }

@@ -38,10 +38,10 @@ impl<P: Profile> Membership<P> {
                 }
             }
         }
-        if self.now >= self.heartbeat_at {
+        if time >= self.heartbeat_at {
             // Peers wait as much longer for a slow node. So an overloaded machine gets less to do.
-            self.heartbeat_at = self.now + stretch(HEARTBEAT_INTERVAL, self.health.slowness());
-            self.send_to_all(Message::Heartbeat { checksum: self.table.checksum(), slowness: self.health.slowness() });
+            self.heartbeat_at = time + stretch(HEARTBEAT_INTERVAL, self.announced_slowness());
+            self.send_to_all(self.heartbeat());
             self.is_overlay_stale |= self.table.forget_expired(self.now);
         }
         if self.has_changes() && self.now >= self.news.due {
@@ -49,9 +49,17 @@ impl<P: Profile> Membership<P> {
                 self.choose_overlay();
             }
             let peers: Vec<_> = self.peers.keys().copied().collect();
-            let load = (self.table.live_nodes(), self.health.slowness());
-            self.news.flush(self.now, load, &self.overlay.hubs, &peers, &mut self.effects);
+            let next_due = self.now + stretch(self.size().news_interval(), self.health.slowness());
+            self.news.flush(next_due, &self.overlay.hubs, &peers, &mut self.effects);
         }
+    }
+
+    pub(super) fn heartbeat(&self) -> Message<P> {
+        Message::Heartbeat { checksum: self.table.checksum(), slowness: self.announced_slowness() }
+    }
+
+    pub(super) fn announced_slowness(&self) -> u8 {
+        self.health.slowness().max(self.size().slowness())
     }
 
     fn has_changes(&self) -> bool {
@@ -78,15 +86,25 @@ impl<P: Profile> Membership<P> {
     }
 
     fn choose_overlay(&mut self) {
-        let me = self.me().node();
         self.overlay = Overlay::choose(self.me(), self.table.live());
         self.lost = Overlay::choose(self.me(), self.table.lost());
+        self.choose_watched();
+        self.effects.push(Effect::OverlayChanged);
+    }
+
+    fn choose_watched(&mut self) {
+        let (me, hubs) = (self.me().node(), &self.overlay.hubs);
         // Somebody has to miss a member whose peers have all gone with it.
-        let watches_all = self.overlay.hubs.contains(&me) || self.peers.is_empty();
-        let near = self.overlay.nodes().chain(self.peers.keys().copied());
+        let watches_all = hubs.contains(&me) || self.peers.is_empty();
+        // The probes of all gossip peers that are still to be dialed would go through the hubs.
+        let is_watched = |node: &NodeId| !self.relies_on_hub() || hubs.contains(node) || self.detector.watches(*node);
+        let near = self.overlay.nodes().filter(is_watched).chain(self.peers.keys().copied());
         let near = near.filter(|node| self.table.get_live(*node).is_some());
         let far = self.table.live().filter(|member| watches_all || member.is_client()).map(Ident::node);
-        self.detector.watch(self.now, near.chain(far).filter(|node| *node != me));
-        self.effects.push(Effect::OverlayChanged);
+        let is_client = |node| self.member(node).is_some_and(Ident::is_client);
+        let has_grace = |node| self.peers.contains_key(&node) && (hubs.contains(&node) || is_client(node));
+        let with_grace = |node| (node, if has_grace(node) { self.size().grace() } else { Duration::ZERO });
+        let watched: Vec<_> = near.chain(far).filter(|node| *node != me).map(with_grace).collect();
+        self.detector.watch(self.now, watched);
     }
 }

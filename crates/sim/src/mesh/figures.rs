@@ -22,6 +22,8 @@ pub struct MeshFigures {
     pub connections: f64,
     /// The most connections that any idle worker has.
     pub connections_max: usize,
+    /// The size of a worker's list of members, the only part of its machine that grows with the mesh.
+    pub table_bytes: usize,
     /// The bytes that an idle worker sends.
     pub worker_bytes_per_s: u64,
     /// The bytes that the idle scheduler sends.
@@ -48,6 +50,7 @@ pub fn measure(seed: u64, nodes: u32) -> Result<MeshFigures, String> {
     let conns = || workers.iter().map(|node| node.conns.len());
     let connections = (10.0 * conns().sum::<usize>() as f64 / workers.len() as f64).round() / 10.0;
     let connections_max = conns().max().unwrap_or(0);
+    let table_bytes = workers[0].machine.table_bytes();
     let worker_bytes_per_s =
         workers.iter().map(|node| node.sent_bytes).sum::<u64>() / workers.len() as u64 / IDLE_SECONDS;
     let scheduler_bytes_per_s = mesh.nodes[0].sent_bytes / IDLE_SECONDS;
@@ -64,6 +67,7 @@ pub fn measure(seed: u64, nodes: u32) -> Result<MeshFigures, String> {
         full_view_s,
         connections,
         connections_max,
+        table_bytes,
         worker_bytes_per_s,
         scheduler_bytes_per_s,
         killed_noticed_s,

@@ -86,6 +86,31 @@ fn a_node_that_has_been_slow_gets_more_time_than_one_that_stops_suddenly() {
 }
 
 #[test]
+fn a_hub_that_gets_a_hundredth_of_the_time_stays_a_member_also_for_newcomers() {
+    let mut mesh = settled(30);
+    for _ in 0..40 {
+        mesh.nodes[0].stalled_until = mesh.now + seconds(2);
+        mesh.run(seconds(2));
+        mesh.start(MemberKind::Follower, true);
+        mesh.run(Duration::from_millis(20));
+    }
+    assert_eq!((mesh.verdicts.as_slice(), mesh.nodes[0].machine.node_count()), (&[][..], 70));
+    assert!(mesh.suspicions <= 30, "{} suspicions", mesh.suspicions);
+}
+
+#[test]
+fn the_hub_and_the_clients_of_a_large_mesh_may_stall_for_longer_than_a_worker() {
+    let mut mesh = settled(100);
+    let client = mesh.start(MemberKind::Client, false);
+    for (node, is_down) in [(0, false), (client, false), (5, true)] {
+        mesh.run(seconds(10));
+        mesh.nodes[node].stalled_until = mesh.now + seconds(18);
+        mesh.run(seconds(19));
+        assert_eq!(!mesh.verdicts.is_empty(), is_down, "node {node}");
+    }
+}
+
+#[test]
 fn a_client_of_a_large_mesh_knows_all_and_is_known_only_to_the_hub() {
     let mut mesh = settled(30);
     let client = mesh.start(MemberKind::Client, false);
