@@ -61,6 +61,10 @@ impl JoinRetries {
         use MeshError::{Broken, NoRoute, NobodyListens, NotStarling, Timeout, UnknownHost, Unreachable};
         match error {
             NodeError::Mesh(Timeout { .. } | Broken { .. }) => self.death_timeout.unwrap_or(OVERLOAD_TIMEOUT),
+            // A node resets new connections while it has too many handshakes in progress.
+            NodeError::Mesh(NotStarling { why, .. }) if why.contains("reset by peer") => {
+                self.death_timeout.unwrap_or(OVERLOAD_TIMEOUT)
+            }
             NodeError::NoScheduler(_)
             | NodeError::Mesh(
                 NoRoute { .. } | NobodyListens { .. } | NotStarling { .. } | UnknownHost { .. } | Unreachable { .. },

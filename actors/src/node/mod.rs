@@ -162,6 +162,12 @@ impl Node {
         status::gather(mesh, name, leaders, quorum_member.as_ref(), None)
     }
 
+    /// True if this node knows a leader that is still a member of the mesh.
+    pub fn has_leader(&self) -> bool {
+        let NodeParts { mesh, leaders, quorum_member, .. } = self.parts();
+        status::known_leader(leaders, quorum_member.as_ref()).is_some_and(|(_, leader)| mesh.member(leader).is_some())
+    }
+
     /// A handle on this node, for tasks that run beside it.
     pub fn handle(&self) -> NodeHandle {
         let NodeParts { mesh, leaders, quorum_member, node_client, .. } = self.parts();

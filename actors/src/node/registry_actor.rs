@@ -22,16 +22,19 @@ use super::actor_host::NodeActor;
 use starling_link::background::spawn_on;
 use starling_link::{DataReport, Hello, MessageReceiver, Outbox, next_messages};
 
-/// The time between two rounds while there are changes.
+/// The time between two rounds while there are changes, in a small mesh.
 const ROUND: Duration = Duration::from_millis(200);
+/// The same in a large mesh, whose digests are large, too.
+const ROUND_MAX: Duration = Duration::from_secs(1);
 /// The time between two rounds while there are none.
 const QUIET_ROUND: Duration = Duration::from_secs(5);
+/// The same while nodes keep joining a large mesh. Gossip peers change then, and links to them would soon be closed.
+const GROWING_ROUND: Duration = Duration::from_secs(30);
 /// The time after the last change in which rounds are frequent.
 const NEWS_FRESH: Duration = Duration::from_secs(2);
 /// The number of nodes that are asked in a round.
 const ASKED: usize = 2;
-/// The number of nodes up to which a newcomer is news. While hundreds join, no two nodes have the same digest, and all
-/// would exchange theirs in every round.
+/// The number of nodes up to which a newcomer counts as a change.
 const SMALL_MESH: usize = 16;
 /// The term on links about data, which no leader ends.
 const OF_NO_TERM: Term = Term(0);
@@ -88,9 +91,11 @@ pub(crate) struct Locations {
 }
 
 impl Locations {
-    pub(crate) fn new(node: NodeId) -> Locations {
-        // A node that comes back under the same identity has to go on with greater numbers.
-        let first = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_micros() as u64);
+    /// A node that keeps its identity has to go on with greater numbers after a restart. Any other one is in no digest
+    /// until it holds an output.
+    pub(crate) fn new(node: NodeId, keeps_identity: bool) -> Locations {
+        let now_us = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_micros() as u64);
+        let first = if keeps_identity { now_us } else { 0 };
         Locations { registry: Arc::new(RwLock::new(Registry::new(node, first))), bytes_sent: Arc::default() }
     }
 
@@ -137,6 +142,7 @@ pub(crate) struct RegistryActor {
     /// The open links, and `None` for those that are being opened or closed.
     links: HashMap<PeerLink, Option<Outbox<Gossip>>>,
     last_news: Instant,
+    last_join: Instant,
     last_round: Instant,
 }
 
@@ -151,6 +157,7 @@ impl RegistryActor {
             runtime,
             links: HashMap::new(),
             last_news: now,
+            last_join: now,
             last_round: now,
         }
     }
@@ -160,21 +167,23 @@ impl RegistryActor {
             Gossip::Ask { digest, answer } => {
                 let registry = self.locations.read();
                 let deltas = registry.lacking(&digest, CHANGES_MAX);
-                let own = answer.then(|| registry.digest());
+                let own = answer.then(|| registry.sparse_digest());
                 drop(registry);
                 let news = (!deltas.is_empty()).then_some(Gossip::News(deltas));
                 let ask = own.map(|digest| Gossip::Ask { digest, answer: false });
                 self.say(peer, news.into_iter().chain(ask).collect());
             }
             Gossip::Compare(hash) => {
-                let digest = self.locations.read().digest();
+                let digest = self.locations.read().sparse_digest();
                 if hash != hash_digest(&digest) {
                     self.say(peer, vec![Gossip::Ask { digest, answer: true }]);
                 }
             }
             Gossip::News(deltas) => {
                 let mut registry = self.locations.write();
-                let is_new = deltas.iter().filter(|delta| registry.merge(delta)).count() > 0;
+                let is_small = registry.node_count() <= SMALL_MESH;
+                let merged = deltas.iter().filter(|delta| registry.merge(delta));
+                let is_new = merged.filter(|delta| is_small || !delta.changes.is_empty()).count() > 0;
                 drop(registry);
                 if is_new {
                     self.last_news = Instant::now();
@@ -213,6 +222,17 @@ impl RegistryActor {
         }
     }
 
+    fn round_interval(&self, now: Instant) -> Duration {
+        let nodes = self.locations.read().node_count();
+        if now - self.last_news < NEWS_FRESH {
+            (ROUND * nodes.div_ceil(SMALL_MESH) as u32).min(ROUND_MAX)
+        } else if nodes > SMALL_MESH && now - self.last_join < QUIET_ROUND {
+            GROWING_ROUND
+        } else {
+            QUIET_ROUND
+        }
+    }
+
     fn close_links(&mut self, is_needless: impl Fn(&PeerLink) -> bool) {
         let needless = self.links.iter_mut().filter(|(peer, _)| is_needless(peer));
         needless.filter_map(|(_, outbox)| outbox.take()).for_each(|outbox| outbox.close());
@@ -246,8 +266,9 @@ impl NodeActor for RegistryActor {
         match input {
             RegistryInput::NodeUp(node) => {
                 self.locations.write().node_up(node);
-                if self.locations.read().digest().len() <= SMALL_MESH {
-                    self.last_news = Instant::now();
+                self.last_join = Instant::now();
+                if self.locations.read().node_count() <= SMALL_MESH {
+                    self.last_news = self.last_join;
                 }
             }
             RegistryInput::NodeDown(node) => {
@@ -279,8 +300,7 @@ impl NodeActor for RegistryActor {
     /// Asks a few nodes, if the next round is due.
     fn tick(&mut self) {
         let now = Instant::now();
-        let pause = if now - self.last_news < NEWS_FRESH { ROUND } else { QUIET_ROUND };
-        if now - self.last_round < pause {
+        if now - self.last_round < self.round_interval(now) {
             return;
         }
         self.last_round = now;
@@ -294,7 +314,7 @@ impl NodeActor for RegistryActor {
         }
         let mut open: Vec<_> =
             self.links.iter().filter(|(_, outbox)| outbox.is_some()).map(|(peer, _)| *peer).collect();
-        let hash = hash_digest(&self.locations.read().digest());
+        let hash = hash_digest(&self.locations.read().sparse_digest());
         for _ in 0..ASKED.min(open.len()) {
             let peer = open.swap_remove(rand::random_range(0..open.len()));
             self.say(peer, vec![Gossip::Compare(hash)]);

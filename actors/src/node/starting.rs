@@ -105,7 +105,7 @@ impl Node {
             mesh.keep_access_in(claimed.path.join(ACCESS_FILE))?;
         }
         let host = ActorHost::start()?;
-        let locations = Locations::new(mesh.node());
+        let locations = Locations::new(mesh.node(), claimed.is_some());
         let registry = {
             let (mesh, locations) = (mesh.clone(), locations.clone());
             let runtime = tokio::runtime::Handle::current();

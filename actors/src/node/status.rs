@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use starling_core::ids::NodeId;
+use starling_core::ids::{NodeId, Term};
 use starling_runtime::mesh::{Member, Mesh};
 
 use super::quorum_member::QuorumMember;
@@ -46,11 +46,7 @@ pub(super) fn gather(
             problem: view.problem,
         }
     });
-    // A member of the quorum knows whether somebody leads now. Other nodes know only the last leader.
-    let known = match quorum_member {
-        Some(quorum_member) => quorum_member.leader(),
-        None => leaders.known(),
-    };
+    let known = known_leader(leaders, quorum_member);
     NodeStatus {
         node: mesh.node(),
         name: name.to_owned(),
@@ -59,6 +55,11 @@ pub(super) fn gather(
         quorum,
         members: members.into_iter().map(member_status).collect(),
     }
+}
+
+/// A member of the quorum knows whether somebody leads now. Other nodes know only the last leader, which may be gone.
+pub(super) fn known_leader(leaders: &Leaders, quorum_member: Option<&QuorumMember>) -> Option<(Term, NodeId)> {
+    quorum_member.map_or_else(|| leaders.known(), QuorumMember::leader)
 }
 
 fn member_status(member: Member) -> MemberStatus {

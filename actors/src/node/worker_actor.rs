@@ -432,9 +432,7 @@ impl NodeActor for WorkerActor {
     }
 
     fn needs_ticks(&self) -> bool {
-        self.machine.assignments_len() + self.machine.executing_len() > 0
-            || self.status.paused
-            || self.status.threads_abandoned > 0
+        self.machine.needs_ticks() || self.status.threads_abandoned > 0
     }
 
     fn tick(&mut self) {

@@ -180,9 +180,7 @@ async fn wait_until_leaderless(node: &Node, timeout: Option<Duration>) {
     let mut led_at = Instant::now();
     while led_at.elapsed() < timeout {
         sleep(LEADER_CHECK_INTERVAL).await;
-        // A worker remembers the last leader even when that one is gone.
-        let status = node.status();
-        if status.members.iter().any(|member| Some(member.node) == status.leader) {
+        if node.has_leader() {
             led_at = Instant::now();
         }
     }
@@ -206,7 +204,7 @@ async fn start(
     let Some(timeout) = death_timeout else { return Ok(Node::start_with(config, mesh).await?) };
     let node = Node::start_with(config, mesh.death_timeout(timeout.saturating_sub(begun.elapsed()))).await?;
     // A worker has registered by now. A node that may lead starts without a leader, too.
-    while node.role().may_lead() && node.status().leader.is_none() {
+    while node.role().may_lead() && !node.has_leader() {
         if begun.elapsed() >= timeout {
             node.shutdown().await;
             return Err(CliError::NoLeader);

@@ -207,7 +207,9 @@ impl SimNode {
     /// Passes a tick. Fails if a task runs much longer than its time limit.
     pub(crate) fn tick(&mut self, now: Time) -> Result<(), String> {
         self.is_due = true;
-        self.handle(now, Event::Tick);
+        if self.machine.needs_ticks() {
+            self.handle(now, Event::Tick);
+        }
         let abandoned = |it: &RunningTask| {
             self.effects.iter().any(|effect| {
                 let (task, attempt) = (it.timed.execution.task, it.timed.execution.attempt);

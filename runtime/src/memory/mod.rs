@@ -22,6 +22,10 @@ use crate::value::shared;
 /// The time between two looks at the memory.
 const PERIOD: Duration = Duration::from_millis(150);
 
+/// The fastest growth of the memory, in bytes per microsecond. A worker that is far below its thresholds is sampled only
+/// when it could have reached them, so that hundreds of idle ones do not fill a machine's cores.
+const GROWTH_BYTES_PER_US: u64 = 8_000;
+
 /// The time between two reports if only numbers have changed.
 const STATUS_PERIOD: Duration = Duration::from_secs(1);
 
@@ -137,10 +141,8 @@ pub async fn watch(store: Arc<Store>, counts_process: bool, report: impl Fn(Work
     let counts_process = counts_process && pressure.is_some();
     let mut reported = WorkerStatus::default();
     let mut reported_at = Instant::now();
-    let mut ticks = tokio::time::interval(PERIOD);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        ticks.tick().await;
+        let mut period = PERIOD;
         let at = Instant::now();
         store.segments().expire(at);
         let managed = store.nbytes();
@@ -160,12 +162,21 @@ pub async fn watch(store: Arc<Store>, counts_process: bool, report: impl Fn(Work
             store.set_other_bytes(process.map_or(0, |process| process.saturating_sub(managed)));
             store.relieve(decision.excess, decision.is_short);
             status.paused = decision.paused;
+            if status == reported {
+                let room = pressure
+                    .thresholds
+                    .target
+                    .min(pressure.thresholds.spill)
+                    .saturating_sub(process.unwrap_or(managed));
+                period = Duration::from_micros(room / GROWTH_BYTES_PER_US).clamp(PERIOD, STATUS_PERIOD);
+            }
         }
         let is_due = at.saturating_duration_since(reported_at) >= STATUS_PERIOD && status != reported;
         if status.paused != reported.paused || is_due {
             report(status);
             (reported, reported_at) = (status, at);
         }
+        tokio::time::sleep(period).await;
     }
 }
 

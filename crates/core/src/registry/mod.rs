@@ -230,6 +230,16 @@ impl Registry {
         self.nodes.iter().map(|(&node, origin)| (node, origin.heard)).collect()
     }
 
+    /// The [digest](Registry::digest) without the nodes that have made no change. It asks for the same changes.
+    pub fn sparse_digest(&self) -> Digest {
+        self.nodes.iter().map(|(&node, origin)| (node, origin.heard)).filter(|(_, heard)| *heard > 0).collect()
+    }
+
+    /// The number of nodes that are up, this one included.
+    pub fn node_count(&self) -> usize {
+        self.nodes.len()
+    }
+
     /// The changes that the sender of a digest lacks, about `changes_max` at most. Where forgotten withdrawals are
     /// lacking, all entries of that node are sent, whatever their number.
     pub fn lacking(&self, digest: &Digest, changes_max: usize) -> Vec<Delta> {

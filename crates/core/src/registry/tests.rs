@@ -24,7 +24,7 @@ fn mesh(nodes: u8) -> Vec<Registry> {
 
 /// Sends `to` the changes that it lacks from `from`, encoded as on the wire.
 fn ask(registries: &mut [Registry], to: usize, from: usize, changes_max: usize) -> bool {
-    let digest = registries[to].digest();
+    let digest = registries[to].sparse_digest();
     let deltas = registries[from].lacking(&digest, changes_max);
     let deltas: Vec<Delta> = postcard::from_bytes(&postcard::to_stdvec(&deltas).unwrap()).unwrap();
     let mut is_new = false;

@@ -126,6 +126,16 @@ impl Worker {
         }
     }
 
+    /// True if ticks have work to do: a deadline, or something to report. A task that merely runs needs none.
+    pub fn needs_ticks(&self) -> bool {
+        let reported = self.status.reported.map(|(_, status)| status);
+        !self.deadlines.is_empty()
+            || self.status.is_paused()
+            || self.status.current != reported
+            || self.stopping_reported > 0
+            || self.running.values().any(RunningTask::is_dropped)
+    }
+
     pub(super) fn on_tick(&mut self, effects: &mut Vec<Effect>) {
         self.tell_status(effects);
         while let Some(&(deadline, task)) = self.deadlines.first()

@@ -12,7 +12,7 @@ impl SimCluster {
         if to == from || !self.nodes[to].is_alive || !self.nodes[from].is_alive {
             return false;
         }
-        let deltas = self.nodes[from].registry.lacking(&self.nodes[to].registry.digest(), CHANGES_MAX);
+        let deltas = self.nodes[from].registry.lacking(&self.nodes[to].registry.sparse_digest(), CHANGES_MAX);
         let registry = &mut self.nodes[to].registry;
         deltas.iter().filter(|delta| registry.merge(delta)).count() > 0
     }
