@@ -126,7 +126,7 @@ fn revoke(options: &RevokeOptions) -> Result<(), CliError> {
         print(format_args!("ticket {id} is revoked on {}", counted(&confirmation)))?;
         if !access.stores_revocations() {
             warn(
-                "no node has a data directory, so the ticket is valid again after the nodes with the secret have restarted",
+                "no running node has a data directory, so the ticket may be valid again after the nodes with the secret have restarted",
             );
         }
         warn_of(&confirmation.not_saved, "check the files of these nodes before they restart");

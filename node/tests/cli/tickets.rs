@@ -94,6 +94,25 @@ fn a_restarted_scheduler_has_the_rotated_secret_and_the_revocations() {
 }
 
 #[test]
+fn only_a_forced_rotation_shuts_out_a_scheduler_that_is_down() {
+    let mut head = Head::start();
+    let worker =
+        Running::start(node(head.home.path(), &["--listen", LOOPBACK, "--threads", "1", "--join", &head.addr]));
+    head.addr = worker.line_with("listening on ").replace("listening on ", "");
+    worker.line_with("is ready");
+    head.running.signal("-TERM");
+    head.running.exit_code();
+    let secret = || fs::read_to_string(head.home.path().join(".config/starling/secret")).unwrap();
+    let old = secret();
+
+    let error = error_of(run(head.home.path(), &["secret", "rotate", "--join", &head.addr]), 1);
+    assert!(error.contains("would be shut out"), "{error}");
+    assert_eq!(secret(), old);
+    run(head.home.path(), &["secret", "rotate", "--force", "--join", &head.addr]);
+    assert_ne!(secret(), old);
+}
+
+#[test]
 fn a_rotation_names_the_file_of_a_secret_that_came_from_the_environment() {
     let head = Head::start();
     let secret = || fs::read_to_string(head.home.path().join(".config/starling/secret")).unwrap();

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use starling_link::{Hello, NodeStatus, question};
-use starling_runtime::mesh::AccessReport;
+use starling_runtime::mesh::{AccessReport, Member};
 use starling_runtime::secret::{ClusterSecret, SecretError, default_path};
 use tokio::time::timeout;
 
@@ -95,25 +95,18 @@ impl AccessControl {
 
     /// Fails if a member or voter would miss a rotation. With `force`, returns those that cannot be reached.
     async fn check_members(&self, force: bool) -> Result<Vec<MemberProblem>, AccessError> {
-        let (mut earlier, mut missing, mut voter) = (Vec::new(), Vec::new(), None);
+        let (mut earlier, mut missing, mut answering) = (Vec::new(), Vec::new(), Vec::new());
         for (member, answer) in survey(&self.mesh, self.members(), CONFIRM_TIMEOUT, &|_| true).await {
             match answer {
-                Ok(_) => voter = voter.or(may_lead(&member).then_some(member.node)),
+                Ok(_) => answering.push(member),
                 Err(why @ NoReport::EarlierProtocol(_)) => earlier.push(MemberProblem::of(&member, &why)),
                 Err(why) => missing.push(MemberProblem::of(&member, &why)),
             }
         }
-        // Voters that are down are no members, but are expected back.
-        if let Some(voter) = voter
-            && let Ok(NodeStatus { quorum: Some(quorum), .. }) = question::ask(&self.mesh, voter, &Hello::Status).await
-        {
-            for away in quorum.away {
-                if self.mesh.member(away.node).is_none() && missing.iter().all(|known| known.node != away.node) {
-                    missing.push(MemberProblem {
-                        node: away.node,
-                        name: away.name,
-                        problem: NoReport::Down.to_string(),
-                    });
+        if let Some(member) = answering.iter().min_by_key(|member| !may_lead(member)) {
+            for absent in self.absent_voters(member).await {
+                if missing.iter().all(|known| known.node != absent.node) {
+                    missing.push(absent);
                 }
             }
         }
@@ -121,6 +114,25 @@ impl AccessControl {
             return Err(AccessError::EarlierProtocol(earlier));
         }
         if missing.is_empty() || force { Ok(missing) } else { Err(AccessError::Unreachable(missing)) }
+    }
+
+    /// The voters that are no members, but are expected back. A member that cannot lead knows only the last leader.
+    async fn absent_voters(&self, asked: &Member) -> Vec<MemberProblem> {
+        let voters: Vec<_> = match question::ask(&self.mesh, asked.node, &Hello::Status).await {
+            Ok(NodeStatus { quorum: Some(quorum), .. }) => {
+                quorum.away.into_iter().map(|it| (it.node, it.name)).collect()
+            }
+            Ok(status) => status.leader.into_iter().map(|node| (node, "the scheduler".to_owned())).collect(),
+            Err(error) => {
+                return vec![MemberProblem {
+                    node: asked.node,
+                    name: asked.info.name.clone(),
+                    problem: error.to_string(),
+                }];
+            }
+        };
+        let absent = voters.into_iter().filter(|(node, _)| self.mesh.member(*node).is_none());
+        absent.map(|(node, name)| MemberProblem { node, name, problem: NoReport::Down.to_string() }).collect()
     }
 }
 
