@@ -163,11 +163,9 @@ pub async fn watch(store: Arc<Store>, counts_process: bool, report: impl Fn(Work
             store.relieve(decision.excess, decision.is_short);
             status.paused = decision.paused;
             if status == reported {
-                let room = pressure
-                    .thresholds
-                    .target
-                    .min(pressure.thresholds.spill)
-                    .saturating_sub(process.unwrap_or(managed));
+                let Thresholds { limit, target, spill, pause, refuse } = pressure.thresholds;
+                let lowest = [target, spill, pause, refuse].into_iter().fold(limit, u64::min);
+                let room = lowest.saturating_sub(process.unwrap_or(managed));
                 period = Duration::from_micros(room / GROWTH_BYTES_PER_US).clamp(PERIOD, STATUS_PERIOD);
             }
         }
