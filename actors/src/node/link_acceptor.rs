@@ -140,7 +140,7 @@ impl LinkAcceptor {
                 } else if let Err(refusal) = compare_kinds(&kinds, &ours) {
                     refusal
                 } else {
-                    return scheduler_actor::serve_worker(link, info, inboxes.scheduler).await;
+                    return scheduler_actor::serve_worker(link, info, &self.mesh, inboxes.scheduler).await;
                 }
             }
             (Ok(Hello::Client { name }), Some(inboxes)) => {

@@ -12,6 +12,7 @@ mod leader_term;
 mod leadership;
 mod limits;
 mod link_acceptor;
+mod loss_bursts;
 mod mesh_transport;
 mod profiler;
 mod quorum_member;

@@ -16,7 +16,7 @@ use starling_core::record::Header;
 use starling_core::scheduler::{Effects, Event, Scheduler, TICK_US};
 use starling_core::wire::{FromClient, FromWorker, Inventory, KeptName, ToClient, ToWorker, WorkerInfo};
 use starling_runtime::inbox::Inbox;
-use starling_runtime::mesh::{Access, Link, Offence};
+use starling_runtime::mesh::{Access, Link, Mesh, Offence};
 use starling_runtime::recorder::{Recorder, Recording};
 use starling_runtime::spans::Spans;
 use starling_runtime::task::Tasks;
@@ -25,6 +25,7 @@ use tokio::sync::oneshot;
 
 use super::actor_host::NodeActor;
 use super::leader_term::LeaderTerm;
+use super::loss_bursts::LossBursts;
 use super::serving;
 use super::spans::SchedulerSpans;
 use crate::node_config::NTHREADS_MAX;
@@ -46,8 +47,8 @@ pub(crate) enum SchedulerInput {
     WorkerLink { info: WorkerInfo, outbox: Outbox<ToWorker>, welcome: oneshot::Sender<(WorkerId, Term)> },
     /// Messages from a worker, in order.
     FromWorker { worker: WorkerId, messages: Vec<FromWorker> },
-    /// A worker's link is closed.
-    WorkerLinkClosed { worker: WorkerId },
+    /// A worker's link is closed. The mesh itself closes that of a silent node.
+    WorkerLinkClosed { worker: WorkerId, is_silent: bool },
     /// A client, which runs on `node`, has opened a link.
     ClientLink { node: NodeId, outbox: Outbox<ToClient>, welcome: oneshot::Sender<(ClientId, Term)> },
     /// Messages from a client, in order.
@@ -83,6 +84,7 @@ pub(crate) struct SchedulerActor {
     spans: Option<Spans>,
     started: Instant,
     workers: HashMap<WorkerId, WorkerLink>,
+    bursts: LossBursts,
     clients: HashMap<ClientId, ClientLink>,
     /// The clients whose link is lost, with the time until which they may come back.
     disconnected: Vec<(Instant, ClientId, NodeId)>,
@@ -150,6 +152,7 @@ impl SchedulerActor {
             spans,
             started: Instant::now(),
             workers: HashMap::new(),
+            bursts: LossBursts::default(),
             clients: HashMap::new(),
             disconnected: Vec::new(),
             next_worker: 0,
@@ -215,10 +218,13 @@ impl SchedulerActor {
         spans.effects(now, &self.effects.to_workers[to_workers..], &self.effects.to_clients[to_clients..]);
     }
 
-    fn lose_worker(&mut self, worker: WorkerId, reason: &'static str) {
+    fn lose_worker(&mut self, worker: WorkerId, reason: &'static str, is_silent: bool) {
         if let Some(link) = self.workers.remove(&worker) {
             tracing::warn!(worker = worker.number(), node = %link.node, reason, "worker lost");
             link.outbox.close();
+            if self.bursts.continues_burst(Instant::now(), is_silent) {
+                self.event(Event::FromWorker { worker, message: FromWorker::LOST_WITHOUT_BLAME });
+            }
             self.event(Event::WorkerLost { worker });
         }
     }
@@ -259,7 +265,7 @@ impl SchedulerActor {
         let on_it = self.workers.iter().filter(|(_, link)| link.node == node);
         let lost: Vec<WorkerId> = on_it.map(|(&worker, _)| worker).collect();
         for worker in lost {
-            self.lose_worker(worker, "its node is down");
+            self.lose_worker(worker, "its node is down", true);
         }
     }
 
@@ -289,6 +295,7 @@ impl SchedulerActor {
         }
         let workers: Vec<(WorkerId, WorkerLink)> = self.workers.drain().collect();
         for (worker, link) in workers {
+            self.event(Event::FromWorker { worker, message: FromWorker::LOST_WITHOUT_BLAME });
             link.outbox.close();
             self.event(Event::WorkerLost { worker });
         }
@@ -350,10 +357,11 @@ impl NodeActor for SchedulerActor {
     }
 
     fn tick(&mut self) {
+        let now = Instant::now();
+        self.bursts.tick(now);
         if self.leading.is_none() || !self.still_leads() {
             return;
         }
-        let now = Instant::now();
         let gone: Vec<ClientId> =
             self.disconnected.extract_if(.., |(until, ..)| *until <= now).map(|(_, client, _)| client).collect();
         gone.into_iter().for_each(|client| self.lose_client(client));
@@ -412,7 +420,9 @@ impl NodeActor for SchedulerActor {
                     }
                 }
             }
-            SchedulerInput::WorkerLinkClosed { worker } => self.lose_worker(worker, "its link is closed"),
+            SchedulerInput::WorkerLinkClosed { worker, is_silent } => {
+                self.lose_worker(worker, "its link is closed", is_silent)
+            }
             SchedulerInput::ClientLink { node, outbox, welcome } => {
                 let Some(term) = self.leading.as_ref().map(|leading| leading.term.id) else { return };
                 let client = ClientId(self.next_client);
@@ -455,7 +465,7 @@ impl NodeActor for SchedulerActor {
             let lost_workers = send_grouped(&mut self.effects.to_workers, &mut self.workers);
             let lost_clients = send_grouped(&mut self.effects.to_clients, &mut self.clients);
             for worker in lost_workers {
-                self.lose_worker(worker, "it does not read");
+                self.lose_worker(worker, "it does not read", false);
             }
             for client in lost_clients {
                 self.input(SchedulerInput::ClientLinkClosed { client });
@@ -510,7 +520,8 @@ fn send_grouped<K: Copy + Eq + Hash, M: Serialize + Send + 'static>(
 }
 
 /// Serves a worker's link until it is closed.
-pub(crate) async fn serve_worker(link: Link, mut info: WorkerInfo, inbox: Inbox<SchedulerInput>) {
+pub(crate) async fn serve_worker(link: Link, mut info: WorkerInfo, mesh: &Mesh, inbox: Inbox<SchedulerInput>) {
+    let node = link.peer;
     serving::pace_registration(&link).await;
     info.nthreads = info.nthreads.clamp(1, NTHREADS_MAX);
     let outbox = Outbox::new();
@@ -519,7 +530,7 @@ pub(crate) async fn serve_worker(link: Link, mut info: WorkerInfo, inbox: Inbox<
     let Ok((worker, term)) = worker.await else { return };
     let input = |messages| SchedulerInput::FromWorker { worker, messages };
     serving::serve(link, term, Welcome::Worker { worker, term }, &outbox, &inbox, |_| false, input).await;
-    inbox.push(SchedulerInput::WorkerLinkClosed { worker });
+    inbox.push(SchedulerInput::WorkerLinkClosed { worker, is_silent: mesh.member(node).is_none() });
 }
 
 /// Serves a client's link until it is closed, or until a viewer sends more than questions.

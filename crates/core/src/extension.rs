@@ -22,6 +22,15 @@ const RESERVED_TOKEN: u64 = u64::MAX;
 const RESERVED_KIND: KindId = KindId(u64::MAX);
 
 impl FromWorker {
+    /// The worker is lost, and that does not count against its tasks. No worker sends this: the scheduler's node puts it
+    /// before [`WorkerLost`](crate::scheduler::Event::WorkerLost).
+    pub const LOST_WITHOUT_BLAME: FromWorker = FromWorker::NotAcquired { task: RESERVED_TASK };
+
+    /// True for [`FromWorker::LOST_WITHOUT_BLAME`].
+    pub(crate) fn is_lost_without_blame(&self) -> bool {
+        matches!(self, FromWorker::NotAcquired { task: RESERVED_TASK })
+    }
+
     /// An output stands for state on this worker. Sent before the task's end, and again before each inventory.
     /// With `None` the state is gone, and the worker drops the output.
     pub fn pin(task: TaskId, kind: Option<PinKind>) -> FromWorker {

@@ -435,6 +435,7 @@ fn opened(event: &Event) -> Option<(ClientId, String)> {
 
 fn describe_from_worker(message: &FromWorker) -> String {
     match message {
+        _ if message.is_lost_without_blame() => "is lost together with others".to_owned(),
         _ if let Some((task, kind)) = message.as_pin() => {
             format!("has {} {task}", kind.map_or("unpinned", |_| "pinned"))
         }

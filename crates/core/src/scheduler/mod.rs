@@ -319,7 +319,7 @@ impl Scheduler {
                 self.tell_listed(effects);
             }
             Event::WorkerJoined { worker, info } => self.on_worker_joined(worker, info, effects),
-            Event::WorkerLost { worker } => self.on_worker_lost(worker, effects),
+            Event::WorkerLost { worker } => self.on_worker_lost(worker, true, effects),
             Event::FromWorker { worker, message } => self.on_worker_message(worker, message, effects),
             Event::ClientJoined { client } => self.on_client_joined(client, effects),
             Event::ClientLost { client } => self.on_client_lost(client, effects),

@@ -48,7 +48,7 @@ impl Scheduler {
         }
     }
 
-    pub(super) fn on_worker_lost(&mut self, worker: WorkerId, effects: &mut Effects) {
+    pub(super) fn on_worker_lost(&mut self, worker: WorkerId, blames_tasks: bool, effects: &mut Effects) {
         let Some(slot) = self.board.pool.slot(worker) else { return };
         let jobs = &self.board.jobs;
         let mut queued = match self.board.pool.get_mut(slot) {
@@ -83,7 +83,7 @@ impl Scheduler {
                 continue;
             }
             self.board.make_ready(*task);
-            if let Some(record) = self.board.jobs.get_mut(*task) {
+            if blames_tasks && let Some(record) = self.board.jobs.get_mut(*task) {
                 record.workers_lost = record.workers_lost.saturating_add(1);
                 if u32::from(record.workers_lost) > self.allowed_failures {
                     given_up.push(*task);
@@ -138,6 +138,7 @@ impl Scheduler {
             }
             FromWorker::Suspended { task, attempt } => self.on_suspended(slot, task, attempt),
             FromWorker::Resumed { task, attempt } => self.on_resumed(slot, task, attempt),
+            _ if message.is_lost_without_blame() => self.on_worker_lost(worker, false, effects),
             FromWorker::NotAcquired { task } => self.on_not_acquired(slot, task, effects),
             FromWorker::Status(status) => self.on_status(slot, status, effects),
             FromWorker::Leaving => self.on_leaving(slot, effects),

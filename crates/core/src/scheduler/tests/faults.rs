@@ -1,8 +1,8 @@
 use super::env::{ALLOWED_FAILURES, Env, inner, spec, task};
 use crate::failure::FailureCause;
 use crate::ids::{JobId, NodeId, WorkerId};
-use crate::scheduler::TaskState;
-use crate::wire::FromClient;
+use crate::scheduler::{Event, TaskState};
+use crate::wire::{FromClient, FromWorker};
 
 const BROKE: &str = "on node 010101010101 failed: it broke";
 
@@ -79,6 +79,21 @@ fn a_task_that_workers_die_of_is_given_up() {
     let text = "task work (0.0) was given up: 3 workers were lost while they ran it";
     env.expect(&["c0 < gone 3", &format!("c0 < failed 1: {text}")]);
     assert_eq!(env.scheduler.failure(task(1)).unwrap().cause, FailureCause::WorkersLost { count: 3 });
+}
+
+#[test]
+fn a_task_outlasts_any_number_of_workers_that_are_lost_without_blame() {
+    let mut env = Env::new(&[1]);
+    env.quietly(|env| {
+        env.submit(vec![spec(0, &[])]);
+        for worker in 1..=9 {
+            env.event(Event::FromWorker { worker: WorkerId(worker), message: FromWorker::LOST_WITHOUT_BLAME });
+            env.lose(worker);
+            env.join(worker + 1, 1);
+        }
+    });
+    env.finish(10, 0, 10);
+    env.expect(&["c0 < finished 0: 10 bytes at 10"]);
 }
 
 #[test]
