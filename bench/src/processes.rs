@@ -9,10 +9,11 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use starling::{Cluster, ClusterSecret, ConnectOptions};
 use tempfile::TempDir;
 
@@ -66,7 +67,7 @@ struct StderrState {
 
 impl StderrLines {
     fn lock(&self) -> MutexGuard<'_, StderrState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn listen(&self, stderr: impl Read, look_for: fn(&str) -> Option<String>) {
@@ -146,7 +147,7 @@ impl OwnedProcess {
                 drop(state);
                 bail!("{} did not start{}", self.name, self.last_output());
             }
-            state = self.stderr.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            self.stderr.changed.wait_for(&mut state, left);
         }
     }
 

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -12,6 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join_all;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::{Condvar, Mutex};
 use starling::core::ids::{NodeId, Term};
 use starling::{Cluster, ClusterSecret, ConnectOptions, NodeStatus};
 use tempfile::TempDir;
@@ -42,7 +43,7 @@ impl ChildProcess {
             let lines = Arc::clone(&lines);
             move || {
                 for line in BufReader::new(stderr).lines().map_while(Result::ok) {
-                    lines.0.lock().unwrap_or_else(|error| error.into_inner()).push(line);
+                    lines.0.lock().push(line);
                     lines.1.notify_all();
                 }
             }
@@ -53,7 +54,7 @@ impl ChildProcess {
     /// Waits for a line of standard error for which `find` returns a value.
     pub fn wait_for_line<T>(&self, find: impl Fn(&str) -> Option<T>) -> Result<T> {
         let deadline = Instant::now() + PATIENCE;
-        let mut lines = self.lines.0.lock().unwrap_or_else(|error| error.into_inner());
+        let mut lines = self.lines.0.lock();
         loop {
             if let Some(found) = lines.iter().find_map(|line| find(line)) {
                 return Ok(found);
@@ -62,13 +63,13 @@ impl ChildProcess {
             if left.is_zero() {
                 bail!("the line did not come; standard error was:\n{}", lines.join("\n"));
             }
-            lines = self.lines.1.wait_timeout(lines, left).unwrap_or_else(|error| error.into_inner()).0;
+            self.lines.1.wait_for(&mut lines, left);
         }
     }
 
     /// The lines of standard error so far.
     pub fn output(&self) -> String {
-        self.lines.0.lock().unwrap_or_else(|error| error.into_inner()).join("\n")
+        self.lines.0.lock().join("\n")
     }
 
     /// The process's id.

@@ -6,8 +6,9 @@
 //! events answer the actor's own requests (a task handed to a thread) does not wait, since the actor bounds their
 //! number.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// The sending side of an inbox. Clones send to the same actor.
@@ -81,8 +82,8 @@ impl<T> Inbox<T> {
         drop(gathered);
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<Vec<T>>> {
-        self.shared.gathered.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Option<Vec<T>>> {
+        self.shared.gathered.lock()
     }
 }
 

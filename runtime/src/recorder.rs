@@ -11,10 +11,11 @@
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use starling_core::ids::Time;
 use starling_core::record::{Encoder, Ending, Header, MAGIC};
 use starling_core::scheduler::Event;
@@ -117,7 +118,7 @@ impl Recording {
 
 impl Drop for Recording {
     fn drop(&mut self) {
-        let written = self.written.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let written = self.written.get_mut();
         let shared = &self.recorder.shared;
         let mut encoder = shared.lock();
         let last = encoder.last();
@@ -157,7 +158,7 @@ impl Recorder {
 
 impl RecorderShared {
     fn lock(&self) -> MutexGuard<'_, Encoder> {
-        self.encoder.lock().unwrap_or_else(PoisonError::into_inner)
+        self.encoder.lock()
     }
 
     /// Writes the gathered bytes until the recording ends. `_done` is dropped then, which tells [`Recording`] about it.
@@ -179,8 +180,8 @@ impl RecorderShared {
     /// Moves the gathered bytes to `bytes`, after a pause if there are few. Returns true if no more will follow.
     fn take(&self, bytes: &mut Vec<u8>) -> bool {
         let is_little = |encoder: &mut Encoder| encoder.pending_bytes() < WRITE_BYTES && !encoder.has_ended();
-        let waited = self.wake.wait_timeout_while(self.lock(), PAUSE, is_little);
-        let (mut encoder, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut encoder = self.lock();
+        self.wake.wait_while_for(&mut encoder, is_little, PAUSE);
         encoder.take(bytes);
         encoder.has_ended()
     }
@@ -434,7 +435,7 @@ mod tests {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             // Disconnected once the test lets go.
             let _ = self.go_on.recv();
-            self.written.lock().unwrap().extend_from_slice(bytes);
+            self.written.lock().extend_from_slice(bytes);
             Ok(bytes.len())
         }
 
@@ -458,7 +459,7 @@ mod tests {
         assert!(recorder.shared.lock().pending_bytes() < backlog + 100);
         drop(let_go);
         drop(recording);
-        let (clients, ending) = read(&written.lock().unwrap());
+        let (clients, ending) = read(&written.lock());
         assert_eq!(ending, Some(Ending::FellBehind));
         assert!(clients.len() < 100_000 && clients.iter().copied().eq(0..clients.len() as u32));
     }

@@ -4,7 +4,9 @@
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
 
 /// A value, set once it is made.
 type ValueSlot = Arc<OnceLock<Arc<dyn Any + Send + Sync>>>;
@@ -19,7 +21,7 @@ impl Slots {
     /// The value of type `T`, made by `make` if there is none. `make` may ask for values of other types.
     pub fn get_or_init<T: Send + Sync + 'static>(&self, make: impl FnOnce() -> T) -> Arc<T> {
         let slot = {
-            let mut values = self.values.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut values = self.values.lock();
             Arc::clone(values.entry(TypeId::of::<T>()).or_default())
         };
         let value = Arc::clone(slot.get_or_init(|| Arc::new(make())));
@@ -29,7 +31,7 @@ impl Slots {
 
 impl std::fmt::Debug for Slots {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let len = self.values.lock().unwrap_or_else(PoisonError::into_inner).len();
+        let len = self.values.lock().len();
         write!(f, "Slots({len})")
     }
 }

@@ -7,10 +7,11 @@
 //! Whoever exports the spans reads them from a queue. While the queue is full, further spans are lost.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use parking_lot::RwLock;
 use sha2::{Digest, Sha256};
 use starling_core::ids::{Attempt, JobId, TaskId, Time};
 use tokio::sync::mpsc;
@@ -145,12 +146,12 @@ impl Spans {
 
     /// Has the nodes that start in this process from now on describe their tasks here; `None` ends that.
     pub fn install(spans: Option<Spans>) {
-        *OF_PROCESS.write().unwrap_or_else(PoisonError::into_inner) = spans;
+        *OF_PROCESS.write() = spans;
     }
 
     /// The queue for a node that starts now; `None` if nobody exports spans.
     pub fn installed() -> Option<Spans> {
-        OF_PROCESS.read().unwrap_or_else(PoisonError::into_inner).clone()
+        OF_PROCESS.read().clone()
     }
 
     /// Adds a span, or counts it as lost if the queue is full.

@@ -6,9 +6,10 @@
 
 use std::io::{BufRead, Write};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_client::{LocalOptions, ProcessesError};
 use starling_runtime::executor::current_task;
 use starling_runtime::mesh::{Multiaddr, parse_addr};
@@ -153,7 +154,7 @@ impl WorkerProcesses {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Child>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

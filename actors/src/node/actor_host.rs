@@ -10,12 +10,13 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use actix::{Actor, Addr, Arbiter, ArbiterHandle, AsyncContext, Context, Handler, Message, System};
 use futures::FutureExt;
+use parking_lot::Mutex;
 use starling_runtime::inbox::Inbox;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -232,7 +233,7 @@ impl<A: NodeActor> ActorRunner<A> {
     }
 
     fn round(&self) {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         let ActorRun { actor: Some(actor), inputs } = &mut *running else { return };
         if self.is_tick_due.swap(false, Ordering::AcqRel) {
             actor.tick();
@@ -250,7 +251,7 @@ impl<A: NodeActor> ActorRunner<A> {
     /// Drops the actor and closes its inbox, so that nobody waits for it.
     fn end(&self) {
         self.inbox.close();
-        let gone = self.running.lock().unwrap_or_else(PoisonError::into_inner).actor.take();
+        let gone = self.running.lock().actor.take();
         if catch_unwind(AssertUnwindSafe(|| drop(gone))).is_err() {
             tracing::error!(actor = self.name, "an actor panicked while it was dropped");
         }

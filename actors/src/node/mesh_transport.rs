@@ -2,12 +2,13 @@
 //! request with its answer.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use starling_core::ids::NodeId;
 use starling_quorum::{Quorum, Transport, TransportError};
 use starling_runtime::mesh::{Link, LinkReceiver, LinkSender, Mesh, Offence};
@@ -66,7 +67,7 @@ impl Transport for MeshTransport {
 impl PeerLinks {
     /// Returns the link to a node, and opens it if there is none.
     async fn open(&self, node: NodeId) -> Result<Arc<PeerLink>, TransportError> {
-        let slot = Arc::clone(self.links.lock().unwrap_or_else(PoisonError::into_inner).entry(node).or_default());
+        let slot = Arc::clone(self.links.lock().entry(node).or_default());
         let mut slot = slot.lock().await;
         if let Some(peer) = slot.as_ref().filter(|peer| !peer.tx.is_closed()) {
             return Ok(Arc::clone(peer));
@@ -121,8 +122,8 @@ impl Drop for PendingCall {
 }
 
 impl PeerLink {
-    fn waiting(&self) -> std::sync::MutexGuard<'_, PendingAnswers> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn waiting(&self) -> parking_lot::MutexGuard<'_, PendingAnswers> {
+        self.waiting.lock()
     }
 }
 
@@ -214,7 +215,7 @@ mod tests {
             // The bytes are no valid request, and the answer refuses it.
             assert!(!answer.unwrap().is_empty());
         }
-        assert_eq!(transport.peers.links.lock().unwrap().len(), 1);
+        assert_eq!(transport.peers.links.lock().len(), 1);
 
         let peer = transport.peers.open(far.node()).await.unwrap();
         assert!(peer.waiting().answers.is_empty());

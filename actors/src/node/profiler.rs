@@ -1,10 +1,11 @@
 //! Profiles the tasks of this node when other nodes ask for that. It needs no thread of the worker.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, WeakShared};
+use parking_lot::Mutex;
 use starling_core::ids::NodeId;
 use starling_runtime::profile::{ProfileTable, TaskThreads, sample};
 
@@ -35,7 +36,7 @@ impl Profiler {
     }
 
     fn join(&self, duration: Duration) -> Shared<Profiling> {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         let taken = last.as_ref().and_then(WeakShared::upgrade).filter(|taken| taken.peek().is_none());
         taken.unwrap_or_else(|| {
             let begun = self.begin(duration);

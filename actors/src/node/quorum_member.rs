@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use starling_core::ids::{NodeId, Term};
 use starling_quorum::{Quorum, QuorumConfig, QuorumError, Rank, Reach};
 use starling_runtime::mesh::{Member, Mesh, Multiaddr, Role};
@@ -103,7 +104,7 @@ impl QuorumMember {
     pub(crate) fn tell_members(&self) {
         let members = self.mesh.members();
         let candidates = members.iter().filter(|member| matches!(member.info.role, Role::Scheduler | Role::Auto));
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         for member in candidates.clone() {
             if seen.len() < SEEN_MAX || seen.contains_key(&member.node) {
                 seen.insert(member.node, member.clone());
@@ -123,7 +124,7 @@ impl QuorumMember {
     /// live peer the mesh dials all of them.
     fn remember(&self, members: &[Member], voters: &[NodeId]) {
         let is_peer = |member: &&Member| member.node != self.mesh.node() && member.info.role != Role::Client;
-        let mut peers: BTreeMap<NodeId, Member> = self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut peers: BTreeMap<NodeId, Member> = self.seen.lock().clone();
         peers.extend(members.iter().map(|member| (member.node, member.clone())));
         let mut peers: Vec<Member> =
             peers.into_values().filter(|peer| is_peer(&peer) && !peer.addrs.is_empty()).collect();
@@ -146,12 +147,12 @@ impl QuorumMember {
 
     /// The peers from before this node's start. Further calls give none.
     pub(crate) fn take_former_peers(&self) -> Vec<Member> {
-        std::mem::take(&mut self.former.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.former.lock())
     }
 
     /// The last known data of a node that could vote.
     pub(crate) fn last_seen(&self, node: NodeId) -> Option<Member> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
+        self.seen.lock().get(&node).cloned()
     }
 
     /// The scheduler's number for the term that the quorum counts as `of_quorum`.

@@ -1,10 +1,10 @@
 //! Replays a workflow: a graph of tasks whose run times and output sizes are those of the workflow, scaled.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling::{Buffer, Cluster, Future};
 
@@ -27,7 +27,7 @@ static EXECUTED: Mutex<BTreeMap<u64, Vec<u32>>> = Mutex::new(BTreeMap::new());
 #[starling::task]
 fn step(run: u64, number: u32, run_us: u64, nbytes: u64, parents: &[ReplayOutput]) -> ReplayOutput {
     let started = Instant::now();
-    EXECUTED.lock().unwrap_or_else(PoisonError::into_inner).entry(run).or_default().push(number);
+    EXECUTED.lock().entry(run).or_default().push(number);
     let value = parents.iter().fold(own_value(number), |value, parent| combined(value, seen(parent)));
     let data = vec![value as u8; nbytes as usize].into();
     while started.elapsed() < Duration::from_micros(run_us) {
@@ -47,7 +47,7 @@ fn look(output: &ReplayOutput) -> u64 {
 #[starling::task]
 fn executed(run: u64) -> (u32, Vec<u32>) {
     std::thread::sleep(Duration::from_millis(2));
-    let executed = EXECUTED.lock().unwrap_or_else(PoisonError::into_inner);
+    let executed = EXECUTED.lock();
     (std::process::id(), executed.get(&run).cloned().unwrap_or_default())
 }
 

@@ -8,8 +8,9 @@ use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::geteuid;
 use starling_link::socket_addr;
 use starling_runtime::mesh::{Mesh, Multiaddr, parse_addr};
@@ -80,7 +81,7 @@ impl PublishedSecret {
     }
 
     fn files(&self) -> MutexGuard<'_, Vec<PublishedFile>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

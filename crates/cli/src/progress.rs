@@ -3,10 +3,10 @@
 
 use std::io::{self, Write};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
+use parking_lot::Mutex;
 use starling_files::CopyProgress;
 use starling_runtime::task::Future;
 use starling_runtime::value::Value;
@@ -40,14 +40,14 @@ impl Shown {
         if lines.is_none() {
             bar.enable_steady_tick(EVERY);
         }
-        *SHOWN.lock().unwrap_or_else(PoisonError::into_inner) = Some(bar.clone());
+        *SHOWN.lock() = Some(bar.clone());
         Shown { bar, _lines: lines }
     }
 }
 
 impl Drop for Shown {
     fn drop(&mut self) {
-        *SHOWN.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *SHOWN.lock() = None;
         self.bar.finish_and_clear();
     }
 }
@@ -110,7 +110,7 @@ fn show_bytes(bar: &ProgressBar, copied: u64, size: u64) {
 }
 
 fn shown() -> Option<ProgressBar> {
-    SHOWN.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    SHOWN.lock().clone()
 }
 
 /// Writes while no progress is in the way.

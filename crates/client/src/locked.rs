@@ -2,8 +2,8 @@
 //! of the same client, and dropping a future takes the lock again.
 
 use std::ops::{Deref, DerefMut};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 /// Notifications that are sent when this value is dropped.
@@ -62,7 +62,7 @@ pub(crate) struct Locked<'a, S: Notifies> {
 
 impl<'a, S: Notifies> Locked<'a, S> {
     pub(crate) fn new(state: &'a Mutex<S>) -> Locked<'a, S> {
-        Locked { state: state.lock().unwrap_or_else(PoisonError::into_inner), notifications: Notifications::default() }
+        Locked { state: state.lock(), notifications: Notifications::default() }
     }
 }
 

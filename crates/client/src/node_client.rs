@@ -1,8 +1,9 @@
 //! The client that the tasks and actors of a node share, and [`Cluster::current`], which gives it to a task.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use starling_core::ids::NodeId;
 use starling_core::wire::WorkerInfo;
 use starling_core::worker::PinChange;
@@ -69,7 +70,7 @@ impl NodeClient {
 
     /// Returns the client, and connects first if necessary. This blocks, so only the executor's threads may call it.
     pub fn client(&self) -> Result<Arc<JobClient>, ClusterError> {
-        let mut connected = self.client.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connected = self.client.lock();
         if let Some(client) = connected.as_ref().filter(|client| client.is_usable()) {
             return Ok(Arc::clone(client));
         }

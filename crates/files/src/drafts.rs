@@ -16,9 +16,10 @@ use std::fs;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::future::{join_all, try_join_all};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use starling_client::{Cluster, CurrentNode};
 use starling_macros::task;
 use starling_runtime::task::{Call, ClientError};
@@ -120,7 +121,7 @@ impl Writes {
     }
 
     fn lock(&self) -> MutexGuard<'_, WritesState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub fn begin(self: Arc<Self>, write: u64) -> Result<RunningWrite, WriteError> {
@@ -147,7 +148,7 @@ impl Writes {
             }
         }
         let is_running = |state: &mut WritesState| state.running.contains_key(&write);
-        drop(self.changed.wait_while(state, is_running).unwrap_or_else(PoisonError::into_inner));
+        self.changed.wait_while(&mut state, is_running);
     }
 }
 

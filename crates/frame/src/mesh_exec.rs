@@ -2,8 +2,8 @@
 //! partitions are the outputs of the last stage.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use datafusion::common::config::ConfigOptions;
@@ -19,6 +19,7 @@ use datafusion::prelude::SessionConfig;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 use starling_client::{Cluster, WeakCluster};
 use starling_core::ids::NodeId;
 use starling_macros::task;
@@ -229,9 +230,9 @@ impl MeshExec {
 
     /// The current run, or a new one if this partition was executed in it already.
     fn run_of(&self, partition: usize) -> Arc<MeshRun> {
-        let mut run = self.run.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut run = self.run.lock();
         let is_taken = {
-            let mut taken = run.taken.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut taken = run.taken.lock();
             taken.resize(self.properties.output_partitioning().partition_count(), false);
             std::mem::replace(&mut taken[partition], true)
         };
@@ -250,7 +251,7 @@ impl MeshExec {
 }
 
 fn take(output: &Mutex<Option<Future<Parts>>>) -> Option<Future<Parts>> {
-    output.lock().unwrap_or_else(PoisonError::into_inner).take()
+    output.lock().take()
 }
 
 /// The parts of a [`MeshExec`] that submitting needs.

@@ -5,12 +5,12 @@
 //! and then neither could spill.
 
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::memory_pool::{
     MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation, human_readable_size,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 /// A limit on the memory of all operators together.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ impl OperatorPool {
     }
 
     fn shares(&self) -> MutexGuard<'_, Shares> {
-        self.shares.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shares.lock()
     }
 }
 

@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_plan::metrics::{Count, Metric, MetricValue, MetricsSet};
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
+use parking_lot::Mutex;
 
 use super::exchange::ExchangeSourceExec;
 use super::metrics::StageMetrics;
@@ -23,11 +24,11 @@ pub(super) struct QueryMetrics {
 
 impl QueryMetrics {
     pub(super) fn set(&self, stage: u32, metrics: StageMetrics) {
-        self.stages.lock().unwrap_or_else(PoisonError::into_inner).insert(stage, metrics);
+        self.stages.lock().insert(stage, metrics);
     }
 
     fn of<T>(&self, stage: u32, take: impl FnOnce(&StageMetrics) -> T) -> Option<T> {
-        self.stages.lock().unwrap_or_else(PoisonError::into_inner).get(&stage).map(take)
+        self.stages.lock().get(&stage).map(take)
     }
 }
 

@@ -15,13 +15,14 @@
 //! and if [`is_repeatable`] is true for it. The subqueries run first. They leave the outputs that other plans read here.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::error::Result;
 use datafusion::execution::TaskContext;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
+use parking_lot::Mutex;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
@@ -74,7 +75,7 @@ impl QueryStage {
 
     /// The numbers of the stages that read its outputs.
     pub(super) fn readers(&self) -> Vec<u32> {
-        lock(&self.readers).iter().copied().collect()
+        self.readers.lock().iter().copied().collect()
     }
 
     fn is_same(&self, encoded: &EncodedPlan, stored: Option<&Arc<Vec<Future<Parts>>>>) -> bool {
@@ -112,7 +113,7 @@ impl Statement {
             // Encodings tell that plans are the same only if they leave nothing out.
             check(&plan, &encoded, context)?;
         }
-        let same = lock(&self.stages).iter().find(|stage| stage.is_same(&encoded, stored.as_ref())).cloned();
+        let same = self.stages.lock().iter().find(|stage| stage.is_same(&encoded, stored.as_ref())).cloned();
         if let Some(same) = same
             && is_repeatable(&plan)?
         {
@@ -125,7 +126,7 @@ impl Statement {
         })?;
         let tasks = tasks_of(&plan);
         let (readers, plans) = (Mutex::default(), AtomicUsize::new(0));
-        let mut stages = lock(&self.stages);
+        let mut stages = self.stages.lock();
         let number = stages.len() as u32;
         stages.push(Arc::new(QueryStage { number, plan, encoded, tasks, stored, inputs, readers, plans }));
         Ok(number)
@@ -133,7 +134,7 @@ impl Statement {
 
     /// The stages of a plan whose rows are the outputs of stage `last`. Called once for each plan that runs.
     pub(super) fn plan(&self, last: u32) -> PlanStages {
-        let stages = lock(&self.stages);
+        let stages = self.stages.lock();
         let mut needed = BTreeSet::from([last]);
         // Those whose outputs the plan reads if other plans have run before it.
         let mut read = needed.clone();
@@ -152,7 +153,7 @@ impl Statement {
         plan.all.reverse();
         for stage in plan.own() {
             for input in plan.all.iter().filter(|input| stage.inputs.contains(&input.number)) {
-                lock(&input.readers).insert(stage.number);
+                input.readers.lock().insert(stage.number);
             }
         }
         plan
@@ -236,10 +237,6 @@ impl KeptOutputs {
         *readers = readers.checked_sub(1)?;
         Some(if *readers == 0 { std::mem::take(outputs) } else { outputs.clone() })
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

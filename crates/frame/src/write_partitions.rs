@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use datafusion::arrow::array::{Array, ArrayRef, RecordBatch, StringArray, UInt64Array};
 use datafusion::arrow::compute::partition;
@@ -58,7 +58,7 @@ fn sort_by_directory(
         )?));
     }
     let Some(order) = LexOrdering::new(order) else { return Ok(rows) };
-    let numbered = Arc::new(NumberedRows { schema: Arc::clone(&schema), rows: std::sync::Mutex::new(Some(rows)) });
+    let numbered = Arc::new(NumberedRows { schema: Arc::clone(&schema), rows: parking_lot::Mutex::new(Some(rows)) });
     let input = StreamingTableExec::try_new(schema, vec![numbered], None, None, false, None)?;
     SortExec::new(order, Arc::new(input)).execute(0, context)
 }
@@ -66,7 +66,7 @@ fn sort_by_directory(
 /// The input of that sort, which reads it once.
 struct NumberedRows {
     schema: SchemaRef,
-    rows: std::sync::Mutex<Option<SendableRecordBatchStream>>,
+    rows: parking_lot::Mutex<Option<SendableRecordBatchStream>>,
 }
 
 impl fmt::Debug for NumberedRows {
@@ -81,7 +81,7 @@ impl PartitionStream for NumberedRows {
     }
 
     fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
-        let rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let rows = self.rows.lock().take();
         let (schema, mut next) = (Arc::clone(&self.schema), 0);
         let numbered = stream::iter(rows).flatten().map(move |batch| {
             let (_, mut columns, count) = batch?.into_parts();

@@ -6,10 +6,11 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use starling_core::directory::{ActorSpec, Answer, Ask, FromNode, Incarnation, NodeInfo, ToNode};
 use starling_core::ids::Term;
 use starling_remote::{Actors, Directory};
@@ -284,11 +285,11 @@ impl DirectoryLinkShared {
     }
 
     fn reports(&self) -> MutexGuard<'_, Vec<FromNode>> {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reports.lock()
     }
 
     fn asks(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<Answer>>> {
-        self.asks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.asks.lock()
     }
 
     /// Opens a link to the leader, if one is found soon.

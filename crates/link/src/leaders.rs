@@ -1,11 +1,12 @@
 //! The current leader, as far as this node has heard.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
 use starling_core::ids::{NodeId, Term};
 use starling_runtime::mesh::{DownReason, Link, Member, Mesh, MeshError, Role};
 use tokio::sync::watch;
@@ -55,20 +56,20 @@ impl Leaders {
 
     /// Notes that a member has joined.
     pub fn is_up(&self, member: &Member) {
-        self.left.lock().unwrap_or_else(PoisonError::into_inner).remove(&member.node);
+        self.left.lock().remove(&member.node);
     }
 
     /// Notes that a member is gone.
     pub fn is_down(&self, node: NodeId, reason: DownReason) {
         let is_leader = self.known().is_some_and(|(_, leader)| leader == node);
         if reason == DownReason::Left && is_leader {
-            self.left.lock().unwrap_or_else(PoisonError::into_inner).insert(node);
+            self.left.lock().insert(node);
         }
     }
 
     /// True if the last leader has left, and no other node could lead.
     pub fn have_left(&self, mesh: &Mesh) -> bool {
-        let left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
+        let left = self.left.lock();
         // The mesh reports nothing of a member that has left before it was reported, or that was taken for silent first.
         let has_left = self.known().is_some_and(|(_, leader)| left.contains(&leader) || mesh.has_left(leader));
         has_left && !mesh.members().iter().any(|member| may_lead(member) && !left.contains(&member.node))

@@ -3,11 +3,11 @@
 //! A process has one log, so nodes that share a process give the same lines.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
 use starling_runtime::mesh::Mesh;
@@ -54,7 +54,7 @@ impl NodeLog {
     pub fn keep(is_error: bool, text: &str) {
         let at_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
         let text = text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
-        let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = KEPT.lock();
         if kept.len() == LINES_MAX {
             kept.pop_front();
         }
@@ -64,7 +64,7 @@ impl NodeLog {
     /// The last lines of this process, oldest first.
     #[doc(hidden)]
     pub fn last_lines(lines_max: u32) -> Vec<LogLine> {
-        let kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = KEPT.lock();
         kept.iter().skip(kept.len().saturating_sub(lines_max as usize)).cloned().collect()
     }
 

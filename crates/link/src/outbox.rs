@@ -1,8 +1,9 @@
 //! Sends messages over a control link. They are gathered in frames, and each frame begins with their term.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use starling_core::ids::Term;
 use starling_runtime::mesh::LinkSender;
@@ -100,7 +101,7 @@ impl<M> Clone for Outbox<M> {
 
 impl<M> OutboxShared<M> {
     fn lock(&self) -> MutexGuard<'_, OutboxState<M>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn close(&self) {

@@ -2,9 +2,10 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use async_trait::async_trait;
+use parking_lot::RwLock;
 use starling_actors::{
     ActorStatus, ActorsError, Cluster, ClusterError, NodeHandle, NodeLog, NodeStatus, Profile, ProfileError,
     SchedulerInfo, Scope, WorkerVitals,
@@ -111,7 +112,7 @@ impl Source for ClusterSource {
     fn status(&self) -> NodeStatus {
         match &self.asked {
             Asked::Node(node) => node.status(),
-            Asked::Client(_, status) => status.read().unwrap_or_else(PoisonError::into_inner).clone(),
+            Asked::Client(_, status) => status.read().clone(),
         }
     }
 

@@ -1,8 +1,9 @@
 //! The cluster as the dashboard shows it, for a program that shows it in its own way.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use starling_actors::{Cluster, NodeStatus};
 use starling_core::query::NbytesOf;
 use tokio::sync::{broadcast, watch};
@@ -48,7 +49,7 @@ impl Viewer {
 
     /// Replaces the status, which a client has to ask for.
     pub fn set_status(&self, status: NodeStatus) {
-        *self.status.write().unwrap_or_else(PoisonError::into_inner) = status;
+        *self.status.write() = status;
     }
 
     /// The state of the cluster, with what has happened since the viewer started.

@@ -6,15 +6,13 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use starling_client::Cluster;
 use starling_core::ids::NodeId;
 use starling_link::{DashboardAddress, socket_addr};
 use starling_runtime::mesh::{Mesh, Multiaddr, Protocol, parse_addr};
-
-use crate::lock;
 
 /// The number of hexadecimal digits of a node's id in an address.
 const ID_DIGITS: usize = 16;
@@ -34,12 +32,12 @@ pub(crate) async fn of_workers(cluster: &Cluster, mut nodes: Vec<NodeId>) -> Has
     nodes.sort_unstable();
     nodes.dedup();
     let known = cluster.extension(KnownAddresses::default);
-    let new: Vec<NodeId> = nodes.iter().copied().filter(|node| !lock(&known.0).contains_key(node)).collect();
+    let new: Vec<NodeId> = nodes.iter().copied().filter(|node| !known.0.lock().contains_key(node)).collect();
     await_gossip(cluster.mesh(), &new).await;
 
     let members: HashMap<_, _> = cluster.mesh().members().into_iter().map(|it| (it.node, it.addrs)).collect();
     let hosts: HashMap<_, _> = cluster.worker_infos().into_iter().map(|it| (it.node, it.host)).collect();
-    let mut known = lock(&known.0);
+    let mut known = known.0.lock();
     if known.len() > KNOWN_MAX {
         known.retain(|node, _| members.contains_key(node));
     }

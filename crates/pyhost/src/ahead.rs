@@ -5,9 +5,10 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_core::ids::{Attempt, TaskId};
 use starling_runtime::executor::TakesAhead;
 use starling_runtime::task::TaskArgs;
@@ -88,7 +89,7 @@ impl Ahead {
     }
 
     fn given(&self) -> MutexGuard<'_, Given> {
-        self.given.lock().unwrap_or_else(PoisonError::into_inner)
+        self.given.lock()
     }
 
     /// True if the process can take another task.

@@ -4,8 +4,9 @@ use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::json;
 use starling_client::Cluster;
@@ -14,7 +15,6 @@ use tokio::runtime::Handle;
 
 use crate::error::HostError;
 use crate::frame::{Kind, PROTOCOL};
-use crate::lock;
 use crate::session::{Session, Whereabouts, watch_for_suspensions};
 use crate::slot::Outlet;
 use crate::socket::{FrameReader, FrameWriter, Received};
@@ -79,7 +79,7 @@ impl Companion {
     }
 
     fn greet(&self, hello: &serde_json::Value) -> io::Result<()> {
-        let mut writer = lock(&self.outlet);
+        let mut writer = self.outlet.lock();
         writer.frame(Kind::Hello, 0, hello.to_string().as_bytes(), None)?;
         writer.flush()
     }

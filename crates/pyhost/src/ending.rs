@@ -1,10 +1,10 @@
 //! Processes that end in order: they run their `atexit` handlers and flush their files.
 
 use std::process::Child;
-use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::lock;
+use parking_lot::{Condvar, Mutex};
+
 use crate::process::Lifeline;
 
 /// The time after which a process that was told to end is killed.
@@ -24,7 +24,7 @@ struct Ending {
 
 /// Gives a process that was told to end some time for it, on a thread of its own.
 pub(crate) fn reap(child: Child, lifeline: Option<Lifeline>) {
-    *lock(&ENDING) += 1;
+    *ENDING.lock() += 1;
     let mut ending = Ending { child, lifeline };
     let wait = move || {
         let deadline = Instant::now() + END_MAX;
@@ -39,8 +39,7 @@ pub(crate) fn reap(child: Child, lifeline: Option<Lifeline>) {
 
 /// Waits until the processes of [`reap`] have ended, but not for later ones beyond their time.
 pub(crate) fn wait_for_all() {
-    let waited = HAS_ENDED.wait_timeout_while(lock(&ENDING), END_MAX + Duration::from_secs(1), |count| *count > 0);
-    drop(waited.unwrap_or_else(PoisonError::into_inner));
+    HAS_ENDED.wait_while_for(&mut ENDING.lock(), |count| *count > 0, END_MAX + Duration::from_secs(1));
 }
 
 impl Drop for Ending {
@@ -49,7 +48,7 @@ impl Drop for Ending {
         // It may have ended already.
         let _ = self.child.kill();
         let _ = self.child.wait();
-        *lock(&ENDING) -= 1;
+        *ENDING.lock() -= 1;
         HAS_ENDED.notify_all();
     }
 }

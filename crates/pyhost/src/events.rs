@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -17,7 +17,6 @@ use starling_core::coordination::TEXT_BYTES_MAX;
 use starling_link::NodeLog;
 use tokio::net::UnixDatagram;
 
-use crate::lock;
 use crate::worker::PythonWorker;
 
 /// The largest size of the messages that are read before they are logged.
@@ -49,7 +48,7 @@ pub(crate) struct WorkerLog(Mutex<VecDeque<LogLine>>);
 
 impl WorkerLog {
     fn push(&self, line: LogLine) {
-        let mut lines = lock(&self.0);
+        let mut lines = self.0.lock();
         if lines.len() == LOG_LINES_MAX {
             lines.pop_front();
         }
@@ -62,7 +61,7 @@ impl WorkerLog {
             let level = if line.is_error { "ERROR" } else { "WARNING" };
             LogLine { at_ms: line.at_ms, level: level.to_owned(), text: line.text }
         });
-        let mut lines: Vec<LogLine> = of_node.chain(lock(&self.0).iter().cloned()).collect();
+        let mut lines: Vec<LogLine> = of_node.chain(self.0.lock().iter().cloned()).collect();
         lines.sort_by_key(|line| line.at_ms);
         lines
     }

@@ -37,8 +37,6 @@ mod task;
 mod value;
 mod worker;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 // `Cluster::local` needs the nodes of this crate.
 #[cfg(test)]
 use starling_actors as _;
@@ -46,8 +44,3 @@ use starling_actors as _;
 pub use error::HostError;
 pub use interpreter::{Interpreter, beside_program, python_of};
 pub use pool::{AddedSlots, Hosting, host};
-
-/// Locks a mutex. None of this crate guards a state that a panic could leave half changed.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -9,14 +9,14 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use starling_runtime::value::shared::{self, Segment, SegmentPool, SharedWriter};
 
 use crate::frame::Kind;
-use crate::lock;
 use crate::socket::send_with_descriptor;
 
 /// The shared library of `allocator/`. It is empty if it could not be built for this system.
@@ -51,7 +51,7 @@ impl Loans {
 
     fn serve(&self, mut socket: &UnixStream, pool: &Arc<SegmentPool>, nbytes_max: u64) -> io::Result<()> {
         loop {
-            socket.set_read_timeout((!lock(&self.0).is_empty()).then_some(POLL_INTERVAL))?;
+            socket.set_read_timeout((!self.0.lock().is_empty()).then_some(POLL_INTERVAL))?;
             let mut request = [0; 8];
             let received = socket.read_exact(&mut request);
             self.reclaim();
@@ -60,7 +60,7 @@ impl Loans {
                 received => received?,
             }
             let nbytes = u64::from_le_bytes(request);
-            let is_allowed = (1..=nbytes_max).contains(&nbytes) && lock(&self.0).len() < LOANS_MAX;
+            let is_allowed = (1..=nbytes_max).contains(&nbytes) && self.0.lock().len() < LOANS_MAX;
             // An array in a segment has all its pages, even if the task never touches them.
             let is_allowed = is_allowed && self.nbytes() + nbytes <= 2 * nbytes_max;
             match is_allowed.then(|| self.lend(pool, nbytes)) {
@@ -73,25 +73,25 @@ impl Loans {
     fn lend(&self, pool: &Arc<SegmentPool>, nbytes: u64) -> io::Result<File> {
         let segment = pool.take(nbytes)?;
         let file = segment.lend()?;
-        lock(&self.0).insert(file.metadata()?.ino(), segment);
+        self.0.lock().insert(file.metadata()?.ino(), segment);
         Ok(file)
     }
 
     /// Returns the segments to their pool that the process has let go of.
     fn reclaim(&self) {
-        lock(&self.0).retain(|_, segment| segment.is_lent());
+        self.0.lock().retain(|_, segment| segment.is_lent());
     }
 
     /// The bytes that the process has now.
     pub(crate) fn nbytes(&self) -> u64 {
         self.reclaim();
-        lock(&self.0).values().map(Segment::nbytes).sum()
+        self.0.lock().values().map(Segment::nbytes).sum()
     }
 
     /// The bytes of the shared memory that has come with a result: a segment, whose loan ends, or a sealed memory.
     pub(crate) fn open(&self, descriptor: OwnedFd) -> io::Result<Bytes> {
         let file = File::from(descriptor);
-        let segment = lock(&self.0).remove(&file.metadata()?.ino());
+        let segment = self.0.lock().remove(&file.metadata()?.ino());
         segment.map_or_else(|| shared::open(file, u64::MAX), Segment::into_bytes)
     }
 }

@@ -1,9 +1,10 @@
 //! The Python processes of this process's nodes.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_client::CurrentNode;
 use starling_core::ids::{Attempt, NodeId, TaskId};
 use starling_runtime::executor::preparing;
@@ -14,7 +15,7 @@ use crate::plugins::sync::catch_up;
 use crate::process::Process;
 use crate::slot::Slot;
 use crate::worker::PythonWorker;
-use crate::{ending, lock, memory};
+use crate::{ending, memory};
 
 /// The largest number of tasks, unless twice the number that run at the same time is larger. Each that waits for others
 /// keeps a thread of its process.
@@ -117,7 +118,7 @@ impl PythonHost {
     }
 
     fn processes(&self) -> MutexGuard<'_, Processes> {
-        lock(&self.processes)
+        self.processes.lock()
     }
 
     /// The number of processes that are kept for later tasks.

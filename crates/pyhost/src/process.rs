@@ -5,19 +5,20 @@ use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, ExitStatus};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Pid, Signal, kill_process_group};
 use starling_runtime::processes::tree_bytes;
 
+use crate::ending;
 use crate::loans::Loans;
 use crate::memory::ProcessMemory;
 use crate::profile::ProfileSocket;
 use crate::setup::SetUpProgress;
 use crate::state::results::HeldResults;
 use crate::worker::PythonWorker;
-use crate::{ending, lock};
 
 /// A process, which ends in order when this is dropped.
 pub(crate) struct Process {
@@ -124,7 +125,7 @@ impl Process {
 
     /// The socket for profiles of this process. One profile is taken at a time.
     pub(crate) fn profiles(&self) -> Option<MutexGuard<'_, ProfileSocket>> {
-        self.profiles.as_ref().map(lock)
+        self.profiles.as_ref().map(Mutex::lock)
     }
 
     /// Measures its memory in bytes, with that of its descendants and the segments that it has borrowed.
@@ -202,13 +203,13 @@ impl Process {
 
     /// False if the process has ended.
     pub(crate) fn is_alive(&self) -> bool {
-        lock(&self.child).as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
+        self.child.lock().as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
     /// Sends a signal to the process and to those that its tasks have started.
     pub(crate) fn signal(&self, signal: Signal) {
         // As long as the child is locked and has not been waited for, its id is nobody else's.
-        if let Some(child) = lock(&self.child).as_mut()
+        if let Some(child) = self.child.lock().as_mut()
             && matches!(child.try_wait(), Ok(None))
         {
             // It may end in this moment.
@@ -225,8 +226,8 @@ impl Process {
 
     /// Kills the process and all of its tasks, with the processes that these have started.
     pub(crate) fn end(&self) -> io::Result<ExitStatus> {
-        lock(&self.lifeline).take();
-        let mut child = lock(&self.child);
+        self.lifeline.lock().take();
+        let mut child = self.child.lock();
         let child = child.as_mut().ok_or(io::ErrorKind::NotFound)?;
         // It may have ended already.
         let _ = child.kill();
@@ -242,8 +243,8 @@ impl Drop for Process {
             return;
         }
         self.close();
-        if let Some(child) = lock(&self.child).take() {
-            ending::reap(child, lock(&self.lifeline).take());
+        if let Some(child) = self.child.lock().take() {
+            ending::reap(child, self.lifeline.lock().take());
         }
     }
 }

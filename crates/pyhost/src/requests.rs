@@ -12,7 +12,6 @@ use starling_runtime::task::inventory;
 
 use crate::error::HostError;
 use crate::events::LogLine;
-use crate::lock;
 use crate::outcome::Outcome;
 use crate::plugins::sync::call_of;
 use crate::pool::{Need, PythonHost};
@@ -96,8 +95,8 @@ fn carry_out(node: &CurrentNode, request: Request) -> Result<Answer, HostError> 
         Request::Restart => host?.restart(&worker),
         Request::RetireProcesses => host?.retire_all(&worker),
         Request::PluginsChanged => worker.plugins.outdate(),
-        Request::HoldPlugin { id, call: Some(call) } => drop(lock(&worker.plugins.held).insert(id, call)),
-        Request::HoldPlugin { id, call: None } => drop(lock(&worker.plugins.held).remove(&id)),
+        Request::HoldPlugin { id, call: Some(call) } => drop(worker.plugins.held.lock().insert(id, call)),
+        Request::HoldPlugin { id, call: None } => drop(worker.plugins.held.lock().remove(&id)),
         Request::FetchPlugin { id } => {
             if let Some(value) = call_of(&worker, &id) {
                 return Ok(Answer::Returned { value, is_dropped: false });

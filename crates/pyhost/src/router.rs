@@ -2,14 +2,14 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::frame::Frame;
-use crate::lock;
 use crate::process::Process;
 use crate::session::Session;
 
@@ -43,7 +43,7 @@ impl Router {
     /// The frames about the task with this number. They end when the process does.
     pub(crate) fn follow(&self, task: u64) -> mpsc::Receiver<Frame> {
         let (sender, frames) = mpsc::channel(FRAMES_MAX);
-        match &mut *lock(&self.tasks) {
+        match &mut *self.tasks.lock() {
             Some(tasks) => drop(tasks.insert(task, sender)),
             // The task before this one has ended the process.
             None => self.was_shared.store(true, Ordering::Relaxed),
@@ -53,12 +53,12 @@ impl Router {
 
     /// True if a task runs or waits in the process.
     pub(crate) fn has_tasks(&self) -> bool {
-        lock(&self.tasks).as_ref().is_some_and(|tasks| !tasks.is_empty())
+        self.tasks.lock().as_ref().is_some_and(|tasks| !tasks.is_empty())
     }
 
     /// Drops what is said about this task from now on. Returns the number of the others.
     pub(crate) fn forget(&self, task: u64) -> usize {
-        lock(&self.tasks).as_mut().map_or(0, |tasks| {
+        self.tasks.lock().as_mut().map_or(0, |tasks| {
             tasks.remove(&task);
             tasks.len()
         })
@@ -67,11 +67,11 @@ impl Router {
     /// Ends the process unless it soon says something about this task, which is given up. If it cannot, some task does
     /// not let go of the GIL, and would hold up all others.
     pub(crate) fn expect_answer(self: &Arc<Router>, task: u64, process: &Arc<Process>) -> io::Result<()> {
-        lock(&self.unanswered).insert(task);
+        self.unanswered.lock().insert(task);
         let (router, process) = (Arc::downgrade(self), Arc::downgrade(process));
         let watch = move || {
             std::thread::sleep(ANSWER_MAX);
-            let is_silent = router.upgrade().is_some_and(|router| lock(&router.unanswered).remove(&task));
+            let is_silent = router.upgrade().is_some_and(|router| router.unanswered.lock().remove(&task));
             if is_silent && let Some(process) = process.upgrade() {
                 // If this fails, the process has ended.
                 let _ = process.end();
@@ -82,8 +82,8 @@ impl Router {
 
     /// Hands a frame to its task. Waits while that has many.
     pub(crate) fn pass(&self, frame: Frame) {
-        lock(&self.unanswered).remove(&frame.number);
-        let sender = lock(&self.tasks).as_ref().and_then(|tasks| tasks.get(&frame.number).cloned());
+        self.unanswered.lock().remove(&frame.number);
+        let sender = self.tasks.lock().as_ref().and_then(|tasks| tasks.get(&frame.number).cloned());
         if let Some(sender) = sender {
             // The task may have been given up meanwhile.
             let _ = sender.blocking_send(frame);
@@ -92,7 +92,7 @@ impl Router {
 
     /// Tells all tasks that the process has closed the socket.
     pub(crate) fn close(&self) {
-        let tasks = lock(&self.tasks).take().unwrap_or_default();
+        let tasks = self.tasks.lock().take().unwrap_or_default();
         self.was_shared.fetch_or(tasks.len() > 1, Ordering::Relaxed);
         drop(tasks);
     }

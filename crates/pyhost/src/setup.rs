@@ -4,12 +4,12 @@
 //! [plugin](crate::plugins) holds until the plugin is unregistered. Then the processes that have run it tear it down.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::lock;
 use crate::plugins::Plugin;
 use crate::value::PyValue;
 
@@ -74,7 +74,7 @@ impl SetUpList {
         if self.is_seen(progress) {
             return None;
         }
-        let (calls, mut done) = (lock(&self.calls), lock(&progress.done));
+        let (calls, mut done) = (self.calls.lock(), progress.done.lock());
         let mut numbers: Vec<u64> = calls.iter().map(|listed| listed.number).collect();
         numbers.sort_unstable();
         let teardown = done.extract_if(.., |number, _| numbers.binary_search(number).is_err()).find_map(|it| it.1);
@@ -100,7 +100,7 @@ impl SetUpList {
     /// Adds a call that this process has begun after so many `restarts`. In a full list, calls that are repeated later
     /// make room. Returns false if there is none.
     pub(crate) fn push(&self, call: SetUpCall, progress: &SetUpProgress, restarts: u64) -> bool {
-        let mut calls = lock(&self.calls);
+        let mut calls = self.calls.lock();
         if restarts != self.restarts() {
             return true;
         }
@@ -119,21 +119,21 @@ impl SetUpList {
             calls.remove(at);
         }
         let number = self.next_version();
-        lock(&progress.done).insert(number, None);
+        progress.done.lock().insert(number, None);
         calls.push(Listed { number, call: Arc::new(call), plugin: None });
         true
     }
 
     /// Removes the calls of `client.run`.
     pub(crate) fn restart(&self) {
-        let mut calls = lock(&self.calls);
+        let mut calls = self.calls.lock();
         calls.retain(|listed| listed.plugin.is_some());
         self.restarts.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Makes these the only plugins. One that replaces another takes its position, since later calls may depend on it.
     pub(crate) fn set_plugins(&self, plugins: Vec<(Plugin, PyValue)>) {
-        let mut calls = lock(&self.calls);
+        let mut calls = self.calls.lock();
         let is_gone = |known: &Plugin| plugins.iter().all(|(plugin, _)| plugin.name != known.name);
         if calls.extract_if(.., |listed| listed.plugin.as_ref().is_some_and(is_gone)).count() > 0 {
             self.next_version();
@@ -152,18 +152,18 @@ impl SetUpList {
     }
 
     pub(crate) fn has_plugins(&self) -> bool {
-        lock(&self.calls).iter().any(|listed| listed.plugin.is_some())
+        self.calls.lock().iter().any(|listed| listed.plugin.is_some())
     }
 
     /// The set-up call of the plugin with this id.
     pub(crate) fn plugin_call(&self, id: &str) -> Option<PyValue> {
         let is_its = |listed: &&Listed| listed.plugin.as_ref().is_some_and(|plugin| plugin.id == id);
-        lock(&self.calls).iter().find(is_its).map(|listed| listed.call.call.clone())
+        self.calls.lock().iter().find(is_its).map(|listed| listed.call.call.clone())
     }
 
     /// The environment variables of all plugins. Later ones win.
     pub(crate) fn environment(&self) -> BTreeMap<String, String> {
-        lock(&self.calls).iter().flat_map(|listed| &listed.plugin).flat_map(|it| it.environment.clone()).collect()
+        self.calls.lock().iter().flat_map(|listed| &listed.plugin).flat_map(|it| it.environment.clone()).collect()
     }
 }
 

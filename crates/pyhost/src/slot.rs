@@ -12,9 +12,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::Stdio;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde_json::json;
 use starling_client::{Cluster, CurrentNode};
 use starling_core::ids::{Attempt, TaskId};
@@ -26,7 +27,6 @@ use crate::ahead::Ahead;
 use crate::error::HostError;
 use crate::frame::{Frame, KEEPS_PROCESS, Kind, NOT_FOR_TASKS, PROTOCOL};
 use crate::interpreter::{Interpreter, START_MAX, version_in};
-use crate::lock;
 use crate::memory::WorkerMemory;
 use crate::outcome::Outcome;
 use crate::pool::PythonHost;
@@ -427,7 +427,7 @@ impl Slot {
     }
 
     fn write(&self, write: impl FnOnce(&mut FrameWriter) -> io::Result<()>) -> io::Result<()> {
-        let mut writer = lock(&self.outlet);
+        let mut writer = self.outlet.lock();
         write(&mut writer)?;
         writer.flush()
     }

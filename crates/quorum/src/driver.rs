@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::members;
-use crate::node::{configs, locked};
+use crate::node::configs;
 use crate::raft::{AppendResponse, Metrics, Vote};
 use crate::shared::QuorumShared;
 use crate::wire::{QuorumAnswer, QuorumRequest};
@@ -134,7 +134,7 @@ impl QuorumDriver {
             self.lead(&metrics, now).await;
         } else {
             self.better_since = None;
-            *locked(&self.shared.handing_over) = None;
+            *self.shared.handing_over.lock() = None;
             self.follow(&metrics, now);
         }
         self.keep_log_short(now).await;
@@ -163,13 +163,13 @@ impl QuorumDriver {
             self.last_answers = metrics.membership_config.nodes().map(|(node, _)| (*node, now)).collect();
             (self.leading_since, self.heartbeat_at, self.tries, self.better_since) = (now, now, 0, None);
         }
-        let until = *locked(&self.shared.handing_over);
+        let until = *self.shared.handing_over.lock();
         if let Some(until) = until {
             if now < until {
                 return self.wake_by(until);
             }
             tracing::warn!("no other node took over, so this node leads on");
-            *locked(&self.shared.handing_over) = None;
+            *self.shared.handing_over.lock() = None;
             self.hand_over_at = now + self.shared.config.pace.patience;
         }
         if now >= self.heartbeat_at {
@@ -226,7 +226,7 @@ impl QuorumDriver {
         if self.is_changing_members || now < self.member_change_at || self.shared.store.disk_full().is_some() {
             return;
         }
-        let live = locked(&self.shared.hints).live.clone();
+        let live = self.shared.hints.lock().live.clone();
         let is_ready = |node| self.is_ready(metrics, node, now);
         let is_gone = |node| {
             self.last_answers
@@ -261,7 +261,7 @@ impl QuorumDriver {
         let is_better = |(other, rank): &(NodeId, election::Rank)| {
             *other != node && rank.pinned && is_voter(other) && self.is_ready(metrics, *other, now)
         };
-        let better = locked(&self.shared.hints).live.iter().find(|one| is_better(one)).map(|(other, _)| *other);
+        let better = self.shared.hints.lock().live.iter().find(|one| is_better(one)).map(|(other, _)| *other);
         let Some(better) = better.filter(|_| !self.shared.config.rank.pinned && !self.is_changing_members) else {
             self.better_since = None;
             return;
@@ -269,7 +269,7 @@ impl QuorumDriver {
         let since = *self.better_since.get_or_insert(now);
         if now >= self.hand_over_at.max(since + pace.handover) {
             tracing::info!(%better, "handing over to a pinned node");
-            *locked(&self.shared.handing_over) = Some(now + pace.follower_lease() * 4);
+            *self.shared.handing_over.lock() = Some(now + pace.follower_lease() * 4);
         }
     }
 
@@ -298,7 +298,7 @@ impl QuorumDriver {
         let quiet = self.shared.rpc.lease.leader_silence(now);
         if quiet < pace.heartbeat {
             self.tries = 0;
-            *locked(&self.shared.voters_answering) = None;
+            *self.shared.voters_answering.lock() = None;
         }
         let at = (now + wait.saturating_sub(quiet)).max(self.stand_at);
         if self.is_pre_voting {
@@ -316,7 +316,7 @@ impl QuorumDriver {
     /// The time without word from a leader after which this node stands for election.
     fn election_delay(&self, metrics: &Metrics, voters: &BTreeSet<NodeId>) -> Duration {
         let pace = self.shared.config.pace;
-        let hints = locked(&self.shared.hints);
+        let hints = self.shared.hints.lock();
         let leader = metrics.current_leader.filter(|leader| *leader != self.shared.config.node);
         let is_down = leader.is_none_or(|leader| hints.down.contains(&leader));
         let margin = if is_down { Duration::from_millis(5) } else { pace.heartbeat };
@@ -328,7 +328,7 @@ impl QuorumDriver {
     /// two candidates do not block each other for ever.
     fn retry_delay(&self, voters: &BTreeSet<NodeId>) -> Duration {
         let pace = self.shared.config.pace;
-        let hints = locked(&self.shared.hints);
+        let hints = self.shared.hints.lock();
         let position = election::position(self.shared.config.node, voters, &hints.live, None);
         let spread = self
             .shared
@@ -365,7 +365,7 @@ impl QuorumDriver {
                 }
             }
             drop(answers);
-            *locked(&shared.voters_answering) = Some(answered);
+            *shared.voters_answering.lock() = Some(answered);
             let can_win = configs.iter().all(|config| config.intersection(&willing).count() * 2 > config.len());
             BackgroundOutcome::PreVoted { can_win }
         });

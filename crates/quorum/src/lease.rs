@@ -6,9 +6,9 @@
 //! ends when it votes for another node.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_core::ids::NodeId;
 use tokio::time::Instant;
 
@@ -129,7 +129,7 @@ impl LeaderLease {
     }
 
     fn state(&self) -> MutexGuard<'_, LeaseState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,10 +1,11 @@
 //! The state machine that openraft applies agreed entries to: the ledger.
 
 use std::io::Cursor;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, StorageIOError};
+use parking_lot::{Mutex, MutexGuard};
 use starling_core::ledger::Ledger;
 use tokio::sync::watch;
 
@@ -50,7 +51,7 @@ impl AppliedLedger {
     }
 
     fn state(&self) -> MutexGuard<'_, AppliedState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Requests to other voters.
 
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use openraft::error::{
 };
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::{EmptyNode, SnapshotSegmentId};
+use parking_lot::Mutex;
 use starling_core::ids::NodeId;
 use tokio::time::{Instant, timeout};
 
@@ -89,7 +90,7 @@ impl QuorumRpc {
 
     /// Records a problem that an operator should know of, and logs it if it is new.
     pub(crate) fn note(&self, text: String) {
-        let mut problem = self.problem.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut problem = self.problem.lock();
         if problem.as_ref().is_none_or(|(_, last)| *last != text) {
             tracing::warn!("{text}");
         }

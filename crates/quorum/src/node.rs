@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use openraft::error::{ClientWriteError, RaftError};
+use parking_lot::Mutex;
 use starling_core::election::Rank;
 use starling_core::ids::{NodeId, Term};
 use starling_core::ledger::{self, ENTRY_BYTES_MAX, Ledger};
@@ -369,9 +370,4 @@ fn raft_config(config: &QuorumConfig) -> openraft::Config {
 /// The sets of voters that are in force: one, or two while the voters change.
 pub(crate) fn configs(metrics: &Metrics) -> &[BTreeSet<NodeId>] {
     metrics.membership_config.membership().get_joint_config()
-}
-
-/// Locks the mutex, also after a panic of another holder.
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,10 +1,11 @@
 //! The state that the handles of a node share with its driver, and the [`View`] made of it.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ServerState;
+use parking_lot::Mutex;
 use starling_core::election::Rank;
 use starling_core::ids::{NodeId, Term};
 use tokio::sync::{Notify, watch};
@@ -15,7 +16,7 @@ use crate::config::QuorumConfig;
 use crate::error::ProposeError;
 use crate::machine::AppliedLedger;
 use crate::network::QuorumRpc;
-use crate::node::{configs, locked};
+use crate::node::configs;
 use crate::raft::{Metrics, Raft};
 use crate::store::QuorumStore;
 use crate::view::View;
@@ -62,7 +63,7 @@ impl QuorumShared {
         let own = (self.config.node, self.config.rank);
         live.retain(|(node, _)| *node != own.0);
         live.push(own);
-        let mut hints = locked(&self.hints);
+        let mut hints = self.hints.lock();
         hints.down.retain(|down| live.iter().all(|(node, _)| node != down));
         hints.live = live;
         drop(hints);
@@ -70,7 +71,7 @@ impl QuorumShared {
     }
 
     pub(crate) fn set_down(&self, node: NodeId) {
-        let mut hints = locked(&self.hints);
+        let mut hints = self.hints.lock();
         hints.live.retain(|(other, _)| *other != node || node == self.config.node);
         hints.down.insert(node);
         drop(hints);
@@ -115,7 +116,7 @@ impl QuorumShared {
         let term = metrics.current_term;
         let leads = self.is_elected(&metrics)
             && metrics.last_applied.is_some_and(|id| id.leader_id.term == term)
-            && locked(&self.handing_over).is_none()
+            && self.handing_over.lock().is_none()
             && self.has_lease(&metrics, now)
             && self.store.broken().is_none()
             && !self.waits_for_room(&metrics);
@@ -128,7 +129,7 @@ impl QuorumShared {
             ProposeError::Closed
         } else if let Some(why) = self.store.disk_full() {
             ProposeError::Full(why)
-        } else if self.is_elected(&metrics) && locked(&self.handing_over).is_none() {
+        } else if self.is_elected(&metrics) && self.handing_over.lock().is_none() {
             ProposeError::NoQuorum
         } else {
             let leader = metrics.current_leader.filter(|leader| *leader != self.config.node);
@@ -198,7 +199,7 @@ impl QuorumShared {
     }
 
     fn recent_problem(&self, now: Instant) -> Option<String> {
-        let problem = locked(&self.rpc.problem);
+        let problem = self.rpc.problem.lock();
         let recent = problem.as_ref().filter(|(since, _)| now.saturating_duration_since(*since) < PROBLEM_LASTS);
         recent.map(|(_, text)| text.clone())
     }
@@ -216,7 +217,7 @@ impl QuorumShared {
             self.rpc.lease.count_answered(metrics.current_term, &voters, now, self.config.pace.lease)
         };
         let answering =
-            if is_elected { 1 + others() } else { locked(&self.voters_answering).unwrap_or(1 + usize::from(hears)) };
+            if is_elected { 1 + others() } else { self.voters_answering.lock().unwrap_or(1 + usize::from(hears)) };
         if answering * 2 > voters.len() {
             format!("no leader yet: {answering} of {} voters answer", voters.len())
         } else {

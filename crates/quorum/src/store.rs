@@ -12,9 +12,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
 use tokio::sync::watch;
@@ -387,15 +388,15 @@ impl QuorumStore {
     }
 
     fn disk(&self) -> MutexGuard<'_, Box<dyn Disk>> {
-        self.disk.lock().unwrap_or_else(PoisonError::into_inner)
+        self.disk.lock()
     }
 
     fn status(&self) -> MutexGuard<'_, StoreStatus> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+        self.status.lock()
     }
 
     fn log(&self) -> MutexGuard<'_, CachedLog> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        self.log.lock()
     }
 }
 

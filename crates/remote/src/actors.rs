@@ -3,13 +3,14 @@
 use std::any::{Any, type_name};
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use actix::{Actor, Addr, Context};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
 use starling_core::directory::{Answer, Ask, Holder};
 use starling_core::ids::NodeId;
@@ -399,7 +400,7 @@ impl Actors {
     }
 
     fn peers(&self) -> MutexGuard<'_, HashMap<NodeId, Weak<RemotePeer>>> {
-        self.shared.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.peers.lock()
     }
 
     pub(crate) fn peer(&self, node: NodeId) -> Arc<RemotePeer> {

@@ -5,12 +5,13 @@ use std::cell::RefCell;
 use std::fmt;
 use std::future::IntoFuture;
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use actix::{Actor, Addr};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use starling_core::ids::NodeId;
 use tokio::sync::oneshot;
@@ -423,7 +424,7 @@ impl<A: Actor> RemoteAddr<A> {
 
 impl AddrInner {
     fn location(&self) -> MutexGuard<'_, ActorLocation> {
-        self.location.lock().unwrap_or_else(PoisonError::into_inner)
+        self.location.lock()
     }
 
     fn actors(&self) -> Result<&Actors, RemoteError> {

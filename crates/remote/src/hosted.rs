@@ -2,10 +2,11 @@
 
 use std::any::{Any, TypeId, type_name};
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use actix::{Actor, Addr, Context};
+use parking_lot::{Mutex, MutexGuard};
 use starling_core::directory::{HeldName, Incarnation};
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -194,7 +195,7 @@ struct ActorTableState {
 
 impl ActorTable {
     fn lock(&self) -> MutexGuard<'_, ActorTableState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Hosts an actor under a name. The inner `Err` means that another actor of this node holds the name.

@@ -1,9 +1,8 @@
 //! The queue of items for a link. Items are encoded into one buffer, which is sent as one frame. Items that are queued
 //! meanwhile go into the next frame.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use starling_runtime::mesh::LinkSender;
 use tokio::sync::Notify;
@@ -43,7 +42,7 @@ impl Outgoing {
     }
 
     fn lock(&self) -> MutexGuard<'_, OutgoingState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Queues an item. The writing task sends it soon.

@@ -5,9 +5,10 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use slab::Slab;
 use starling_core::ids::NodeId;
 use starling_runtime::mesh::{LinkReceiver, Mesh};
@@ -112,7 +113,7 @@ impl RemotePeer {
     }
 
     fn lock(&self) -> MutexGuard<'_, RemotePeerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns whether new addresses can use this link.
@@ -365,13 +366,13 @@ impl RemoteTarget {
         if why == NoReply::NoActor {
             self.is_gone.send_replace(true);
         }
-        let mut lost = self.lost_tells.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lost = self.lost_tells.lock();
         let before = lost.as_ref().map_or(0, |(messages, _)| *messages);
         *lost = Some((before + messages, why));
     }
 
     /// The number of tells that were lost since the last call, at most, and the reason.
     pub(crate) fn take_lost_tells(&self) -> Option<(u64, NoReply)> {
-        self.lost_tells.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.lost_tells.lock().take()
     }
 }

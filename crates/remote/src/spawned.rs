@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use actix::{Actor, Addr, Context};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_core::directory::{HeldName, Incarnation};
 use starling_core::ids::NodeId;
@@ -67,7 +67,7 @@ impl Snapshots {
         if state.len() > SNAPSHOT_BYTES_MAX {
             return false;
         }
-        let mut stored = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stored = self.inner.lock();
         let making = |version: &Version| (version.incarnation, version.number);
         if stored.by_name.get(name).is_some_and(|(_, there)| making(&there.version) >= making(&version)) {
             return true;
@@ -90,13 +90,13 @@ impl Snapshots {
     }
 
     pub(crate) fn get(&self, name: &str, spec: Option<u64>) -> Option<Snapshot> {
-        let stored = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let stored = self.inner.lock();
         let stored = stored.by_name.get(name).map(|(_, snapshot)| snapshot);
         stored.filter(|snapshot| spec.is_none_or(|spec| snapshot.version.spec == spec)).cloned()
     }
 
     pub(crate) fn remove(&self, name: &str, spec: u64) {
-        let mut stored = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stored = self.inner.lock();
         if stored.by_name.get(name).is_some_and(|(_, snapshot)| snapshot.version.spec == spec) {
             stored.remove(name);
         }
@@ -267,6 +267,6 @@ mod tests {
             names.iter().map(stored).collect::<Vec<_>>(),
             [false, true, true, true, true, true, true, true, true]
         );
-        assert_eq!(snapshots.inner.lock().unwrap().bytes, SNAPSHOTS_BYTES_MAX);
+        assert_eq!(snapshots.inner.lock().bytes, SNAPSHOTS_BYTES_MAX);
     }
 }

@@ -12,7 +12,7 @@ use starling_core::ids::{Attempt, TaskId};
 use starling_core::worker::Execution;
 
 use super::run::args_of;
-use super::{ExecutorShared, ExecutorState, ThreadState, lock, own_thread};
+use super::{ExecutorShared, ExecutorState, ThreadState, own_thread};
 use crate::task::{TaskArgs, TaskDef, Tasks};
 
 /// Takes tasks before their turn, and runs them one after the other.
@@ -54,7 +54,7 @@ pub fn pass_on(def: &'static TaskDef, taker: &Arc<dyn TakesAhead>) -> bool {
 /// Puts the tasks that this thread has passed on, and that have not begun, back into the queue.
 pub fn take_all_back() {
     if let Some((shared, number)) = own_thread() {
-        let mut state = lock(&shared.state);
+        let mut state = shared.state.lock();
         state.take_back_from(number);
         shared.wake_threads(&mut state);
     }
@@ -63,7 +63,7 @@ pub fn take_all_back() {
 impl ExecutorShared {
     /// Takes the next task out of the queue, for this thread to pass it on.
     fn reserve(&self, number: usize, def: &'static TaskDef, taker: &Arc<dyn TakesAhead>) -> Option<Execution> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let is_own = |next: &Execution| Tasks::linked().get(next.kind).is_some_and(|task| std::ptr::eq(task.def, def));
         if !matches!(state.thread_states.get(number), Some(ThreadState::Busy(_)))
             || state.queue.len() <= state.looking + state.woken
@@ -84,7 +84,7 @@ impl ExecutorShared {
 
     /// Returns a task to the queue that was not taken.
     fn put_back(self: &Arc<Self>, number: usize, task: TaskId, attempt: Attempt) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.return_to_queue(number, &[(task, attempt)]);
         self.wake_threads(&mut state);
     }

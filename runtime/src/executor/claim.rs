@@ -2,11 +2,12 @@
 //! task was cancelled.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 
 use futures::task::AtomicWaker;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::THREAD_CONTEXT;
 use super::command::CommandGroup;
@@ -77,7 +78,7 @@ impl ExecutionClaim {
     }
 
     fn commands(&self) -> MutexGuard<'_, Vec<Arc<CommandGroup>>> {
-        self.commands.lock().unwrap_or_else(PoisonError::into_inner)
+        self.commands.lock()
     }
 
     /// Kills the commands that the task waits for.

@@ -8,9 +8,10 @@ use std::io::{self, Read};
 use std::os::unix::process::CommandExt;
 use std::panic::resume_unwind;
 use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, ExitStatus, Output, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::io::retry_on_intr;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 
@@ -23,7 +24,7 @@ pub(super) struct CommandGroup(Mutex<Option<Pid>>);
 
 impl CommandGroup {
     fn lock(&self) -> MutexGuard<'_, Option<Pid>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Kills all processes of the group.

@@ -31,10 +31,11 @@ mod waiting;
 use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use starling_core::ids::{Attempt, TaskId};
 use starling_core::worker::{Event, Execution, HANDED_OUT_PER_THREAD_MAX};
 
@@ -179,7 +180,7 @@ impl Executor {
             queued: AtomicUsize::new(0),
         });
         let executor = Executor { shared };
-        let mut state = lock(&executor.shared.state);
+        let mut state = executor.shared.state.lock();
         for _ in 0..executor.shared.nthreads {
             executor.shared.spawn(&mut state)?;
         }
@@ -193,7 +194,7 @@ impl Executor {
     /// fault of the caller.
     pub fn execute(&self, execution: Execution) -> Result<(), Execution> {
         let queue_max = self.shared.nthreads * HANDED_OUT_PER_THREAD_MAX as usize;
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
         if state.is_closed || state.queue.len() >= queue_max {
             return Err(execution);
         }
@@ -204,14 +205,14 @@ impl Executor {
 
     /// Takes back a task that was handed out. `None` if it has begun or is unknown.
     pub fn take_back(&self, task: TaskId, attempt: Attempt) -> Option<Execution> {
-        self.shared.take_from_queue(&mut lock(&self.shared.state), task, attempt)
+        self.shared.take_from_queue(&mut self.shared.state.lock(), task, attempt)
     }
 
     /// Cancels a task. Returns the task if it has not begun. Otherwise tells it to stop: it keeps its slot until it has
     /// ended, its output is dropped, and `done` reports that it was cancelled. If it has just ended, `done` reports
     /// how.
     pub fn cancel(&self, task: TaskId, attempt: Attempt) -> Option<Execution> {
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
         if let Some(execution) = self.shared.take_from_queue(&mut state, task, attempt) {
             return Some(execution);
         }
@@ -232,7 +233,7 @@ impl Executor {
     /// Abandons a task: its slot is free at once, and its output is dropped, neither stored nor reported to `done`.
     /// Returns false if the task has ended already; then `done` reports how.
     pub fn abandon(&self, task: TaskId, attempt: Attempt) -> bool {
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
         if self.shared.take_from_queue(&mut state, task, attempt).is_some() {
             return true;
         }
@@ -257,12 +258,12 @@ impl Executor {
 
     /// The number of threads that still run abandoned tasks.
     pub fn abandoned(&self) -> u32 {
-        lock(&self.shared.state).abandoned as u32
+        self.shared.state.lock().abandoned as u32
     }
 
     /// The number of threads, whatever they do.
     pub fn threads_len(&self) -> usize {
-        lock(&self.shared.state).threads
+        self.shared.state.lock().threads
     }
 
     /// The threads for profiles of their tasks.
@@ -273,7 +274,7 @@ impl Executor {
 
 impl Drop for Executor {
     fn drop(&mut self) {
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
         state.is_closed = true;
         let dropped = (std::mem::take(&mut state.queue), std::mem::take(&mut state.passed_on));
         for thread in &state.thread_states {
@@ -285,10 +286,6 @@ impl Drop for Executor {
         drop(state);
         drop(dropped);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl ExecutorState {
@@ -361,7 +358,7 @@ impl ExecutorShared {
     /// `spins` tells from call to call whether the last task came without parking.
     fn next(&self, number: usize, claim: &mut Arc<ExecutionClaim>, spins: &mut bool) -> Option<Execution> {
         let mut may_spin = std::mem::replace(spins, true);
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.looking -= 1;
         loop {
             if state.is_closed {
@@ -383,7 +380,7 @@ impl ExecutorShared {
                 state.looking += 1;
                 drop(state);
                 self.spin();
-                state = lock(&self.state);
+                state = self.state.lock();
                 state.looking -= 1;
                 continue;
             }
@@ -436,11 +433,9 @@ impl ExecutorShared {
         state.parked += 1;
         let mut has_waited = false;
         if is_extra {
-            let waited = self.wake.wait_timeout(state, EXTRA_IDLE_MAX).unwrap_or_else(PoisonError::into_inner);
-            has_waited = waited.1.timed_out();
-            state = waited.0;
+            has_waited = self.wake.wait_for(&mut state, EXTRA_IDLE_MAX).timed_out();
         } else {
-            state = self.wake.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.wake.wait(&mut state);
         }
         state.parked -= 1;
         // A thread that wakes by itself may take the place of one that was woken, which then finds nothing. At worst a
@@ -451,7 +446,7 @@ impl ExecutorShared {
 
     /// Records that the task on this thread has ended, and that the thread looks for the next one.
     fn leave_slot(&self, number: usize) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         match std::mem::replace(&mut state.thread_states[number], ThreadState::Idle) {
             ThreadState::Busy(_) => state.busy -= 1,
             ThreadState::Suspended(_) => state.suspended -= 1,
@@ -463,7 +458,7 @@ impl ExecutorShared {
 
     /// Gives up the slot of the task on this thread. Returns the task, or `None` if it keeps its slot or has none.
     fn suspend(self: &Arc<Self>, number: usize) -> Option<(TaskId, Attempt)> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.suspended + state.abandoned >= EXTRA_THREADS_MAX {
             return None;
         }
@@ -480,7 +475,7 @@ impl ExecutorShared {
     /// Resumes the task on this thread, even if no slot is free. Returns the task, or `None` if it had kept its slot or
     /// was abandoned.
     fn resume(&self, number: usize) -> Option<(TaskId, Attempt)> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let ThreadState::Suspended(running) = state.thread_states[number].clone() else { return None };
         let resumed = (running.task, running.attempt);
         state.thread_states[number] = ThreadState::Busy(running);

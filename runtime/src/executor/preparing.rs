@@ -2,7 +2,7 @@
 
 use starling_core::ids::{Attempt, TaskId};
 
-use super::{Executor, ThreadState, lock, own_thread};
+use super::{Executor, ThreadState, own_thread};
 
 /// How far the preparation of a running task is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub fn preparing<R>(prepare: impl FnOnce() -> R) -> R {
 
 fn note(preparation: Preparation) {
     let Some((shared, number)) = own_thread() else { return };
-    if let ThreadState::Busy(running) = &mut lock(&shared.state).thread_states[number] {
+    if let ThreadState::Busy(running) = &mut shared.state.lock().thread_states[number] {
         running.preparation = preparation;
     }
 }
@@ -32,7 +32,7 @@ impl Executor {
     /// The running tasks that were [`preparing`] at some time since the last call.
     pub fn take_preparing(&self) -> Vec<(TaskId, Attempt)> {
         let mut tasks = Vec::new();
-        for thread in &mut lock(&self.shared.state).thread_states {
+        for thread in &mut self.shared.state.lock().thread_states {
             let (ThreadState::Busy(running) | ThreadState::Suspended(running)) = thread else { continue };
             match running.preparation {
                 Preparation::None => continue,

@@ -1,10 +1,11 @@
 //! Links between the nodes of one process, such as those of a local cluster. Their frames need neither a socket nor
 //! encryption. The nodes still connect, and admit each other, like all others.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use starling_core::ids::NodeId;
 use tokio::runtime::Handle;
 use tokio_util::compat::TokioAsyncReadCompatExt;
@@ -25,7 +26,7 @@ type Meshes = Option<Vec<(Weak<MeshShared>, Handle)>>;
 static MESHES: Mutex<Meshes> = Mutex::new(None);
 
 fn meshes() -> MutexGuard<'static, Meshes> {
-    MESHES.lock().unwrap_or_else(PoisonError::into_inner)
+    MESHES.lock()
 }
 
 /// Has the links between all nodes that this process starts from now on bypass the network.

@@ -11,7 +11,7 @@ use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::num::NonZeroU8;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -26,6 +26,7 @@ use libp2p::swarm::{
     StreamUpgradeError, SubstreamProtocol, Swarm, THandlerInEvent, ToSwarm,
 };
 use libp2p::{Multiaddr, PeerId, Stream, StreamProtocol, noise, tcp};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
@@ -202,12 +203,12 @@ struct Arrivals(Arc<Mutex<HashMap<Multiaddr, Arc<AtomicBool>>>>);
 impl Arrivals {
     fn open(&self, remote: &Multiaddr) -> Arc<AtomicBool> {
         let admitted = Arc::new(AtomicBool::new(false));
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(remote.clone(), admitted.clone());
+        self.0.lock().insert(remote.clone(), admitted.clone());
         admitted
     }
 
     fn take(&self, remote: &Multiaddr) -> Arc<AtomicBool> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(remote).unwrap_or_default()
+        self.0.lock().remove(remote).unwrap_or_default()
     }
 }
 

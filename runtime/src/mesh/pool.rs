@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_core::ids::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -114,7 +115,7 @@ impl StreamPool {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<NodeId, NodePool>> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.nodes.lock()
     }
 
     fn with<T>(&self, node: NodeId, act: impl FnOnce(&mut NodePool) -> T) -> T {

@@ -4,10 +4,10 @@
 //! Gossip forgets a node that left at once, and every other one after a while. These addresses are not forgotten, so
 //! that a node is found again there, even if it is another node by then.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use libp2p::{Multiaddr, PeerId};
+use parking_lot::Mutex;
 use starling_core::ids::NodeId;
 use tokio::sync::oneshot;
 
@@ -128,7 +128,7 @@ pub(crate) struct LateJoins(Mutex<Vec<(JoinTarget, JoinAnswer)>>);
 
 impl LateJoins {
     fn keep(&self, target: JoinTarget, answer: JoinAnswer) {
-        let mut joins = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut joins = self.0.lock();
         if joins.len() >= SEEDS_MAX {
             joins.remove(0);
         }
@@ -137,7 +137,7 @@ impl LateJoins {
 
     /// The answer of a join that is in progress, or that has led to a connection which is still open.
     fn take(&self, shared: &MeshShared, target: &JoinTarget) -> Option<JoinAnswer> {
-        let mut joins = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut joins = self.0.lock();
         let (_, mut answer) = joins.extract_if(.., |(late, _)| late == target).next()?;
         match answer.try_recv() {
             Err(oneshot::error::TryRecvError::Empty) => Some(answer),

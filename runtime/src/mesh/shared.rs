@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use libp2p::swarm::ConnectionId;
 use libp2p::{Multiaddr, PeerId, Stream};
+use parking_lot::{Mutex, MutexGuard};
 use starling_core::ids::NodeId;
 use starling_membership::Overlay;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -264,7 +265,7 @@ impl MeshShared {
     }
 
     pub(crate) fn table(&self) -> MutexGuard<'_, ConnTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     pub(crate) fn keyring(&self) -> Arc<Keyring> {
@@ -291,7 +292,7 @@ impl MeshShared {
 
     /// Starts a link with a node, which ends when the node is down.
     pub(crate) fn link(&self, stream: impl link::Io, node: NodeId, peer: Admitted, account: PeerAccount) -> Link {
-        let mut drains = self.node_drains.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut drains = self.node_drains.lock();
         let drain = drains.entry(node).or_insert_with(|| self.drain.child_token()).clone();
         link::spawn(stream, node, peer, account, self.link_limits(), drain, &self.links)
     }
@@ -306,7 +307,7 @@ impl MeshShared {
 
     /// Ends the links with a node that is down. A node that leaves ends them itself.
     pub(crate) fn end_links(&self, node: NodeId, reason: DownReason) {
-        let drain = self.node_drains.lock().unwrap_or_else(PoisonError::into_inner).remove(&node);
+        let drain = self.node_drains.lock().remove(&node);
         if let Some(drain) = drain.filter(|_| reason == DownReason::Silent) {
             drain.cancel();
         }

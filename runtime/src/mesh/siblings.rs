@@ -3,8 +3,7 @@
 //! None of them can freeze or be cut off without the others. If one seems silent, the runtime is overloaded, and
 //! declaring the node down would only add to the load.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::{Mutex, MutexGuard};
 use starling_core::ids::NodeId;
 use tokio::runtime::{Handle, Id};
 
@@ -37,5 +36,5 @@ impl Drop for Siblings {
 }
 
 fn running() -> MutexGuard<'static, Vec<(Id, NodeId)>> {
-    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
+    RUNNING.lock()
 }

@@ -1,9 +1,10 @@
 //! Counts the bytes of the blocks that this node fetches from others, and of those that others fetch from it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_core::ids::NodeId;
 
 /// The largest number of nodes that are counted. Beyond it, the node with the fewest bytes is forgotten.
@@ -47,7 +48,7 @@ impl BlockTraffic {
     }
 
     fn fetched(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<AtomicU64>>> {
-        self.fetched.lock().unwrap_or_else(PoisonError::into_inner)
+        self.fetched.lock()
     }
 }
 

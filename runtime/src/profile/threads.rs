@@ -3,9 +3,10 @@
 use std::cell::RefCell;
 use std::fs;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_core::ids::KindId;
 
 /// The threads of an executor.
@@ -34,21 +35,17 @@ thread_local! {
     static OWN: RefCell<Option<Arc<TaskThread>>> = const { RefCell::new(None) };
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl TaskThreads {
     /// Counts the calling thread among these until the returned value is dropped.
     pub(crate) fn enter(self: &Arc<Self>) -> Entered {
         let thread = Arc::new(TaskThread::own());
-        locked(&self.threads).push(Arc::clone(&thread));
+        self.threads.lock().push(Arc::clone(&thread));
         OWN.set(Some(thread));
         Entered(Arc::clone(self))
     }
 
     pub(super) fn all(&self) -> Vec<Arc<TaskThread>> {
-        locked(&self.threads).clone()
+        self.threads.lock().clone()
     }
 }
 
@@ -59,8 +56,8 @@ impl Drop for Entered {
     fn drop(&mut self) {
         if let Some(thread) = OWN.take() {
             // This waits for a sample that is being taken.
-            *locked(&thread.is_there) = false;
-            locked(&self.0.threads).retain(|other| !Arc::ptr_eq(other, &thread));
+            *thread.is_there.lock() = false;
+            self.0.threads.lock().retain(|other| !Arc::ptr_eq(other, &thread));
         }
     }
 }
@@ -89,7 +86,7 @@ impl TaskThread {
 
     /// Keeps the thread from ending while this is locked. False if it may have ended.
     pub(super) fn lock(&self) -> MutexGuard<'_, bool> {
-        locked(&self.is_there)
+        self.is_there.lock()
     }
 
     /// The kind of the task whose function runs, and the addresses of the thread's stack up to the task's part.

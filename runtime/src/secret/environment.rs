@@ -5,7 +5,8 @@
 
 use std::env;
 use std::fs;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::SECRET_ENV;
 
@@ -13,7 +14,7 @@ use super::SECRET_ENV;
 static TAKEN: Mutex<Option<String>> = Mutex::new(None);
 
 fn taken() -> MutexGuard<'static, Option<String>> {
-    TAKEN.lock().unwrap_or_else(PoisonError::into_inner)
+    TAKEN.lock()
 }
 
 /// The secret that the environment has, or had before [`take_from_environment`].

@@ -19,10 +19,11 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use crc32fast::Hasher;
+use parking_lot::Mutex;
 
 use crate::parts::PartsLayout;
 use crate::value::shared::{self, ALIGNMENT, SegmentPool};
@@ -182,8 +183,8 @@ impl SpillDirectory {
 
     /// Removes the files that nothing refers to. When it returns, files that another thread was removing are gone, too.
     pub(super) fn empty_trash(&self) {
-        let _emptying = self.emptying.lock().unwrap_or_else(PoisonError::into_inner);
-        let trash = std::mem::take(&mut *self.trash.lock().unwrap_or_else(PoisonError::into_inner));
+        let _emptying = self.emptying.lock();
+        let trash = std::mem::take(&mut *self.trash.lock());
         for (number, nbytes) in trash {
             if let Err(error) = fs::remove_file(self.path(number))
                 && !self.closed.load(Ordering::Relaxed)
@@ -234,7 +235,7 @@ impl SpillDirectory {
 
     /// Puts a file into the trash that nothing refers to. A thread that can wait removes it.
     pub(super) fn throw_away(&self, number: u64, nbytes: u64) {
-        self.trash.lock().unwrap_or_else(PoisonError::into_inner).push((number, nbytes));
+        self.trash.lock().push((number, nbytes));
         if let Some(trashed) = self.trashed.get() {
             trashed();
         }

@@ -8,9 +8,10 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use starling_core::ids::TaskId;
 
 use super::config::Thresholds;
@@ -149,11 +150,11 @@ impl Spill {
     }
 
     fn state(&self) -> MutexGuard<'_, SpillState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn queue(&self) -> MutexGuard<'_, SpillQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     /// The largest number of bytes in memory with a value of `nbytes` bytes among them.
@@ -220,7 +221,7 @@ impl Spill {
             state.is_wanted = true;
             self.wake.notify_one();
             while !is_reserved && !state.is_closed && state.ended < round {
-                state = self.progress.wait(state).unwrap_or_else(PoisonError::into_inner);
+                self.progress.wait(&mut state);
                 is_reserved = try_reserve();
             }
             if is_reserved || state.is_closed || state.freed == freed {
@@ -252,7 +253,7 @@ impl Spill {
         state.waiting += nbytes;
         let mut is_reserved = false;
         while !is_reserved && !state.is_closed && fits() && Instant::now() < deadline {
-            state = self.progress.wait_timeout(state, RETURN_PERIOD).unwrap_or_else(PoisonError::into_inner).0;
+            self.progress.wait_for(&mut state, RETURN_PERIOD);
             is_reserved = try_reserve();
         }
         state.waiting -= nbytes;
@@ -277,11 +278,10 @@ impl Spill {
             let mut state = self.state();
             if let Some(pause) = pause {
                 let is_idle = |state: &mut SpillState| state.waiting == 0 && !state.is_closed;
-                let waited = self.wake.wait_timeout_while(state, pause, is_idle);
-                state = waited.unwrap_or_else(PoisonError::into_inner).0;
+                self.wake.wait_while_for(&mut state, is_idle, pause);
             }
             while pause.is_none() && !state.is_wanted && !state.is_closed {
-                state = self.wake.wait(state).unwrap_or_else(PoisonError::into_inner);
+                self.wake.wait(&mut state);
             }
             if state.is_closed {
                 return;

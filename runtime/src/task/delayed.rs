@@ -7,10 +7,11 @@
 use std::fmt;
 use std::marker::PhantomData;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use parking_lot::Mutex;
 use starling_core::spec::TaskOptions;
 
 use super::TaskDef;
@@ -89,7 +90,7 @@ impl DelayedNode {
 
     /// The title that a person sees: the given name, the label, or the function's name without its path.
     pub(super) fn title(&self) -> String {
-        if let Some(name) = &*self.name.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(name) = &*self.name.lock() {
             return name.to_string();
         }
         let title = |call: &DelayedCall| call.label.as_deref().unwrap_or_else(|| short_name(call.def.name)).to_owned();
@@ -137,7 +138,7 @@ impl<R> Delayed<R> {
 
     /// Sets a name for people, which drawings show instead of the function's. Clones have it, too.
     pub fn name(self, name: impl Into<String>) -> Delayed<R> {
-        *self.node.name.lock().unwrap_or_else(PoisonError::into_inner) = Some(name.into().into_boxed_str());
+        *self.node.name.lock() = Some(name.into().into_boxed_str());
         self
     }
 

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use parking_lot::{Mutex, MutexGuard};
 use starling_core::directory::{ActorSpec, End, FromNode, Incarnation, Restart, SPAWNED_ON_NODE_MAX};
 use starling_core::ids::NodeId;
 use starling_remote::{Actors, Version};
@@ -66,7 +67,7 @@ impl Spawner {
     }
 
     fn lock(&self) -> MutexGuard<'_, SpawnerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Ends all actors, and waits until they have ended and other nodes have their last snapshots. Later orders are

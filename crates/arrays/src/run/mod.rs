@@ -18,8 +18,9 @@ mod submit;
 mod tests;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_client::Cluster;
 
 pub(crate) use self::plan::{Merging, Plan, PlanConfig, Step, plan};
@@ -126,6 +127,6 @@ impl Run {
     }
 
     fn known(&self) -> MutexGuard<'_, HashMap<usize, (Arc<Node>, Held)>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock()
     }
 }

@@ -1,9 +1,10 @@
 //! The progress line of a query on a terminal.
 
 use std::io::{IsTerminal, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use starling_frame::{Frames, QueryProgress};
 use tokio::task::JoinHandle;
 
@@ -47,7 +48,7 @@ impl ProgressLine {
     pub(super) fn end(&mut self) {
         let Some(task) = self.task.take() else { return };
         task.abort();
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if *state == LineState::Shown {
             erase_and_write("");
         }
@@ -63,7 +64,7 @@ impl Drop for ProgressLine {
 
 /// Shows the line. Returns false once the query's output has begun.
 fn show(state: &Mutex<LineState>, line: &str) -> bool {
-    let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut state = state.lock();
     if *state == LineState::Ended {
         return false;
     }

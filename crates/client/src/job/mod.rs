@@ -39,10 +39,11 @@ mod workers;
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::fixed::FixedMap;
@@ -392,13 +393,13 @@ impl JobClient {
     pub(crate) fn set_kinds(&self, kinds: HashSet<KindId>) {
         let mut state = self.lock();
         state.kinds.clear();
-        *self.kinds.write().unwrap_or_else(PoisonError::into_inner) = kinds;
+        *self.kinds.write() = kinds;
     }
 
     /// Fails unless this client can submit calls of these functions.
     pub(crate) fn check_kinds(&self, defs: &[&'static TaskDef]) -> Result<(), ClientError> {
         self.check_not_viewer(defs.first().map_or("submit", |def| def.name))?;
-        let kinds = self.kinds.read().unwrap_or_else(PoisonError::into_inner);
+        let kinds = self.kinds.read();
         let unknown = defs.iter().filter(|def| !kinds.contains(&def.kind()));
         let unknown: Vec<_> = unknown.map(|def| def.info()).collect();
         if unknown.is_empty() { Ok(()) } else { Err(ClientError::Rejected(SubmitError::UnknownKinds(unknown))) }

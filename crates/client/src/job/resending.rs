@@ -3,9 +3,10 @@
 //! A value whose first transfer fails is reported without holders, and so takes the same way. That transfer is not
 //! repeated by itself, because the queue waits for it, and with the queue the link to the next scheduler.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::fixed::{FixedMap, FixedSet};
@@ -55,7 +56,7 @@ impl ResendableValue {
     }
 
     fn state(&self) -> MutexGuard<'_, ValueState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::future::Future;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use object_store::path::Path;
+use parking_lot::Mutex;
 use starling_runtime::executor::stop_if_cancelled;
 
 use super::error::ReadError;
@@ -76,7 +76,7 @@ pub(super) fn locate(url: &str) -> Result<Located, ReadError> {
     };
     let location = location.map_err(|error| bad(url, error.to_string()))?;
     let key = format!("{scheme}://{host}");
-    let mut stores = STORES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut stores = STORES.lock();
     let stores = stores.get_or_insert_default();
     let remote = match stores.get(&key) {
         Some(remote) => remote.clone(),
@@ -98,7 +98,7 @@ pub(super) fn locate(url: &str) -> Result<Located, ReadError> {
 pub fn set_environment(bucket: &str, environment: &[(&str, &str)]) {
     let environment: Vec<_> = environment.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     let made = open("s3", bucket, &environment).unwrap();
-    STORES.lock().unwrap().get_or_insert_default().insert(format!("s3://{bucket}"), made);
+    STORES.lock().get_or_insert_default().insert(format!("s3://{bucket}"), made);
 }
 
 /// Waits for an operation of a store, which runs on the stores' own threads. So the caller may be a thread of a runtime

@@ -1,11 +1,12 @@
 //! Unpacks compressed files piece by piece, from a reader or from a stream.
 
 use std::io::{self, BufRead, Read};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::compression::Compression;
 use super::error::ReadError;
@@ -206,7 +207,7 @@ struct PackedPiece(Arc<Mutex<Option<Bytes>>>);
 
 impl PackedPiece {
     fn lock(&self) -> MutexGuard<'_, Option<Bytes>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn set(&self, piece: Option<Bytes>) {

@@ -7,7 +7,7 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -20,6 +20,7 @@ use object_store::client::{
     ReqwestConnector,
 };
 use object_store::{ClientOptions, HeaderValue};
+use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -45,7 +46,7 @@ pub(super) const UNKNOWN_SIZE: u64 = u64::MAX;
 
 /// The threads for remote files, which start with the first call.
 pub(crate) fn threads() -> io::Result<Handle> {
-    let mut threads = THREADS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut threads = THREADS.lock();
     if let Some(runtime) = threads.as_ref() {
         return Ok(runtime.handle().clone());
     }
@@ -261,7 +262,7 @@ impl ServerClient {
 
     /// Notes if there was a connection. If there never was one for [`UNREACHED_MAX`], the error becomes permanent.
     fn note_contact(&self, answer: Result<HttpResponse, HttpError>) -> Result<HttpResponse, HttpError> {
-        let mut contact = self.contact.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut contact = self.contact.lock();
         let Err(error) = answer else {
             *contact = Contact::Made;
             return answer;

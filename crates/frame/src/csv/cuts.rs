@@ -6,10 +6,11 @@
 //! the file is read as one range, with a warning.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use datafusion::execution::TaskContext;
 use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 use starling_client::Cluster;
 
 use super::CsvTableError;
@@ -74,11 +75,11 @@ const FILES_KEPT: usize = 16_384;
 
 impl CutsCache {
     fn get(&self, key: &(FilePlace, Marks, u64)) -> Option<Arc<Cuts>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(key).cloned()
+        self.0.lock().get(key).cloned()
     }
 
     fn put(&self, key: (FilePlace, Marks, u64), cuts: &Arc<Cuts>) {
-        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.0.lock();
         if cache.len() >= FILES_KEPT {
             cache.clear();
         }

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hasher};
 use std::io::Read;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use starling_bag::csv_files::{CsvError, FileStamp};
 use starling_macros::task;
 
@@ -55,7 +55,7 @@ struct CachedSamples {
 
 impl SampleCache {
     pub(super) fn get(&self, key: &SampleKey) -> Option<Sample> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).samples.get(key).cloned()
+        self.0.lock().samples.get(key).cloned()
     }
 
     pub(super) fn put(&self, key: SampleKey, sample: &Sample) {
@@ -63,7 +63,7 @@ impl SampleCache {
         if matches!(&key.place, FilePlace::Remote(object) if object.etag.is_none()) {
             return;
         }
-        let mut cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.0.lock();
         if cached.columns >= COLUMNS_MAX {
             *cached = CachedSamples::default();
         }

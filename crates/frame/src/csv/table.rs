@@ -1,8 +1,8 @@
 //! CSV files as a table: finds the files, infers their columns, and plans scans.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
@@ -18,6 +18,7 @@ use datafusion::logical_expr::dml::InsertOp;
 use datafusion::logical_expr::{CreateExternalTable, Expr, TableProviderFilterPushDown};
 use datafusion::physical_plan::ExecutionPlan;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 use starling_client::{Cluster, WeakCluster};
 use starling_core::ids::NodeId;
 use starling_runtime::task::Call;
@@ -232,7 +233,7 @@ impl CsvTable {
     }
 
     fn spec(&self) -> Arc<TableSpec> {
-        Arc::clone(&self.spec.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.spec.lock())
     }
 
     /// The table's files. They are searched again if rows may have been inserted.
@@ -242,7 +243,7 @@ impl CsvTable {
         }
         let (found, _) = CsvTable::find(cluster, &self.paths, &self.options, self.records).await?;
         let spec = Arc::new(TableSpec { schema: Arc::clone(&self.schema), ..found });
-        *self.spec.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&spec);
+        *self.spec.lock() = Arc::clone(&spec);
         Ok(spec)
     }
 
@@ -303,7 +304,7 @@ impl CsvTable {
 
     /// Warnings, such as about files that could not be read in parallel.
     pub fn warnings(&self) -> Vec<String> {
-        self.warnings.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.warnings.lock().clone()
     }
 
     async fn plan(
@@ -341,7 +342,7 @@ impl CsvTable {
     }
 
     fn warn(&self, cuts: &[Arc<Cuts>]) {
-        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warnings = self.warnings.lock();
         for warning in cuts.iter().filter_map(|cuts| cuts.warning.as_ref()) {
             if !warnings.contains(warning) {
                 warnings.push(warning.clone());

@@ -1,7 +1,7 @@
 //! A table whose partitions are the outputs of Python tasks.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use datafusion::arrow::array::AsArray;
@@ -14,6 +14,7 @@ use datafusion::error::Result;
 use datafusion::logical_expr::{Expr, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::empty::EmptyExec;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_client::{Cluster, WeakCluster};
 use starling_macros::task;
@@ -50,7 +51,7 @@ impl InputTable {
 
     /// Submits the tasks that take these columns from each input.
     fn import(&self, cluster: &Cluster, columns: &SchemaRef) -> Result<Arc<Outputs>> {
-        let mut imported = self.imported.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut imported = self.imported.lock();
         if let Some(outputs) = imported.get(columns).and_then(Weak::upgrade) {
             return Ok(outputs);
         }

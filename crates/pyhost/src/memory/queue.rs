@@ -1,15 +1,15 @@
 //! Tasks that wait until the memory has room for their process, in the order in which they came.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use starling_runtime::executor::is_cancelled;
 
 use super::{STARTED_BELOW_PERCENT, WorkerMemory};
 use crate::error::HostError;
-use crate::lock;
 use crate::process::Process;
 
 /// The longest time between two looks at the memory.
@@ -31,7 +31,7 @@ struct Ticket<'a>(&'a RoomQueue, u64);
 
 impl RoomQueue {
     fn join(&self) -> Ticket<'_> {
-        let mut tickets = lock(&self.tickets);
+        let mut tickets = self.tickets.lock();
         let number = self.next_ticket.fetch_add(1, Ordering::Relaxed);
         tickets.push_back(number);
         self.is_used.store(true, Ordering::Relaxed);
@@ -41,7 +41,7 @@ impl RoomQueue {
 
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        let mut tickets = lock(&self.0.tickets);
+        let mut tickets = self.0.tickets.lock();
         tickets.retain(|number| *number != self.1);
         self.0.is_used.store(!tickets.is_empty(), Ordering::Relaxed);
         self.0.changed.notify_all();
@@ -92,16 +92,16 @@ impl WorkerMemory {
     pub(crate) fn in_turn<T>(&self, mut take: impl FnMut() -> Option<T>) -> Result<T, HostError> {
         let Ticket(queue, number) = &self.queue.join();
         loop {
-            let is_first = lock(&queue.tickets).front() == Some(number);
+            let is_first = queue.tickets.lock().front() == Some(number);
             if let Some(taken) = is_first.then(&mut take).flatten() {
                 return Ok(taken);
             }
             if is_cancelled() {
                 return Err(HostError::Cancelled);
             }
-            let tickets = lock(&queue.tickets);
+            let mut tickets = queue.tickets.lock();
             if is_first || tickets.front() != Some(number) {
-                drop(queue.changed.wait_timeout(tickets, LOOK_EVERY).unwrap_or_else(PoisonError::into_inner));
+                queue.changed.wait_for(&mut tickets, LOOK_EVERY);
             }
         }
     }

@@ -1,10 +1,11 @@
 //! Keeps a worker's set-up list equal to the cluster's [registry].
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use starling_client::coordination::CoordinationError;
 use starling_client::{Cluster, CurrentNode, RegistrationListener};
 use starling_runtime::executor::{is_cancelled, preparing};
@@ -14,9 +15,9 @@ use tokio::runtime::Handle;
 use super::{Plugin, registry};
 use crate::error::HostError;
 use crate::pool::PythonHost;
+use crate::requests;
 use crate::value::PyValue;
 use crate::worker::PythonWorker;
-use crate::{lock, requests};
 
 /// The pause after a failed read, and between two checks for a cancellation.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -174,5 +175,5 @@ async fn read(
 
 /// The set-up call of the plugin with this id, if the node has it.
 pub(crate) fn call_of(worker: &PythonWorker, id: &str) -> Option<PyValue> {
-    worker.setup.plugin_call(id).or_else(|| lock(&worker.plugins.held).get(id).cloned())
+    worker.setup.plugin_call(id).or_else(|| worker.plugins.held.lock().get(id).cloned())
 }

@@ -1,13 +1,14 @@
 //! A client's calls of Python actors. They go straight to the actor's node, in their order, and at most once.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
 use starling_client::Cluster;
 use starling_remote::{Actors, RemoteAddr};
 use starling_runtime::task::ClientError;
@@ -18,7 +19,6 @@ use super::options::Request;
 use super::replies::{Failure, Reply};
 use crate::error::HostError;
 use crate::frame::Frame;
-use crate::lock;
 use crate::state::mailbox::{CHUNK_BYTES, Download, Invoke, Payload, Ping, PythonActor, Upload};
 use crate::value::PyValue;
 
@@ -43,7 +43,7 @@ impl Session {
         let Request { options, value, .. } = Request::read(frame.body, frame.descriptor)?;
         let (name, kept_as) = options.map(|options| (options.actor, options.kept_as)).unwrap_or_default();
         let name = name.ok_or_else(|| HostError::Protocol("a call without its actor".to_owned()))?;
-        let mut queues = lock(&self.actors);
+        let mut queues = self.actors.lock();
         let queue = queues.entry(name).or_insert_with_key(|name| {
             let (queue, calls) = mpsc::channel(CALLS_MAX);
             let (cluster, queues) = (self.cluster(), Arc::clone(&self.actors));
@@ -127,7 +127,7 @@ impl Caller {
 
     /// False if a call has come meanwhile.
     fn remove_empty_queue(&self) -> bool {
-        let mut queues = lock(&self.queues);
+        let mut queues = self.queues.lock();
         self.calls.is_empty() && queues.remove(&self.name).is_some()
     }
 

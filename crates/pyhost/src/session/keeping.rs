@@ -10,7 +10,6 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::{Output, OutputState, Session};
-use crate::lock;
 use crate::value::PyValue;
 
 /// A report whose tasks are being recorded.
@@ -43,13 +42,13 @@ impl Session {
     pub(super) async fn publish(&self, name: String, numbers: &[u64]) -> Result<Value, String> {
         let (futures, lineage) = self.inputs(numbers).map_err(|failure| failure.text)?;
         self.cluster().publish(name.clone(), &futures).await.map_err(|error| error.to_string())?;
-        lock(&self.published).insert(name, lineage);
+        self.published.lock().insert(name, lineage);
         Ok(Value::Null)
     }
 
     /// Withdraws a data set. The answer is nothing if there is none of this name.
     pub(super) async fn unpublish(&self, name: String) -> Result<Value, ClientError> {
-        lock(&self.published).remove(&name);
+        self.published.lock().remove(&name);
         match self.cluster().unpublish(name).await {
             Err(ClientError::NoSuchDataSet(_)) => Ok(Value::Null),
             withdrawn => withdrawn.map(|()| true.into()),
@@ -66,12 +65,12 @@ impl Session {
         let cluster = self.cluster();
         let writing = self.runtime.spawn(async move { cluster.performance_report(path, work).await });
         let _ = has_begun.await;
-        lock(&self.reports).insert(token, Report { goes_on, writing });
+        self.reports.lock().insert(token, Report { goes_on, writing });
     }
 
     /// Ends the recording, and waits until the report is written.
     pub(super) async fn end_report(&self, token: u64) -> Result<(), String> {
-        let report = lock(&self.reports).remove(&token);
+        let report = self.reports.lock().remove(&token);
         let Report { goes_on, writing } = report.ok_or("this client has begun no such report")?;
         drop(goes_on);
         writing.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())

@@ -28,9 +28,10 @@ mod workers;
 use std::collections::HashMap;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde_json::json;
 use starling_client::Cluster;
 use starling_client::coordination::LockGuard;
@@ -55,8 +56,8 @@ use crate::frame::{Frame, Kind, SILENT, numbers};
 use crate::interpreter::{requirements_of, version_in};
 use crate::slot::Outlet;
 use crate::state::actor;
+use crate::task;
 use crate::value::PyValue;
-use crate::{lock, task};
 
 /// A client's tasks, by the numbers that it gave them.
 pub(crate) struct Session {
@@ -143,7 +144,7 @@ impl Session {
         let write = move || {
             if catch_unwind(AssertUnwindSafe(|| write_replies(written, &heard, &outlet))).is_err() {
                 // The client then fails all that it waits for.
-                lock(&outlet).close();
+                outlet.lock().close();
             }
         };
         std::thread::Builder::new().name("python-replies".to_owned()).spawn(write)?;
@@ -168,12 +169,12 @@ impl Session {
 
     /// Withdraws all questions of a client that is gone.
     pub(crate) fn end(&self) {
-        lock(&self.questions).clear();
+        self.questions.lock().clear();
     }
 
     /// Submits later tasks by this handle, which has the priority of the current task.
     pub(crate) fn use_cluster(&self, cluster: Cluster) {
-        *lock(&self.cluster) = cluster;
+        *self.cluster.lock() = cluster;
     }
 
     /// Lets only workers with this version of Python run the client's tasks.
@@ -182,7 +183,7 @@ impl Session {
     }
 
     fn cluster(&self) -> Cluster {
-        lock(&self.cluster).clone()
+        self.cluster.lock().clone()
     }
 
     /// Carries out a request of the client, or begins to. Does not wait for the cluster.
@@ -199,7 +200,7 @@ impl Session {
             Kind::Fetch => self.fetch(number),
             Kind::Release => self.release(&frame)?,
             Kind::Cancel => {
-                let question = lock(&self.questions).remove(&number);
+                let question = self.questions.lock().remove(&number);
                 if question.is_none() {
                     self.cancel(number);
                 }
@@ -253,7 +254,7 @@ impl Session {
             true => cluster.submit(call),
             false => cluster.submit_heard(call, Arc::<Ends>::clone(&self.ends), number),
         };
-        lock(&self.stream).add(future.task(), number);
+        self.stream.lock().add(future.task(), number);
         self.keep(number, Output { state: OutputState::Submitted(future), lineage, watch: None });
     }
 
@@ -266,7 +267,7 @@ impl Session {
     /// Releases the output of the frame's number, and those of the numbers in its body.
     fn release(&self, frame: &Frame) -> Result<(), HostError> {
         let numbers = std::iter::once(frame.number).chain(numbers(&frame.body)?);
-        let mut outputs = lock(&self.outputs);
+        let mut outputs = self.outputs.lock();
         let released: Vec<Output> = numbers.filter_map(|number| outputs.remove(&number)).collect();
         // Dropping a future takes the client's lock, which needs none of this one.
         drop(outputs);
@@ -275,7 +276,7 @@ impl Session {
     }
 
     fn keep(&self, number: u64, output: Output) {
-        let before = lock(&self.outputs).insert(number, output);
+        let before = self.outputs.lock().insert(number, output);
         drop(before);
     }
 
@@ -283,7 +284,7 @@ impl Session {
     fn inputs(&self, numbers: &[u64]) -> Result<Inputs, Failure> {
         let (mut futures, mut lineages) = (Vec::with_capacity(numbers.len()), Vec::new());
         for number in numbers {
-            let outputs = lock(&self.outputs);
+            let outputs = self.outputs.lock();
             let output = outputs.get(number);
             match output.map(|output| &output.state) {
                 None => return Err(Failure::other(format!("there is no task {number}, or it was released"))),
@@ -314,7 +315,7 @@ impl Session {
             };
             let _ = replies.send(reply).await;
         });
-        if let Some(output) = lock(&self.outputs).get_mut(&number) {
+        if let Some(output) = self.outputs.lock().get_mut(&number) {
             output.watch = Some(watching.abort_handle());
         }
     }
@@ -341,7 +342,7 @@ impl Session {
     /// Answers a question. The answer is empty if the client withdraws the question first.
     fn ask(self: &Arc<Session>, number: u64, question: Bytes) {
         let (open, withdrawn) = oneshot::channel();
-        lock(&self.questions).insert(number, open);
+        self.questions.lock().insert(number, open);
         let (session, replies) = (Arc::clone(self), self.replies.clone());
         self.runtime.spawn(async move {
             let answer = tokio::select! {
@@ -350,7 +351,7 @@ impl Session {
                 }
                 _ = withdrawn => json!({"ok": null}),
             };
-            lock(&session.questions).remove(&number);
+            session.questions.lock().remove(&number);
             // The client may have gone meanwhile.
             let _ = replies.send(Reply::Answer { number, answer }).await;
         });

@@ -14,7 +14,6 @@ use tokio::sync::OnceCell;
 use super::lineage::Lineage;
 use super::replies::Failure;
 use super::{Output, OutputState, Session};
-use crate::lock;
 use crate::value::PyValue;
 
 /// The numbers in a query.
@@ -93,7 +92,7 @@ impl Session {
     }
 
     fn stored_rows(&self, query: u64) -> Result<(Arc<QueryResult>, Arc<dyn StoredRows>), String> {
-        if let Some(Output { state: OutputState::Query(result), .. }) = lock(&self.outputs).get(&query)
+        if let Some(Output { state: OutputState::Query(result), .. }) = self.outputs.lock().get(&query)
             && let Some(rows) = result.rows.get()
         {
             return Ok((Arc::clone(result), Arc::clone(rows)));

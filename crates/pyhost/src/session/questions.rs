@@ -14,9 +14,9 @@ use super::scaling::ScaleRequest;
 use super::shared::SharedRequest;
 use super::shared_futures::ShareRequest;
 use super::{Session, plugins};
+use crate::address;
 use crate::requests::Request;
 use crate::value::PyValue;
-use crate::{address, lock};
 
 /// A question. Python's `client.py` asks them. With `leases`, `Acquire` takes one of so many leases of a semaphore, and not
 /// a lock.
@@ -155,7 +155,7 @@ impl Session {
                     (Some(leases), Some(wait)) => cluster.semaphore(name, leases).acquire_timeout(wait).await,
                 };
                 let Some(guard) = guard.map_err(|error| error.to_string())? else { return Ok(Value::Null) };
-                lock(&self.locks).insert(number, guard);
+                self.locks.lock().insert(number, guard);
                 Ok(number.into())
             }
             Question::Shared { request } => request.answer(&cluster).await.map_err(|error| error.to_string()),
@@ -167,7 +167,7 @@ impl Session {
                 Ok(holders.map_err(|error| error.to_string())?.into())
             }
             Question::Release { token } => {
-                let guard = lock(&self.locks).remove(&token);
+                let guard = self.locks.lock().remove(&token);
                 let guard = guard.ok_or("this client does not hold the lock")?;
                 if guard.release().await.map_err(|error| error.to_string())? {
                     Ok(Value::Null)

@@ -1,9 +1,10 @@
 //! Replies to a client, and the thread that writes them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use starling_client::{EndListener, TaskEnd};
 use starling_core::failure::FailureCause;
 use starling_core::ids::TaskId;
@@ -14,7 +15,6 @@ use tokio::sync::mpsc;
 use super::suspension::last_suspension;
 use crate::error::reason;
 use crate::frame::Kind;
-use crate::lock;
 use crate::slot::Outlet;
 use crate::socket::FrameWriter;
 use crate::value::{PyValue, TOGETHER_MAX, write_pieces};
@@ -138,7 +138,7 @@ impl Ends {
     /// Writes the end of a task with a small output on this thread, without blocking. False if it is still to be written.
     fn try_write(&self, number: u64, end: &TaskEnd) -> bool {
         let Some(outlet) = self.outlet.upgrade() else { return false };
-        let Some(mut writer) = outlet.try_lock().ok().filter(|writer| writer.is_flushed()) else { return false };
+        let Some(mut writer) = outlet.try_lock().filter(|writer| writer.is_flushed()) else { return false };
         let value = end.at_hand().ok().and_then(|value| value?.get::<PyValue>().ok());
         let Some(value) = value.filter(|value| value.as_small().is_some()) else { return false };
         let is_taken = writer.frame(Kind::Value, number, &[], Some(&value)).is_ok();
@@ -158,7 +158,7 @@ impl Ends {
 
 impl EndListener for Ends {
     fn hear(&self, number: u64, end: TaskEnd) {
-        let mut heard = lock(&self.heard);
+        let mut heard = self.heard.lock();
         if heard.is_empty() && number == self.latest.load(Ordering::Relaxed) && self.try_write(number, &end) {
             return;
         }
@@ -176,9 +176,9 @@ pub(super) fn write_replies(mut replies: mpsc::Receiver<Reply>, ends: &Ends, out
     let mut taken = Vec::new();
     while replies.blocking_recv_many(&mut taken, REPLIES_MAX) > 0 {
         // Locked before the ends are taken, or a later one could overtake them.
-        let mut writer = lock(outlet);
+        let mut writer = outlet.lock();
         // These go first, since a reply may tell of a later end of the same task.
-        let ends = std::mem::take(&mut *lock(&ends.heard));
+        let ends = std::mem::take(&mut *ends.heard.lock());
         let written = ends
             .chunks(TOGETHER_MAX)
             .try_for_each(|ends| write_ends(&mut writer, ends))

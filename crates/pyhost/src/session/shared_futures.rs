@@ -15,8 +15,8 @@ use starling_client::{BoxError, Cluster};
 
 use super::lineage::Lineage;
 use super::{Output, OutputState, Session};
+use crate::task;
 use crate::value::PyValue;
-use crate::{lock, task};
 
 /// The beginning of the name of a share. A value with futures begins with that name and a space.
 const PREFIX: &str = "starling.share/";
@@ -75,7 +75,7 @@ impl Session {
 
     /// Keeps the lineage of a share, and collects shares, until this one is gone.
     fn follow_share(self: &Arc<Session>, name: String, lineage: Option<Arc<Lineage>>) {
-        let mut shares = lock(&self.shares);
+        let mut shares = self.shares.lock();
         if shares.is_empty() {
             self.runtime.spawn(collect_while_followed(Arc::downgrade(self)));
         }
@@ -122,14 +122,14 @@ async fn collect_while_followed(session: Weak<Session>) {
     loop {
         tokio::time::sleep(pause).await;
         let Some(session) = session.upgrade() else { return };
-        let followed: Vec<String> = lock(&session.shares).keys().cloned().collect();
+        let followed: Vec<String> = session.shares.lock().keys().cloned().collect();
         let began = Instant::now();
         let left = collect(&session.cluster()).await;
         pause = COLLECT_INTERVAL + 2 * began.elapsed();
         let Ok(left) = left.inspect_err(|error| tracing::debug!(%error, "shares are collected later")) else {
             continue;
         };
-        let mut shares = lock(&session.shares);
+        let mut shares = session.shares.lock();
         followed.iter().filter(|name| !left.contains(*name)).for_each(|name| drop(shares.remove(name)));
         if shares.is_empty() {
             return;

@@ -1,9 +1,8 @@
 //! Notices that this program was suspended, as by the lid of a laptop. The cluster then takes it for lost.
 
-use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::lock;
+use parking_lot::Mutex;
 
 /// The time between two looks at the clock.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -23,7 +22,7 @@ struct Clock {
 
 /// Looks at the clock for ever.
 pub(crate) async fn watch_for_suspensions() {
-    lock(&CLOCK).looked_at = Some(SystemTime::now());
+    CLOCK.lock().looked_at = Some(SystemTime::now());
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         last_suspension();
@@ -32,7 +31,7 @@ pub(crate) async fn watch_for_suspensions() {
 
 /// The length of a recent suspension.
 pub(super) fn last_suspension() -> Option<Duration> {
-    let Clock { looked_at, suspension } = &mut *lock(&CLOCK);
+    let Clock { looked_at, suspension } = &mut *CLOCK.lock();
     // The monotonic clock stands still while the machine sleeps.
     let now = SystemTime::now();
     let gap = now.duration_since(std::mem::replace(looked_at.as_mut()?, now)).unwrap_or_default();

@@ -11,7 +11,6 @@ use starling_core::task_stream::{TaskOutcome, TaskRecord};
 use starling_runtime::task::ClientError;
 
 use super::Session;
-use crate::lock;
 
 /// What a session keeps for the task stream.
 #[derive(Default)]
@@ -39,14 +38,14 @@ impl Session {
     /// A page of the records from number `since` on. Without a number, the page is empty and at the end of the stream.
     pub(super) async fn task_stream(&self, since: Option<u64>) -> Result<Value, ClientError> {
         let cluster = self.cluster();
-        let _ = lock(&self.stream).recording.get_or_insert_with(|| cluster.record_tasks());
+        let _ = self.stream.lock().recording.get_or_insert_with(|| cluster.record_tasks());
         let page = cluster.task_stream(since.unwrap_or(u64::MAX)).await?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
         let labels: HashMap<_, _> = page.kinds.into_iter().collect();
         // A worker that has left is known only by its name.
         let mut workers: HashMap<_, _> = page.workers.into_iter().map(|it| (it.worker, it.name)).collect();
         workers.extend(cluster.worker_ids().map(|(worker, node)| (worker, node.hex())));
-        let stream = lock(&self.stream);
+        let stream = self.stream.lock();
         let describe = |record: &TaskRecord| {
             let stop = now - page.now.micros_since(record.ended) as f64 / 1e6;
             json!({

@@ -8,9 +8,10 @@ pub(crate) mod mailbox;
 pub(crate) mod results;
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use starling_client::{CurrentNode, OutputPin};
 use starling_core::ids::TaskId;
 use starling_core::wire::PinKind;
@@ -18,7 +19,6 @@ use starling_runtime::store::Store;
 use starling_runtime::value::Value;
 
 use crate::error::HostError;
-use crate::lock;
 use crate::value::PyValue;
 
 /// The interval at which pinned outputs and their processes are polled.
@@ -47,7 +47,7 @@ impl PinnedOutput {
     fn new(node: &CurrentNode, kind: PinKind, value: PyValue) -> Result<(PinnedOutput, Value), HostError> {
         let pin = OutputPin::of_current_task(kind).ok_or(HostError::NoPython)?;
         let crashes = node.extension(Crashes::default);
-        let mut recent = lock(&crashes.0);
+        let mut recent = crashes.0.lock();
         recent.retain(|(at, _)| at.elapsed() < CRASH_WINDOW);
         if recent.iter().filter(|(_, task)| *task == pin.task()).count() > CRASHES_MAX {
             return Err(HostError::State(format!(
@@ -71,6 +71,6 @@ impl PinnedOutput {
     }
 
     fn count_crash(&self) {
-        lock(&self.crashes.0).push_back((Instant::now(), self.pin.task()));
+        self.crashes.0.lock().push_back((Instant::now(), self.pin.task()));
     }
 }

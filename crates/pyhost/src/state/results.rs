@@ -5,9 +5,10 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use starling_client::CurrentNode;
 use starling_core::ids::NodeId;
 use starling_core::wire::PinKind;
@@ -17,7 +18,6 @@ use starling_runtime::value::Value;
 use super::{POLL_INTERVAL, PinnedOutput};
 use crate::error::HostError;
 use crate::frame::Kind;
-use crate::lock;
 use crate::pool::PythonHost;
 use crate::process::Process;
 use crate::slot::{Outlet, Slot};
@@ -67,7 +67,7 @@ impl Reference {
         let node = CurrentNode::get().ok_or(HostError::NoPython)?;
         let (pinned, output) = PinnedOutput::new(&node, PinKind::Local, value).inspect_err(|_| self.release(slot))?;
         let held = &slot.process().results;
-        let mut outputs = lock(&held.outputs);
+        let mut outputs = held.outputs.lock();
         if outputs.is_empty() {
             let (held, process, outlet) = (Arc::clone(held), Arc::downgrade(slot.process()), slot.outlet());
             std::thread::Builder::new()
@@ -85,7 +85,7 @@ impl Reference {
 
     /// Waits until the result's process is free. That does not count toward the time limit of the current task.
     pub(crate) fn take_process(self, host: &PythonHost) -> Result<Slot, HostError> {
-        let has_result = |held: &HeldResults| lock(&held.outputs).contains_key(&self.id);
+        let has_result = |held: &HeldResults| held.outputs.lock().contains_key(&self.id);
         let held = host.of_node(self.node).iter().map(|it| Arc::clone(&it.results)).find(|it| has_result(it));
         let held = held.unwrap_or_default();
         take_all_back();
@@ -113,7 +113,7 @@ impl Reference {
 
 impl HeldResults {
     pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.outputs).is_empty()
+        self.outputs.lock().is_empty()
     }
 
     /// True if a task waits for this process. Tasks that can run in any then leave it alone.
@@ -134,7 +134,7 @@ impl HeldResults {
             let is_lost = process
                 .upgrade()
                 .is_none_or(|it| !it.is_running() && (it.is_retired() || it.is_left() || !it.is_alive()));
-            let mut outputs = lock(&self.outputs);
+            let mut outputs = self.outputs.lock();
             // All are lost at once, or a task could get a new one with an old one.
             let is_lost = is_lost && outputs.values().all(|output| output.was_stored);
             let (ids, ended): (Vec<_>, Vec<_>) = outputs.extract_if(|_, output| output.poll_ended(is_lost)).unzip();
@@ -161,7 +161,7 @@ impl HeldResults {
 
 fn release(ids: &[ResultId], outlet: &Outlet) {
     for ids in ids.chunks(RELEASED_MAX) {
-        let mut writer = lock(outlet);
+        let mut writer = outlet.lock();
         // If this fails, the process has ended.
         let _ = writer.frame(Kind::Unpin, 0, ids.as_flattened(), None).and_then(|()| writer.flush());
     }

@@ -1,8 +1,9 @@
 //! The ledger of every later leader contains all acknowledged entries, and no entry that nobody has proposed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_core::ids::{JobId, NodeId, Term};
 use starling_core::ledger::{Entry, KeptEntry, Ledger};
 use starling_core::wire::KeptName;
@@ -65,7 +66,7 @@ impl LedgerOracle {
     }
 
     fn state(&self) -> MutexGuard<'_, OracleState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,8 +1,9 @@
 //! A disk that keeps completed writes after a crash, and perhaps a part of the last one.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_quorum::{Disk, Memory};
 
 /// A node's disk. Its files outlive the node. A dead node writes nothing more.
@@ -59,7 +60,7 @@ impl SimDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, SimDiskState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

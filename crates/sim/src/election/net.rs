@@ -1,12 +1,13 @@
 //! The simulated network. It delays, loses, repeats and reorders requests, and can cut a link in one direction.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use starling_core::ids::NodeId;
 use starling_quorum::{Quorum, Transport, TransportError};
 use tokio::sync::oneshot;
@@ -93,7 +94,7 @@ impl SimNetwork {
     }
 
     fn state(&self) -> MutexGuard<'_, NetworkState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Waits for the travel time of a message; forever if it is lost.

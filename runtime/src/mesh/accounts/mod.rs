@@ -12,10 +12,11 @@ mod rate_limit;
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use libp2p::swarm::ConnectionId;
+use parking_lot::Mutex;
 use starling_core::ids::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
@@ -108,10 +109,6 @@ pub struct PeerAccount {
     origin: Option<NodeId>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl PeerAccounts {
     pub(crate) fn new(limits: MeshLimits, view: watch::Receiver<Arc<MembersView>>) -> PeerAccounts {
         let log = Arc::new(OffenceLog { view, lines: Mutex::new(RateLimit::new(LINES_PER_SECOND)) });
@@ -120,10 +117,10 @@ impl PeerAccounts {
 
     /// The account for the streams that come from `node` itself, or else for those that it relays.
     pub(crate) fn open(&self, conn: &Conn, node: NodeId, is_relayed: bool) -> PeerAccount {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         if table.accounts.len() >= table.prune_at {
             let now = Instant::now();
-            table.accounts.retain(|_, it| Arc::strong_count(it) > 1 || lock(&it.state).offences.is_recent(now));
+            table.accounts.retain(|_, it| Arc::strong_count(it) > 1 || it.state.lock().offences.is_recent(now));
             table.prune_at = ACCOUNTS_KEPT.max(2 * table.accounts.len());
         }
         let account = table.accounts.entry((node, is_relayed)).or_insert_with(|| self.create(conn, node, is_relayed));
@@ -155,8 +152,8 @@ impl PeerAccounts {
     }
 
     pub(crate) fn is_banned(&self, node: NodeId) -> bool {
-        let account = lock(&self.table).accounts.get(&(node, false)).cloned();
-        account.is_some_and(|account| lock(&account.state).offences.is_banned(Instant::now()))
+        let account = self.table.lock().accounts.get(&(node, false)).cloned();
+        account.is_some_and(|account| account.state.lock().offences.is_banned(Instant::now()))
     }
 }
 
@@ -170,9 +167,9 @@ impl PeerAccount {
     /// [violations](Offence::is_violation) get the node banned.
     pub fn report(&self, offence: Offence, detail: &dyn fmt::Display) {
         let Some(account) = &self.account else { return tracing::warn!(%detail, "a node of this process {offence}") };
-        let (now, mut state) = (Instant::now(), lock(&account.state));
+        let (now, mut state) = (Instant::now(), account.state.lock());
         let is_ban = offence.is_violation() && !account.is_relayed && state.offences.strike(now);
-        let count = state.offences.count(now, offence, || lock(&account.log.lines).try_take(now));
+        let count = state.offences.count(now, offence, || account.log.lines.lock().try_take(now));
         if count.is_none() && !is_ban {
             return;
         }
@@ -200,7 +197,7 @@ impl PeerAccount {
     /// Spends units of a budget, and waits while the node is beyond it. They stay spent if this is cancelled.
     pub async fn spend(&self, budget: Budget, units: usize) {
         let Some(account) = &self.account else { return };
-        let delay = lock(&account.state).rate_limits[budget as usize].take(Instant::now(), units);
+        let delay = account.state.lock().rate_limits[budget as usize].take(Instant::now(), units);
         if let Some(delay) = delay {
             self.report(budget.offence(), &"it is slowed down");
             tokio::time::sleep(delay).await;
@@ -234,7 +231,7 @@ impl PeerAccount {
     /// Takes in an admitted connection. Returns the one to close if there are too many: the oldest without a stream,
     /// which may have died silently, and otherwise the new one.
     pub(super) fn add_conn(&self, conn: &Conn) -> Option<ConnectionId> {
-        let mut state = lock(&self.account.as_ref()?.state);
+        let mut state = self.account.as_ref()?.state.lock();
         state.addr = conn.remote.to_string();
         state.conns.retain(Conn::is_open);
         state.conns.push(conn.clone());
@@ -251,7 +248,7 @@ impl PeerAccount {
     /// Counts a stream that the node has opened. Returns false if there is no room for it.
     pub(super) fn add_stream(&self) -> bool {
         let Some(account) = &self.account else { return true };
-        let mut state = lock(&account.state);
+        let mut state = account.state.lock();
         let streams: usize = state.conns.iter().map(|conn| conn.usage.open_streams()).sum();
         let streams = streams.max(Arc::strong_count(&account.receivers) - 1);
         let is_fast = !state.new_streams.try_take(Instant::now());
@@ -266,7 +263,7 @@ impl PeerAccount {
     pub(super) async fn banned(&self) {
         let Some(account) = &self.account else { return std::future::pending().await };
         let mut bans = account.bans.subscribe();
-        if !lock(&account.state).offences.is_banned(Instant::now()) {
+        if !account.state.lock().offences.is_banned(Instant::now()) {
             // This cannot fail, since the account holds the sender.
             let _ = bans.changed().await;
         }

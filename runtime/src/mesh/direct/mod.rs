@@ -20,13 +20,14 @@ mod fuzzing;
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{AsyncReadExt, AsyncWriteExt};
 use hmac::Mac;
 use libp2p::core::ConnectedPoint;
 use libp2p::tcp;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -81,7 +82,7 @@ struct AwaitedConnection {
 
 impl AwaitedConnections {
     fn lock(&self) -> MutexGuard<'_, HashMap<ConnectionId, oneshot::Sender<TcpStream>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn wait_for(&self, id: ConnectionId) -> AwaitedConnection {

@@ -7,10 +7,12 @@ use std::io;
 use std::mem;
 use std::ops::Range;
 use std::ptr;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 const SIGNAL: libc::c_int = libc::SIGURG;
 /// The largest part of a stack that is copied, in words: 256 KiB.
@@ -97,7 +99,7 @@ fn try_install() -> Result<(), String> {
 /// time. The thread must not end meanwhile, and `stack` must lie on its stack.
 pub(super) fn copy(thread: i32, stack: Range<usize>) -> Option<StackCopy> {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _only = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _only = ONE_AT_A_TIME.lock();
     let number = (REQUEST.state.load(Ordering::Relaxed) / STATES + 1) * STATES;
     REQUEST.thread.store(thread.into(), Ordering::Relaxed);
     REQUEST.start.store(stack.start, Ordering::Relaxed);

@@ -17,10 +17,11 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 
 use bytes::Bytes;
 use memmap2::Mmap;
+use parking_lot::{Mutex, MutexGuard};
 
 pub use self::pool::{Segment, SegmentPool};
 
@@ -55,7 +56,7 @@ struct MappedMemory {
 }
 
 fn mapped() -> MutexGuard<'static, BTreeMap<usize, MappedMemory>> {
-    MAPPED.lock().unwrap_or_else(PoisonError::into_inner)
+    MAPPED.lock()
 }
 
 /// The bytes of all memories that are mapped here.

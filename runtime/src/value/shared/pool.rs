@@ -14,10 +14,11 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{MAPPED_MAX, mapping};
 
@@ -93,7 +94,7 @@ impl SegmentPool {
     }
 
     fn state(&self) -> MutexGuard<'_, PoolState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// A segment of at least `nbytes` bytes: a spare one of about that size, or else a new one.
@@ -126,8 +127,7 @@ impl SegmentPool {
         let mut state = self.state();
         if state.has_reused && state.room >= nbytes {
             let timeout = Duration::from_micros(nbytes / WAIT_BYTES_PER_US).min(WAIT_MAX);
-            let waited = self.returned.wait_timeout_while(state, timeout, |state| state.nearest(nbytes).is_none());
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.returned.wait_while_for(&mut state, |state| state.nearest(nbytes).is_none(), timeout);
         }
         let index = state.nearest(nbytes);
         state.has_reused = index.is_some();

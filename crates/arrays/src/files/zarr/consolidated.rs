@@ -3,8 +3,7 @@
 //! xarray reads only that copy. If it were stale, xarray would miss a new array, and decode a replaced one with the old
 //! type and scale.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 
 use crate::error::ArrayError;
@@ -16,7 +15,7 @@ use crate::formats::zarr::options::ZarrVersion;
 static EDITING: Mutex<()> = Mutex::new(());
 
 pub(super) fn update(array: &str, version: ZarrVersion) -> Result<(), ArrayError> {
-    let _editing = EDITING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _editing = EDITING.lock();
     let mut members = vec![array];
     let folders = array.rmatch_indices('/').map(|(at, _)| &array[..at]);
     // The user need not have access to the folder above a store.

@@ -4,9 +4,9 @@ use std::error::Error;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use starling_bag::ReadError;
 use starling_files::blobs;
 use starling_files::plain::is_url;
@@ -61,7 +61,7 @@ impl Store {
 
     /// The path or URL of the file that was used last.
     pub(crate) fn last(&self) -> String {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last.lock().clone()
     }
 
     /// True if a file did not exist that was to be read.
@@ -73,7 +73,7 @@ impl Store {
     fn place(&self, key: &StoreKey) -> String {
         stop_if_cancelled();
         let place = format!("{}/{key}", self.root);
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&place);
+        self.last.lock().clone_from(&place);
         place
     }
 

@@ -4,10 +4,11 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use starling_core::coordination::{
     Ask, Change, FromSession, LeaseName, Outcome, REQUESTS_MAX, Refused, SessionId, ToSession,
 };
@@ -37,7 +38,7 @@ impl ClientSessions {
         &self,
         route: impl FnOnce() -> Option<LeaderRoute>,
     ) -> Result<Arc<ClientSession>, CoordinationError> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         if let Some(session) = current.as_ref().filter(|session| session.lock().ended.is_none()) {
             return Ok(Arc::clone(session));
         }
@@ -53,7 +54,7 @@ impl ClientSessions {
 
 impl Drop for ClientSessions {
     fn drop(&mut self) {
-        if let Some(session) = self.current.get_mut().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(session) = self.current.get_mut() {
             session.leave();
         }
     }

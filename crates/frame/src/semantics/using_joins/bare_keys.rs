@@ -4,13 +4,13 @@
 //! that name. No planner is asked about names, so [`KeyMarker`] puts them under an operator that [`BareKeys`] plans.
 
 use std::collections::HashSet;
-use std::sync::{Mutex, PoisonError};
 
 use datafusion::common::{Column, DFSchema};
 use datafusion::error::Result;
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::sql::sqlparser::ast::{self, AccessExpr, BinaryOperator, FunctionArg, FunctionArguments};
+use parking_lot::Mutex;
 
 use super::{MARK, has_using};
 use crate::syntax_tree::{Rewriter, visit_part};
@@ -121,7 +121,7 @@ pub(super) struct BareKeys(Mutex<HashSet<Vec<Column>>>);
 
 impl BareKeys {
     pub(super) fn insert(&self, columns: Vec<Column>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(columns);
+        self.0.lock().insert(columns);
     }
 }
 
@@ -133,7 +133,7 @@ impl ExprPlanner for BareKeys {
         let (Expr::Column(column) | Expr::OuterReferenceColumn(_, column)) = &expr.left else {
             return Ok(PlannerResult::Planned(expr.left));
         };
-        let keys = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let keys = self.0.lock();
         let key = keys.get(&schema.columns_with_unqualified_name(&column.name)).and_then(|columns| columns.first());
         Ok(PlannerResult::Planned(key.cloned().map_or(expr.left, Expr::Column)))
     }
