@@ -17,44 +17,44 @@ use super::jobs::{self, ResultOptions};
 use super::{CliError, block_on, eprint_line, units};
 
 /// The time between two drawings.
-const EVERY: Duration = Duration::from_millis(100);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between two lines where there is no terminal.
-const LINE_EVERY: Duration = Duration::from_secs(10);
-/// The looks of a command whose end is not known, and of one that knows how far it is.
-const LOOKS: [&str; 2] = ["{spinner} {msg}, {elapsed}", "{bar:30} {msg}, {elapsed}"];
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
+/// The templates of a command whose end is not known, and of one that knows how far it is.
+const TEMPLATES: [&str; 2] = ["{spinner} {msg}, {elapsed}", "{bar:30} {msg}, {elapsed}"];
 
 /// The progress that is shown. There is one at a time.
 static SHOWN: Mutex<Option<ProgressBar>> = Mutex::new(None);
 
 /// A progress that is shown until this is dropped.
-struct Shown {
+pub(super) struct ActiveBar {
     bar: ProgressBar,
     /// The thread that writes lines ends when this is dropped; `None` on a terminal.
     _lines: Option<SyncSender<()>>,
 }
 
-impl Shown {
-    fn new(bar: ProgressBar, look: &str) -> Shown {
-        dress(&bar, look);
+impl ActiveBar {
+    pub(super) fn new(bar: ProgressBar, template: &str) -> ActiveBar {
+        set_template(&bar, template);
         let lines = bar.is_hidden().then(|| write_lines(bar.clone()));
         if lines.is_none() {
-            bar.enable_steady_tick(EVERY);
+            bar.enable_steady_tick(REDRAW_INTERVAL);
         }
         *SHOWN.lock() = Some(bar.clone());
-        Shown { bar, _lines: lines }
+        ActiveBar { bar, _lines: lines }
     }
 }
 
-impl Drop for Shown {
+impl Drop for ActiveBar {
     fn drop(&mut self) {
         *SHOWN.lock() = None;
         self.bar.finish_and_clear();
     }
 }
 
-fn dress(bar: &ProgressBar, look: &str) {
-    // Otherwise the usual look is as good.
-    if let Ok(style) = ProgressStyle::with_template(look) {
+fn set_template(bar: &ProgressBar, template: &str) {
+    // Otherwise the default style is as good.
+    if let Ok(style) = ProgressStyle::with_template(template) {
         bar.set_style(style);
     }
 }
@@ -63,7 +63,7 @@ fn dress(bar: &ProgressBar, look: &str) {
 fn write_lines(bar: ProgressBar) -> SyncSender<()> {
     let (lines, ended) = sync_channel(1);
     let writing = std::thread::Builder::new().name("progress".to_owned()).spawn(move || {
-        while ended.recv_timeout(LINE_EVERY) == Err(RecvTimeoutError::Timeout) {
+        while ended.recv_timeout(LINE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             eprint_line(format_args!("{}", line(&bar)));
         }
     });
@@ -79,7 +79,7 @@ fn line(bar: &ProgressBar) -> String {
 
 /// Runs a command, and shows for how long it has been doing `what`.
 pub(super) fn during<T>(what: &'static str, command: impl FnOnce() -> T) -> T {
-    let _shown = Shown::new(ProgressBar::new_spinner().with_message(what), LOOKS[0]);
+    let _shown = ActiveBar::new(ProgressBar::new_spinner().with_message(what), TEMPLATES[0]);
     command()
 }
 
@@ -87,7 +87,7 @@ pub(super) fn during<T>(what: &'static str, command: impl FnOnce() -> T) -> T {
 pub(super) async fn copying<T>(progress: &CopyProgress, copy: impl std::future::Future<Output = T>) -> T {
     let mut copy = Box::pin(copy);
     let Some(bar) = shown() else { return copy.await };
-    let mut drawings = tokio::time::interval(EVERY);
+    let mut drawings = tokio::time::interval(REDRAW_INTERVAL);
     loop {
         tokio::select! {
             copied = &mut copy => return copied,
@@ -102,7 +102,7 @@ fn show_bytes(bar: &ProgressBar, copied: u64, size: u64) {
         return;
     }
     if bar.length().is_none() {
-        dress(bar, LOOKS[1]);
+        set_template(bar, TEMPLATES[1]);
     }
     bar.set_length(size);
     bar.set_position(copied);
@@ -141,7 +141,7 @@ pub(super) fn result(options: &ResultOptions) -> Result<(), CliError> {
             let cluster = connect(&options.connection).await?;
             // A job that does not exist is an error of the command itself.
             if let Ok(futures) = cluster.detached::<Value>(options.job).await {
-                let shown = Shown::new(ProgressBar::new(futures.len() as u64), LOOKS[1]);
+                let shown = ActiveBar::new(ProgressBar::new(futures.len() as u64), TEMPLATES[1]);
                 count(&futures, &shown.bar).await;
             }
             cluster.shutdown().await;
@@ -179,8 +179,8 @@ mod tests {
     }
 
     #[test]
-    fn the_looks_are_understood() {
-        assert!(LOOKS.iter().all(|look| ProgressStyle::with_template(look).is_ok()));
+    fn the_templates_are_valid() {
+        assert!(TEMPLATES.iter().all(|template| ProgressStyle::with_template(template).is_ok()));
     }
 
     #[test]

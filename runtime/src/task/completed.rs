@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::future::IntoFuture;
-use std::io::Stderr;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -225,7 +224,7 @@ fn waiting(
     .boxed()
 }
 
-async fn until_enough(futures: Vec<Future<Value>>, until: Until, mut bar: Option<Bar<Stderr>>) {
+async fn until_enough(futures: Vec<Future<Value>>, until: Until, mut bar: Option<Bar>) {
     let is_failed = |status| matches!(status, FutureStatus::Error | FutureStatus::Cancelled | FutureStatus::Lost);
     let is_enough = |future: &Future<Value>| match until {
         Until::All => false,
@@ -240,12 +239,7 @@ async fn until_enough(futures: Vec<Future<Value>>, until: Until, mut bar: Option
         return;
     }
     let mut ended = pin!(as_completed(pending));
-    loop {
-        let next = match &mut bar {
-            Some(bar) => bar.during(ended.next()).await,
-            None => ended.next().await,
-        };
-        let Some(future) = next else { return };
+    while let Some(future) = ended.next().await {
         if let Some(bar) = &mut bar {
             bar.count(is_failed(future.status()));
         }

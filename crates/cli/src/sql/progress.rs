@@ -1,58 +1,45 @@
 //! The progress line of a query on a terminal.
 
-use std::io::{IsTerminal, Write};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use indicatif::ProgressBar;
 use starling_frame::{Frames, QueryProgress};
 use tokio::task::JoinHandle;
+
+use crate::progress::ActiveBar;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// A progress line, which is updated while a query runs and erased when the value is dropped.
-#[derive(Debug)]
-pub(super) struct ProgressLine {
-    state: Arc<Mutex<LineState>>,
-    task: Option<JoinHandle<()>>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LineState {
-    Hidden,
-    Shown,
-    Ended,
-}
+pub(super) struct ProgressLine(Option<(ActiveBar, JoinHandle<()>)>);
 
 impl ProgressLine {
     /// Shows the progress of the next query, if `is_wanted` and standard error is a terminal.
     pub(super) fn start(frames: &Frames, is_wanted: bool) -> ProgressLine {
-        let state = Arc::new(Mutex::new(LineState::Hidden));
-        if !is_wanted || !std::io::stderr().is_terminal() {
-            return ProgressLine { state, task: None };
+        let bar = ProgressBar::no_length();
+        if !is_wanted || bar.is_hidden() {
+            return ProgressLine(None);
         }
-        let (mut progress, started, shared) = (frames.progress(), Instant::now(), Arc::clone(&state));
+        let active = ActiveBar::new(bar.clone(), "{msg}");
+        let (mut progress, started) = (frames.progress(), Instant::now());
         let task = tokio::spawn(async move {
             // The first value is that of the query before.
             if progress.changed().await.is_err() {
                 return;
             }
-            while show(&shared, &line(&progress.borrow_and_update(), started.elapsed())) {
+            loop {
+                bar.set_message(line(&progress.borrow_and_update(), started.elapsed()));
                 tokio::time::sleep(INTERVAL).await;
             }
         });
-        ProgressLine { state, task: Some(task) }
+        ProgressLine(Some((active, task)))
     }
 
     /// Erases the line. Rows follow.
     pub(super) fn end(&mut self) {
-        let Some(task) = self.task.take() else { return };
-        task.abort();
-        let mut state = self.state.lock();
-        if *state == LineState::Shown {
-            erase_and_write("");
+        if let Some((_active, task)) = self.0.take() {
+            task.abort();
         }
-        *state = LineState::Ended;
     }
 }
 
@@ -60,24 +47,6 @@ impl Drop for ProgressLine {
     fn drop(&mut self) {
         self.end();
     }
-}
-
-/// Shows the line. Returns false once the query's output has begun.
-fn show(state: &Mutex<LineState>, line: &str) -> bool {
-    let mut state = state.lock();
-    if *state == LineState::Ended {
-        return false;
-    }
-    *state = LineState::Shown;
-    erase_and_write(line);
-    true
-}
-
-fn erase_and_write(line: &str) {
-    let mut stderr = std::io::stderr().lock();
-    // A closed terminal is no reason to stop a query.
-    let _ = write!(stderr, "\r\x1b[K{line}");
-    let _ = stderr.flush();
 }
 
 fn line(progress: &QueryProgress, elapsed: Duration) -> String {
