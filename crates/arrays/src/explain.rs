@@ -3,6 +3,8 @@
 
 use std::fmt;
 
+use bytesize::ByteSize;
+
 use crate::error::ArrayError;
 use crate::grid::Grid;
 use crate::handle::AnyArray;
@@ -143,29 +145,12 @@ fn merging(kind: &str, partials: Merging, tasks: usize, operations: &str) -> Exp
     }
 }
 
-/// A size for people, such as `32.0 MiB`.
-fn size(nbytes: u64) -> String {
-    const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-    if nbytes < 1024 {
-        return format!("{nbytes} B");
-    }
-    let mut size = nbytes as f64 / 1024.0;
-    let mut units = UNITS.iter();
-    let mut unit = units.next();
-    while size >= 1024.0
-        && let Some(next) = units.next()
-    {
-        (size, unit) = (size / 1024.0, Some(next));
-    }
-    format!("{size:.1} {}", unit.unwrap_or(&""))
-}
-
 impl fmt::Display for ExplainedStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let plural = if self.tasks == 1 { "" } else { "s" };
         write!(f, "{}, {} task{plural}", self.kind, self.tasks)?;
         if self.read > 0 {
-            write!(f, ", {} read", size(self.read))?;
+            write!(f, ", {} read", ByteSize(self.read))?;
             if let Some((first, others)) = self.files.split_first() {
                 write!(f, " from {first}")?;
                 if !others.is_empty() {
@@ -175,7 +160,7 @@ impl fmt::Display for ExplainedStep {
         }
         for (nbytes, what) in [(self.moved, "moved"), (self.kept, "kept"), (self.task_bytes, "a task")] {
             if nbytes > 0 {
-                write!(f, ", {} {what}", size(nbytes))?;
+                write!(f, ", {} {what}", ByteSize(nbytes))?;
             }
         }
         if self.operations.is_empty() { Ok(()) } else { write!(f, ": {}", self.operations) }
@@ -196,8 +181,8 @@ impl fmt::Display for Explanation {
                 write!(
                     f,
                     "\n  warning: a task needs {}, and a worker has {} for each: rechunk the array into smaller blocks",
-                    size(step.task_bytes),
-                    size(memory)
+                    ByteSize(step.task_bytes),
+                    ByteSize(memory)
                 )?;
             }
         }
@@ -232,6 +217,5 @@ mod tests {
         let text = Explanation { memory_per_task: Some(600 << 20), ..explanation }.to_string();
         let warning = "warning: a task needs 1.0 GiB, and a worker has 600.0 MiB for each";
         assert!(text.starts_with(line) && text.contains(warning), "{text}");
-        assert_eq!((size(1023), size(1 << 20)), ("1023 B".to_owned(), "1.0 MiB".to_owned()));
     }
 }

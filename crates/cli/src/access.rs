@@ -10,9 +10,8 @@ use starling_runtime::secret::{ClusterSecret, Ticket, TicketError, TicketId, Tic
 
 use super::ask::resolve_connection;
 use super::connection::{ConnectionOptions, secret};
-use super::launch::parse_time;
 use super::listing::printable;
-use super::parse::parse_addrs;
+use super::parse::{parse_addrs, parse_duration};
 use super::running::is_loopback;
 use super::{CliError, block_on, eprint_line, print, scheduler_file, units};
 
@@ -31,7 +30,7 @@ pub(super) struct TicketOptions {
     role: Option<TicketRole>,
 
     /// The time after which the ticket ends, such as 30min, 12h or 90d.
-    #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "12h")]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "12h")]
     expires: Duration,
 
     /// The address at which the holder reaches the cluster, such as a DNS name or the outside of a NAT. May be given up

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::ask::connect_as;
 use super::connection::ConnectionOptions;
-use super::launch::parse_time;
+use super::parse::parse_duration;
 use super::running::Interrupts;
 use super::{CliError, block_on, eprint_line};
 
@@ -60,19 +60,19 @@ pub(super) struct AutoscaleOptions {
     prefix: String,
 
     /// The time in which the known tasks should be done.
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_duration)]
     target_duration: Duration,
 
     /// The time for which the demand has to stay low before workers retire.
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
     cooldown: Duration,
 
     /// The time after which a group is replaced if none of its workers has joined.
-    #[arg(long, value_name = "TIME", default_value = "600s", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "600s", value_parser = parse_duration)]
     start_timeout: Duration,
 
     /// The time between two decisions.
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
     interval: Duration,
 
     #[command(flatten)]

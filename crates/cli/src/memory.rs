@@ -10,6 +10,7 @@ use starling_runtime::store::MemoryConfig;
 use super::CliError;
 use super::config::ConfigFile;
 use super::parse::{parse_memory_limit, parse_size};
+use super::units;
 
 /// The options for a worker's memory. The four thresholds are those of Dask, `distributed.worker.memory.*`.
 #[derive(Clone, Debug, Default, PartialEq, Args)]
@@ -61,32 +62,18 @@ pub(super) struct WorkerMemory {
 /// The line that a worker prints when it starts.
 impl fmt::Display for WorkerMemory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let size = HumanBytes(self.config.limit);
+        let size = units::bytes(self.config.limit);
         match self.system {
             Some((bytes, by)) if bytes < self.config.limit => {
                 write!(
                     f,
                     "warning: memory limit {size}, which is more than {by} ({}): nodes that use it up are killed",
-                    HumanBytes(bytes)
+                    units::bytes(bytes)
                 )
             }
             Some((_, by)) => write!(f, "memory limit {size}, by {by}; --memory-limit sets another"),
             None if self.config.limit == 0 => f.write_str("no memory limit: nothing goes to disk"),
             None => write!(f, "memory limit {size}"),
-        }
-    }
-}
-
-/// A number of bytes, displayed in the largest unit that fits, such as 4GiB.
-struct HumanBytes(u64);
-
-impl fmt::Display for HumanBytes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let units = [(1_u64 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
-        match units.into_iter().find(|(unit, _)| self.0 >= *unit) {
-            Some((unit, name)) if self.0.is_multiple_of(unit) => write!(f, "{}{name}", self.0 / unit),
-            Some((unit, name)) => write!(f, "{:.1}{name}", self.0 as f64 / unit as f64),
-            None => write!(f, "{}B", self.0),
         }
     }
 }
@@ -132,12 +119,12 @@ mod tests {
     #[test]
     fn the_limit_is_told_with_who_sets_it() {
         let told = |limit, system| WorkerMemory { config: MemoryConfig::limited(limit), system }.to_string();
-        assert_eq!(told(4 << 30, None), "memory limit 4GiB");
+        assert_eq!(told(4 << 30, None), "memory limit 4.0 GiB");
         assert_eq!(told(0, None), "no memory limit: nothing goes to disk");
         let found = told(12_300 << 20, Some((12_300 << 20, LimitedBy::Machine)));
-        assert_eq!(found, "memory limit 12.0GiB, by the machine's memory; --memory-limit sets another");
+        assert_eq!(found, "memory limit 12.0 GiB, by the machine's memory; --memory-limit sets another");
         let above = told(4 << 30, Some((2 << 30, LimitedBy::ControlGroup)));
-        assert!(above.starts_with("warning: memory limit 4GiB, which is more than the control group's"), "{above}");
+        assert!(above.starts_with("warning: memory limit 4.0 GiB, which is more than the control group's"), "{above}");
     }
 
     #[test]

@@ -1,5 +1,8 @@
 //! Parsers for the values of options.
 
+use std::time::Duration;
+
+use bytesize::ByteSize;
 use starling_actors::RecordConfig;
 use starling_core::ids::{JobId, TaskId};
 use starling_core::spec::{Amount, NAME_BYTES_MAX, REQUIREMENTS_MAX, Resources};
@@ -12,23 +15,45 @@ pub(super) fn parse_addrs(texts: &[impl AsRef<str>]) -> Result<Vec<Multiaddr>, C
     Ok(texts.iter().map(|text| parse_addr(text.as_ref())).collect::<Result<Vec<_>, _>>()?)
 }
 
-/// Parses a number of bytes such as `512MiB`, `4GB` or `1000000`.
+/// Parses a number of bytes such as `512MiB`, `1.5GB` or `1000000`.
 pub(super) fn parse_size(text: &str) -> Result<u64, String> {
-    let text = text.trim();
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let factor: u64 = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" | "kb" => 1_000,
-        "m" | "mb" => 1_000_000,
-        "g" | "gb" => 1_000_000_000,
-        "kib" => 1 << 10,
-        "mib" => 1 << 20,
-        "gib" => 1 << 30,
-        _ => return Err(format!("{text} is not a size: write it as 4GiB, 512MB or a number of bytes")),
+    let (number, unit) = split_unit(text);
+    // To Dask, a bare 0.5 is half of the memory. It must not become 0 bytes, which means no limit.
+    let is_fraction = unit.is_empty() && number.contains('.');
+    match format!("{number} {unit}").parse() {
+        // The parser saturates.
+        Ok(ByteSize(u64::MAX)) if number.parse() != Ok(u64::MAX) => Err(format!("{text} is too large")),
+        Ok(ByteSize(nbytes)) if !is_fraction => Ok(nbytes),
+        _ => Err(format!("{text} is not a size: write it as 4GiB, 512MB or a number of bytes")),
+    }
+}
+
+/// Parses a duration such as `90`, `500ms`, `30min` or `1.5 h`. The default unit is the second.
+pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
+    const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
+    let (number, unit) = split_unit(text);
+    // `humantime` gets only the unit, since it refuses numbers such as those of `.5s` and `0.001h`. Its `M` is a month,
+    // which is too easily taken for a minute.
+    let unit = match unit {
+        "" => Some(Duration::from_secs(1)),
+        _ if unit.chars().all(char::is_lowercase) => humantime::parse_duration(&format!("1{unit}")).ok(),
+        _ => None,
     };
-    let number: u64 = number.parse().map_err(|_| format!("{text} is not a size: write it as 4GiB or 512MB"))?;
-    number.checked_mul(factor).ok_or_else(|| format!("{text} is too large"))
+    let (Ok(number), Some(unit)) = (number.parse::<f64>(), unit) else {
+        return Err(format!("{text} is not a duration: write it as 90s, 30min or 12h"));
+    };
+    match Duration::try_from_secs_f64(number * unit.as_secs_f64()) {
+        Ok(Duration::ZERO) => Err("the duration must be greater than 0".to_owned()),
+        Ok(duration) if duration <= DURATION_MAX => Ok(duration),
+        Ok(_) | Err(_) => Err(format!("{text} is too long: give at most 36500d")),
+    }
+}
+
+/// Splits `1.5 h` into `1.5` and `h`.
+fn split_unit(text: &str) -> (&str, &str) {
+    let text = text.trim();
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
+    (number, unit.trim())
 }
 
 /// Parses a size as [`parse_size`] does. `none` means no limit, as 0 does.
@@ -122,8 +147,25 @@ mod tests {
         assert_eq!(parse_size("4GiB"), Ok(4 << 30));
         assert_eq!(parse_size("512 MB"), Ok(512_000_000));
         assert_eq!(parse_size("17"), Ok(17));
-        assert!(parse_size("many").is_err());
-        assert!(parse_size("99999999999GiB").is_err());
+        assert_eq!(
+            ["2b", "2K", "2m", "2g", "2kib"].map(parse_size),
+            [2, 2_000, 2_000_000, 2_000_000_000, 2_048].map(Ok)
+        );
+        assert_eq!(parse_size("1.5TiB"), Ok(3 << 39));
+        assert_eq!(parse_size(&u64::MAX.to_string()), Ok(u64::MAX));
+        for text in ["", "many", "-1", "0.5", "1 000", "99999999999GiB"] {
+            assert!(parse_size(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn durations_are_read_with_their_units() {
+        let seconds = ["90", "90 s", "30m", "1.5h", "2 days", ".5s", "0.001h", "250ms"]
+            .map(|text| parse_duration(text).unwrap().as_secs_f64());
+        assert_eq!(seconds, [90.0, 90.0, 1_800.0, 5_400.0, 172_800.0, 0.5, 3.6, 0.25]);
+        for text in ["", "h", "-1s", "1.2.3s", "3 moons", "30M", "2h30m", "0", "99999999999999999999d"] {
+            assert!(parse_duration(text).is_err(), "{text}");
+        }
     }
 
     #[test]

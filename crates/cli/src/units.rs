@@ -1,15 +1,12 @@
-//! Figures as people read them.
+//! Sizes and durations as people read them.
+
+use bytesize::ByteSize;
 
 /// A number of bytes in the largest unit that fits, such as `1.5 GiB`.
 pub(super) fn bytes(bytes: u64) -> String {
-    const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-    if bytes < 1_024 {
-        return format!("{bytes} B");
-    }
-    let unit = (bytes.ilog2() / 10) as usize;
-    let value = bytes as f64 / 1_024_f64.powi(unit as i32);
-    let name = UNITS[unit - 1];
-    if value < 99.95 { format!("{value:.1} {name}") } else { format!("{value:.0} {name}") }
+    // Columns of tables have room for four characters before the unit.
+    let in_unit = bytes as f64 / (1_u64 << (bytes.max(1).ilog2() / 10 * 10)) as f64;
+    format!("{:.*}", usize::from(in_unit < 99.95), ByteSize(bytes).display())
 }
 
 /// A time in microseconds in the unit that fits, such as `1.5 s`.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use chrono::{DateTime, Datelike, NaiveDate, NaiveTime, Utc};
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -21,7 +22,7 @@ impl Moment {
         }
         let (year, month, day) = (number(0..4)?, number(5..7)?, number(8..10)?);
         let (hour, minute, second) = (number(11..13)?, number(14..16)?, number(17..19)?);
-        if !(1..=12).contains(&month) || !(1..=31).contains(&day) || hour > 23 || minute > 59 || second > 60 {
+        if !(1..=31).contains(&day) || hour > 23 || minute > 59 || second > 60 {
             return None;
         }
         let millis = match rest {
@@ -31,8 +32,10 @@ impl Moment {
             }
             _ => return None,
         };
-        let seconds = ((days_from_civil(year, month, day) * 24 + hour) * 60 + minute) * 60 + second;
-        Some(Moment(seconds * 1000 + millis))
+        // A day beyond the end of its month and a leap second carry over.
+        let month_start = NaiveDate::from_ymd_opt(year as i32, month as u32, 1)?.and_time(NaiveTime::MIN).and_utc();
+        let seconds = (((day - 1) * 24 + hour) * 60 + minute) * 60 + second;
+        Some(Moment(month_start.timestamp_millis() + seconds * 1000 + millis))
     }
 
     /// Appends the time in the notation that [`parse`](Moment::parse) reads.
@@ -62,8 +65,11 @@ impl Moment {
         Month { year: year as i32, month: month as u8 }
     }
 
+    /// Year, month and day. A time outside the calendar has its first or last date.
     fn civil(self) -> (i64, i64, i64) {
-        civil_from_days(self.0.div_euclid(86_400_000))
+        let limit = if self.0 < 0 { DateTime::<Utc>::MIN_UTC } else { DateTime::<Utc>::MAX_UTC };
+        let date = DateTime::from_timestamp_millis(self.0).unwrap_or(limit).naive_utc();
+        (date.year().into(), date.month().into(), date.day().into())
     }
 }
 
@@ -115,26 +121,4 @@ fn push_number(text: &mut Vec<u8>, number: i64, width: u32) {
     for place in (0..width).rev() {
         text.push(b'0' + (number / 10_i64.pow(place) % 10) as u8);
     }
-}
-
-/// The number of days since 1970-01-01, by Howard Hinnant's "chrono-compatible low-level date algorithms".
-fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    era * 146_097 + day_of_era - 719_468
-}
-
-fn civil_from_days(days: i64) -> (i64, i64, i64) {
-    let days = days + 719_468;
-    let era = days.div_euclid(146_097);
-    let day_of_era = days.rem_euclid(146_097);
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    (year, month, day_of_year - (153 * shifted + 2) / 5 + 1)
 }

@@ -14,7 +14,7 @@ use self::pid_file::PidFile;
 use super::config::ConfigFile;
 use super::connection::ConnectionOptions;
 use super::log::LogFormat;
-use super::parse::parse_addrs;
+use super::parse::{parse_addrs, parse_duration};
 use super::running::{Ended, TimeLimits};
 use super::serve::{self, NodeOptions, RoleOption};
 use super::ticket_text::take_from_args;
@@ -39,11 +39,11 @@ pub(super) struct LaunchOptions {
     interface: Option<String>,
 
     /// Leave the cluster in order after this time, such as 90s, 30min or 12h.
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     lifetime: Option<Duration>,
 
     /// Make --lifetime longer or shorter by up to this time, by chance, so that not all workers leave at once.
-    #[arg(long, value_name = "TIME", value_parser = parse_time, requires = "lifetime")]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "lifetime")]
     lifetime_stagger: Option<Duration>,
 
     /// Start again after --lifetime.
@@ -51,11 +51,11 @@ pub(super) struct LaunchOptions {
     lifetime_restart: bool,
 
     /// The longest time to wait for a scheduler and to keep trying to join it, such as 60s. The default is not to wait.
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     death_timeout: Option<Duration>,
 
     /// End when the cluster has had no scheduler for this time, such as 60s. The default is to wait for the next one.
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     scheduler_timeout: Option<Duration>,
 
     /// Write the number of this process to a file, which is removed at the end.
@@ -237,28 +237,6 @@ fn on_free_port(addr: &Multiaddr) -> Multiaddr {
     addr.iter().map(|part| if let Protocol::Tcp(_) = part { Protocol::Tcp(0) } else { part }).collect()
 }
 
-/// The longest time that can be given.
-const TIME_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
-
-/// Parses a time such as `90`, `90s`, `30min` or `1.5 h`.
-pub(super) fn parse_time(text: &str) -> Result<Duration, String> {
-    let text = text.trim();
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
-    let factor = match unit.trim() {
-        "" | "s" | "sec" | "second" | "seconds" => 1.0,
-        "m" | "min" | "minute" | "minutes" => 60.0,
-        "h" | "hour" | "hours" => 3_600.0,
-        "d" | "day" | "days" => 86_400.0,
-        _ => return Err(format!("{text} is not a time: write it as 90s, 30min or 12h")),
-    };
-    let seconds = number.parse::<f64>().map_err(|_| format!("{text} is not a time: write it as 90s, 30min or 12h"))?;
-    match Duration::try_from_secs_f64(seconds * factor) {
-        Ok(Duration::ZERO) => Err("no time at all is too short".to_owned()),
-        Ok(time) if time <= TIME_MAX => Ok(time),
-        Ok(_) | Err(_) => Err(format!("{text} is too long")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::USAGE;
@@ -266,19 +244,6 @@ mod tests {
 
     fn place(args: &[&str]) -> Place {
         Place::of(&read_args(["node", "--config", "/dev/null"].iter().chain(args)).unwrap().1).unwrap()
-    }
-
-    #[test]
-    fn times_are_read_with_their_units() {
-        let times = ["90", "90 s", "30min", "1.5h", "2 days"].map(|text| parse_time(text).unwrap().as_secs());
-        assert_eq!(times, [90, 90, 1_800, 5_400, 172_800]);
-    }
-
-    #[test]
-    fn what_is_no_time_is_refused() {
-        let refused =
-            ["", "h", "-1s", "1.2.3s", "3 weeks", "0", "99999999999999999999d"].map(|text| parse_time(text).is_err());
-        assert_eq!(refused, [true; 7]);
     }
 
     #[test]
