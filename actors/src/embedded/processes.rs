@@ -108,7 +108,7 @@ impl WorkerOrder {
 }
 
 /// Runs a worker until the standard input is closed.
-async fn work() -> Result<(), String> {
+async fn work() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let (sender, order) = oneshot::channel();
     let (here, gone) = oneshot::channel::<()>();
     let listening = std::thread::Builder::new().name("starling-order".to_owned()).spawn(move || {
@@ -118,19 +118,19 @@ async fn work() -> Result<(), String> {
         let _ = std::io::copy(&mut input, &mut std::io::sink());
         drop(here);
     });
-    listening.map_err(|error| error.to_string())?;
+    listening?;
     let order = order.await.ok().flatten().ok_or("its standard input does not name a cluster")?;
     let LocalOptions { nthreads, memory, .. } = LocalOptions::new(order.workers);
     let config = NodeConfig {
         name: format!("worker-{}", order.number),
-        listen: vec![parse_addr(LOOPBACK).map_err(|error| error.to_string())?],
+        listen: vec![parse_addr(LOOPBACK)?],
         join: vec![order.join],
         secret: Some(order.secret),
         nthreads,
         memory: MemoryConfig { counts_process: true, ..memory },
         ..NodeConfig::new(NodeRole::Worker)
     };
-    let node = Node::start(config).await.map_err(|error| error.to_string())?;
+    let node = Node::start(config).await?;
     tokio::select! {
         _ = node.stopped() => {}
         _ = gone => {}

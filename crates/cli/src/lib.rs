@@ -238,9 +238,9 @@ enum CliError {
     #[error("these nodes have not confirmed: {members}; {remedy}")]
     Unconfirmed { members: String, remedy: &'static str },
     #[error("the async runtime could not be started: {0}")]
-    Runtime(std::io::Error),
+    Runtime(#[source] std::io::Error),
     #[error("the handlers for Ctrl-C and SIGTERM could not be installed: {0}")]
-    Signals(std::io::Error),
+    Signals(#[source] std::io::Error),
     #[error(transparent)]
     Node(#[from] NodeError),
     #[error(transparent)]
@@ -272,9 +272,9 @@ enum CliError {
     #[error("the profile cannot be written to {}: {source}", .path.display())]
     WriteProfile { path: PathBuf, source: std::io::Error },
     #[error("the output could not be written: {0}")]
-    Print(std::io::Error),
+    Print(#[source] std::io::Error),
     #[error("{}: {error}", .file.display())]
-    Record { file: PathBuf, error: ReadError },
+    Record { file: PathBuf, #[source] error: ReadError },
     #[error("task {0} is not in this record: `node replay FILE` lists its jobs and failures")]
     NotRecorded(TaskId),
     #[error(transparent)]

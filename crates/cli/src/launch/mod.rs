@@ -78,15 +78,15 @@ pub(super) enum LaunchError {
     #[error("there is no interface {name} with an address: this machine has {known}")]
     NoInterface { name: String, known: String },
     #[error("the network interfaces could not be listed: {0}; give an address by --listen")]
-    Interfaces(std::io::Error),
+    Interfaces(#[source] std::io::Error),
     #[error("the process's number cannot be written to {}: {source}", .path.display())]
     PidFile { path: PathBuf, source: std::io::Error },
     #[error("the node could not be started again after its lifetime: {0}")]
-    Restart(std::io::Error),
+    Restart(#[source] std::io::Error),
     #[error("this program was not called with --nworkers itself: start one process for each worker")]
     OtherArguments,
     #[error("a worker's process could not be started: {0}")]
-    StartWorker(std::io::Error),
+    StartWorker(#[source] std::io::Error),
     #[error("{failed} of {count} workers have failed: their own errors say why")]
     WorkersFailed { failed: usize, count: usize },
 }

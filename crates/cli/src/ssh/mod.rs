@@ -80,14 +80,16 @@ pub(super) enum SshError {
     #[error("the options for workers are wrong: {0}")]
     WorkerOptions(String),
     #[error("ssh could not be started: {0}; install the client of OpenSSH")]
-    NoSsh(std::io::Error),
+    NoSsh(#[source] std::io::Error),
     #[error("this program could not be read for a copy: {0}; name one on the machines with --program PATH")]
-    OwnProgram(std::io::Error),
+    OwnProgram(#[source] std::io::Error),
     #[error(
         "{host} has another system ({there}) than this program ({here}): build the program for it, and name it with --program \
          PATH"
     )]
     OtherSystem { host: String, there: String, here: String },
+    #[error("{host}: {source}")]
+Io { host: String, source: std::io::Error },
     #[error("{host}: {reason}")]
     Failed { host: String, reason: String },
     #[error("the scheduler on {host} has ended: {reason}")]

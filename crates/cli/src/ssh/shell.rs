@@ -57,14 +57,14 @@ impl Ssh {
             }
         };
         let (fed, output) = tokio::join!(feed, child.wait_with_output());
-        let failed = |reason| SshError::Failed { host: host.to_owned(), reason };
-        let output = output.map_err(|error| failed(error.to_string()))?;
+        let failed = |source| SshError::Io { host: host.to_owned(), source };
+        let output = output.map_err(failed)?;
         if !output.status.success() {
             let errors = String::from_utf8_lossy(&output.stderr);
             let last = errors.lines().rfind(|line| !line.trim().is_empty()).unwrap_or_default();
-            return Err(failed(reason_of(Some(output.status), last)));
+            return Err(SshError::Failed { host: host.to_owned(), reason: reason_of(Some(output.status), last) });
         }
-        fed.map_err(|error: io::Error| failed(error.to_string()))?;
+        fed.map_err(failed)?;
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 }

@@ -40,7 +40,7 @@ pub enum StoreError {
     },
     /// The threads for remote files could not be started.
     #[error("the threads that read remote files could not be started: {0}")]
-    Threads(std::io::Error),
+    Threads(#[source] std::io::Error),
     /// A file has changed since the query was planned.
     #[error("{path} has changed on {node} while the query ran: {what}; run the query again when nothing writes to it")]
     Changed {

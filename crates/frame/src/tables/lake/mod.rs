@@ -49,6 +49,7 @@ pub(super) struct LakeTable {
 struct LakeTableError {
     format: LakeFormat,
     folder: String,
+    #[source]
     cause: LakeError,
 }
 
