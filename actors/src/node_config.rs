@@ -159,12 +159,12 @@ pub enum Stopped {
     #[error("the node was shut down")]
     Shutdown,
     /// The scheduler has let this worker go. Outputs that only it held are on other workers.
-    #[error("the scheduler let this worker go")]
+    #[error("the scheduler retired this worker")]
     Retired,
     /// The scheduler has refused the worker, because it came back with other tasks or its ticket has ended.
     #[error("the scheduler refused this node: {0}")]
     Refused(LinkRefusal),
     /// An actor of the node has panicked by a fault of Starling's.
-    #[error("the {0} actor died by an internal fault; please report it with the node's log")]
+    #[error("the {0} actor crashed with an internal error; please report it with the node's log")]
     Fault(&'static str),
 }

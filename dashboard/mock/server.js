@@ -55,9 +55,9 @@ function simulation(name) {
   });
   const nodes = Array.from({ length: size }, (_, at) => node(at));
   const losses = {
-    empty: ["if alpha is lost, nothing goes on until alpha is started again with its data directory"],
+    empty: ["if alpha is lost, the cluster stops until alpha is started again with its data directory"],
     trouble: ["gamma is down, one of the voters alpha, beta, gamma: the loss of another one stops the cluster until one is back"],
-    leaderless: ["1 of 3 voters answers: nothing is decided here until one of alpha, beta is back"],
+    leaderless: ["1 of 3 voters answers: no task is scheduled until one of alpha, beta is back"],
   };
   const cluster = {
     served_by: nodes.find((node) => node.is_up).name,

@@ -45,7 +45,10 @@ fn main() -> Result<ExitCode> {
             run(Some(addr)).map(|()| ExitCode::SUCCESS)
         }
         Some(word) => {
-            anyhow::bail!("{} is no argument of this program: give none, `node ..` or `--join ADDRESS`", word.display())
+            anyhow::bail!(
+                "{} is not an argument of this program: give none, `node ..` or `--join ADDRESS`",
+                word.display()
+            )
         }
         None => run(None).map(|()| ExitCode::SUCCESS),
     }

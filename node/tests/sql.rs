@@ -173,7 +173,7 @@ fn a_wrong_use_says_what_to_do() {
     assert!(wrong(&["--table", "a=posts.csv,a=posts.csv"]).contains("--table names a twice"));
     assert!(wrong(&["--table", "a=none.csv"]).contains("table a: there is no file at none.csv"));
     fs::write(home.path("x.doc"), "x").unwrap();
-    assert!(wrong(&["--table", "a=x.doc"]).contains("x.doc does not say what it holds: it should end in .csv"));
+    assert!(wrong(&["--table", "a=x.doc"]).contains("x.doc has no known extension: it should end in .csv"));
     assert!(wrong(&["--output", "parquet"]).contains("give --output-file FILE.parquet"));
     assert!(wrong(&["--workers", "0"]).contains("give at least 1"));
     assert!(

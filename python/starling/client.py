@@ -321,7 +321,7 @@ class Client(
         if key is not None and not isinstance(key, str):
             keys = list(key)
             if len(keys) != len(calls):
-                raise ValueError(f"there are {len(keys)} keys for {len(calls)} calls: give as many")
+                raise ValueError(f"there are {len(keys)} keys for {len(calls)} calls: give one key for each call")
         if actor or actors:
             return [submit_actor(self, func, args, kwargs, options, its) for args, its in zip(calls, keys, strict=True)]
         if len(function.head) >= _HELD_BYTES_MIN and len(calls) >= _HELD_CALLS_MIN:
@@ -999,7 +999,7 @@ def default_client(c: Client | None = None) -> Client:
     """
     if client := c or open_clients.default():
         return client
-    raise ValueError("there is no client: make one with starling.Client()")
+    raise ValueError("there is no client: create one with starling.Client()")
 
 
 def get_client(address: str | None = None, timeout: float | None = None, resolve_address: bool = True) -> Client:

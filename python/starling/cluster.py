@@ -247,7 +247,7 @@ class Cluster:
                 if (error := self._scaler.start_error) is not None:
                     raise error
                 if left() == 0:
-                    raise TimeoutError(f"{len(self._joined())} of {n_workers} workers are there after {timeout}")
+                    raise TimeoutError(f"{len(self._joined())} of {n_workers} workers have joined after {timeout}")
         except BaseException:
             question.withdraw()
             raise

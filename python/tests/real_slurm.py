@@ -53,7 +53,7 @@ def test_the_batch_script_ends_its_nodes_in_order(ending: str, code: int) -> Non
     until(lambda: not jobs())
     assert f"ExitCode={code}:0" in run("scontrol", "show", "job", job), log_of(job)
     assert Path("status").read_text().count(" worker ") == 2
-    counts = [log_of(job).count(text) for text in ("the cluster has let this worker go", "leaving;", "step aborted")]
+    counts = [log_of(job).count(text) for text in ("the cluster has retired this worker", "leaving;", "step aborted")]
     assert counts == [2, 1, 0], log_of(job)
     assert not list(Path().glob("*.json"))
 

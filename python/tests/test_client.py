@@ -353,7 +353,7 @@ def test_a_fork_says_what_to_do(client: Client) -> None:
         os._exit(0)
     os.close(write)
     with open(read) as told:
-        assert "make a new Client here" in told.read()
+        assert "create a new Client here" in told.read()
 
 
 def test_an_executor_gives_results_and_exceptions(client: Client) -> None:

@@ -68,7 +68,7 @@ def test_earlier_versions_have_their_rows_and_columns(sql, tmp_path):
     sql.create(tmp_path, "DELTA", rest="OPTIONS (timestamp '1970-01-02 12:00:00')")
     assert sql.rows() == [{"id": 1, "note": None}, {"id": 2, "note": "x"}]
     assert sql.create(tmp_path, columns="(id TEXT)", rest="OPTIONS (version 1)").ids() == ["1", "2"]
-    wrong = {"version 9": "the latest is 2", "timestamp 'x'": "not a timestamp", "verison 1": "there are version"}
+    wrong = {"version 9": "the latest is 2", "timestamp 'x'": "not a timestamp", "verison 1": "the options are version"}
     for option, message in wrong.items():
         with pytest.raises(StarlingError, match=message):
             sql.create(tmp_path, rest=f"OPTIONS ({option})")

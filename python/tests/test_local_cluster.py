@@ -123,7 +123,7 @@ def test_a_killed_companion_says_what_to_do() -> None:
         assert client.cluster is not None
         client.cluster._companion._process.kill()
         for lost in (future, client.submit(abs, 1)):
-            with pytest.raises(starling.ClusterLost, match="make a new Client"):
+            with pytest.raises(starling.ClusterLost, match="create a new Client"):
                 lost.result(timeout=60)
 
 

@@ -45,7 +45,7 @@ pub enum RecordError {
         source: io::Error,
     },
     /// The file exists and is no recording.
-    #[error("{path} exists and is no recording, so it is not replaced: give --record another file, or move it away")]
+    #[error("{path} exists and is not a recording, so it is not replaced: give --record another file, or move it away")]
     NotARecording {
         /// The file.
         path: PathBuf,
@@ -151,7 +151,7 @@ impl Recorder {
             shared.wake.notify_one();
         }
         if let Some(ending) = ending {
-            tracing::warn!(file = %shared.path.display(), "the recording ends here, and the scheduler goes on: {ending}");
+            tracing::warn!(file = %shared.path.display(), "the recording ends here, and the scheduler continues: {ending}");
         }
     }
 }
@@ -167,7 +167,7 @@ impl RecorderShared {
         loop {
             let has_ended = self.take(&mut bytes);
             if let Err(error) = out.write_all(&bytes).and_then(|()| out.flush()) {
-                tracing::error!(file = %self.path.display(), %error, "the recording ends here, and the scheduler goes on");
+                tracing::error!(file = %self.path.display(), %error, "the recording ends here, and the scheduler continues");
                 self.fail();
                 return;
             }
@@ -376,13 +376,13 @@ mod tests {
         let path = folder.path().join("thesis");
         std::fs::write(&path, "chapter one").unwrap();
         let error = Recording::start(&path, &header(), 1 << 30).unwrap_err();
-        assert!(error.to_string().contains("thesis exists and is no recording"), "{error}");
+        assert!(error.to_string().contains("thesis exists and is not a recording"), "{error}");
 
         let events = folder.path().join("events");
         drop(Recording::start(&events, &header(), 1 << 30).unwrap());
         std::fs::rename(&path, folder.path().join("events.1")).unwrap();
         let error = Recording::start(&events, &header(), 1 << 30).unwrap_err();
-        assert!(error.to_string().contains("events.1 exists and is no recording"), "{error}");
+        assert!(error.to_string().contains("events.1 exists and is not a recording"), "{error}");
         assert_eq!(read_file(&events), (vec![], Some(Ending::Stopped)));
         assert_eq!(std::fs::read(folder.path().join("events.1")).unwrap(), b"chapter one");
 

@@ -210,7 +210,7 @@ impl NodeActor for CoordinationActor {
             CoordinationInput::Logged { term, outcome } if self.is_in_term(term) => match outcome {
                 Ok(()) => self.event(Event::Logged),
                 Err(error) => {
-                    tracing::warn!(%error, "the quorum did not accept steps of the coordination: all sessions wait");
+                    tracing::warn!(%error, "the quorum did not accept coordination updates: all sessions wait");
                     self.start_again();
                 }
             },

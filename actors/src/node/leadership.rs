@@ -83,7 +83,7 @@ impl Leadership {
                 match self.begin(term).await {
                     Ok(()) => office = Some(term),
                     Err(error) => {
-                        tracing::warn!(%error, "could not begin to lead; trying again");
+                        tracing::warn!(%error, "could not start as leader; trying again");
                         sleep(AGAIN_AFTER).await;
                         continue;
                     }
@@ -187,7 +187,7 @@ impl Leadership {
                 // A node that hears nothing finds the leader by asking.
                 let told = timeout(TELL_TIMEOUT, Hello::Leads { term }.open(&mesh, member.node)).await;
                 if let Ok(Err(error)) = told {
-                    tracing::debug!(node = %member.node, %error, "a node could not be told who leads");
+                    tracing::debug!(node = %member.node, %error, "a node could not be notified of the leader");
                 }
             });
         }
@@ -225,6 +225,6 @@ fn log_changes(before: &View, now: &View) {
     }
     if before.voters != now.voters {
         let voters: Vec<String> = now.voters.iter().map(ToString::to_string).collect();
-        tracing::info!(voters = voters.join(", "), "the quorum has other voters");
+        tracing::info!(voters = voters.join(", "), "the quorum's voters have changed");
     }
 }

@@ -154,7 +154,7 @@ impl LinkAcceptor {
         };
         match &refusal {
             LinkRefusal::NotScheduler { .. } => {
-                tracing::debug!(peer = %link.peer, "told a peer where the scheduler is")
+                tracing::debug!(peer = %link.peer, "redirected a peer to the scheduler")
             }
             LinkRefusal::BadHello => link.rx.account().report(Offence::Malformed, &refusal),
             refusal => link.rx.account().report(Offence::Refused, refusal),

@@ -198,7 +198,7 @@ impl RegistryActor {
         if left_out > 0 && !std::mem::replace(&mut self.has_warned, true) {
             tracing::warn!(
                 left_out,
-                "this node has more outputs than it tells others of: data sets and the largest ones go first"
+                "this node has more outputs than it announces: data sets and the largest ones are announced first"
             );
         }
         self.last_news = Instant::now();
@@ -229,7 +229,7 @@ impl RegistryActor {
             match opened {
                 Ok(link) => read_link(link, peer, inbox).await,
                 Err(error) => {
-                    tracing::debug!(peer = %peer.node, %error, "a link about the places of data could not be opened");
+                    tracing::debug!(peer = %peer.node, %error, "a link to the registry of data locations could not be opened");
                     inbox.push(RegistryInput::LinkClosed { peer });
                 }
             }

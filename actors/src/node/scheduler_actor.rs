@@ -239,7 +239,7 @@ impl SchedulerActor {
         if !awaited.is_empty() {
             tracing::warn!(
                 workers = awaited.len(),
-                "some workers have not registered in time: the jobs go on without them"
+                "some workers have not registered in time: the jobs continue without them"
             );
         }
         if let Some(leading) = &mut self.leading {

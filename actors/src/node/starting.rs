@@ -423,7 +423,7 @@ async fn watch_faults(
     if let Ok(name) = fault.wait_for(Option::is_some).await
         && let Some(name) = *name
     {
-        tracing::error!(actor = name, "an actor died by an internal fault");
+        tracing::error!(actor = name, "an actor crashed with an internal error");
         stop.send_replace(Some(Stopped::Fault(name)));
         mesh.close();
     }

@@ -113,7 +113,7 @@ impl WorkerLoop {
         let reason = tokio::select! {
             refusal = self.stay_registered(first) => Stopped::Refused(refusal),
             () = self.leave.notified() => {
-                tracing::info!("the scheduler has let this worker go");
+                tracing::info!("the scheduler has retired this worker");
                 self.mesh.shutdown().await;
                 Stopped::Retired
             }
@@ -158,7 +158,7 @@ impl WorkerLoop {
             match outcome {
                 Ok(Some(registered)) => return Ok(registered),
                 Err(NodeError::Refused(refusal @ LinkRefusal::TasksDiffer { .. })) => return Err(refusal),
-                Ok(None) => tracing::warn!("the mesh shows no scheduler; looking again"),
+                Ok(None) => tracing::warn!("the mesh shows no scheduler; retrying"),
                 Err(error) => tracing::warn!(%error, "could not register; trying again"),
             }
             self.leaders.later_within(known, pause(since)).await;

@@ -42,7 +42,7 @@ pub(crate) fn serve(threads: usize) -> anyhow::Result<()> {
 
 async fn answer(context: &SessionContext, request: &QueryRequest) -> anyhow::Result<Value> {
     let tables = request.tables.iter().map(|(name, path)| {
-        let path = path.as_str().context("a table's path is no text")?;
+        let path = path.as_str().context("a table's path is not UTF-8")?;
         Ok(ParquetTable { name: name.clone(), path: Path::new(path).to_owned() })
     });
     for table in tables.collect::<anyhow::Result<Vec<_>>>()? {

@@ -39,7 +39,7 @@ pub enum ArrayError {
         reason: String,
     },
     /// There is no Zarr array at a path or URL. One that is there and cannot be read is an [`ArrayError::File`].
-    #[error("{path}: there is no Zarr array: correct the path, and see that every worker has the array under it")]
+    #[error("{path}: there is no Zarr array: correct the path, and make sure that every worker has the array under it")]
     Missing {
         /// The path or URL.
         path: String,

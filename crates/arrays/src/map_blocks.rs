@@ -22,8 +22,8 @@ use crate::node::{Node, NodeKind};
 
 /// The result of a closure on blocks: a [`Block`], or a `Result` of one, whose error fails the computation.
 #[diagnostic::on_unimplemented(
-    message = "a closure on blocks cannot give `{Self}`",
-    label = "no `Block`",
+    message = "a closure on blocks cannot return `{Self}`",
+    label = "not a `Block`",
     note = "an ndarray becomes a block by `Block::from(array)`"
 )]
 pub trait BlockResult: 'static {

@@ -46,7 +46,8 @@ pub enum BagError {
     },
     /// The bag has fewer items than were to be chosen.
     #[error(
-        "{wanted} items cannot be chosen out of {total}: ask for fewer, or let them repeat (choices) if there are any"
+        "{wanted} items cannot be chosen out of {total}: ask for fewer, or sample with replacement (choices) if there \
+         are any"
     )]
     TooFew {
         /// The number of items to choose.
@@ -56,7 +57,8 @@ pub enum BagError {
     },
     /// The bag gave different items when it was computed a second time.
     #[error(
-        "the bag has other items each time that it is computed: persist it first, and choose from the persisted bag"
+        "the bag has different items each time that it is computed: persist it first, and choose from the persisted \
+         bag"
     )]
     Unsteady,
     /// The sum of integers does not fit into its type of 64 bits.

@@ -564,7 +564,7 @@ impl<T: Data> Bag<T> {
                             if !files.skips_bad_rows() {
                                 return Err(CsvError::Record { path: path.to_owned(), offset, message }.into());
                             }
-                            tracing::warn!(path, offset, message, "a record was left out, as it did not fit");
+                            tracing::warn!(path, offset, message, "a bad record was skipped");
                         }
                     }
                 }
@@ -585,7 +585,7 @@ impl<T: Data> Bag<T> {
             match record.take() {
                 Ok(record) => records.push(record),
                 Err(message) if unfit == Unfit::Skip => {
-                    tracing::warn!(path, place = %record.place, message, "a record was left out, as it did not fit");
+                    tracing::warn!(path, place = %record.place, message, "a bad record was skipped");
                 }
                 Err(message) => {
                     let place = record.place.to_string();

@@ -117,7 +117,7 @@ impl Render {
             }
             #[cfg(feature = "avro")]
             FileContent::Avro(file) => file.push(item).map_err(|error| failed("Avro", error))?,
-            FileContent::Text(_) => return Err(failed("text", "it is not a text")),
+            FileContent::Text(_) => return Err(failed("text", "it is not a string")),
         }
         self.items += 1;
         Ok(())

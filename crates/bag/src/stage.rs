@@ -318,7 +318,7 @@ fn feed_csv(sink: &mut dyn RawSink, source: &CsvRange, given: &Given) -> Result<
             Ok(true) => {}
             Ok(false) => break,
             Err(malformed) if given.skips_bad_rows && malformed.is_misfit() => {
-                skipped.add(|| format!("byte {}: it has another number of fields", malformed.offset));
+                skipped.add(|| format!("byte {}: it has the wrong number of fields", malformed.offset));
                 continue;
             }
             Err(malformed) => {

@@ -71,7 +71,7 @@ impl Moments {
 
 /// A sink that computes the statistic, and the type of items that it takes.
 pub(crate) fn statistic_sink(statistic: Statistic) -> Result<(AnySink, ItemType), FailureCause> {
-    let not_a_number = || FailureCause::Codec { message: "the plan adds up items that are no numbers".into() };
+    let not_a_number = || FailureCause::Codec { message: "the plan adds up items that are not numbers".into() };
     Ok(match statistic {
         Statistic::Sum(kind) => with_number!(kind, N => {
             let add = |sum: &mut PartialSum, number: N| {
@@ -241,6 +241,6 @@ mod tests {
     #[test]
     fn what_is_no_number_is_not_added_up() {
         let error = statistic_sink(Statistic::Sum(ScalarKind::String)).err().unwrap();
-        assert!(error.to_string().contains("no numbers"), "{error}");
+        assert!(error.to_string().contains("not numbers"), "{error}");
     }
 }

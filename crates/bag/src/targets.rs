@@ -130,16 +130,16 @@ impl Targets {
         let problem = match (left.iter().find(is_foreign), left.split_first()) {
             (_, None) => return Ok(old),
             (Some(foreign), _) => format!(
-                "{} is there, which would be read with the new files, and which no bag has written: move it away, or write to \
-                 another place",
+                "{} exists, which would be read with the new files, and which no bag has written: move it away, or \
+                 write to another directory",
                 shown_url(foreign)
             ),
             (None, Some(_)) if bag.replaces_files => return Ok(old),
             (None, Some((first, rest))) => {
                 let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
                 format!(
-                    "{}{more} would stay there from an earlier run and be read with the {partitions} new files: replace all of \
-                     them (replace_files() before this step), or write to another place",
+                    "{}{more} would stay there from an earlier run and be read with the {partitions} new files: \
+                     replace all of them (replace_files() before this step), or write to another directory",
                     shown_url(first)
                 )
             }

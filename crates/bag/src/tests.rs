@@ -221,7 +221,10 @@ async fn bad_files_are_one_line_errors_that_name_the_place() {
     let error = rows.map(task!(|row: Row| row.id)).count().await.unwrap_err();
     assert_eq!(error.reason().replace(&path, "FILE"), "FILE, line 1002: column id: invalid digit found in string");
     let missing = failure_of::<Row>(&cluster, "/nowhere/posts.csv").await;
-    assert_eq!(missing, "there is no file FILE; correct the path, and see that every worker has the file under it");
+    assert_eq!(
+        missing,
+        "there is no file FILE; correct the path, and make sure that every worker has the file under it"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

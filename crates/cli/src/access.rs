@@ -29,7 +29,7 @@ pub(super) struct TicketOptions {
     #[arg(long, value_name = "worker|client|viewer", required = true)]
     role: Option<TicketRole>,
 
-    /// The time after which the ticket ends, such as 30min, 12h or 90d.
+    /// The time after which the ticket expires, such as 30min, 12h or 90d.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "12h")]
     expires: Duration,
 
@@ -44,7 +44,7 @@ pub(super) struct TicketOptions {
 
 #[derive(Debug, Subcommand)]
 enum TicketCommand {
-    /// Disconnect the holders of a ticket, and admit them no more.
+    /// Disconnect the holders of a ticket, and refuse them from now on.
     Revoke(RevokeOptions),
 }
 
@@ -61,14 +61,14 @@ struct RevokeOptions {
 /// The subcommands of `node secret`.
 #[derive(Debug, Subcommand)]
 pub(super) enum SecretCommand {
-    /// Replace the secret of a running cluster. Connected nodes and clients go on; the old secret and all other tickets
+    /// Replace the secret of a running cluster. Connected nodes and clients stay; the old secret and all other tickets
     /// are refused.
     Rotate(RotateOptions),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct RotateOptions {
-    /// The file with the new secret, which is made if it is missing. The default is a generated secret.
+    /// The file with the new secret, which is created if it is missing. The default is a generated secret.
     #[arg(long, value_name = "FILE")]
     new_secret_file: Option<PathBuf>,
 

@@ -25,7 +25,7 @@ pub(super) struct ExplainOptions {
 /// The options of `node retire`.
 #[derive(Debug, Args)]
 pub(super) struct RetireOptions {
-    /// The workers to remove, each by its name or by the beginning of its node's id.
+    /// The workers to remove, each by its name or by a prefix of its node's id.
     #[arg(value_name = "NODE", required = true)]
     workers: Vec<String>,
 

@@ -71,7 +71,7 @@ pub(super) struct AutoscaleOptions {
     #[arg(long, value_name = "TIME", default_value = "600s", value_parser = parse_duration)]
     start_timeout: Duration,
 
-    /// The time between two decisions.
+    /// The interval between scaling decisions.
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
     interval: Duration,
 

@@ -32,7 +32,7 @@ pub(super) struct DashboardOptions {
 /// The options of `node dashboard`.
 #[derive(Debug, Args)]
 pub(super) struct LinkOptions {
-    /// The port of the dashboard, if it is another one.
+    /// The port of the dashboard, if it is not the default.
     #[arg(long, default_value_t = PORT_DEFAULT)]
     port: u16,
 

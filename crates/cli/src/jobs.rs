@@ -36,7 +36,7 @@ pub(super) struct ResultOptions {
     #[arg(value_name = "JOB", value_parser = parse_job)]
     pub(super) job: JobId,
 
-    /// Wait until all results of the job are there. Without this, an unfinished job is an error.
+    /// Wait until all results of the job are ready. Without this, an unfinished job is an error.
     #[arg(long)]
     pub(super) wait: bool,
 
@@ -303,7 +303,7 @@ async fn forget_job(cluster: &impl JobsClient, job: JobId) -> Result<String, Cli
 /// Submits the call as a detached job. Returns the job's id for standard output, and a message for the user.
 pub(super) async fn detach(cluster: &impl JobsClient, call: Call<Value>) -> Result<(String, String), CliError> {
     let job = cluster.detach(call).await?.0;
-    Ok((job.to_string(), format!("job {job} goes on without this client; its result: node result {job} --wait")))
+    Ok((job.to_string(), format!("job {job} continues without this client; its result: node result {job} --wait")))
 }
 
 fn json(value: &(impl Serialize + ?Sized)) -> Result<String, CliError> {
@@ -454,7 +454,7 @@ mod tests {
         let cluster = Fake::default();
         let (printed, told) = detach(&cluster, Call::from_json("tests::doubled", "[2]").unwrap()).await.unwrap();
         assert_eq!(printed, "7");
-        assert_eq!(told, "job 7 goes on without this client; its result: node result 7 --wait");
+        assert_eq!(told, "job 7 continues without this client; its result: node result 7 --wait");
         assert_eq!(*cluster.asked.borrow(), [DOUBLED]);
         assert_eq!(forget_job(&cluster, JobId(7)).await.unwrap(), "job 7 is forgotten");
     }

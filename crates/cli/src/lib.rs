@@ -123,7 +123,7 @@ enum NodeCommand {
     Secret(access::SecretCommand),
     /// Show the value of each option of a node, and where it comes from. Takes the options of a node.
     Config(Box<settings::SettingsOptions>),
-    /// Look for whatever keeps this machine and a cluster from working together. Fails if something is wrong.
+    /// Diagnose what keeps this machine and a cluster from working together. Fails if something is wrong.
     Doctor(doctor::DoctorOptions),
     /// Print the link to the dashboard of a running cluster, which shows it at work in a browser.
     #[cfg(feature = "dashboard")]
@@ -223,7 +223,7 @@ enum CliError {
     Secret(#[from] SecretError),
     #[error(transparent)]
     Ticket(#[from] TicketError),
-    #[error("--join has a ticket, which takes the place of {0}: leave out one of them")]
+    #[error("--join has a ticket, which replaces {0}: leave out one of them")]
     TwoCredentials(&'static str),
     #[error("{0} needs the cluster's secret, and this command has only a ticket")]
     NeedsSecret(&'static str),
@@ -263,7 +263,7 @@ enum CliError {
     Unfinished { job: JobId, done: usize, of: usize },
     #[error("nobody leads this cluster: it makes no progress until more than half of its voters answer")]
     NoLeader,
-    #[error("something is wrong: the findings name the remedies")]
+    #[error("some checks have failed: each finding says what to do")]
     Unwell,
     #[error("interrupted: the task was cancelled")]
     Interrupted,
@@ -274,7 +274,11 @@ enum CliError {
     #[error("the output could not be written: {0}")]
     Print(#[source] std::io::Error),
     #[error("{}: {error}", .file.display())]
-    Record { file: PathBuf, #[source] error: ReadError },
+    Record {
+        file: PathBuf,
+        #[source]
+        error: ReadError,
+    },
     #[error("task {0} is not in this record: `node replay FILE` lists its jobs and failures")]
     NotRecorded(TaskId),
     #[error(transparent)]

@@ -21,7 +21,7 @@ pub(super) struct CompletionsOptions {
 /// The options of `node man`.
 #[derive(Debug, Args)]
 pub(super) struct ManOptions {
-    /// The directory for the pages. It is made if it does not exist.
+    /// The directory for the pages. It is created if it does not exist.
     #[arg(value_name = "DIRECTORY")]
     directory: PathBuf,
 

@@ -16,7 +16,7 @@ use super::units;
 #[derive(Clone, Debug, Default, PartialEq, Args)]
 pub(super) struct MemoryOptions {
     /// The memory that the worker may use, such as 4GiB; 0 or none for no limit. Outputs that do not fit go to disk.
-    /// The default is the least of the machine's memory, the control group's limit and what ulimit allows; a worker
+    /// The default is the least of the machine's memory, the cgroup's limit and what ulimit allows; a worker
     /// with fewer --threads than cores takes its share of the first two. The node prints the limit when it starts.
     #[arg(long, value_name = "SIZE", value_parser = parse_memory_limit)]
     memory_limit: Option<u64>,
@@ -124,7 +124,7 @@ mod tests {
         let found = told(12_300 << 20, Some((12_300 << 20, LimitedBy::Machine)));
         assert_eq!(found, "memory limit 12.0 GiB, by the machine's memory; --memory-limit sets another");
         let above = told(4 << 30, Some((2 << 30, LimitedBy::ControlGroup)));
-        assert!(above.starts_with("warning: memory limit 4.0 GiB, which is more than the control group's"), "{above}");
+        assert!(above.starts_with("warning: memory limit 4.0 GiB, which is more than the cgroup's"), "{above}");
     }
 
     #[test]

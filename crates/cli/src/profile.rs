@@ -23,7 +23,7 @@ pub(super) struct ProfileOptions {
     #[arg(long, value_name = "SECONDS", default_value_t = 5.0, value_parser = parse_seconds)]
     seconds: f32,
 
-    /// Only the tasks of this worker, given by its name or by the beginning of its node's id.
+    /// Only the tasks of this worker, given by its name or by a prefix of its node's id.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
 
@@ -37,7 +37,8 @@ pub(super) struct ProfileOptions {
 
 fn parse_seconds(text: &str) -> Result<f32, String> {
     let seconds = text.parse::<f32>().ok().filter(|seconds| *seconds > 0.0 && *seconds <= 30.0);
-    seconds.ok_or_else(|| format!("{text} is no time for a profile: give more than 0 and at most 30 seconds"))
+    seconds
+        .ok_or_else(|| format!("{text} is not a valid duration for a profile: give more than 0 and at most 30 seconds"))
 }
 
 /// Runs `node profile`.

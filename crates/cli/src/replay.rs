@@ -181,7 +181,7 @@ impl fmt::Display for RecordEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             RecordEnd::Recorded(ending) => write!(f, "{ending}"),
-            RecordEnd::Open => write!(f, "without an ending: the scheduler was killed, or still runs"),
+            RecordEnd::Open => write!(f, "without an end marker: the scheduler was killed, or still runs"),
             RecordEnd::Error(error) => write!(f, "{error}; the events before it are shown"),
         }
     }

@@ -155,7 +155,7 @@ pub(super) async fn serve_until_stopped(
                 leave(node, role, &manager, hint).await;
             }
             End::Leaderless => {
-                eprint_line(format_args!("there was no scheduler for the time of --scheduler-timeout: leaving"));
+                eprint_line(format_args!("there was no scheduler within --scheduler-timeout: leaving"));
                 node.shutdown().await;
                 return Err(CliError::NoLeader);
             }
@@ -232,7 +232,7 @@ fn ready_line(node: &Node, listens: bool) -> String {
 }
 
 /// The message of a worker whose outputs are all on other workers.
-const LET_GO: &str = "the cluster has let this worker go";
+const LET_GO: &str = "the cluster has retired this worker";
 
 /// The command's outcome after the node has stopped by itself.
 fn exit_of(stopped: Stopped) -> Result<(), CliError> {
@@ -256,7 +256,7 @@ async fn leave(node: Node, role: NodeRole, manager: &ServiceManager, hint: &str)
                 eprint_line(format_args!("{LET_GO}"));
             } else {
                 eprint_line(format_args!(
-                    "the scheduler did not let this worker go: outputs that only it holds are lost"
+                    "the scheduler did not retire this worker: outputs that only it holds are lost"
                 ));
             }
         }

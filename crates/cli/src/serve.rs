@@ -106,7 +106,7 @@ pub(super) struct NodeOptions {
     #[arg(long)]
     name: Option<String>,
 
-    /// End when standard input ends, or when nothing comes from there for a minute. The nodes of `node ssh` end with
+    /// Exit when standard input ends, or when nothing comes from there for a minute. The nodes of `node ssh` end with
     /// their connection this way.
     #[arg(long)]
     attached: bool,
@@ -409,7 +409,7 @@ mod tests {
         };
         assert_eq!(memory(&args, text).unwrap(), expected);
         let wrong = memory(&["--memory-target", "60"], "").unwrap_err();
-        assert!(wrong.to_string().contains("--memory-target 60 is no fraction"), "{wrong}");
+        assert!(wrong.to_string().contains("--memory-target 60 is not a fraction"), "{wrong}");
         assert_eq!(wrong.exit_code(), USAGE);
         let wrong = memory(&[], "spill-limit = 'much'").unwrap_err();
         assert!(wrong.to_string().starts_with("spill-limit in the configuration file"), "{wrong}");

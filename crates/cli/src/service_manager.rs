@@ -70,7 +70,7 @@ impl ServiceManager {
 
     fn say(&self, state: &str) {
         if let Err(error) = self.send(state) {
-            tracing::warn!(%error, "the service manager was not told {}", state.lines().next().unwrap_or_default());
+            tracing::warn!(%error, "the service manager was not sent {}", state.lines().next().unwrap_or_default());
         }
     }
 

@@ -19,7 +19,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The options of `node submit`.
 #[derive(Debug, Args)]
 pub(super) struct SubmitOptions {
-    /// The path of the task's function, such as my_crate::count, or an end of the path that no other task has.
+    /// The path of the task's function, such as my_crate::count, or a suffix of the path that no other task has.
     #[arg(value_name = "TASK")]
     task: String,
 
@@ -31,7 +31,7 @@ pub(super) struct SubmitOptions {
     #[arg(long, value_name = "NAME", value_parser = parse_job_name)]
     name: Option<String>,
 
-    /// Exit at once and print the job's number instead of the result. The job goes on, and its result is kept until
+    /// Exit at once and print the job's number instead of the result. The job continues, and its result is kept until
     /// `node forget JOB`. `node result JOB` prints it.
     #[arg(long)]
     detach: bool,
@@ -143,7 +143,7 @@ mod tests {
             (["lenghts", "[]"], "did you mean starling_cli::submit::tests::lengths?"),
             (["lengths", "[]"], "takes 2 arguments, not 0"),
             (["lengths", r#"[["a"], -1]"#], "argument 2 of starling_cli::submit::tests::lengths("),
-            (["lengths", "{}"], "are no array in JSON"),
+            (["lengths", "{}"], "are not a JSON array"),
         ] {
             let error = submit(&options(&args)).unwrap_err();
             assert!(error.to_string().contains(told), "{error}");

@@ -28,7 +28,7 @@ fn of_voters(voters: &[Voter]) -> String {
     let live = voters.iter().filter(|voter| voter.is_live).count();
     let spare = live.checked_sub(majority(voters));
     match (voters, spare) {
-        ([], _) => "there is no voter: nothing is decided here until a scheduler is started".to_owned(),
+        ([], _) => "there is no voter: no task is scheduled until a scheduler is started".to_owned(),
         (_, None) => {
             let (answer, missing) = (if live == 1 { "answers" } else { "answer" }, majority(voters) - live);
             let down = voters.len() - live;
@@ -37,10 +37,10 @@ fn of_voters(voters: &[Voter]) -> String {
                 (1, _) => format!("one of {} is back", names(voters, |voter| !voter.is_live)),
                 _ => format!("{} of {} are back", word(missing), names(voters, |voter| !voter.is_live)),
             };
-            format!("{live} of {} voters {answer}: nothing is decided here until {back}", voters.len())
+            format!("{live} of {} voters {answer}: no task is scheduled until {back}", voters.len())
         }
         ([only], Some(_)) if only.has_data => {
-            format!("if {all} is lost, nothing goes on until {all} is started again with its data directory")
+            format!("if {all} is lost, the cluster stops until {all} is started again with its data directory")
         }
         ([_], Some(_)) => format!(
             "if {all} is lost, jobs of connected clients continue once a scheduler is started again; detached jobs and data \
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn one_voter_is_all_there_is() {
-        assert_eq!(told(""), ["there is no voter: nothing is decided here until a scheduler is started"]);
+        assert_eq!(told(""), ["there is no voter: no task is scheduled until a scheduler is started"]);
         assert_eq!(
             told("a"),
             [
@@ -134,8 +134,8 @@ mod tests {
               sets are lost"
             ]
         );
-        assert_eq!(told("A"), ["if A is lost, nothing goes on until A is started again with its data directory"]);
-        assert_eq!(told("A-"), ["0 of 1 voters answer: nothing is decided here until A is back"]);
+        assert_eq!(told("A"), ["if A is lost, the cluster stops until A is started again with its data directory"]);
+        assert_eq!(told("A-"), ["0 of 1 voters answer: no task is scheduled until A is back"]);
     }
 
     #[test]
@@ -145,8 +145,8 @@ mod tests {
             told("A B C-"),
             ["C is down, one of the voters A, B, C: the loss of another one stops the cluster until one is back"]
         );
-        assert_eq!(told("A B- C-"), ["1 of 3 voters answers: nothing is decided here until one of B, C is back"]);
-        assert_eq!(told("A- B- C-"), ["0 of 3 voters answer: nothing is decided here until two of A, B, C are back"]);
+        assert_eq!(told("A B- C-"), ["1 of 3 voters answers: no task is scheduled until one of B, C is back"]);
+        assert_eq!(told("A- B- C-"), ["0 of 3 voters answer: no task is scheduled until two of A, B, C are back"]);
     }
 
     #[test]
@@ -162,16 +162,13 @@ mod tests {
                 "D, E are down, two of the voters A, B, C, D, E: the loss of another one stops the cluster until one is back"
             ]
         );
-        assert_eq!(
-            told("A B C- D- E-"),
-            ["2 of 5 voters answer: nothing is decided here until one of C, D, E is back"]
-        );
+        assert_eq!(told("A B C- D- E-"), ["2 of 5 voters answer: no task is scheduled until one of C, D, E is back"]);
     }
 
     #[test]
     fn an_even_number_on_the_way_from_one_to_another_is_told_as_it_is() {
         assert_eq!(told("A B"), ["the loss of any one of A, B stops the cluster until it is back"]);
-        assert_eq!(told("A B-"), ["1 of 2 voters answers: nothing is decided here until B is back"]);
+        assert_eq!(told("A B-"), ["1 of 2 voters answers: no task is scheduled until B is back"]);
         assert_eq!(told("A B C D"), ["survives the loss of any one of A, B, C, D; not of two at a time"]);
     }
 

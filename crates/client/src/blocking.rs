@@ -33,8 +33,8 @@ pub enum BlockingError {
     /// The call was made on a thread of a tokio runtime. There it would stop other tasks, and could wait for one of
     /// them. Nothing was done.
     #[error(
-        "a blocking call inside of an asynchronous runtime could wait for itself: use starling::Cluster and await there, or in a \
-         task Cluster::current() with starling::block_on"
+        "a blocking call inside an asynchronous runtime could deadlock: use starling::Cluster and await there, or in \
+         a task Cluster::current() with starling::block_on"
     )]
     InsideRuntime,
     /// The client's runtime could not be started.

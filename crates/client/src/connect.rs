@@ -194,7 +194,7 @@ impl JobLink {
                     return;
                 }
             };
-            tracing::info!(scheduler = %connected.peer, term = connected.term.number(), "the job goes on");
+            tracing::info!(scheduler = %connected.peer, term = connected.term.number(), "the job continues");
         }
     }
 

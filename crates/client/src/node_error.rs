@@ -20,8 +20,8 @@ pub enum NodeError {
     Thread(#[from] std::io::Error),
     /// Nobody leads the mesh that was joined at this address.
     #[error(
-        "joined the mesh at {0}, but nobody leads it: start a scheduler with `node --role scheduler`, or again the voters that \
-         `node status` shows as down"
+        "joined the mesh at {0}, but nobody leads it: start a scheduler with `node --role scheduler`, or restart the \
+         voters that `node status` shows as down"
     )]
     NoScheduler(Multiaddr),
     /// The scheduler's events cannot be recorded in this file.

@@ -193,7 +193,7 @@ impl fmt::Display for Explanation {
                     write!(f, "; that one runs {nthreads} tasks at once and has {processing}")?;
                 }
                 if *is_stolen {
-                    write!(f, "; it is asked back, because another worker has nothing to do")?;
+                    write!(f, "; it is being stolen, because another worker is idle")?;
                 }
                 if !inputs.is_empty() {
                     write!(f, "\n  the same worker computes its inputs first:")?;
@@ -236,7 +236,7 @@ impl fmt::Display for ObstacleKind {
             ObstacleKind::Full { processing, occupancy_us } => {
                 write!(f, "has {processing} tasks, which are expected to take {} ms", occupancy_us / 1000)
             }
-            ObstacleKind::Restricted => write!(f, "is none of the workers that the task is restricted to"),
+            ObstacleKind::Restricted => write!(f, "is not one of the workers that the task is restricted to"),
             ObstacleKind::Lacks { resource, needed: 0, .. } => {
                 write!(f, "does not run {resource}, which the task needs")
             }
@@ -247,7 +247,7 @@ impl fmt::Display for ObstacleKind {
                 let (left, needed) = (Amount(*left), Amount(*needed));
                 write!(f, "has {left} of the resource {resource} left, and the task takes {needed}")
             }
-            ObstacleKind::Paused => write!(f, "is paused, because its memory is short"),
+            ObstacleKind::Paused => write!(f, "is paused, because its memory is low"),
             ObstacleKind::Retiring => write!(f, "is about to leave"),
             ObstacleKind::Free => write!(f, "has room: it is about to get a task"),
         }

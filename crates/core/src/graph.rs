@@ -23,7 +23,7 @@ pub enum GraphError {
         key: String,
     },
     /// An input is the key of no task.
-    #[error("task {key} has the input {input}, which is no task of the graph: add it, or correct the name")]
+    #[error("task {key} has the input {input}, which is not a task of the graph: add it, or correct the name")]
     DanglingInput {
         /// The task's key.
         key: String,
@@ -37,7 +37,7 @@ pub enum GraphError {
         keys: Vec<String>,
     },
     /// A task's index does not continue those of its job.
-    #[error("task {index} was sent where task {expected} was due")]
+    #[error("task {index} was sent where task {expected} was expected")]
     Gap {
         /// The index that was sent.
         index: u32,

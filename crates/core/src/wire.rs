@@ -479,7 +479,7 @@ pub enum SubmitError {
         tasks_max: u64,
     },
     /// An option of a task is out of its bounds.
-    #[error("task {task} cannot be taken: {problem}")]
+    #[error("task {task} cannot be accepted: {problem}")]
     BadOptions {
         /// The task.
         task: TaskId,

@@ -38,7 +38,7 @@ pub enum FilesError {
         path: String,
     },
     /// A path on a node is not absolute.
-    #[error("{path} is not an absolute path: write it from the root on, since each node has its own working directory")]
+    #[error("{path} is not an absolute path: start it with /, since each node has its own working directory")]
     Relative {
         /// The path.
         path: String,
@@ -111,7 +111,7 @@ pub enum FilesError {
         path: String,
     },
     /// A copy differs from its original. It was removed.
-    #[error("the copy of {path} on {on} has another checksum than the original; it was removed, so try again")]
+    #[error("the copy of {path} on {on} has a different checksum than the original; it was removed, so try again")]
     Damaged {
         /// The file.
         path: String,

@@ -79,7 +79,7 @@ impl Walk<'_> {
     fn directory(&mut self, path: &Path, depth: usize) -> Result<(), FilesError> {
         let failed = |source| FilesError::Io { path: path.display().to_string(), source };
         if depth > DEPTH_MAX {
-            return Err(failed(io::Error::other("more than 64 directories lie within each other")));
+            return Err(failed(io::Error::other("directories are nested more than 64 levels deep")));
         }
         for child in fs::read_dir(path).map_err(failed)? {
             stop_if_cancelled();

@@ -147,7 +147,7 @@ fn sendable(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn Executio
 pub(super) fn decode(bytes: &[u8], context: &TaskContext) -> Result<Arc<dyn ExecutionPlan>> {
     let (length, rest) = bytes.split_first_chunk().ok_or_else(|| malformed("it is too short"))?;
     let length = u32::from_le_bytes(*length) as usize;
-    let (values, plan) = rest.split_at_checked(length).ok_or_else(|| malformed("it is cut off"))?;
+    let (values, plan) = rest.split_at_checked(length).ok_or_else(|| malformed("it is truncated"))?;
     if values.is_empty() {
         return FrameCodec::default().plan_with(plan, context, &PlanDecoder::for_task());
     }

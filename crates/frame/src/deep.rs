@@ -153,7 +153,7 @@ fn check_expression(levels: usize, stack_levels: usize) -> Result<()> {
     if levels > stack_levels {
         return plan_err!(
             "an expression has {levels} levels, nested in each other, and the stack of this thread has room for \
-             {stack_levels}: ask on a thread with a larger stack, or write the expression in parts"
+             {stack_levels}: run the query on a thread with a larger stack, or write the expression in parts"
         );
     }
     Ok(())

@@ -294,7 +294,7 @@ async fn frames_without_rows_of_their_own_are_refused() {
     let frames = frames().await;
     let twice = frames.sql("SELECT * FROM (SELECT 1 AS id) a CROSS JOIN (SELECT 2 AS id) b").await.unwrap();
     let error = twice.clone().to_bag().await.err().unwrap().to_string();
-    assert_eq!(error, "two columns are named \"id\": give one of them another name, as by AS in the query");
+    assert_eq!(error, "two columns are named \"id\": rename one of them with AS in the query");
     let error = twice.column::<i64>("id").await.err().unwrap().to_string();
     assert!(error.starts_with("two columns are named \"id\""), "{error}");
 

@@ -40,7 +40,7 @@ impl ScanExec {
     pub(super) fn wrap(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<ScanExec>> {
         let Some(scan) = config_of(plan) else { return Ok(None) };
         if scan.file_source.file_type() == "arrow_stream" {
-            let what = "workers can read files of Arrow IPC, but no streams of it".to_owned();
+            let what = "workers can read Arrow IPC files, but not IPC streams".to_owned();
             return Err(DataFusionError::NotImplemented(what));
         }
         let compression = scan.file_compression_type;

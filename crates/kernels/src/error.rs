@@ -23,7 +23,7 @@ pub enum KernelError {
         found: DType,
     },
     /// A byte is no `bool`.
-    #[error("a byte is neither 0 nor 1, and so no bool")]
+    #[error("a byte is neither 0 nor 1, and so not a boolean")]
     NotBool,
     /// The memory is not aligned for the type, or too short. This is a fault of this crate.
     #[error("elements lie outside of their memory, or are not aligned")]
@@ -91,7 +91,7 @@ pub enum KernelError {
         dtype: DType,
     },
     /// A reduction without a first value has no elements.
-    #[error("{0} of no elements does not exist")]
+    #[error("{0} of no elements is undefined")]
     Empty(&'static str),
     /// A sum or product of integers does not fit.
     #[error("{0} does not fit into 64 bits: convert the elements to float64 for an approximate result")]

@@ -64,7 +64,7 @@ fn check(function: &ItemFn) -> Result<()> {
     if let Some(own) = span_of_self(function.to_token_stream()) {
         return Err(Error::new(
             own,
-            "a task cannot use `Self`, since it must stand outside of any `impl`: move it out and write the type's name",
+            "a task cannot use `Self`, since it must be outside of any `impl`: move it out and write the type's name",
         ));
     }
     if let Some(unsafety) = &signature.unsafety {
@@ -128,7 +128,7 @@ impl TaskParameter {
             FnArg::Receiver(receiver) => {
                 return Err(Error::new(
                     receiver.span(),
-                    "a task must stand outside of any `impl`: move the function out and pass `self` as an argument",
+                    "a task must be outside of any `impl`: move the function out and pass `self` as an argument",
                 ));
             }
         };

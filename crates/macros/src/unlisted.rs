@@ -44,7 +44,8 @@ pub(crate) fn check<'a>(
     } else {
         format!(
             "the variable `{name}` is not sent to the workers with the closure: list it before the closure, with its \
-             type, as in task!([{name}: u64] |..| ..); if it is a constant in small letters, write its path, `self::{name}`"
+             type, as in task!([{name}: u64] |..| ..); if it is a constant in lower case, write its path, \
+             `self::{name}`"
         )
     };
     Err(Error::new(span, help))

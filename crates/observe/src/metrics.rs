@@ -14,7 +14,7 @@ pub(crate) fn text(overview: &Overview) -> String {
     out.value("starling_leader", &[], u8::from(cluster.leader.is_some()));
     out.family("starling_term", "gauge", "The number of the latest term");
     out.value("starling_term", &[], cluster.term);
-    out.family("starling_node_up", "gauge", "1 for a node that is up, 0 for a voter that is away");
+    out.family("starling_node_up", "gauge", "1 for a node that is up, 0 for a voter that is down");
     for node in &cluster.nodes {
         let labels = [("node", node.node.as_str()), ("name", node.name.as_str()), ("role", node.role)];
         out.value("starling_node_up", &labels, u8::from(node.is_up));
@@ -81,7 +81,7 @@ fn vitals_metrics(overview: &Overview, out: &mut Metrics) {
             "The resident memory of the worker's process and of those that it has started",
             |own| Some(own.process as f64),
         ),
-        ("starling_worker_cpu_cores", "gauge", "The number of processor cores that these processes keep busy", |own| {
+        ("starling_worker_cpu_cores", "gauge", "The number of CPU cores that these processes keep busy", |own| {
             Some(f64::from(own.cpu_percent) / 100.0)
         }),
         (
@@ -96,7 +96,7 @@ fn vitals_metrics(overview: &Overview, out: &mut Metrics) {
             "The memory above which the worker begins no task; 0 for none",
             |own| Some(own.pause_at as f64),
         ),
-        ("starling_worker_disk_free_bytes", "gauge", "The free room on the disk for outputs", |own| {
+        ("starling_worker_disk_free_bytes", "gauge", "The free disk space for outputs", |own| {
             own.disk_free.map(|bytes| bytes as f64)
         }),
         (
@@ -117,7 +117,7 @@ fn vitals_metrics(overview: &Overview, out: &mut Metrics) {
             "The memory that the worker has freed by writing outputs to disk",
             |own| Some(own.spilled as f64),
         ),
-        ("starling_worker_tasks_finished_total", "counter", "The number of tasks that have given an output", |own| {
+        ("starling_worker_tasks_finished_total", "counter", "The number of tasks that have succeeded", |own| {
             Some(own.finished as f64)
         }),
         ("starling_worker_tasks_failed_total", "counter", "The number of attempts that have failed", |own| {

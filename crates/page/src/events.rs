@@ -67,9 +67,9 @@ impl WorkerEvent {
             WorkerEvent::Joined => (Level::Info, "is up"),
             WorkerEvent::Unresponsive => (Level::Warning, "has left or does not answer"),
             WorkerEvent::Responsive => (Level::Info, "answers again"),
-            WorkerEvent::FirstSpill => (Level::Info, "begins to write outputs to disk"),
-            WorkerEvent::Paused => (Level::Warning, "pauses, because its memory is short"),
-            WorkerEvent::Resumed => (Level::Info, "goes on"),
+            WorkerEvent::FirstSpill => (Level::Info, "begins to spill outputs to disk"),
+            WorkerEvent::Paused => (Level::Warning, "pauses, because its memory is low"),
+            WorkerEvent::Resumed => (Level::Info, "resumes"),
         };
         EventView { at_ms, level, text: format!("worker {name} {what}"), task: None }
     }
@@ -120,7 +120,7 @@ mod tests {
             let worker = WorkerView { name: "beta".to_owned(), is_paused, ..WorkerView::default() };
             Overview { workers: [(1, worker)].into(), ..Overview::default() }
         };
-        assert_eq!(texts(&with(false), &with(true)), ["worker beta pauses, because its memory is short"]);
+        assert_eq!(texts(&with(false), &with(true)), ["worker beta pauses, because its memory is low"]);
     }
 
     #[test]

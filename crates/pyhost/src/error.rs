@@ -36,7 +36,7 @@ pub enum HostError {
         status: ExitStatus,
     },
     /// Too many tasks of this node wait for others.
-    #[error("{count} Python tasks run or wait on this node, which is the most: let fewer tasks wait for others")]
+    #[error("{count} Python tasks run or wait on this node, which is the limit: let fewer tasks wait for others")]
     TooManyProcesses {
         /// The number of tasks.
         count: usize,
@@ -63,7 +63,7 @@ pub enum HostError {
     #[error("the task was cancelled")]
     Cancelled,
     /// The other process does not keep to the protocol.
-    #[error("the Python process sent what no Starling package sends: {0}")]
+    #[error("the Python process broke the protocol, and sent {0}")]
     Protocol(String),
     /// The socket or shared memory failed.
     #[error("the connection to a Python process failed: {0}")]

@@ -201,7 +201,7 @@ pub(crate) fn take(body: &mut Bytes, length: usize) -> Result<Bytes, HostError> 
 }
 
 fn too_short() -> HostError {
-    HostError::Protocol("a message that ends too early".to_owned())
+    HostError::Protocol("a truncated message".to_owned())
 }
 
 #[cfg(test)]
@@ -226,7 +226,7 @@ mod tests {
         bytes[4] = 99;
         assert_eq!(
             Header::decode(&bytes).unwrap_err().to_string(),
-            "the Python process sent what no Starling package sends: a message of kind 99"
+            "the Python process broke the protocol, and sent a message of kind 99"
         );
     }
 

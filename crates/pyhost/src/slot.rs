@@ -147,7 +147,7 @@ impl Slot {
                 tracing::debug!(python, after = ?started.elapsed(), "a Python process is ready");
                 Ok(())
             }
-            Ok(frame) => Err(HostError::Protocol(format!("a message {:?} before its greeting", frame.kind))),
+            Ok(frame) => Err(HostError::Protocol(format!("a message {:?} before its handshake", frame.kind))),
             // A signal comes from outside, and says nothing about the next process.
             Err(HostError::Ended { status }) if status.signal().is_none() => {
                 Err(HostError::NotReady { python: interpreter.path.clone(), status })
@@ -242,7 +242,7 @@ impl Slot {
         call: &PyValue,
     ) -> Result<impl Future<Output = Option<Result<Outcome, HostError>>> + use<>, HostError> {
         let Incoming::Routed { router, .. } = &self.incoming else {
-            return Err(HostError::Protocol("an actor that is no client".to_owned()));
+            return Err(HostError::Protocol("an actor that is not a client".to_owned()));
         };
         let (router, number) = (Arc::clone(router), self.process.number_task());
         let mut frames = router.follow(number);
@@ -325,7 +325,7 @@ impl Slot {
             let taker: Arc<dyn TakesAhead> = Arc::<Ahead>::clone(ahead);
             while ahead.has_room() && self.process.takes_tasks_ahead() && pass_on(&PYTHON, &taker) {}
             if let Err(error) = ahead.hand_over() {
-                tracing::debug!(%error, "a Python process gets no tasks ahead");
+                tracing::debug!(%error, "a Python process cannot prefetch tasks");
                 take_all_back();
             }
         }
@@ -484,7 +484,7 @@ impl Slot {
         let router = Arc::new(Router::new(Arc::clone(&session)));
         let routed = Incoming::Routed { frames: router.follow(self.task), router: Arc::clone(&router) };
         let Incoming::Direct(mut reader) = std::mem::replace(&mut self.incoming, routed) else {
-            return Err(HostError::Protocol("a client's message where none belongs".to_owned()));
+            return Err(HostError::Protocol("an unexpected client message".to_owned()));
         };
         if let Some(message) = self.take_back_ahead()? {
             // The process has stopped before this task, and takes it from the socket.
@@ -509,7 +509,7 @@ impl Slot {
                 }
             };
             if let Err(error) = read {
-                tracing::warn!(%error, "a Python process is given up");
+                tracing::warn!(%error, "a Python process is discarded");
             }
             session.end();
             router.close();

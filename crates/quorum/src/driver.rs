@@ -168,7 +168,7 @@ impl QuorumDriver {
             if now < until {
                 return self.wake_by(until);
             }
-            tracing::warn!("no other node took over, so this node leads on");
+            tracing::warn!("no other node took over, so this node stays the leader");
             *self.shared.handing_over.lock() = None;
             self.hand_over_at = now + self.shared.config.pace.patience;
         }

@@ -26,9 +26,9 @@ pub enum QuorumError {
     },
     /// A file has content that this node has not written. Nothing was changed.
     #[error(
-        "{place} is damaged ({what}): this node has promised others what was in it, so it must not vote without it: \
-         restore the directory, or start the node as a new one with another --data-dir; a cluster with other voters \
-         goes on meanwhile"
+        "{place} is damaged ({what}): this node has acknowledged its contents to others, so it must not vote without \
+         it: restore the directory, or start the node as a new one with another --data-dir; a cluster with other \
+         voters continues meanwhile"
     )]
     Damaged {
         /// The file.
@@ -75,7 +75,7 @@ pub enum ProposeError {
     #[error("no quorum: too few voters have answered in time")]
     NoQuorum,
     /// The leader's disk is full. The entry may still be added once it has room.
-    #[error("the leader's disk is full; try again once it has room: {0}")]
+    #[error("the leader's disk is full; try again once it has free space: {0}")]
     Full(String),
     /// The node has stopped. The entry may have been added.
     #[error("the quorum has stopped")]

@@ -128,7 +128,7 @@ fn unreachable_error<E: std::error::Error>(error: CallError) -> RaftRpcError<E> 
 }
 
 fn wrong_answer<E: std::error::Error>() -> RaftRpcError<E> {
-    RPCError::Network(NetworkError::new(&TransportError("the answer does not fit the request".to_owned())))
+    RPCError::Network(NetworkError::new(&TransportError("the response does not match the request".to_owned())))
 }
 
 impl RaftNetwork<Types> for RaftPeer {

@@ -151,8 +151,8 @@ impl QuorumShared {
         if let Some(full) = self.store.disk_full() {
             let metrics = self.metrics();
             let what = match self.is_alone(&metrics) {
-                true => "nothing new is kept until there is room",
-                false => "this node neither votes nor leads until there is room",
+                true => "nothing new is stored until there is disk space",
+                false => "this node neither votes nor leads until there is disk space",
             };
             return Some(format!("{what}, and it tries again by itself: {full}"));
         }

@@ -340,7 +340,7 @@ impl QuorumStore {
                 Err(error) if is_full(&error) && self.broken().is_none() => {
                     let why = format!("{}: {error}", self.place);
                     if waits.is_none() {
-                        tracing::warn!(why, "the disk has no room; trying again until it has");
+                        tracing::warn!(why, "the disk is full; retrying until it has free space");
                     }
                     waits.get_or_insert_with(|| RoomWait::new(self, urgency, why));
                     // The channel also changes when the store breaks or ends.
@@ -349,7 +349,7 @@ impl QuorumStore {
                 }
                 done => {
                     if waits.is_some() && done.is_ok() {
-                        tracing::info!(place = self.place, "the disk has room again");
+                        tracing::info!(place = self.place, "the disk has free space again");
                     }
                     return done;
                 }

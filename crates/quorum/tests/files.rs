@@ -262,7 +262,10 @@ async fn a_leader_whose_disk_is_full_says_so_another_leads_with_all_that_was_agr
     assert!(matches!(&refused, Err(ProposeError::Full(why)) if why.contains("/full")), "{refused:?}");
     let view = until(&full, |view| view.problem.is_some()).await;
     let problem = view.problem.clone().unwrap();
-    assert!(problem.contains("/full") && problem.contains("neither votes nor leads until there is room"), "{problem}");
+    assert!(
+        problem.contains("/full") && problem.contains("neither votes nor leads until there is disk space"),
+        "{problem}"
+    );
     assert_eq!((view.is_leader, view.has_quorum, full.still_leads()), (false, false, None));
 
     let next = net.until_one_leads(&[2, 3]).await;
@@ -366,7 +369,7 @@ async fn a_lone_leader_whose_disk_is_full_leads_on_and_keeps_things_again_when_t
         let Err(ProposeError::Full(why)) = &refused else { panic!("round {round}: {refused:?}") };
         assert!(why.contains("/full"), "{why}");
         let view = until(&node, |view| view.problem.is_some()).await;
-        assert!(view.problem.as_ref().unwrap().contains("nothing new is kept until there is room"), "{view:?}");
+        assert!(view.problem.as_ref().unwrap().contains("nothing new is stored until there is disk space"), "{view:?}");
         assert!(view.is_leader && !view.has_quorum && node.still_leads().is_some());
         assert_eq!(node.voting(&BTreeSet::from([id(1)])).await.unwrap(), BTreeSet::new());
         // After hours on a full disk the node still answers.

@@ -58,7 +58,7 @@ async fn a_task_that_no_worker_may_run_is_explained_by_what_each_lacks() {
     );
     let restricted = cluster.submit(tasks::add::task(1, 2).workers(["nowhere"]));
     let explanation = cluster.explain(&restricted).await.unwrap();
-    assert!(explanation.to_string().contains("none of the workers that the task is restricted to"), "{explanation}");
+    assert!(explanation.to_string().contains("not one of the workers that the task is restricted to"), "{explanation}");
     let elsewhere = tasks::add::task(1, 2).workers(["nowhere"]).allow_other_workers();
     assert_eq!(in_time(cluster.submit(elsewhere).result()).await.unwrap(), 3);
 }

@@ -62,7 +62,7 @@ async fn a_named_graph_is_built_in_any_order_and_checked_as_a_whole() {
     };
     let cycle = refused(&[("a", "b"), ("b", "a")]);
     assert!(cycle.starts_with("the graph has a cycle: "), "{cycle}");
-    assert!(refused(&[("a", "nowhere")]).contains("has the input nowhere, which is no task of the graph"));
+    assert!(refused(&[("a", "nowhere")]).contains("has the input nowhere, which is not a task of the graph"));
     assert_eq!(cluster.submit_graph::<i64>(Graph::new(), ["a"]).unwrap_err(), ClientError::NoSuchKey("a".into()));
     // A refused graph uses up no task numbers.
     assert_eq!(cluster.submit(tasks::add::task(1, 1)).result().await.unwrap(), 2);

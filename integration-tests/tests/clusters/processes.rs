@@ -187,7 +187,7 @@ async fn a_worker_that_leaves_is_not_hastened_by_a_second_sigterm() {
         has_said(worker, said);
     }
     worker.wait().unwrap();
-    assert!(worker.output().contains("the cluster has let this worker go"), "{}", worker.output());
+    assert!(worker.output().contains("the cluster has retired this worker"), "{}", worker.output());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -58,7 +58,7 @@ async fn a_record_tells_of_a_killed_worker_and_outlives_a_killed_scheduler() {
     replayed_text(&file, None, "1 failed");
     processes.scheduler.kill().unwrap();
 
-    let story = replayed_text(&file, Some(&task), "without an ending: the scheduler was killed, or still runs");
+    let story = replayed_text(&file, Some(&task), "without an end marker: the scheduler was killed, or still runs");
     assert!(story.starts_with(&format!("task starling_integration_tests::tasks::slow ({task})\n")), "{story}");
     let told_in_order = [
         "client 0 submitted 1 task",
@@ -68,10 +68,10 @@ async fn a_record_tells_of_a_killed_worker_and_outlives_a_killed_scheduler() {
         "-> processing on the-other (worker 1), attempt 2",
         "has finished, attempt 2",
         "-> memory",
-        "is told that it has finished",
+        "is notified that it has finished",
         "client 0 released",
         "-> forgotten",
-        "without an ending",
+        "without an end marker",
     ];
     let mut rest = story.as_str();
     for text in told_in_order {
@@ -126,6 +126,6 @@ fn what_is_no_record_is_neither_replayed_nor_replaced() {
     let output = command.args(listen).arg(&file).output().unwrap();
     assert_eq!(output.status.code(), Some(1));
     let error = String::from_utf8(output.stderr).unwrap();
-    assert!(error.contains("notes exists and is no recording, so it is not replaced"), "{error}");
+    assert!(error.contains("notes exists and is not a recording, so it is not replaced"), "{error}");
     assert_eq!(std::fs::read(&file).unwrap(), b"some notes");
 }

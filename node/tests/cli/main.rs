@@ -329,13 +329,13 @@ fn a_worker_is_retired_by_its_name() {
     let (mut one, mut two) = (start("one"), start("two"));
     let answer = answer_to(home.path(), &["retire", "one", "--join", &addr]);
     assert_eq!(answer, "one left; 0 outputs were moved before\n");
-    one.line_with("the cluster has let this worker go");
+    one.line_with("the cluster has retired this worker");
     assert_eq!(one.exit_code(), Some(0));
     let error = error_of(run(home.path(), &["retire", "two", "--join", &addr]), 1);
     assert!(error.contains("worker two cannot leave: there is no other worker"), "{error}");
     // The last worker holds no outputs, so it may leave.
     two.signal("-INT");
-    two.line_with("the cluster has let this worker go");
+    two.line_with("the cluster has retired this worker");
     assert_eq!(two.exit_code(), Some(0));
 }
 

@@ -122,7 +122,7 @@ class Companion:
 
     def close(self) -> None:
         """Leaves the cluster, and ends one that the companion has started."""
-        self.session.lose("this client was closed: make a new one")
+        self.session.lose("this client was closed: create a new one")
         self.connection.close()
         try:
             self._process.wait(_END_SECONDS)

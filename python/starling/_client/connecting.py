@@ -41,7 +41,7 @@ def join(
     """Starts a companion that joins the cluster at the address or of the ticket, or else that of the file."""
     ticket = address if addresses.is_ticket(address) else None
     if ticket and (secret_file or insecure):
-        raise ValueError("a ticket takes the place of the secret: leave out secret_file and insecure")
+        raise ValueError("a ticket replaces the secret: leave out secret_file and insecure")
     if address is None:
         arguments = ["--scheduler-file", str(scheduler_file)]
     else:

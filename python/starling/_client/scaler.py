@@ -51,7 +51,7 @@ class Scaler:
     def follow(self, policy: Policy) -> None:
         """Replaces the policy. Does not wait."""
         if self._is_closed:
-            raise RuntimeError("this cluster is closed: make a new one")
+            raise RuntimeError("this cluster is closed: create a new one")
         self.policy, self.start_error = policy, None
         self._changed.set()
         if self._has_thread.acquire(blocking=False):

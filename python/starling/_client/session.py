@@ -634,7 +634,7 @@ class Session:
 
     def read(self) -> None:
         """Reads until the connection ends."""
-        text = "the process that connects to the cluster has ended: make a new Client"
+        text = "the process that connects to the cluster has ended: create a new Client"
         # A thread that blocks in `recv` is also woken whenever the other side reads.
         readable = select.poll()
         try:
@@ -697,7 +697,7 @@ class Session:
         """Raises an error if the connection cannot be used."""
         if self._is_forked:
             raise errors.ClusterLost(
-                "this process was forked from the one that has the client: make a new Client here, or start the "
+                "this process was forked from the one that has the client: create a new Client here, or start the "
                 "process with multiprocessing's 'spawn' method"
             )
 

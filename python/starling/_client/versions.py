@@ -49,7 +49,7 @@ def differences(own: Versions, its: Versions) -> str:
 
 def told(worker: str, difference: str) -> str:
     """The message about a worker's :func:`differences`."""
-    return f"the worker {worker} has other packages than this client ({difference}): install the same versions for both"
+    return f"the worker {worker} has different packages than this client ({difference}): install the same versions for both"
 
 
 def runs_here(worker: Mapping[str, Any]) -> bool:

@@ -38,7 +38,7 @@ def schema_of(fields: Sequence[Field]) -> pa.Schema:
 def to_arrow(partition: Any, number: int, fields: Sequence[Field], ndim: int) -> object:
     """The output of a task that queries can read."""
     if type(partition) is not (pd.DataFrame if ndim == 2 else pd.Series):
-        raise MetaMismatch(f"partition {number} is a {type(partition).__name__}, against its meta")
+        raise MetaMismatch(f"partition {number} is a {type(partition).__name__}, which contradicts its meta")
     return as_partition(pa.table([_array(partition, number, field) for field in fields], schema=schema_of(fields)))
 
 

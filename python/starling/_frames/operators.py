@@ -36,7 +36,7 @@ def binary(name: str, left: Column, right: Column) -> Column:
         require(right.constant == 2, "a power other than the square")
         text = f"({a} * {a})"
     else:
-        require(kind_of(dtype) is Kind.INTEGER and (right.constant or 0) > 0, "// or % but by a positive integer")
+        require(kind_of(dtype) is Kind.INTEGER and (right.constant or 0) > 0, "// or % by anything but a positive integer")
         # SQL rounds toward zero, and Python down.
         borrow = cast_to(f"{a} % {b} < 0", dtype)
         text = f"({a} / {b} - {borrow})" if name == "floordiv" else f"({a} % {b} + {b} * {borrow})"
@@ -51,7 +51,7 @@ def boolean(condition: str, may_be_null: bool, dtype: Dtype = BOOL) -> Column:
 
 
 def _logic(name: str, left: Column, right: Column, dtype: Dtype) -> Column:
-    require(left.kind is right.kind is Kind.BOOLEAN, "an operation on bits")
+    require(left.kind is right.kind is Kind.BOOLEAN, "a bitwise operation")
     word = _LOGIC[name]
     predicate = None if name == "xor" else f"({left.condition} {word} {right.condition})"
     return Column(f"({left.sql} {word} {right.sql})", dtype, left.may_be_null or right.may_be_null, predicate=predicate)
@@ -86,7 +86,7 @@ def literal_like(column: Column, value: Any) -> Column:
         zone = getattr(column.dtype, "tz", None)
         try:
             time = pd.Timestamp(str(value), tz=zone) if found.kind is Kind.STRING else pd.Timestamp(value)
-            require((time.tz is None) == (zone is None), "times with and without a zone")
+            require((time.tz is None) == (zone is None), "timestamps with and without a time zone")
             return literal(time.as_unit(arrow_type(column.dtype).unit, round_ok=False))
         except ValueError:
             raise Decline(f"a value that {column.dtype} cannot hold") from None
@@ -117,7 +117,7 @@ def between(inclusive: str, column: Column, low: Column, high: Column) -> Column
 
 
 def invert(column: Column) -> Column:
-    require(column.kind is Kind.BOOLEAN and not column.is_scalar, "an operation on bits")
+    require(column.kind is Kind.BOOLEAN and not column.is_scalar, "a bitwise operation")
     return Column(f"(NOT {column.sql})", column.dtype, column.may_be_null)
 
 

@@ -85,7 +85,7 @@ def make_piece(translate: Translator, expr: Expr, exposure: Exposure, is_result:
 
 
 def _handover(frame: Frame, exposure: Exposure) -> Delivery:
-    require(frame.layout is not Layout.FIXED, "Python goes on with these partitions")
+    require(frame.layout is not Layout.FIXED, "Python continues with these partitions")
     if frame.layout is Layout.SINGLE:
         return Delivery.SINGLE
     return Delivery.RANGES if exposure is Exposure.ROWS else Delivery.HASHED

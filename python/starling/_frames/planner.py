@@ -141,7 +141,7 @@ class _Planner:
         self._request.costs.check(piece, translate)
         if not all(map(_is_repeatable, walk(table.expr for table in piece.python_tables.values()))):
             require(self._request.may_wait, "the call would wait for Python's tasks")
-            require(piece.names.isdisjoint(translate.gap_checks), "integers behind an outer join of Python's rows")
+            require(piece.names.isdisjoint(translate.gap_checks), "integers after an outer join of Python's rows")
         return piece
 
     def _forbid_pairing(self) -> bool:

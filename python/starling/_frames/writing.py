@@ -55,7 +55,7 @@ def plan_write(translate: Translator, expr: Expr) -> Write:
     """Declines unless the engine can write the same files as the tasks of this `ToParquet`."""
     options, meta = options_of(expr), expr.frame._meta
     extras = options["write_kwargs"]
-    require(type(options["fs"]) is LocalFileSystem, "to_parquet into a store")
+    require(type(options["fs"]) is LocalFileSystem, "to_parquet into an object store")
     compression = _COMPRESSIONS.get(str(extras["compression"]).lower(), "")
     is_plain = options["engine"] is ArrowDatasetEngine and extras.keys() <= _OPTIONS and compression
     has_more = options["partition_on"] or options["write_metadata_file"] or extras["custom_metadata"]

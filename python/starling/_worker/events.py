@@ -67,7 +67,7 @@ class EventSocket:
         with self._flushing, contextlib.suppress(OSError):
             if self._dropped and not self._is_stalled:
                 dropped, self._dropped = self._dropped, 0
-                self.log_line("WARNING", f"{dropped} events were dropped while the cluster took none")
+                self.log_line("WARNING", f"{dropped} events were dropped while the cluster accepted none")
             self.needs_flush, number = False, next(self._flush_numbers)
             self._write({"flush": number})
             while self._socket is not None and self._wait(self._socket, select.POLLIN):

@@ -16,7 +16,7 @@ def main() -> None:
     """Runs tasks until the node ends."""
     parser = argparse.ArgumentParser(prog="python -m starling.worker", description="Runs Python tasks of a node.")
     modes = parser.add_mutually_exclusive_group(required=True)
-    modes.add_argument("--fd", type=int, help="the number of the open socket to the node")
+    modes.add_argument("--fd", type=int, help="the file descriptor of the socket to the node")
     modes.add_argument("--describe", action="store_true", help="print the versions of Python and of the protocol")
     given = parser.parse_args().fd
     if given is None:

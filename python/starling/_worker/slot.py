@@ -322,7 +322,7 @@ def _for_client(error: BaseException) -> BaseException:
     """The exception of a task for its client. One about memory says what to do."""
     if isinstance(error, _ENDS_PROGRAM):
         # Raised again in the client, it would end that one.
-        harmless = errors.TaskError(f"the task raised {error!r}, which ends a program: return or raise another")
+        harmless = errors.TaskError(f"the task raised {error!r}, which ends a program: return or raise another exception")
         harmless.__cause__ = error
         return harmless
     if not isinstance(error, MemoryError) or oom.ADVICE in str(error):

@@ -159,6 +159,6 @@ fn panic_message(payload: &(dyn Any + Send)) -> String {
     } else if let Some(text) = payload.downcast_ref::<String>() {
         text.clone()
     } else {
-        "a value that is no text".to_owned()
+        "a value that is not a string".to_owned()
     }
 }

@@ -25,7 +25,7 @@ impl fmt::Display for LimitedBy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             LimitedBy::Machine => "the machine's memory",
-            LimitedBy::ControlGroup => "the control group's memory limit",
+            LimitedBy::ControlGroup => "the cgroup's memory limit",
             LimitedBy::Process => "the process's own limit (ulimit)",
         })
     }

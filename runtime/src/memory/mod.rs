@@ -94,12 +94,12 @@ impl Pressure {
         };
         self.pause = match self.pause {
             Pause::Off | Pause::GivenUp { .. } if used > begin_above => {
-                tracing::info!(used, limit, "memory is short: the worker pauses");
+                tracing::info!(used, limit, "memory is low: the worker pauses");
                 Pause::On { better_at: sample.at, lowest: used, freed: sample.freed }
             }
             Pause::Off => Pause::Off,
             _ if used < pause.saturating_sub(hysteresis) => {
-                tracing::info!(used, limit, "memory is not short any more");
+                tracing::info!(used, limit, "memory is no longer low");
                 Pause::Off
             }
             given_up @ Pause::GivenUp { .. } => given_up,
@@ -111,7 +111,7 @@ impl Pressure {
                 tracing::warn!(
                     used,
                     limit,
-                    "memory stays short although the worker pauses: it goes on; give it a larger --memory-limit, fewer \
+                    "memory stays low although the worker pauses: it resumes; give it a larger --memory-limit, fewer \
                      --threads, or smaller partitions"
                 );
                 Pause::GivenUp { at: used }

@@ -259,7 +259,7 @@ pub(crate) async fn within<T>(stall: Duration, operation: impl Future<Output = i
         return outcome;
     }
     tokio::time::timeout(stall, operation).await.unwrap_or_else(|_| {
-        Err(io::Error::new(io::ErrorKind::TimedOut, format!("the transfer stood still for {} s", stall.as_secs())))
+        Err(io::Error::new(io::ErrorKind::TimedOut, format!("the transfer stalled for {} s", stall.as_secs())))
     })
 }
 

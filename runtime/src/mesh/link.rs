@@ -346,7 +346,7 @@ async fn read_large(
         frame.resize(length.min(filled + LARGE_BYTES), 0);
         let Some(outcome) = unless_stalled(stall_timeout, io.read_exact(&mut frame[filled..])).await else {
             account
-                .report(Offence::Stalled, &format_args!("a frame of {length} bytes stands still: its link is closed"));
+                .report(Offence::Stalled, &format_args!("a frame of {length} bytes has stalled: its link is closed"));
             return Err(io::ErrorKind::TimedOut.into());
         };
         outcome?;

@@ -451,7 +451,7 @@ impl MeshShared {
 
     /// Gives up a connection on which nothing comes. The next use dials anew.
     pub(crate) async fn give_up(&self, conn: &Conn) {
-        tracing::info!(addr = %conn.remote, "a connection has died silently; the next use dials anew");
+        tracing::info!(addr = %conn.remote, "a connection has died silently; the next use dials again");
         // Closing the connection in order may take long.
         conn.closed.cancel();
         drop(self.cmds.send(Cmd::Close { conn: conn.id }).await);

@@ -26,7 +26,7 @@ const SILENT_MAX: Duration = Duration::from_secs(20);
 /// Sets the options of a connection. If that fails, the connection is used as it is.
 pub(crate) fn set_up(stream: TcpStream) -> TcpStream {
     if let Err(error) = watch(&SockRef::from(&stream.0)) {
-        tracing::debug!(%error, "a connection is not watched for its silent end");
+        tracing::debug!(%error, "TCP keep-alive could not be enabled for a connection");
     }
     stream
 }

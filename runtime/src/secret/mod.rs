@@ -140,14 +140,14 @@ pub enum SecretError {
         "no cluster secret was found (looked at --secret-file, {SECRET_ENV}, the configuration, {} and {MACHINE_PATH}): copy \
          it from the scheduler's machine with `mkdir -p ~/.config/starling && scp user@scheduler:~/.config/starling/secret \
          ~/.config/starling/secret`, or run every node with --insecure",
-        .path.as_ref().map_or("no default place, as HOME is not set".to_owned(), |path| path.display().to_string())
+        .path.as_ref().map_or("no default path, as HOME is not set".to_owned(), |path| path.display().to_string())
     )]
     Missing {
         /// The file in the user's default place; `None` if there is no such place.
         path: Option<PathBuf>,
     },
     /// Neither `XDG_CONFIG_HOME` nor `HOME` is set, so there is no default place.
-    #[error("there is no default place for the secret as HOME is not set: give --secret-file PATH")]
+    #[error("there is no default path for the secret as HOME is not set: give --secret-file PATH")]
     NoHome,
 }
 

@@ -61,7 +61,7 @@ impl Default for MemoryConfig {
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum MemoryConfigError {
     /// The value of a threshold is no fraction from 0 to 1.
-    #[error("--memory-{name} {value} is no fraction of the memory limit: give a number from 0 to 1, such as 0.6")]
+    #[error("--memory-{name} {value} is not a fraction of the memory limit: give a number from 0 to 1, such as 0.6")]
     NoFraction {
         /// The threshold.
         name: &'static str,
@@ -188,7 +188,7 @@ mod tests {
     fn what_is_no_fraction_or_out_of_order_is_refused_by_name() {
         let of = |config: MemoryConfig| config.check().unwrap_err().to_string();
         let percent = of(MemoryConfig { pause: 80.0, ..MemoryConfig::default() });
-        assert!(percent.starts_with("--memory-pause 80 is no fraction"), "{percent}");
+        assert!(percent.starts_with("--memory-pause 80 is not a fraction"), "{percent}");
         let nan = of(MemoryConfig { target: f64::NAN, ..MemoryConfig::default() });
         assert!(nan.starts_with("--memory-target NaN"), "{nan}");
         let order = of(MemoryConfig { spill: 0.0, target: 0.9, ..MemoryConfig::default() });

@@ -305,7 +305,9 @@ fn remove_leftovers(parent: &Path, own: &Path) {
         if is_dead {
             match fs::remove_dir_all(&path) {
                 Ok(()) => tracing::info!(path = %path.display(), "removed the spilled values of an ended node"),
-                Err(error) => tracing::debug!(path = %path.display(), %error, "a left-over cannot be removed"),
+                Err(error) => {
+                    tracing::debug!(path = %path.display(), %error, "a leftover spill directory cannot be removed")
+                }
             }
         }
     }

@@ -113,8 +113,9 @@ pub enum StoreError {
     },
     /// The value does not fit, and cannot be written to disk. Nothing of it is left there.
     #[error(
-        "a value of {nbytes} bytes does not fit: the worker uses {held} of {limit} bytes of memory, and spilling to {} \
-         failed: {source}; give a --spill-directory with more room, a larger --spill-limit, or a larger --memory-limit",
+        "a value of {nbytes} bytes does not fit: the worker uses {held} of {limit} bytes of memory, and spilling to \
+         {} failed: {source}; give a --spill-directory with more space, a larger --spill-limit, or a larger \
+         --memory-limit",
         .directory.display()
     )]
     Spill {
@@ -130,8 +131,8 @@ pub enum StoreError {
         source: Arc<io::Error>,
     },
     /// The value was spilled, and its file cannot be read. Compute it again.
-    #[error("the spilled output of task {task} cannot be read from {}: {source}; see that nothing removes files from \
-             --spill-directory", .path.display())]
+    #[error("the spilled output of task {task} cannot be read from {}: {source}; make sure that nothing removes files \
+             from --spill-directory", .path.display())]
     Unreadable {
         /// The task whose output it is.
         task: TaskId,

@@ -45,7 +45,7 @@ pub enum Arg {
 /// ```
 #[diagnostic::on_unimplemented(
     message = "the task takes `{T}` here, and `{Self}` does not give it one",
-    label = "no argument for `{T}`",
+    label = "not an argument for `{T}`",
     note = "an argument is the value, a reference to it, or a `Future`, `Delayed` or `Key` of it; for a `Vec` also a `Vec` of these"
 )]
 pub trait IntoArg<T> {
@@ -293,7 +293,10 @@ impl TaskArgs {
             Arg::Value(encoded) => encoded.decode().map(Arc::new).map_err(codec),
             Arg::Input(number) => self.input(number),
             Arg::Inputs(_) => Err(FailureCause::Codec {
-                message: format!("argument {at} is a list of futures, but {} is no list", std::any::type_name::<T>()),
+                message: format!(
+                    "argument {at} is a list of futures, but {} is not a list",
+                    std::any::type_name::<T>()
+                ),
             }),
         }
     }

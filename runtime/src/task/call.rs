@@ -59,8 +59,8 @@ struct Untyped {
 /// let call: Call<i64> = submit(double(3));
 /// ```
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is no call of a task",
-    label = "no call of a task",
+    message = "`{Self}` is not a task call",
+    label = "not a task call",
     note = "write `f::task(3)`: `f(3)` runs the function here"
 )]
 pub trait IntoCall<R> {
@@ -303,8 +303,9 @@ impl Untyped {
     fn need(&mut self, name: String, amount: f64) {
         match (name_problem("resource", &name), amount_of(amount)) {
             (Some(problem), _) => self.refuse(problem),
-            (None, None) => self
-                .refuse(format!("{amount} is no amount of {name}: give a number above 0 with at most three decimals")),
+            (None, None) => self.refuse(format!(
+                "{amount} is not a valid amount of {name}: give a number above 0 with at most three decimals"
+            )),
             (None, Some(amount)) => {
                 self.requirements().resources.insert(name, amount);
             }
@@ -483,7 +484,7 @@ mod tests {
         assert!(problem_of(call().timeout(Duration::MAX)).contains("too long"));
         assert!(problem_of(call().replicas(0)).contains("with 0 replicas would be lost"));
         for amount in [0.0, -1.0, 0.0004, 1.0005, 1_000_000.000_5, f64::NAN, f64::INFINITY, 1e300] {
-            assert!(problem_of(call().resource("gpu", amount)).contains("is no amount of gpu"), "{amount}");
+            assert!(problem_of(call().resource("gpu", amount)).contains("is not a valid amount of gpu"), "{amount}");
         }
         for amount in [0.001, 0.1, 0.333, 1.005, 1_000_000.001] {
             assert!(call().resource("gpu", amount).into_parts().is_ok(), "{amount}");

@@ -24,11 +24,12 @@ const TITLE_CHARS_MAX: usize = 60;
 #[derive(Debug, thiserror::Error)]
 pub enum DrawError {
     /// The file's extension names no known format.
-    #[error("{} has no extension that says how to draw: give .svg, or .dot for Graphviz", .0.display())]
+    #[error("{} has no known extension: give .svg, or .dot for Graphviz", .0.display())]
     UnknownFormat(PathBuf),
     /// The graph is too large to be arranged here.
     #[error(
-        "a graph of {tasks} tasks and {arrows} arrows is too large to be drawn here: write a .dot file, for Graphviz's sfdp"
+        "a graph of {tasks} tasks and {arrows} edges is too large to be drawn here: write a .dot file, for Graphviz's \
+         sfdp"
     )]
     TooLarge {
         /// The number of its tasks.
@@ -40,7 +41,7 @@ pub enum DrawError {
     #[error("the graph has a cycle and cannot be drawn as .svg: write a .dot file to see it")]
     Cyclic,
     /// The library that arranges the graph has failed, which is a fault of the library.
-    #[error("the graph could not be arranged: write a .dot file, and draw it by Graphviz")]
+    #[error("the graph could not be laid out: write a .dot file, and draw it with Graphviz")]
     Layout,
     /// This program was built without the feature `visualize`.
     #[error("this program was built without the feature `visualize`: write a .dot file, or build it with the feature")]

@@ -65,7 +65,7 @@ pub enum ClientError {
         known: String,
     },
     /// Several workers have this name.
-    #[error("{name} may be any of {matching}: say which by the beginning of its node's id")]
+    #[error("{name} may be any of {matching}: choose one by a prefix of its node's id")]
     AmbiguousWorker {
         /// The name.
         name: String,

@@ -96,7 +96,7 @@ pub enum JsonCallError {
         task: &'static str,
     },
     /// The text is no JSON array.
-    #[error("the arguments of {call} are no array in JSON, such as [\"a.txt\", 3]: {problem}")]
+    #[error("the arguments of {call} are not a JSON array, such as [\"a.txt\", 3]: {problem}")]
     NoArray {
         /// The task, with its parameters.
         call: String,
@@ -114,7 +114,7 @@ pub enum JsonCallError {
         given: usize,
     },
     /// An argument does not have its parameter's type.
-    #[error("argument {position} of {call} is {given}, which is no {written}: {source}")]
+    #[error("argument {position} of {call} is {given}, which is not a valid {written}: {source}")]
     Argument {
         /// The task, with its parameters.
         call: String,

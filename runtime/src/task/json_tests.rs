@@ -138,7 +138,7 @@ fn a_wrong_argument_is_named_with_the_task_its_parameters_and_its_place() {
     assert_eq!(
         refusal("halved", r#"["three"]"#),
         format!(
-            "argument 1 of {HERE}halved(n: u64) is \"three\", which is no u64: invalid type: string \"three\", expected \
+            "argument 1 of {HERE}halved(n: u64) is \"three\", which is not a valid u64: invalid type: string \"three\", expected \
              u64 at line 1 column 7"
         )
     );
@@ -146,7 +146,7 @@ fn a_wrong_argument_is_named_with_the_task_its_parameters_and_its_place() {
     let error = refusal("every_kind", limits);
     let beginning = format!(
         "argument 4 of {HERE}every_kind(text: &str, list: &[i64], shared: Arc<BTreeMap<String, u128>>, limits: Limits) \
-         is {{\"min\": 1.5, \"label\": \"a very long label that goes on and on..., which is no Limits: "
+         is {{\"min\": 1.5, \"label\": \"a very long label that goes on and on..., which is not a valid Limits: "
     );
     assert!(error.starts_with(&beginning), "{error}");
     assert_eq!(refusal("halved", "[]"), format!("{HERE}halved(n: u64) takes 1 argument, not 0"));
@@ -168,7 +168,7 @@ fn arguments_that_are_no_array_are_refused_by_what_is_wrong_with_them() {
         ("[\"a]", "element 1: EOF while parsing a string at line 1 column 3"),
     ] {
         let error = refusal("halved", args);
-        let start = format!("the arguments of {HERE}halved(n: u64) are no array in JSON, such as [\"a.txt\", 3]: ");
+        let start = format!("the arguments of {HERE}halved(n: u64) are not a JSON array, such as [\"a.txt\", 3]: ");
         assert_eq!(error.strip_prefix(&start), Some(problem), "{args}: {error}");
     }
     let deep = "[".repeat(100_000) + &"]".repeat(100_000);

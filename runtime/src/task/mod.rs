@@ -43,8 +43,8 @@ use crate::value::{CodecError, Value};
 
 /// Advice for a type whose encoding cannot be read back. The attributes of the type are not known where that is
 /// noticed.
-const NOT_READ_BACK: &str = "if the type has serde's `skip_serializing_if`, `flatten`, `tag` or `untagged`, take that \
-                             away, since values are sent without the names of their fields";
+const NOT_READ_BACK: &str = "if the type has serde's `skip_serializing_if`, `flatten`, `tag` or `untagged`, remove \
+                             it, since values are sent without the names of their fields";
 
 /// The text of the error, with advice.
 fn explained(error: &CodecError) -> String {

@@ -51,7 +51,7 @@ pub enum CodecError {
         source: Refused,
     },
     /// The bytes are not an encoding of the type.
-    #[error("{nbytes} bytes are no encoding of {type_name}: {source}")]
+    #[error("{nbytes} bytes are not an encoding of {type_name}: {source}")]
     Decode {
         /// The Rust type.
         type_name: &'static str,

@@ -56,7 +56,7 @@ fn a_program_without_a_runtime_submits_gathers_scatters_and_cancels() {
     let name = cluster.run(|cluster| async move { cluster.worker_infos().len() }).unwrap();
     assert_eq!(name, 2);
     let refused = cluster.submit(nested::task()).unwrap();
-    assert!(cluster.result(&refused).unwrap().contains("inside of an asynchronous runtime"));
+    assert!(cluster.result(&refused).unwrap().contains("inside an asynchronous runtime"));
 }
 
 #[tokio::test]

@@ -106,7 +106,7 @@ impl Spawner {
                 slot.is_some_and(|slot| slot.is_over) || is_last && !was_told
             }
             Err(problem) => {
-                tracing::warn!(actor = name, problem, "an actor could not be made");
+                tracing::warn!(actor = name, problem, "an actor could not be created");
                 if !is_leaving {
                     let outcome = Err(problem.clone());
                     order.directory.report(FromNode::Started { name: name.clone(), incarnation, outcome });
@@ -126,7 +126,7 @@ impl Spawner {
         let SpawnOrder { actors, directory, spec, incarnation, stop } = order;
         let (name, incarnation) = (&spec.name, *incarnation);
         let def = ActorDef::find(&spec.type_name)
-            .ok_or_else(|| format!("the program of this node cannot make actors of type {}", spec.type_name))?;
+            .ok_or_else(|| format!("the program of this node cannot create actors of type {}", spec.type_name))?;
         let state = if def.has_snapshots { actors.latest_snapshot(name, spec.id).await } else { None };
         let arbiter = self.arbiters.make().await?;
         let states = watch::Sender::new(None);

@@ -179,7 +179,9 @@ impl AnyArray {
             let axis = node.axis(axis)?;
             let places = node.grid.axes[axis].len();
             if len == 0 || len > places {
-                return Err(BuildError::Shape(format!("windows of {len} places do not fit axis {axis} of {places}")));
+                return Err(BuildError::Shape(format!(
+                    "windows of length {len} do not fit axis {axis} of length {places}"
+                )));
             }
             let shifted = (0..len).map(|start| {
                 let places = Steps { start, step: 1, len: places - len + 1 };
@@ -213,7 +215,7 @@ impl AnyArray {
 
 /// The shape that a list of lengths says, of which one may be -1.
 fn wanted_shape(from: &[usize], wanted: &[isize]) -> Result<Dims, BuildError> {
-    let unfit = || BuildError::Shape(format!("an array of shape {from:?} cannot get the shape {wanted:?}"));
+    let unfit = || BuildError::Shape(format!("an array of shape {from:?} cannot be reshaped to {wanted:?}"));
     let known = wanted.iter().filter(|len| **len != -1);
     let known = known.map(|len| usize::try_from(*len).map_err(|_| unfit())).collect::<Result<Dims, _>>()?;
     let others = known.iter().try_fold(1_usize, |count, len| count.checked_mul(*len)).ok_or_else(unfit)?;
@@ -224,6 +226,6 @@ fn wanted_shape(from: &[usize], wanted: &[isize]) -> Result<Dims, BuildError> {
     match wanted.len() - known.len() {
         0 => Ok(known),
         1 => wanted.iter().map(|len| if *len == -1 { free() } else { Ok(len.unsigned_abs()) }).collect(),
-        _ => Err(BuildError::Shape(format!("the shape {wanted:?} leaves more than one length open"))),
+        _ => Err(BuildError::Shape(format!("the shape {wanted:?} has more than one unknown dimension"))),
     }
 }

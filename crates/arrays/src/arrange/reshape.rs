@@ -32,7 +32,7 @@ pub(crate) fn reshaped(node: &Arc<Node>, shape: &[usize]) -> Result<Node, BuildE
     let count = |shape: &[usize]| shape.iter().try_fold(1_usize, |count, len| count.checked_mul(*len));
     if count(shape).is_none() || count(&from) != count(shape) {
         return Err(BuildError::Shape(format!(
-            "an array of shape {from:?} cannot get the shape {shape:?}, which has another number of elements"
+            "an array of shape {from:?} cannot be reshaped to {shape:?}, which has a different number of elements"
         )));
     }
     check_axes(shape.len())?;

@@ -104,7 +104,7 @@ impl AnyArray {
     #[track_caller]
     pub fn split(&self, parts: usize, axis: isize) -> Vec<AnyArray> {
         if parts == 0 {
-            let problem = "an array cannot be split into no parts".to_owned();
+            let problem = "an array cannot be split into 0 parts".to_owned();
             return vec![self.then(&[], |_, _| Err(BuildError::Shape(problem)))];
         }
         let len = axis_len(self, axis).unwrap_or_default();
@@ -127,7 +127,7 @@ impl AnyArray {
         let whole = self.then(&[], |node, _| {
             node.axis(axis)?;
             if !places.is_sorted() || places.last().is_some_and(|last| *last > len) {
-                return Err(BuildError::Shape(format!("axis {axis} of {len} places cannot be split at {places:?}")));
+                return Err(BuildError::Shape(format!("axis {axis} of length {len} cannot be split at {places:?}")));
             }
             Ok(rechunked(node, node.grid.clone()))
         });

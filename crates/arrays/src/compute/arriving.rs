@@ -47,8 +47,8 @@ pub(super) fn check_room(array: &AnyArray) -> Result<(), ArrayError> {
     reserved.map_err(|_| {
         let (shape, nbytes) = (array.shape(), array.nbytes());
         ArrayError::Data(format!(
-            "an array of shape {shape:?} has {nbytes} bytes, which this process cannot have: reduce or slice it first, \
-             or write it to files"
+            "an array of shape {shape:?} has {nbytes} bytes, which this process cannot allocate: reduce or slice it \
+             first, or write it to files"
         ))
     })
 }
@@ -105,8 +105,9 @@ impl Arriving {
     pub(super) fn array<T: Element>(self) -> Result<ArrayD<T>, ArrayError> {
         let shape = self.grid.shape();
         let elements = converted(self.elements::<T>()?, T::of_stored);
-        ArrayD::from_shape_vec(IxDyn(&shape), elements)
-            .map_err(|error| ArrayError::Data(format!("an array of shape {shape:?} is no ndarray: {error}")))
+        ArrayD::from_shape_vec(IxDyn(&shape), elements).map_err(|error| {
+            ArrayError::Data(format!("an array of shape {shape:?} cannot be converted to an ndarray: {error}"))
+        })
     }
 
     /// All elements in the order of their places.

@@ -145,7 +145,7 @@ impl AnyArray {
     /// The first mistake in the expression. [`ArrayError::Data`] if the cluster does not keep the array's own blocks.
     pub fn wait(&self) -> Result<Wait<Value>, ArrayError> {
         let NodeKind::Held(held) = &self.node()?.kind else {
-            let problem = "the cluster does not keep this array: persist it, and wait for the array that this returns";
+            let problem = "this array is not persisted: persist it, and wait for the array that this returns";
             return Err(ArrayError::Data(problem.to_owned()));
         };
         let blocks: Vec<Future<Value>> = held.blocks.iter().map(Future::untyped).collect();
@@ -192,7 +192,7 @@ impl<T: Element> Array<T> {
         let shape = self.shape();
         if shape.iter().any(|len| *len != 1) {
             return Err(ArrayError::Data(format!(
-                "an array of shape {shape:?} is no single value: reduce it over All axes, or compute it"
+                "an array of shape {shape:?} is not a scalar: reduce it over All axes, or compute it"
             )));
         }
         let chunk = chunk_of(self).await?;

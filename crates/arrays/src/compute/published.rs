@@ -85,7 +85,7 @@ impl AnyArray {
         let name = name.into();
         let futures = cluster.data_set::<AnyBlock>(name.as_str()).await?;
         let no_array =
-            || ArrayError::Data(format!("the data set {name} is no array: get its parts by Cluster::data_set"));
+            || ArrayError::Data(format!("the data set {name} is not an array: get its parts by Cluster::data_set"));
         let (first, blocks) = futures.split_first().ok_or_else(no_array)?;
         let head = first.untyped().value().await?.get::<Head>().map_err(|_| no_array())?;
         let axes = head.grid.axes.iter().map(checked).collect::<Option<_>>().ok_or_else(no_array)?;

@@ -20,7 +20,7 @@ async fn arrays_are_computed_together_and_kept() {
     let chunk = x.untyped().compute_chunk().await.unwrap();
     assert_eq!(chunk.get(&[39, 29]).unwrap().get::<f64>(), 39.0 * 29.0);
     let error = x.value().await.unwrap_err().to_string();
-    assert!(error.starts_with("an array of shape [40, 30] is no single value"), "{error}");
+    assert!(error.starts_with("an array of shape [40, 30] is not a scalar"), "{error}");
     assert!(compute_all::<f64>([]).await.unwrap().is_empty());
 }
 
@@ -44,7 +44,7 @@ async fn all_blocks_of_a_kept_array_are_waited_for() {
 async fn an_array_that_is_not_kept_has_no_blocks_to_wait_for() {
     let cluster = Cluster::local(1).await.unwrap();
     let error = Array::arange(&cluster, 0_i64, 10, 1, [4]).wait().unwrap_err().to_string();
-    assert!(error.starts_with("the cluster does not keep this array: persist it"), "{error}");
+    assert!(error.starts_with("this array is not persisted: persist it"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,7 +69,7 @@ async fn what_does_not_fit_into_this_process_is_not_computed() {
     let cluster = Cluster::local(1).await.unwrap();
     let x = Array::<f64>::zeros(&cluster, [1 << 25, 1 << 25], Blocks::Auto);
     let error = x.compute().await.unwrap_err().to_string();
-    assert!(error.contains("has 9007199254740992 bytes, which this process cannot have"), "{error}");
+    assert!(error.contains("has 9007199254740992 bytes, which this process cannot allocate"), "{error}");
     let error = Array::<f64>::zeros(&cluster, [1 << 40, 1 << 40], Blocks::Auto).check().unwrap_err().to_string();
     assert!(error.contains("has too many elements"), "{error}");
 }

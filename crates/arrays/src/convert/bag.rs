@@ -62,8 +62,7 @@ impl<T: Element + Data> Array<T> {
         self.check()?;
         if self.ndim() != 1 {
             let shape = self.shape();
-            let reason =
-                format!("the shape is {shape:?}, and a bag has one axis: reshape the array to one axis before");
+            let reason = format!("the shape is {shape:?}, and a bag has one axis: reshape the array to one axis first");
             return Err(ArrayError::Data(reason));
         }
         let held = held(self.untyped()).await?;

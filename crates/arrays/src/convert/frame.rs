@@ -119,7 +119,7 @@ impl AnyArray {
             [_, columns] => columns,
             _ => {
                 let reason =
-                    format!("the shape is {shape:?}, and a table has rows and columns: reshape the array before");
+                    format!("the shape is {shape:?}, and a table has rows and columns: reshape the array first");
                 return Err(ArrayError::Data(reason));
             }
         };
@@ -175,15 +175,14 @@ where
     let (frame, schema) = Cluster::select_columns(frame, columns)?;
     let fields = schema.fields();
     if fields.len() != columns.len() {
-        let reason =
-            format!("several columns have the same name among {columns:?}: give them others, as by AS in the query");
+        let reason = format!("several columns have the same name among {columns:?}: rename them with AS in the query");
         return Err(ArrayError::Data(reason));
     }
     for field in fields {
         let (name, data_type) = (field.name(), field.data_type());
         let Some(found) = dtype_of(data_type) else {
             let reason =
-                format!("column {name:?} is of type {data_type}: cast it in the query, as by CAST({name} AS DOUBLE)");
+                format!("column {name:?} is of type {data_type}: cast it in the query, as in CAST({name} AS DOUBLE)");
             return Err(ArrayError::Data(reason));
         };
         let expected = *wanted.get_or_insert(found);

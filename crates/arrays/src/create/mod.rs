@@ -99,8 +99,9 @@ impl<T: Real> Array<T> {
     pub fn arange(cluster: &Cluster, start: T, stop: T, step: T, blocks: impl Into<Blocks>) -> Array<T> {
         let len = steps_between(start, stop, step);
         let kind = len.map(|_| NodeKind::Place { axis: 0 }).ok_or_else(|| {
-            let problem =
-                format!("no array goes from {start} to {stop} in steps of {step}: give finite numbers and a step");
+            let problem = format!(
+                "there is no range from {start} to {stop} in steps of {step}: give finite numbers and a nonzero step"
+            );
             KernelError::Argument(problem).into()
         });
         // If the length is not known, `kind` is an error.

@@ -111,6 +111,8 @@ pub fn meshgrid<T: Element>(arrays: &[&Array<T>], indexing: Indexing) -> Vec<Arr
 fn one_axis(shape: &[usize]) -> Result<usize, BuildError> {
     match shape {
         [len] => Ok(*len),
-        _ => Err(BuildError::Shape(format!("an array of shape {shape:?} is no line: give one with a single axis"))),
+        _ => Err(BuildError::Shape(format!(
+            "an array of shape {shape:?} is not one-dimensional: reshape it to one axis"
+        ))),
     }
 }

@@ -218,7 +218,7 @@ fn of_lines<F: Part>(lines: &Chunk, transform: Transform, scale: f64) -> Result<
 }
 
 fn refused(error: realfft::FftError) -> KernelError {
-    KernelError::Argument(format!("a line cannot be transformed: {error}"))
+    KernelError::Argument(format!("the Fourier transform along an axis failed: {error}"))
 }
 
 /// The elements as complex numbers, in the order of their places.

@@ -118,7 +118,7 @@ impl AnyArray {
             }
             if indices.ndim() != 1 {
                 let shape = indices.shape();
-                return Err(built(BuildError::Shape(format!("places of shape {shape:?} do not have one axis"))));
+                return Err(built(BuildError::Shape(format!("indices of shape {shape:?} are not one-dimensional"))));
             }
             let places = chunk_of(&indices).await?.to_contiguous();
             let places = places.elements::<i64>().unwrap_or_default();

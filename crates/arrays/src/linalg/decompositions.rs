@@ -157,7 +157,7 @@ impl AnyArray {
             let shape = node.shape();
             match shape[..] {
                 [.., rows, columns] if rows != columns => Err(BuildError::Shape(format!(
-                    "only a matrix with as many rows as columns is Hermitian, and not one of shape {shape:?}"
+                    "only a square matrix can be Hermitian, and not one of shape {shape:?}"
                 ))),
                 _ => each_matrix(node, None, op),
             }

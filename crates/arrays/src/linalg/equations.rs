@@ -178,7 +178,8 @@ impl AnyArray {
             let (own, other) = (matrix.shape(), sides.shape());
             if own.len() != 2 || other.len() != 2 || own[0] != other[0] {
                 return Err(BuildError::Shape(format!(
-                    "lstsq takes a matrix and as many right sides as it has rows, not the shapes {own:?} and {other:?}"
+                    "lstsq takes a matrix and as many right-hand sides as it has rows, not the shapes {own:?} and \
+                     {other:?}"
                 )));
             }
             tall(matrix, Some(&sides), TallOp::LeastSquares)
@@ -210,9 +211,7 @@ fn square<'a>(node: &'a Arc<Node>, name: &str) -> Result<&'a Arc<Node>, BuildErr
     let shape = node.shape();
     match shape[..] {
         [.., rows, columns] if rows == columns => Ok(node),
-        [.., _, _] => Err(BuildError::Shape(format!(
-            "{name} takes a matrix with as many rows as columns, and not one of shape {shape:?}"
-        ))),
+        [.., _, _] => Err(BuildError::Shape(format!("{name} takes a square matrix, and not one of shape {shape:?}"))),
         _ => Err(no_matrix(name, &shape)),
     }
 }
@@ -224,8 +223,8 @@ fn equation_shapes(matrix: &[usize], right: &[usize]) -> Result<(Dims, Dims), Bu
     };
     if rows != columns || rows != sides {
         return Err(BuildError::Shape(format!(
-            "equations need a square matrix and as many right sides as it has rows, not the shapes {matrix:?} and \
-             {right:?}"
+            "equations need a square matrix and as many right-hand sides as it has rows, not the shapes {matrix:?} \
+             and {right:?}"
         )));
     }
     let stack = broadcast(own, other)?;

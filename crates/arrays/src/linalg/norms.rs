@@ -121,7 +121,7 @@ impl AnyArray {
     #[cfg(not(feature = "linalg"))]
     #[track_caller]
     fn stretches(&self) -> AnyArray {
-        let problem = "this norm follows from singular values: build starling with the feature `linalg`";
+        let problem = "this norm needs singular values: build starling with the feature `linalg`";
         self.then(&[], |_, _| Err(BuildError::Shape(problem.to_owned())))
     }
 

@@ -198,7 +198,7 @@ async fn what_has_no_result_is_told_with_its_place() {
 
     let wide = Array::<f64>::zeros(&cluster, [3, 4], Blocks::Auto);
     let text = wide.det().check().unwrap_err().to_string();
-    assert!(text.starts_with("det takes a matrix with as many rows as columns, and not one of shape [3, 4]"));
+    assert!(text.starts_with("det takes a square matrix, and not one of shape [3, 4]"));
     assert!(text.contains("linalg/tests.rs"), "{text}");
     assert!(wide.solve(&right).check().unwrap_err().to_string().starts_with("equations need a square matrix"));
     assert!(wide.at(0, 0).qr().0.check().unwrap_err().to_string().starts_with("qr takes a matrix"));

@@ -213,7 +213,7 @@ pub(crate) fn squeezed(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildError
             view = view.at(axis, 0);
         } else if is_named && *axes != Axes::All {
             return Err(BuildError::Shape(format!(
-                "axis {axis} has {len} elements: only an axis of one can be left out"
+                "axis {axis} has {len} elements: only an axis of length 1 can be squeezed"
             )));
         }
     }
@@ -313,7 +313,10 @@ mod tests {
         assert_eq!(text(sliced(&x, s![-10, ..].as_ref())), "index -10 is out of range: axis 0 has 9 elements");
         assert_eq!(text(sliced(&x, s![.., 2..9].as_ref())), "the slice 2..9 does not fit: axis 1 has 8 elements");
         assert_eq!(text(sliced(&x, s![0, 0, 0].as_ref())), "a slice of 3 axes does not fit the shape [9, 8]");
-        assert_eq!(text(squeezed(&x, &Axes::from(1))), "axis 1 has 8 elements: only an axis of one can be left out");
+        assert_eq!(
+            text(squeezed(&x, &Axes::from(1))),
+            "axis 1 has 8 elements: only an axis of length 1 can be squeezed"
+        );
         assert_eq!(text(permuted(&x, &[1])), "[1] does not name each of 2 axes once");
         assert_eq!(text(permuted(&x, &[1, -1])), "[1, 1] does not name each of 2 axes once");
         assert_eq!(text(repeated_to(&x, &[9])), "shape [9, 8] does not broadcast to [9]");

@@ -28,7 +28,7 @@ impl Subscripts {
         let terms: Vec<&str> = inputs.split(',').collect();
         if terms.len() != shapes.len() {
             let (named, given) = (terms.len(), shapes.len());
-            return Err(problem(format!("the text names the axes of {named} arrays, but there are {given}")));
+            return Err(problem(format!("the subscripts name the axes of {named} arrays, but there are {given}")));
         }
         let mut arrays = Vec::with_capacity(terms.len());
         let mut rest = 0;
@@ -52,7 +52,7 @@ impl Subscripts {
         };
         let (before, has_rest, behind) = letters(result).map_err(problem)?;
         if rest > 0 && !has_rest {
-            return Err(problem("the result has no place for the axes of `...`: write `...` there, too".to_owned()));
+            return Err(problem("the result lacks the axes of `...`: write `...` there, too".to_owned()));
         }
         let result = [before, unnamed(rest), behind].concat();
         for (place, name) in result.iter().enumerate().filter(|(_, name)| **name < UNNAMED) {
@@ -116,11 +116,11 @@ mod tests {
     fn mistakes_are_named() {
         let error = |text: &str, shapes: &[&[usize]]| parse(text, shapes).unwrap_err();
         let square: &[usize] = &[2, 2];
-        assert!(error("ij,jk", &[square]).ends_with("names the axes of 2 arrays, but there are 1"));
+        assert!(error("ij,jk", &[square]).ends_with("name the axes of 2 arrays, but there are 1"));
         assert!(error("ijk", &[square]).contains("`ijk` names 3 axes, but that array has the shape [2, 2]"));
         assert!(error("i1", &[square]).contains("`i1` has `1`"));
         assert!(error("ij->ii", &[square]).ends_with("the result has `i` twice"));
         assert!(error("ij->ik", &[square]).ends_with("the result has `k`, which no array has"));
-        assert!(error("...j->j", &[square]).contains("no place for the axes of `...`"));
+        assert!(error("...j->j", &[square]).contains("lacks the axes of `...`"));
     }
 }

@@ -150,7 +150,8 @@ impl<'a, S> Stack<'a, S> {
         stack: usize,
         rows: usize,
     ) -> Result<Stack<'a, S>, KernelError> {
-        let unfit = || KernelError::Argument(format!("a block of shape {:?} is no stack of matrices", chunk.shape()));
+        let unfit =
+            || KernelError::Argument(format!("a block of shape {:?} is not a stack of matrices", chunk.shape()));
         let [stack, rows, columns] = steps(chunk, stack, rows).ok_or_else(unfit)?;
         Ok(Stack {
             elements: chunk.buffer::<T>()?,

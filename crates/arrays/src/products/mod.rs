@@ -213,7 +213,7 @@ type PairNames = (Vec<Name>, Vec<Name>, Vec<Name>);
 /// The names of the axes of two arrays that are multiplied as matrices.
 fn matmul_names(left: &[usize], right: &[usize]) -> Result<PairNames, BuildError> {
     let (Some(terms), Some(columns)) = (left.last(), right.last()) else {
-        let problem = "matmul takes arrays with one axis or more: multiply by a single number with `*`";
+        let problem = "matmul takes arrays with one axis or more: multiply by a scalar with `*`";
         return Err(BuildError::Shape(problem.to_owned()));
     };
     let rows = if let [.., rows, _] = right { rows } else { columns };

@@ -74,7 +74,9 @@ fn lengths(factors: &[Named]) -> Result<HashMap<Name, usize>, BuildError> {
             if shape[first] != *len || (*known != *len && *known != 1 && *len != 1) {
                 let name = char::from_u32(*name).map_or("...".to_owned(), String::from);
                 let other = if shape[first] == *len { *known } else { shape[first] };
-                return Err(BuildError::Shape(format!("`{name}` names an axis of {other} places, and one of {len}")));
+                return Err(BuildError::Shape(format!(
+                    "`{name}` names an axis of length {other}, and one of length {len}"
+                )));
             }
             if *known == 1 {
                 *known = *len;

@@ -193,11 +193,11 @@ async fn shapes_that_do_not_fit_are_mistakes_of_the_caller() {
     let text = error(&x.matmul(&x));
     assert!(text.starts_with("matrices of shapes [3, 4] and [3, 4] cannot be multiplied: the left one has 4 columns"));
     assert!(text.contains("products/tests.rs"), "{text}");
-    assert!(error(&x.einsum("ij,jk", &[&x])).starts_with("`j` names an axis of 4 places, and one of 3"));
-    assert!(error(&x.einsum("ii", &[])).starts_with("`i` names an axis of 3 places, and one of 4"));
+    assert!(error(&x.einsum("ij,jk", &[&x])).starts_with("`j` names an axis of length 4, and one of length 3"));
+    assert!(error(&x.einsum("ii", &[])).starts_with("`i` names an axis of length 3, and one of length 4"));
     assert!(error(&x.tensordot(&x, [0, 0], [0, 0])).starts_with("the axes [0, 0] and [0, 0] name an axis twice"));
     assert!(error(&x.tensordot(&x, [0], [2])).starts_with("axis 2 does not exist"));
     let number = Array::from_ndarray(&cluster, arr0(1.0), Blocks::Auto);
-    assert!(error(&number.matmul(&x)).contains("multiply by a single number with `*`"));
+    assert!(error(&number.matmul(&x)).contains("multiply by a scalar with `*`"));
     assert!(error(&x.matmul(&x).matmul(&number)).starts_with("matrices of shapes [3, 4]"));
 }

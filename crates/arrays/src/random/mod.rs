@@ -190,7 +190,9 @@ pub fn choice<T: Element>(array: &Array<T>, count: usize, repeats: bool, seed: i
             return numbers(count, Distribution::Integers { low: 0, high: len as i64 }, seed).map(places);
         }
         if count > len {
-            return Err(argument(format!("{count} different places cannot be chosen out of {len}: let them repeat")));
+            return Err(argument(format!(
+                "{count} distinct indices cannot be chosen out of {len}: sample with replacement"
+            )));
         }
         let mut chosen = order(len, seed)?;
         chosen.truncate(count);
@@ -245,8 +247,8 @@ fn picked<T: Element>(
 fn order(len: usize, seed: Option<u64>) -> Result<Vec<i64>, BuildError> {
     if len > ORDER_MAX {
         return Err(argument(format!(
-            "an axis of {len} places is too long for a random order, which the client draws: reshape it so that \
-             several elements stay together"
+            "an axis of length {len} is too long for a random permutation, which the client computes: reshape it so \
+             that several elements stay together"
         )));
     }
     Ok(places(argsort(&numbers(len, Distribution::Uniform, seed)?, 0, false)?))

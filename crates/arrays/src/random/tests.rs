@@ -48,5 +48,5 @@ async fn rows_are_shuffled_whole_in_the_order_of_the_permutation() {
     let chosen = choice(&rows, 4, false, 5).compute().await.unwrap();
     assert_eq!(chosen, Array2::from_shape_fn((4, 2), |(row, _)| order[row]).into_dyn());
     assert_eq!(choice(&rows, 100, true, 5).shape().as_slice(), [100, 2]);
-    assert!(choice(&rows, 31, false, 5).check().unwrap_err().to_string().contains("let them repeat"));
+    assert!(choice(&rows, 31, false, 5).check().unwrap_err().to_string().contains("sample with replacement"));
 }

@@ -64,8 +64,8 @@ fn fitted(weights: &[usize], shape: &[usize], is_folded: &[bool]) -> Result<(Vie
     let lens = || view.shape.iter().zip(shape);
     if view.shape.len() != shape.len() || !lens().all(|(own, len)| own == len || *own == 1) {
         return Err(BuildError::Shape(format!(
-            "weights of shape {weights:?} do not fit elements of shape {shape:?}: give one for each place of the axes, or \
-             for each element"
+            "weights of shape {weights:?} do not fit elements of shape {shape:?}: give one for each index of the \
+             axes, or for each element"
         )));
     }
     let shared = lens().zip(is_folded).filter(|((own, len), is_folded)| **is_folded && own != len);

@@ -53,7 +53,7 @@ impl AnyArray {
             {
                 return Ok(viewed(input, View::whole(&input.shape())));
             }
-            let problem = "keepdims belongs right behind a reduction, as in x.mean(0).keepdims()";
+            let problem = "keepdims must directly follow a reduction, as in x.mean(0).keepdims()";
             Err(BuildError::Shape(problem.to_owned()))
         })
     }
@@ -67,7 +67,7 @@ fn reduced(node: &Arc<Node>, reduction: Reduction, axes: &[bool]) -> Result<Node
     match reduction.fold {
         Fold::ArgMin | Fold::ArgMax if folded != 1 && folded != axes.len() => {
             let name = reduction.name();
-            return Err(BuildError::Shape(format!("{name} gives one place: reduce one axis, or All")));
+            return Err(BuildError::Shape(format!("{name} returns one index: reduce one axis, or All")));
         }
         Fold::ArgMin | Fold::ArgMax | Fold::Min | Fold::Max => {
             let shape = node.shape();

@@ -99,10 +99,10 @@ async fn reductions_of_nothing_have_their_first_value_or_are_mistakes() {
     assert!(empty.mean(All).value().await.unwrap().is_nan());
     assert_eq!(empty.max(1).compute().await.unwrap().shape(), [0]);
     let error = |array: &Array<f64>| array.check().unwrap_err().to_string();
-    assert!(error(&empty.max(0)).starts_with("max of no elements does not exist"));
+    assert!(error(&empty.max(0)).starts_with("max of no elements is undefined"));
     assert!(error(&empty.sum(2)).starts_with("axis 2 does not exist"));
     assert!(error(&empty.sum([1, -1])).contains("name axis 1 twice"));
-    assert!(error(&empty.keepdims()).starts_with("keepdims belongs right behind a reduction"));
+    assert!(error(&empty.keepdims()).starts_with("keepdims must directly follow a reduction"));
     assert_eq!(empty.sum([0, 1]).keepdims().shape().as_slice(), [1, 1]);
 }
 

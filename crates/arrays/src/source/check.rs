@@ -92,7 +92,7 @@ impl Fused {
     /// If it does not.
     pub(crate) fn check(&self, known: &[Source], shape: &[usize]) -> Result<(), KernelError> {
         if self.operands.len() != self.program.inputs.len() {
-            return Err(KernelError::Program("it has another number of inputs than of sources for them"));
+            return Err(KernelError::Program("its numbers of inputs and input sources differ"));
         }
         for (operand, dtype) in self.operands.iter().zip(&self.program.inputs) {
             if operand.source_in(known)?.dtype != *dtype || operand.shape_in(known)? != shape {

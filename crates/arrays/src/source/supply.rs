@@ -320,7 +320,7 @@ fn read(file: &FileSource, grid: &Grid, dtype: DType, area: &Area) -> Result<Chu
         let chunk = read_box(&spans.collect())?;
         let wanted: Area = parts.iter().map(|part| part.from.clone()).collect();
         let places = among(&wanted, &area_of(&inner));
-        Ok(pick(&chunk, &places.ok_or(KernelError::Program("places lie outside of their span"))?)?)
+        Ok(pick(&chunk, &places.ok_or(KernelError::Program("indices lie outside of their span"))?)?)
     })
 }
 

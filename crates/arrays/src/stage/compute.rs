@@ -135,7 +135,7 @@ impl Stage {
     ) -> Result<InputBlocks, SourceError> {
         let needs = self.needs(task);
         if needs.len() != whole.len() + split.len() {
-            return Err(KernelError::Program("a task got another number of inputs than it needs").into());
+            return Err(KernelError::Program("a task got the wrong number of inputs").into());
         }
         let (names, split_names) = needs.split_at(whole.len());
         let part = self.part_of(task);

@@ -253,7 +253,7 @@ impl Stage {
                 StageOutput::Call(closure) => closure.check(&self.sources)?,
             };
         if !is_right {
-            return Err(KernelError::Program("its end does not fit its sources"));
+            return Err(KernelError::Program("its output does not fit its sources"));
         }
         self.checked.get_or_init(|| ());
         Ok(())

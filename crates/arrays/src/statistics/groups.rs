@@ -50,7 +50,7 @@ impl AnyArray {
         self.then(&[&given], |node, given| {
             if let Some((place, label)) = (0_usize..).zip(labels).find(|(_, label)| **label >= groups as i64) {
                 return Err(BuildError::Shape(format!(
-                    "label {label} at place {place} has no group: there are {groups}, numbered from 0"
+                    "label {label} at index {place} has no group: there are {groups}, numbered from 0"
                 )));
             }
             group_reduced(node, &only(given), groups, axis, reduction)
@@ -119,7 +119,7 @@ fn group_reduced(
     if shape.as_slice() != [cuts.len()] {
         let len = cuts.len();
         return Err(BuildError::Shape(format!(
-            "labels of shape {shape:?} do not fit axis {axis}: give one for each of its {len} places"
+            "labels of shape {shape:?} do not fit axis {axis}: give one for each of its {len} indices"
         )));
     }
     let labels = match labels.dtype {

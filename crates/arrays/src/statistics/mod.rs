@@ -126,7 +126,7 @@ known! { Float:
 /// The quantiles along these axes, as a new first axis.
 fn quantiles(node: &Arc<Node>, axes: &Axes, at: &[f64], skips_nan: bool) -> Result<Node, BuildError> {
     if let Some(wrong) = at.iter().find(|part| !(0.0..=1.0).contains(*part)) {
-        return Err(KernelError::Argument(format!("a quantile is a part between 0 and 1, not {wrong}")).into());
+        return Err(KernelError::Argument(format!("a quantile must be between 0 and 1, not {wrong}")).into());
     }
     let (flags, shape) = (axes.flags(node)?, node.shape());
     let others: Dims = (0..shape.len()).filter(|axis| !flags[*axis]).collect();

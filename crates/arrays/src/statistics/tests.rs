@@ -43,9 +43,7 @@ async fn quantiles_are_those_of_whole_lines_whatever_the_blocks() {
     }
     let x = Array::from_ndarray(&cluster, plain, Blocks::Auto);
     assert_eq!(x.quantiles(&[], 1).compute().await.unwrap().shape(), [0, 9, 5]);
-    assert!(
-        x.percentile(101.0, 0).check().unwrap_err().to_string().starts_with("a quantile is a part between 0 and 1")
-    );
+    assert!(x.percentile(101.0, 0).check().unwrap_err().to_string().starts_with("a quantile must be between 0 and 1"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -114,8 +112,8 @@ async fn places_are_reduced_by_group() {
     }
     let x = Array::from_ndarray(&cluster, plain, Blocks::Auto);
     let error = |labels: &[i64], axis| x.group_sum(labels, 2, axis).check().unwrap_err().to_string();
-    assert!(error(&[0, 1, 2], 1).starts_with("label 2 at place 2 has no group: there are 2, numbered from 0"));
-    assert!(error(&[0, 1], 1).starts_with("labels of shape [2] do not fit axis 1: give one for each of its 3 places"));
+    assert!(error(&[0, 1, 2], 1).starts_with("label 2 at index 2 has no group: there are 2, numbered from 0"));
+    assert!(error(&[0, 1], 1).starts_with("labels of shape [2] do not fit axis 1: give one for each of its 3 indices"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -228,8 +228,8 @@ fn zip(left: &Buckets, right: &Buckets, number: u64) -> Result<Buckets, FailureC
     if here != there {
         return Err(FailureCause::Error {
             message: format!(
-                "bags of different shape cannot be zipped: partition {number} has {here} items on the left and {there} on the \
-                 right; zip before what filters, or bring both into one partition by repartition(1)"
+                "bags of different shape cannot be zipped: partition {number} has {here} items on the left and \
+                 {there} on the right; zip before any filter, or bring both into one partition by repartition(1)"
             ),
             sources: Vec::new(),
         });

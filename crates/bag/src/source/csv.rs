@@ -71,7 +71,7 @@ pub(super) fn feed(
             Ok(true) => {}
             Ok(false) => return Ok(()),
             Err(malformed) if given.skips_bad_rows && malformed.is_misfit() => {
-                let message = "it has another number of fields".to_owned();
+                let message = "it has the wrong number of fields".to_owned();
                 push(malformed.offset, Err(message)).map_err(CsvHalt::Other)?;
                 continue;
             }

@@ -142,7 +142,7 @@ async fn what_an_earlier_run_has_left_is_refused_or_replaced_and_never_mixed() {
     fs::write(text(&folder, "pattern/notes.jsonl"), "1\n").unwrap();
     let bag = numbers(6).map(task!(|n: u64| n)).replace_files();
     let error = bag.to_json_lines(&pattern, options()).await.unwrap_err().to_string();
-    assert!(error.contains("notes.jsonl is there, which would be read with the new files"), "{error}");
+    assert!(error.contains("notes.jsonl exists, which would be read with the new files"), "{error}");
     assert_eq!(names(&text(&folder, "pattern")).len(), 8);
 }
 

@@ -63,12 +63,7 @@ impl Skipped {
 
     pub(crate) fn log(&self, path: &str) {
         if self.count > 0 {
-            tracing::warn!(
-                path,
-                skipped = self.count,
-                first = self.first,
-                "records of a file were left out, as they did not fit"
-            );
+            tracing::warn!(path, skipped = self.count, first = self.first, "bad records of a file were skipped");
         }
     }
 }

@@ -56,7 +56,7 @@ async fn files_of_a_web_server_are_read_by_ranges() {
     for (url, expected) in [
         (format!("{url}?signature=hidden"), "signed URLs cannot be read"),
         (format!("{}/a/*.txt", server.url), "name each file"),
-        (url.replace("http://", "http://somebody:hidden@"), "it names a user"),
+        (url.replace("http://", "http://somebody:hidden@"), "it contains a user name"),
         (url.replace("http://", "ftp://"), "http://, https://, s3://"),
     ] {
         let error = Bag::read_text(&cluster, url).count().await.unwrap_err().reason();

@@ -64,7 +64,7 @@ async fn compressed_lines_are_read_whole_although_packed_in_several_parts() {
         let bytes = fs::read(&path).unwrap();
         fs::write(&path, &bytes[..bytes.len() - 20]).unwrap();
         let error = bag_error(Bag::read_text(&cluster, &path).count().await);
-        assert!(error.contains(&format!("lines.{extension} is not a whole {} file", compression.name())), "{error}");
+        assert!(error.contains(&format!("lines.{extension} is not a complete {} file", compression.name())), "{error}");
     }
     // Several paths with different compressions.
     fs::write(text(&folder, "plain.txt"), "plain").unwrap();

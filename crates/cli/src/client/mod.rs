@@ -27,7 +27,7 @@ use super::{CliError, ask, io_threads, start_runtime};
 /// The options of `starling client`.
 #[derive(Debug, Args)]
 pub(super) struct ClientOptions {
-    /// The number of the open socket to the Python program.
+    /// The file descriptor of the socket to the Python program.
     #[arg(long, value_name = "NUMBER")]
     fd: u16,
 

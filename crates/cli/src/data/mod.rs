@@ -20,7 +20,7 @@ pub(super) struct PutFileOptions {
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
-    /// The nodes to copy the file to: `all` workers, a number of them, or a list of names or beginnings of ids,
+    /// The nodes to copy the file to: `all` workers, a number of them, or a list of names or id prefixes,
     /// separated by commas.
     #[arg(long, value_name = "all|N|NODE,..", value_parser = parse_targets)]
     to: Targets,
@@ -44,7 +44,7 @@ pub(super) struct PutFileOptions {
 /// The options of `node get`.
 #[derive(Debug, Args)]
 pub(super) struct GetFileOptions {
-    /// The file's path on the nodes, such as /data/posts.csv. A node's name or the beginning of its id and a colon
+    /// The file's path on the nodes, such as /data/posts.csv. A node's name or a prefix of its id and a colon
     /// before it choose that node: worker-1:/data/posts.csv.
     #[arg(value_name = "[NODE:]PATH")]
     from: String,

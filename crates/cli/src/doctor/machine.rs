@@ -78,7 +78,7 @@ impl Machine {
         findings.extend(self.disks.iter().map(|(directory, free)| {
             let size = units::bytes(*free);
             if *free < DISK_MIN {
-                let remedy = "make room, or give another --spill-directory or --data-dir";
+                let remedy = "free some disk space, or give another --spill-directory or --data-dir";
                 Finding::wrong("disk", format!("{name} has only {size} left for {directory}: {remedy}"))
             } else {
                 Finding::good("disk", format!("{name} has {size} left for {directory}"))

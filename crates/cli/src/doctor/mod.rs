@@ -45,7 +45,7 @@ const CLOCK_TOLERANCE_US: u64 = 1_000_000;
 #[derive(Debug, Args)]
 pub(super) struct DoctorOptions {
     /// The port on which a node of this machine will listen. Workers of the cluster try to reach it. The default is a
-    /// free port, as a node with --join has it.
+    /// free port, as for a node with --join.
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     port: u16,
 
@@ -90,7 +90,7 @@ async fn cluster_findings(options: &DoctorOptions, here: &Machine) -> Vec<Findin
     let (addrs, connect) = match resolve_connection(&options.connection, FILE_PATIENCE).await {
         Ok(found) => found,
         Err(CliError::NoCluster) => {
-            return vec![Finding::note("cluster", "none is named: --join ADDRESS looks at one, too")];
+            return vec![Finding::note("cluster", "none is named: --join ADDRESS checks one, too")];
         }
         Err(error) => return vec![Finding::wrong("cluster", error.to_string())],
     };
@@ -163,7 +163,7 @@ async fn ask_workers(
     let asked: Vec<String> = workers.iter().take(WORKERS_ASKED_MAX).map(|worker| worker.node.hex()).collect();
     let begun_us = unix_us();
     let Ok(answers) = timeout(ANSWER_TIMEOUT, cluster.run_on(look::task(own), asked)).await else {
-        findings.push(Finding::note("workers", "they are busy and do not answer: look again later"));
+        findings.push(Finding::note("workers", "they are busy and do not answer: try again later"));
         return Ok(findings);
     };
     let ended_us = unix_us();
@@ -211,8 +211,8 @@ impl Answer {
         findings.retain(|finding| !finding.is_good());
         if let Some(own) = own.filter(|_| !self.has_connected) {
             let text = format!(
-                "{name} cannot connect to {own}, so data takes a detour: give nodes here a port by --listen, and open \
-                 it in the firewall"
+                "{name} cannot connect to {own}, so data is relayed: give nodes here a port by --listen, and open it \
+                 in the firewall"
             );
             findings.push(Finding::note("ports here", text));
         }

@@ -53,7 +53,7 @@ pub(super) async fn ports_there(members: &[MemberStatus]) -> (Vec<Finding>, Opti
         vec![Finding::good("ports there", format!("{} nodes can be reached from here", answering.len()))];
     findings.extend(silent.into_iter().map(|name| {
         let text = format!(
-            "{name} cannot be reached from here, so data takes a detour: open the port of its --listen in the firewall"
+            "{name} cannot be reached from here, so data is relayed: open the port of its --listen in the firewall"
         );
         Finding::note("ports there", text)
     }));

@@ -48,7 +48,7 @@ pub(super) fn verdict(members: &[MemberStatus], protocols: &BTreeMap<NodeId, u32
             None => format!("no answer from {}", some_names(names)),
         }
     });
-    let advice = if is_mixed { "they work together; upgrade the rest before the next release" } else { "look again" };
+    let advice = if is_mixed { "they work together; upgrade the rest before the next release" } else { "try again" };
     Finding::note("protocols", format!("{}: {advice}", described.collect::<Vec<_>>().join("; ")))
 }
 

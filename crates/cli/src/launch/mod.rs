@@ -38,15 +38,15 @@ pub(super) struct LaunchOptions {
     #[arg(long, value_name = "NAME")]
     interface: Option<String>,
 
-    /// Leave the cluster in order after this time, such as 90s, 30min or 12h.
+    /// Leave the cluster gracefully after this time, such as 90s, 30min or 12h.
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     lifetime: Option<Duration>,
 
-    /// Make --lifetime longer or shorter by up to this time, by chance, so that not all workers leave at once.
+    /// Make --lifetime longer or shorter by up to this time, at random, so that not all workers leave at once.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "lifetime")]
     lifetime_stagger: Option<Duration>,
 
-    /// Start again after --lifetime.
+    /// Restart after --lifetime.
     #[arg(long, requires = "lifetime")]
     lifetime_restart: bool,
 
@@ -54,15 +54,15 @@ pub(super) struct LaunchOptions {
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     death_timeout: Option<Duration>,
 
-    /// End when the cluster has had no scheduler for this time, such as 60s. The default is to wait for the next one.
+    /// Exit when the cluster has had no scheduler for this time, such as 60s. The default is to wait for the next one.
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     scheduler_timeout: Option<Duration>,
 
-    /// Write the number of this process to a file, which is removed at the end.
+    /// Write the process id (PID) to a file, which is removed on exit.
     #[arg(long, value_name = "FILE")]
     pid_file: Option<PathBuf>,
 
-    /// The form of the log and of the node's messages on standard error. The default is the value of
+    /// The format of the log and of the node's messages on standard error. The default is the value of
     /// STARLING_LOG_FORMAT, or else text.
     #[arg(long, value_enum)]
     pub(super) log_format: Option<LogFormat>,
@@ -79,7 +79,7 @@ pub(super) enum LaunchError {
     NoInterface { name: String, known: String },
     #[error("the network interfaces could not be listed: {0}; give an address by --listen")]
     Interfaces(#[source] std::io::Error),
-    #[error("the process's number cannot be written to {}: {source}", .path.display())]
+    #[error("the process id cannot be written to {}: {source}", .path.display())]
     PidFile { path: PathBuf, source: std::io::Error },
     #[error("the node could not be started again after its lifetime: {0}")]
     Restart(#[source] std::io::Error),

@@ -51,7 +51,7 @@ pub(super) struct SqlOptions {
     file: Option<PathBuf>,
 
     /// Make tables of files: posts=posts.csv, logs='logs/*.json.gz', events=s3://bucket/events/. May be given several
-    /// times. The names of the files tell the format: .csv .tsv .json .jsonl .ndjson .parquet .avro .arrow .feather,
+    /// times. The files' extensions set the format: .csv .tsv .json .jsonl .ndjson .parquet .avro .arrow .feather,
     /// the text formats also with .gz .zst .bz2 .xz.
     #[arg(long = "table", value_name = "NAME=PATH[,NAME=PATH...]")]
     tables: Vec<String>,
@@ -61,7 +61,7 @@ pub(super) struct SqlOptions {
     format: Option<FormatArg>,
 
     /// Set how files are read: --option delimiter=';' for all tables, --option posts.delimiter=';' for one. May be
-    /// given several times. CSV has delimiter, has_header=false, encoding, quote, escape, comment, nulls=N/A,- (texts
+    /// given several times. CSV has delimiter, has_header=false, encoding, quote, escape, comment, nulls=N/A,- (strings
     /// that mean NULL), types (of some columns), decimal and thousands (the separators of numbers), union_by_name and
     /// truncated_rows=true. CSV and JSON have on_bad_row=skip, schema_infer_max_rec and compression. JSON has
     /// newline_delimited. CREATE EXTERNAL TABLE takes the same names in OPTIONS (delimiter ';').
@@ -79,7 +79,7 @@ pub(super) struct SqlOptions {
     #[arg(long, value_name = "N", conflicts_with = "join")]
     workers: Option<usize>,
 
-    /// The format of the rows. The default is the one that the name of --output-file ends in, or else a table.
+    /// The format of the rows. The default is that of the extension of --output-file, or else a table.
     #[arg(long, value_enum)]
     output: Option<RowFormat>,
 
@@ -130,7 +130,7 @@ impl From<FormatArg> for TableFormat {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum OnBadRowArg {
-    /// Fail with the row's place.
+    /// Fail with the row's location.
     Error,
     /// Leave the row out, and print how many rows were left out.
     Skip,

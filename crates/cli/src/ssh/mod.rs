@@ -51,7 +51,7 @@ pub(super) struct SshOptions {
     #[arg(long, value_name = "ARG", allow_hyphen_values = true)]
     ssh_arg: Vec<String>,
 
-    /// Go on without workers that do not start. Otherwise one of them ends the whole cluster.
+    /// Continue without workers that do not start. Otherwise one of them ends the whole cluster.
     #[arg(long)]
     keep_going: bool,
 
@@ -71,7 +71,7 @@ pub(super) struct SshOptions {
 /// The reasons why `node ssh` has ended or not begun.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SshError {
-    #[error("{0:?} is no host for ssh: write HOST, USER@HOST or a name from ~/.ssh/config")]
+    #[error("{0:?} is not a host for ssh: write HOST, USER@HOST or a name from ~/.ssh/config")]
     Host(String),
     #[error("{0} would run a scheduler without workers: name more hosts, or the same one again")]
     NoWorkers(String),
@@ -84,12 +84,12 @@ pub(super) enum SshError {
     #[error("this program could not be read for a copy: {0}; name one on the machines with --program PATH")]
     OwnProgram(#[source] std::io::Error),
     #[error(
-        "{host} has another system ({there}) than this program ({here}): build the program for it, and name it with --program \
-         PATH"
+        "{host} has a different platform ({there}) than this program ({here}): build the program for it, and name it \
+         with --program PATH"
     )]
     OtherSystem { host: String, there: String, here: String },
     #[error("{host}: {source}")]
-Io { host: String, source: std::io::Error },
+    Io { host: String, source: std::io::Error },
     #[error("{host}: {reason}")]
     Failed { host: String, reason: String },
     #[error("the scheduler on {host} has ended: {reason}")]

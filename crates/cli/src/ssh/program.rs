@@ -231,6 +231,6 @@ mod tests {
         let homes = tempfile::tempdir().unwrap();
         let copy = ProgramCopy { system: Some("Linux other".to_owned()), ..program(&homes) };
         let error = copy.provide(&stand_in(&homes), "alpha").await.unwrap_err();
-        assert!(error.to_string().starts_with("alpha has another system"), "{error}");
+        assert!(error.to_string().starts_with("alpha has a different platform"), "{error}");
     }
 }

@@ -32,15 +32,15 @@ pub(super) struct StatusOptions {
     #[arg(long, value_enum, default_value_t)]
     pub(super) output: ListFormat,
 
-    /// Wait until a node leads and at least N workers are there. Fails if that takes too long.
+    /// Wait until a node leads and at least N workers have joined. Fails if that takes too long.
     #[arg(long, value_name = "N")]
     wait: Option<usize>,
 
-    /// The longest time for --wait. The default is 60.
+    /// The timeout of --wait. The default is 60.
     #[arg(long, value_name = "SECONDS", requires = "wait")]
     timeout: Option<u64>,
 
-    /// Also ask each worker about its memory, processor time, disk and transfers.
+    /// Also ask each worker about its memory, CPU time, disk and transfers.
     #[arg(long)]
     workers: bool,
 

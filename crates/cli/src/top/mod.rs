@@ -35,7 +35,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The options of `node top`.
 #[derive(Debug, Args)]
 pub(super) struct TopOptions {
-    /// Print N plain lines, one each second, and end. Without a terminal, lines are printed until Ctrl-C.
+    /// Print N plain lines, one each second, and exit. Without a terminal, lines are printed until Ctrl-C.
     #[arg(long, value_name = "N")]
     lines: Option<u64>,
 

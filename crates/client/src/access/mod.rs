@@ -64,7 +64,7 @@ pub enum AccessError {
     )]
     Unreachable(Vec<MemberProblem>),
     /// Somebody else has rotated the secret at the same time, and the cluster has taken that secret.
-    #[error("another rotation at the same time has won: take the secret from the file of a node")]
+    #[error("a concurrent rotation has won: take the secret from the file of a node")]
     Overtaken,
 }
 
@@ -73,7 +73,7 @@ fn not_stored(error: &SecretError) -> String {
         SecretError::Io { path, source } => {
             format!("{} cannot be used: {source}; name another file with --new-secret-file", path.display())
         }
-        SecretError::NoHome => "there is no place for the new one: name a file with --new-secret-file".to_owned(),
+        SecretError::NoHome => "there is no file for the new one: name a file with --new-secret-file".to_owned(),
         error => error.to_string(),
     }
 }

@@ -58,5 +58,5 @@ impl Cluster {
 /// Asks one worker. `None` if it does not answer in time.
 async fn ask(mesh: &Mesh, node: NodeId) -> Option<WorkerVitals> {
     let answer = timeout(PATIENCE, question::ask(mesh, node, &Hello::Vitals)).await.ok()?;
-    answer.inspect_err(|error| tracing::debug!(%node, %error, "a worker tells nothing about itself")).ok()
+    answer.inspect_err(|error| tracing::debug!(%node, %error, "a worker did not report its metrics")).ok()
 }

@@ -128,7 +128,7 @@ fn build(path: &[String], leaves: &[(Path, String)]) -> Result<Option<Value>, Co
             let below = at.entry(key.clone()).or_insert_with(|| Value::Object(Map::new()));
             let Value::Object(object) = below else {
                 return Err(CoordinationError::Json(format!(
-                    "the metadata has something below {key}, which is no object"
+                    "the metadata has something below {key}, which is not an object"
                 )));
             };
             at = object;

@@ -85,11 +85,11 @@ impl JobClient {
 /// Reports the failure of a task that was fired and forgotten. Nobody waits for the task, so the failure is also
 /// written to stderr if the program logs nothing.
 fn report_fired_failure(task: TaskId, error: &ClientError) {
-    tracing::error!(%task, %error, "a task that was fired and forgotten has failed");
+    tracing::error!(%task, %error, "a fire-and-forget task has failed");
     let is_failure = FutureStatus::of::<()>(Some(Err(error))) == FutureStatus::Error;
     if is_failure && tracing::dispatcher::get_default(|subscriber| subscriber.is::<NoSubscriber>()) {
         // If this fails, nobody can be told.
-        let _ = writeln!(std::io::stderr(), "a task that was fired and forgotten has failed: {error}");
+        let _ = writeln!(std::io::stderr(), "a fire-and-forget task has failed: {error}");
     }
 }
 

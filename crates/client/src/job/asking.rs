@@ -187,7 +187,7 @@ impl MovedOutputs {
 /// The error after an answer of the wrong kind. That is a fault of the scheduler, whose other messages cannot be relied
 /// on either.
 pub(super) fn another_answer() -> ClientError {
-    ClientError::SchedulerLost("its answer did not fit the question".to_owned())
+    ClientError::SchedulerLost("its response did not match the request".to_owned())
 }
 
 /// Finds workers, each by its name or by the beginning of its node's id.
@@ -257,7 +257,7 @@ mod tests {
         let both = "host (ab0000000000), host (ac0000000000)";
         assert_eq!(error("gone"), format!("there is no worker gone: the cluster has {both}"));
         assert_eq!(error(""), format!("there is no worker : the cluster has {both}"));
-        assert_eq!(error("host"), format!("host may be any of {both}: say which by the beginning of its node's id"));
+        assert_eq!(error("host"), format!("host may be any of {both}: choose one by a prefix of its node's id"));
         assert_eq!(error("a"), error("host").replacen("host", "a", 1));
         let many = workers(&[("x", 1); 20]);
         assert!(find_workers(&many, &names(&["y"])).unwrap_err().to_string().ends_with("and 4 more"));

@@ -75,7 +75,7 @@ impl EndCause {
         match self {
             EndCause::Stopped => "it ended by itself".to_owned(),
             EndCause::Panicked => "it panicked".to_owned(),
-            EndCause::NotMade(problem) => format!("it could not be made: {problem}"),
+            EndCause::NotMade(problem) => format!("it could not be created: {problem}"),
             EndCause::Unseen => "it ended while its node had no link to the scheduler".to_owned(),
             EndCause::NodeLost(name) => format!("its node {name} was lost"),
         }
@@ -491,7 +491,7 @@ impl Directory {
             best = Some(best.map_or(candidate, |best| best.min(candidate)));
         }
         if let (Placement::Node(name), true) = (&spec.placement, fitting > 1) {
-            return Err(format!("{name} fits {fitting} nodes: give more digits of the id"));
+            return Err(format!("{name} matches {fitting} nodes: give more digits of the id"));
         }
         best.map(|(_, node)| node).ok_or_else(|| {
             let type_name = &spec.type_name;
@@ -501,12 +501,14 @@ impl Directory {
                     full.join(", ")
                 ),
                 _ if !lacking.is_empty() => format!(
-                    "the programs of the nodes [{}] cannot make actors of type {type_name}: start them from the program that has \
-                     `#[starling::actor] impl RemoteActor for` it",
+                    "the programs of the nodes [{}] cannot create actors of type {type_name}: start them from the \
+                     program that has `#[starling::actor] impl RemoteActor for` it",
                     lacking.join(", ")
                 ),
                 Placement::Node(name) => format!("no node that hosts actors is called {name}"),
-                Placement::Any | Placement::Near(_) => "no node hosts actors: start one with the role worker, auto or service".to_owned(),
+                Placement::Any | Placement::Near(_) => {
+                    "no node hosts actors: start one with the role worker, auto or service".to_owned()
+                }
             }
         })
     }

@@ -312,7 +312,7 @@ fn an_actor_is_spawned_once_the_ledger_has_it_on_the_emptiest_node_that_can() {
         ),
         (
             ActorSpec { type_name: "my::Other".to_owned(), ..spec("f", TWICE) },
-            "[n0, n1, n2] cannot make actors of type my::Other",
+            "[n0, n1, n2] cannot create actors of type my::Other",
         ),
         (ActorSpec { args: vec![0; ARGS_BYTES_MAX + 1].into(), ..spec("f", TWICE) }, "over the limit of 1048576"),
     ] {

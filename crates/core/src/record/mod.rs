@@ -136,7 +136,7 @@ pub enum ReadError {
         protocol: u32,
     },
     /// The record ends in the middle of a block: its scheduler was killed while it wrote, or the copy is incomplete.
-    #[error("the record is cut off at byte {at}")]
+    #[error("the record is truncated at byte {at}")]
     Cut {
         /// The position at which the last whole block ends, in bytes.
         at: u64,
@@ -547,7 +547,7 @@ impl<R: Read> Reader<R> {
         let first_job = self.header.first_job;
         let job_at = |job: u32| JobId(first_job.0.wrapping_add(job));
         Ok(match entry {
-            RecordEntry::Ended(_) => return Err(self.damaged("it has an end in the place of an event")),
+            RecordEntry::Ended(_) => return Err(self.damaged("it has an end marker instead of an event")),
             RecordEntry::Other(event) => event.into_owned(),
             RecordEntry::Submit { client, job, token, kinds, tasks } => {
                 let job = job_at(job);

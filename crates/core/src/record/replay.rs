@@ -309,13 +309,13 @@ impl Replay {
             let client = client.0;
             Some(match message {
                 ToClient::Finished { task: named, .. } if *named == task => {
-                    format!("client {client} is told that it has finished")
+                    format!("client {client} is notified that it has finished")
                 }
                 ToClient::Failed { task: named, failure } if *named == task => {
-                    format!("client {client} is told that it has failed: {failure}")
+                    format!("client {client} is notified that it has failed: {failure}")
                 }
                 ToClient::Recomputing { task: named } if *named == task => {
-                    format!("client {client} is told that it is computed again")
+                    format!("client {client} is notified that it is computed again")
                 }
                 _ => return None,
             })
@@ -462,13 +462,13 @@ fn describe_from_worker(message: &FromWorker) -> String {
         FromWorker::Suspended { task, attempt } => {
             format!("{task} waits for tasks that it has submitted, attempt {}", attempt.number())
         }
-        FromWorker::Resumed { task, attempt } => format!("{task} goes on, attempt {}", attempt.number()),
+        FromWorker::Resumed { task, attempt } => format!("{task} continues, attempt {}", attempt.number()),
         FromWorker::NotAcquired { task } => format!("it could not get a copy of {task}"),
-        FromWorker::Status(status) if status.paused => "its memory is short".to_owned(),
+        FromWorker::Status(status) if status.paused => "its memory is low".to_owned(),
         FromWorker::Status(_) => "its memory and threads".to_owned(),
         FromWorker::Leaving => "it wants to leave".to_owned(),
         FromWorker::Stopping { slots } => {
-            format!("cancelled tasks have not let go of {}", counted(*slots as usize, "thread"))
+            format!("cancelled tasks have not released {}", counted(*slots as usize, "thread"))
         }
     }
 }
@@ -491,7 +491,7 @@ fn describe_from_client(message: &FromClient) -> String {
         FromClient::Forget { name, .. } => format!("wants {name} to be forgotten"),
         FromClient::Jobs { .. } => "asked for the jobs".to_owned(),
         FromClient::Kept { name, .. } => format!("asked for {name}"),
-        FromClient::Watch { tasks } => format!("wants to hear of {}", counted(tasks.len(), "task")),
+        FromClient::Watch { tasks } => format!("watches {}", counted(tasks.len(), "task")),
         FromClient::Scattered { job, values } => format!("put {} into job {}", counted(values.len(), "value"), job.0),
         FromClient::Release { tasks } => format!("released {}", counted(tasks.len(), "result")),
         FromClient::WhoHas { .. } => "asked who has some outputs".to_owned(),

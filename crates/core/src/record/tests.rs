@@ -517,7 +517,7 @@ fn a_story_tells_of_every_change_with_its_worker_and_attempt() {
                    w1 (worker 1) is given attempt 3
      2.345678 s  w1 (worker 1) says: 4294967295.0 failed: it broke, attempt 3
                 -> erred
-                   client 0 is told that it has failed: task work (4294967295.0) on node 000000000000 failed: it broke
+                   client 0 is notified that it has failed: task work (4294967295.0) on node 000000000000 failed: it broke
      3.000000 s  client 0 released 1 result
                 -> forgotten";
     assert_eq!(story.join("\n"), expected);

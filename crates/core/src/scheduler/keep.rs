@@ -220,7 +220,7 @@ impl Scheduler {
         let job = self.board.jobs.job(id).filter(|job| job.client == client);
         let Some(job) = job else { return Err(format!("job {} is not this client's", id.0)) };
         match name {
-            KeptName::Job(named) if *named != id => return Err(format!("{name} is another job than {}", id.0)),
+            KeptName::Job(named) if *named != id => return Err(format!("{name} is not job {}", id.0)),
             KeptName::DataSet(text) if text.is_empty() || text.len() > NAME_BYTES_MAX => {
                 return Err(format!("the name of a data set has 1 to {NAME_BYTES_MAX} bytes"));
             }
@@ -235,7 +235,9 @@ impl Scheduler {
         let mut tasks = Vec::new();
         let mut values = Vec::new();
         let mut bytes = wanted.len() * 5 + job.name.len();
-        for index in ancestors(job, wanted).ok_or_else(|| format!("{name} names a task that job {} has not", id.0))? {
+        for index in
+            ancestors(job, wanted).ok_or_else(|| format!("{name} names a task that job {} does not have", id.0))?
+        {
             let Some(record) = job.get(index) else { continue };
             if record.kept_names == u8::MAX {
                 return Err(format!("task {} is kept under {} names already", TaskId::new(id, index), u8::MAX));

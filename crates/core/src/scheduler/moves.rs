@@ -105,7 +105,7 @@ impl Moves {
     /// Opens a request, which stays open until the caller closes it. Returns `None` if the client has too many.
     fn open_request(&mut self, client: ClientId, token: u64, effects: &mut Effects) -> Option<u64> {
         if self.requests.values().filter(|request| request.client == client).count() >= REQUESTS_MAX {
-            let problem = format!("{REQUESTS_MAX} requests are under way: wait for some of them to end");
+            let problem = format!("{REQUESTS_MAX} requests are in progress: wait for some of them to end");
             effects.tell_client(client, ToClient::Done { token, moved: 0, problem });
             return None;
         }

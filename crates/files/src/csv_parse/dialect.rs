@@ -264,13 +264,22 @@ impl Dialect {
 
 /// The first bytes of files that hold no text, each with the remedy.
 const PACKED: [(&[u8], &str); 6] = [
-    (b"\x1f\x8b", "the file is compressed; let its name end in .gz, or say so (option compression=gzip of tables)"),
+    (
+        b"\x1f\x8b",
+        "the file is compressed; give it the extension .gz, or name the codec (option compression=gzip of tables)",
+    ),
     (
         b"\x28\xb5\x2f\xfd",
-        "the file is compressed; let its name end in .zst, or say so (option compression=zstd of tables)",
+        "the file is compressed; give it the extension .zst, or name the codec (option compression=zstd of tables)",
     ),
-    (b"BZh", "the file is compressed; let its name end in .bz2, or say so (option compression=bzip2 of tables)"),
-    (b"\xfd7zXZ\0", "the file is compressed; let its name end in .xz, or say so (option compression=xz of tables)"),
+    (
+        b"BZh",
+        "the file is compressed; give it the extension .bz2, or name the codec (option compression=bzip2 of tables)",
+    ),
+    (
+        b"\xfd7zXZ\0",
+        "the file is compressed; give it the extension .xz, or name the codec (option compression=xz of tables)",
+    ),
     (b"PK\x03\x04", "the file is a workbook or an archive; save its table as CSV, or unpack it"),
     (b"\xd0\xcf\x11\xe0", "the file is a workbook; save its table as CSV"),
 ];

@@ -14,7 +14,7 @@ pub enum CsvError {
         source: io::Error,
     },
     /// The path matches nothing.
-    #[error("there is no file {pattern}; correct the path, and see that every worker has the file under it")]
+    #[error("there is no file {pattern}; correct the path, and make sure that every worker has the file under it")]
     NotFound {
         /// The path or pattern.
         pattern: String,
@@ -35,8 +35,8 @@ pub enum CsvError {
     },
     /// The file has changed since it was cut in blocks.
     #[error(
-        "{path} is not the file that was found: it has changed, or this worker has another copy; start again when nothing \
-         writes to it, or copy it with its time (cp -p, rsync -t)"
+        "{path} is not the file that was found: it has changed, or this worker has another copy; start again when \
+         nothing writes to it, or copy it with its modification time (cp -p, rsync -t)"
     )]
     Changed {
         /// The file.

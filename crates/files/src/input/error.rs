@@ -52,7 +52,7 @@ pub enum ReadError {
         remedy: &'static str,
     },
     /// A compressed file cannot be unpacked.
-    #[error("{path} is not a whole {compression} file; copy it again, or set its compression")]
+    #[error("{path} is not a complete {compression} file; copy it again, or set its compression")]
     Unpack {
         /// The file.
         path: String,

@@ -36,8 +36,8 @@ pub enum ItemEnd {
 }
 
 const BRACKETS: &str = "its brackets do not match";
-const QUOTES: &str = "it has a quote that neither opens nor closes a text";
-const OPEN: &str = "a text in it is not closed";
+const QUOTES: &str = "it has a quote that neither opens nor closes a string";
+const OPEN: &str = "a string in it is not closed";
 
 impl ItemScan {
     /// Scans the next bytes of the item and looks for its end.

@@ -194,7 +194,7 @@ impl RemoteRead {
             }
             open.left = open.left.checked_sub(nbytes).filter(|_| nbytes > 0).ok_or(Error::Precondition {
                 path: String::new(),
-                source: "the response has another length than the file".into(),
+                source: "the response and the file differ in length".into(),
             })?;
             Ok((pieces, open))
         })?;

@@ -53,7 +53,7 @@ pub(super) fn parts(url: &str) -> Result<(&str, &str, &str), ReadError> {
     let (scheme, rest) = url.split_once("://").ok_or_else(|| bad(url, "it has no scheme"))?;
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     if without_user(scheme, host) != host {
-        return Err(bad(url, "it names a user, whom errors would show; leave the user out"));
+        return Err(bad(url, "it contains a user name, which errors would reveal; leave the user out"));
     }
     if host.is_empty() || path.is_empty() {
         return Err(bad(url, format!("write it as {scheme}://HOST/PATH, or s3://BUCKET/PATH")));
@@ -140,7 +140,7 @@ mod tests {
         assert!(Arc::ptr_eq(&located.remote.store, &other.remote.store));
         for (url, expected) in [
             ("hdfs:///logs/a.txt", "write it as hdfs://HOST/PATH"),
-            ("hdfs://me@namenode/a.txt", "it names a user"),
+            ("hdfs://me@namenode/a.txt", "it contains a user name"),
             ("ftp://host/a.txt", "abfss:// and hdfs:// are known"),
         ] {
             let error = locate(url).map(drop).unwrap_err().to_string();

@@ -72,7 +72,8 @@ pub(super) fn azure(scheme: &str, authority: &str, environment: &[(String, Strin
     };
     let store = builder.build().map_err(|error| MakeError::Environment(format!("{error}; {credentials}")))?;
     let remedy = format!(
-        "{scheme}://{authority} is reached by each node's own environment; here the server is {endpoint}, and {credentials}"
+        "{scheme}://{authority} is accessed with each node's own environment; here the server is {endpoint}, and \
+         {credentials}"
     );
     Remote::of_bucket(store, StoreKind::Container, "Azure", &remedy)
 }

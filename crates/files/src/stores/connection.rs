@@ -240,7 +240,7 @@ impl ServerClient {
             let mut answer = self.note_contact(answer)?;
             let status = answer.status().as_u16();
             if let Some(pause) = pause(status, answer.headers(), self.is_cloud(), put_off) {
-                tracing::info!(host = request.uri().host(), status, ?pause, "a server asks for fewer requests");
+                tracing::info!(host = request.uri().host(), status, ?pause, "a server throttles requests");
                 tokio::time::sleep(pause).await;
                 put_off += pause;
                 continue;

@@ -58,7 +58,7 @@ pub(super) fn gcs(bucket: &str, environment: &[(String, String)]) -> Result<Remo
     );
     let store = builder.build().map_err(|error| MakeError::Environment(format!("{error}; {credentials}")))?;
     let endpoint = endpoint.map(|(name, url)| format!("{name} is {url}, and ")).unwrap_or_default();
-    let remedy = format!("gs://{bucket} is reached by each node's own environment; here {endpoint}{credentials}");
+    let remedy = format!("gs://{bucket} is accessed with each node's own environment; here {endpoint}{credentials}");
     Remote::of_bucket(store, StoreKind::Bucket, "GCS", &remedy)
 }
 

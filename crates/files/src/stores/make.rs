@@ -119,7 +119,7 @@ pub(super) fn http(base: &str) -> Result<Remote, MakeError> {
         remedy: format!(
             "{base} must answer on every node{}",
             if base.starts_with("https:") {
-                "; if it has a certificate of your own authority, name that authority's file in SSL_CERT_FILE"
+                "; if it has a certificate from a private CA, name that CA's file in SSL_CERT_FILE"
             } else {
                 ""
             }

@@ -55,7 +55,8 @@ pub(super) fn s3(bucket: &str, environment: &[(String, String)]) -> Result<Remot
         .with_http_connector(Connector { threads: threads()?, protocol: StoreProtocol::S3 { region } })
         .with_retry(bucket_retries(has_credentials))
         .build()?;
-    let remedy = format!("s3://{bucket} is reached by each node's own environment{origin}; {}", describe(&variables));
+    let remedy =
+        format!("s3://{bucket} is accessed with each node's own environment{origin}; {}", describe(&variables));
     Remote::of_bucket(store, StoreKind::Bucket, "S3", &remedy)
 }
 

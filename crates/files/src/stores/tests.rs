@@ -51,8 +51,8 @@ fn the_store_of_a_url_is_made_without_asking_anybody() {
     for (scheme, host, name, remedy) in [
         ("http", "files.example:8080", "HTTP", "http://files.example:8080 must answer"),
         ("https", "files.example", "HTTP", "https://files.example must answer"),
-        ("s3", "bucket", "S3", "s3://bucket is reached by"),
-        ("s3a", "bucket", "S3", "s3://bucket is reached by"),
+        ("s3", "bucket", "S3", "s3://bucket is accessed with"),
+        ("s3a", "bucket", "S3", "s3://bucket is accessed with"),
         ("hdfs", "namenode.example:8020", "HDFS", "hdfs://namenode.example:8020 and its data nodes"),
     ] {
         let made = open(scheme, host, &[]).unwrap();

@@ -192,7 +192,7 @@ impl Batches {
         let mut batches = Vec::new();
         for length in lengths {
             let length = usize::try_from(length).ok().filter(|length| *length <= rest.len());
-            let length = length.ok_or_else(|| ArrowError::IpcError("a stream of batches is cut off".to_owned()))?;
+            let length = length.ok_or_else(|| ArrowError::IpcError("a stream of batches is truncated".to_owned()))?;
             let mut message = arrow::buffer::Buffer::from(rest.split_to(length));
             while !message.is_empty() {
                 batches.extend(decoder.decode(&mut message)?);

@@ -155,10 +155,10 @@ pub enum CsvTableError {
 fn remedy(value: &str) -> &'static str {
     match value.bytes().any(|byte| byte.is_ascii_digit()) {
         true if value.contains([',', '.']) => {
-            "say what numbers have before decimals (option decimal) and between thousands (option thousands), "
+            "set the decimal separator (option decimal) and the thousands separator (option thousands), "
         }
         true => "",
-        false => "name that text in the option nulls if it stands for no value, ",
+        false => "name that string in the option nulls if it means NULL, ",
     }
 }
 

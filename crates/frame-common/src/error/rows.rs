@@ -17,7 +17,7 @@ pub enum RowsError {
         columns: Vec<String>,
     },
     /// Two columns have the same name, so that rows could not tell them apart.
-    #[error("two columns are named {column:?}: give one of them another name, as by AS in the query")]
+    #[error("two columns are named {column:?}: rename one of them with AS in the query")]
     Ambiguous {
         /// The name.
         column: String,

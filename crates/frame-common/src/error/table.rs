@@ -5,8 +5,8 @@ use datafusion_common::DataFusionError;
 use crate::table_format::TableFormat;
 
 /// The file extensions that are known.
-const ENDINGS: &str = ".csv, .tsv, .json, .jsonl, .ndjson, .parquet, .pq, .avro, .arrow or .feather, the text formats also with \
-                       .gz, .zst, .bz2 or .xz behind it; or say the format (--format, TableSource::format)";
+const ENDINGS: &str = ".csv, .tsv, .json, .jsonl, .ndjson, .parquet, .pq, .avro, .arrow or .feather, the text formats \
+                       also with .gz, .zst, .bz2 or .xz appended; or name the format (--format, TableSource::format)";
 
 /// What to do about a file whose extension is not that of a table.
 fn about_extension(path: &str) -> String {
@@ -20,7 +20,7 @@ fn about_extension(path: &str) -> String {
             "is that of an ORC file, which cannot be read: convert it with dask.dataframe.read_orc(...).to_parquet(...)"
                 .to_owned()
         }
-        _ => format!("does not say what it holds: it should end in {ENDINGS}"),
+        _ => format!("has no known extension: it should end in {ENDINGS}"),
     }
 }
 
@@ -69,7 +69,7 @@ pub enum TableError {
     },
     /// No file at the location has a known extension.
     #[error(
-        "{location} holds {files}, whose names do not say what is in them: they should end in {endings}",
+        "{location} holds {files}, whose names have no known extension: they should end in {endings}",
         endings = ENDINGS
     )]
     OtherFiles {
@@ -95,7 +95,7 @@ pub enum TableError {
         second: String,
     },
     /// The file is compressed, but its format has its own compression.
-    #[error("{path}: {format} files hold their own compression and are not read from a compressed file: decompress it")]
+    #[error("{path}: {format} files are compressed internally and are not read from a compressed file: decompress it")]
     Compressed {
         /// The file.
         path: String,
@@ -103,7 +103,7 @@ pub enum TableError {
         format: TableFormat,
     },
     /// The locations are in several stores.
-    #[error("{first} and {second} lie in different stores: make a table of each, and a view of both with UNION ALL")]
+    #[error("{first} and {second} are in different stores: make a table of each, and a view of both with UNION ALL")]
     Stores {
         /// One of the stores.
         first: String,
@@ -111,7 +111,7 @@ pub enum TableError {
         second: String,
     },
     /// The directories of the files give different columns.
-    #[error("{path} is in directories that give the columns {found:?}, and others give {expected:?}")]
+    #[error("{path} is in partition directories for the columns {found:?}, and others for {expected:?}")]
     Partitions {
         /// A file that differs.
         path: String,
@@ -122,7 +122,7 @@ pub enum TableError {
     },
     /// A glob selects some of the directories that give columns.
     #[error(
-        "{location} chooses among directories that give columns: name the directory above them or write {key}=*, and choose \
+        "{location} chooses among partition directories: name the directory above them or write {key}=*, and choose \
          with WHERE"
     )]
     PartitionGlob {

@@ -90,7 +90,7 @@ impl CsvReadOptions {
     pub fn of(theirs: &CsvOptions, has_header: bool) -> Result<CsvReadOptions> {
         let default = CsvReadOptions::default();
         if theirs.null_regex.is_some() {
-            return plan_err!("null_regex is not supported; name the texts that are NULL in the option nulls");
+            return plan_err!("null_regex is not supported; name the strings that are NULL in the option nulls");
         }
         if theirs.terminator.is_some_and(|end| !matches!(end, b'\n' | b'\r')) {
             return plan_err!("the terminator may be a newline or a carriage return: records end with either, or both");

@@ -49,8 +49,8 @@ impl RowFault {
             RowFaultKind::Unclosed => CsvError::Unclosed { path, line }.into(),
             RowFaultKind::FieldCount { expected, found } => CsvError::FieldCount { path, line, expected, found }.into(),
             RowFaultKind::LateQuote => {
-                let message = "a space stands between a separator and a quote, which is text then; take such spaces out \
-                               of the file";
+                let message = "a space is between a separator and a quote, so the field is not quoted; remove such \
+                               spaces from the file";
                 CsvError::Row { path, line, message: message.to_owned() }.into()
             }
             RowFaultKind::NotUtf8 => CsvError::NotUtf8 { path, line }.into(),

@@ -46,7 +46,7 @@ impl SampledFile<'_> {
         let shown = if separator == '\t' { "tab".to_owned() } else { format!("'{separator}'") };
         self.has_given_delimiter.then(|| {
             format!(
-                "{} has one column, {name:?}; if these are several, say what separates them: option delimiter={shown}",
+                "{} has one column, {name:?}; if these are several, name their separator: option delimiter={shown}",
                 self.path
             )
         })
@@ -61,14 +61,13 @@ impl SampledFile<'_> {
         };
         if let Some(name) = column(ColumnSample::has_late_quotes) {
             return Some(format!(
-                "the quotes in column {name} of {path} are text, since a space stands before them; take the spaces \
-                 behind separators out of the file"
+                "the quotes in column {name} of {path} are text, since a space precedes them; remove the spaces after \
+                 separators from the file"
             ));
         }
         let name = column(ColumnSample::has_spaces).filter(|_| self.are_names_spaced)?;
         Some(format!(
-            "texts of {path} begin with the space that stands behind each separator; take it away in the query, \
-             such as ltrim({})",
+            "strings of {path} begin with the space after each separator; remove it in the query, such as ltrim({})",
             quote_identifier(name)
         ))
     }
@@ -111,29 +110,28 @@ impl SampledFile<'_> {
         let name = quote_identifier(column);
         let remedy = match Oddity::of(&respelled(text)) {
             Some(Oddity::Separators) => {
-                "say what its numbers have between thousands (option thousands) or before decimals (option decimal)"
-                    .to_owned()
+                "set its thousands separator (option thousands) or decimal separator (option decimal)".to_owned()
             }
             Some(Oddity::Marker) => {
-                format!("if such texts stand for no value, say so: option nulls={}", seen.markers())
+                format!("if such strings mean NULL, say so: option nulls={}", seen.markers())
             }
             Some(Oddity::Unit(unit)) => {
-                format!("make numbers of it in the query, such as CAST(replace({name}, '{unit}', '') AS double)")
+                format!("convert it to numbers in the query, such as CAST(replace({name}, '{unit}', '') AS double)")
             }
-            Some(Oddity::Negative) => "write numbers below zero with a minus sign before them".to_owned(),
+            Some(Oddity::Negative) => "write negative numbers with a leading minus sign".to_owned(),
             Some(Oddity::Date { has_time: false }) => {
                 let form = date_format(text);
-                format!("make dates of it in the query, in the order that they have: to_date({name}, '{form}')")
+                format!("convert it to dates in the query, with their format: to_date({name}, '{form}')")
             }
             Some(Oddity::Date { has_time: true }) => {
                 let form = date_format(text);
                 let time = if text.matches(':').count() > 1 { "%H:%M:%S" } else { "%H:%M" };
                 format!(
-                    "make times of it in the query, in the order that they have: to_timestamp({name}, '{form} {time}')"
+                    "convert it to timestamps in the query, with their format: to_timestamp({name}, '{form} {time}')"
                 )
             }
             None => format!(
-                "if it stands for no value, say so: option nulls={}; if its row is no record, leave that out: options \
+                "if it means NULL, say so: option nulls={}; if its row is not a record, leave that out: options \
              types={column} {data_type} and on_bad_row=skip",
                 seen.markers()
             ),

@@ -51,7 +51,7 @@ pub enum JsonTableError {
         column: String,
     },
     /// A record has a key that was in none of the records from which the columns were inferred.
-    #[error("{path}, line {line}: there is a key {column}, which is no column of the table; {remedy}")]
+    #[error("{path}, line {line}: there is a key {column}, which is not a column of the table; {remedy}")]
     Column {
         /// The file.
         path: String,
@@ -79,8 +79,8 @@ pub enum JsonTableError {
 }
 
 /// The advice if the columns were inferred from a sample of the records.
-const LOOK: &str = "look at more records for the columns (--option schema_infer_max_rec=1000000000, infer_rows in a program, OPTIONS \
-                    (schema_infer_max_rec 1000000000) in CREATE EXTERNAL TABLE), or give a schema";
+const LOOK: &str = "infer the columns from more records (--option schema_infer_max_rec=1000000000, infer_rows in a \
+                    program, OPTIONS (schema_infer_max_rec 1000000000) in CREATE EXTERNAL TABLE), or give a schema";
 const CHANGE: &str = "change the schema, or leave such rows out (on_bad_row skip)";
 
 impl JsonTableError {

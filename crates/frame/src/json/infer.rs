@@ -168,10 +168,7 @@ pub(super) async fn columns(
     let mut records = JsonShape::default();
     seen.into_iter().for_each(|seen| records.widen(seen.records));
     if records == JsonShape::Nothing {
-        tracing::warn!(
-            "there is no record in {}, so the table has no columns: a schema names them",
-            shown(&root, files)
-        );
+        tracing::warn!("there is no record in {}, so the table has no columns: give a schema", shown(&root, files));
     }
     if records.keys() > KEYS_MAX {
         return Err(JsonTableError::Keys { path: shown(&root, files), limit: KEYS_MAX }.into());

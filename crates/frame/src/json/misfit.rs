@@ -33,7 +33,7 @@ impl fmt::Display for JsonMisfit {
                 write!(f, "{written} in column {column} is not of type {data_type}")
             }
             MisfitReason::Null => write!(f, "column {column} is missing or null, but may not be NULL"),
-            MisfitReason::NoColumn => write!(f, "there is a key {column}, which is no column of the table"),
+            MisfitReason::NoColumn => write!(f, "there is a key {column}, which is not a column of the table"),
         }
     }
 }

@@ -467,7 +467,7 @@ mod tests {
     fn an_item_that_does_not_show_where_it_ends_is_told() {
         let arrays = [
             ("[{\"n\": 1},\n{\"n\": 2, {\"n\": 3}]\n", "its brackets do not match"),
-            ("[{\"n\": 1},\n{\"n\": \"2},\n{\"n\": 3}]", "a text in it is not closed"),
+            ("[{\"n\": 1},\n{\"n\": \"2},\n{\"n\": 3}]", "a string in it is not closed"),
             ("[{\"n\": 1},\n{\"n\": 2", "the file ends in it"),
         ];
         for (text, why) in arrays {

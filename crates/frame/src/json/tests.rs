@@ -123,7 +123,7 @@ async fn files_without_a_record_are_told_with_the_remedy() {
         let path = folder.file(name, text);
         folder.frames.register("t", TableSource::new(&path)).await.unwrap();
         let found = warnings.of(&path);
-        let expected = format!("{path}, so the table has no columns: a schema names them");
+        let expected = format!("{path}, so the table has no columns: give a schema");
         assert!(matches!(&found[..], [one] if one.ends_with(&expected)), "{found:?}");
     }
 }

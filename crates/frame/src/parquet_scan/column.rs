@@ -89,7 +89,9 @@ impl ColumnReader {
             let count = page.rows.min(rows.end - self.at);
             let present = page.pass(count, &mut nulls)?;
             match &mut page.values {
-                PageValues::Keys(_) if !plain.is_empty() => return Err(unknown("keys after plain values")),
+                PageValues::Keys(_) if !plain.is_empty() => {
+                    return Err(unknown("dictionary indices after plain values"));
+                }
                 PageValues::Keys(runs) => {
                     let before = keys.len();
                     keys.reserve_exact(rows.len() - before);
@@ -110,7 +112,7 @@ impl ColumnReader {
         let size = u32::try_from(dictionary.len()).unwrap_or(u32::MAX);
         // This has no branch, and so compares several keys at once.
         if keys.iter().fold(false, |is_beyond, key| is_beyond | (*key >= size)) {
-            return Err(unknown("a key that the dictionary does not have"));
+            return Err(unknown("an index that the dictionary does not have"));
         }
         if plain.is_empty() {
             return Ok(Cells { values: dictionary, places: Some(spread(keys, nulls)), is_keyed: true, data_type });
@@ -214,7 +216,7 @@ impl DataPage {
             let mut marks = vec![0; count];
             runs.read(&mut marks)?;
             if marks.iter().fold(0, |all, mark| all | mark) > 1 {
-                return Err(unknown("a mark of more than one bit"));
+                return Err(unknown("a definition level of more than one bit"));
             }
             let marks = NullBuffer::new(BooleanBuffer::collect_bool(count, |row| marks[row] == 1));
             nulls.append_buffer(&marks);
@@ -228,7 +230,7 @@ impl DataPage {
 /// Takes the first bytes.
 fn split(bytes: &mut Bytes, count: u32) -> Result<Bytes> {
     let count = count as usize;
-    if count <= bytes.len() { Ok(bytes.split_to(count)) } else { Err(unknown("a page that is cut off")) }
+    if count <= bytes.len() { Ok(bytes.split_to(count)) } else { Err(unknown("a truncated page")) }
 }
 
 /// Gives the rows that are not NULL these numbers, one after the other.

@@ -220,7 +220,7 @@ impl ChunkReader for FileBytes {
 
     fn get_bytes(&self, at: u64, length: usize) -> Result<Bytes, ParquetError> {
         if length as u64 > self.len.saturating_sub(at) {
-            return Err(ParquetError::EOF("a page ends behind its file".to_owned()));
+            return Err(ParquetError::EOF("a page ends beyond its file".to_owned()));
         }
         let mut bytes = vec![0; length];
         self.file.read_exact_at(&mut bytes, at)?;

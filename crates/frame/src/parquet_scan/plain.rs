@@ -163,7 +163,7 @@ fn next_text<'a>(bytes: &'a [u8], at: &mut usize) -> Option<&'a [u8]> {
 }
 
 fn cut_off() -> DataFusionError {
-    unknown("values that are cut off")
+    unknown("truncated values")
 }
 
 #[cfg(test)]

@@ -118,7 +118,7 @@ impl Runs {
 }
 
 fn cut_off() -> DataFusionError {
-    unknown("a run that is cut off")
+    unknown("a truncated run")
 }
 
 /// Fills `numbers` with the packed numbers from index `first` on.

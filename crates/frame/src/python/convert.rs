@@ -128,7 +128,7 @@ fn read_columns(mut stream: Bytes, wanted: &SchemaRef) -> Result<Vec<RecordBatch
 }
 
 fn take_bytes(stream: &mut Bytes, nbytes: usize) -> Result<Bytes> {
-    if nbytes <= stream.len() { Ok(stream.split_to(nbytes)) } else { exec_err!("a partition is cut off") }
+    if nbytes <= stream.len() { Ok(stream.split_to(nbytes)) } else { exec_err!("a partition is truncated") }
 }
 
 fn find_column(stored: &Schema, wanted: &Field) -> Result<usize> {

@@ -203,10 +203,10 @@ async fn files_that_are_in_the_way_are_named() {
     folder.file("d/notes.txt", "x");
     folder.file("d/b/Makefile", "x");
     let others = folder.error(TableSource::new(folder.path("d"))).await.to_string();
-    assert!(others.contains("d holds Makefile, notes.txt, whose names do not say what is in them"), "{others}");
+    assert!(others.contains("d holds Makefile, notes.txt, whose names have no known extension"), "{others}");
     folder.file("d/a.csv", "n\n1\n");
     let one = folder.error(TableSource::new(folder.path("d/*.*"))).await.to_string();
-    assert!(one.contains("d/notes.txt does not say what it holds"), "{one}");
+    assert!(one.contains("d/notes.txt has no known extension"), "{one}");
     let archive = folder.error(TableSource::new(folder.file("posts.csv.ZIP", "x"))).await.to_string();
     assert!(
         archive.ends_with("posts.csv.ZIP is an archive: unpack it, and name the files that were in it"),
@@ -322,7 +322,7 @@ async fn what_is_no_table_is_told_with_what_to_do() {
     let missing = folder.error(TableSource::new(folder.path("empty"))).await;
     assert!(matches!(missing, TableError::NoFiles { .. }), "{missing}");
     let unknown = folder.error(TableSource::new(folder.file("x.dat", "x"))).await;
-    assert!(unknown.to_string().contains("x.dat does not say what it holds: it should end in .csv"), "{unknown}");
+    assert!(unknown.to_string().contains("x.dat has no known extension: it should end in .csv"), "{unknown}");
     let compressed = folder.error(TableSource::new(folder.file("x.parquet.gz", "x"))).await;
     assert!(matches!(compressed, TableError::Compressed { .. }), "{compressed}");
     folder.file("mixed/a.csv", "n\n1\n");

@@ -335,7 +335,7 @@ impl Piece {
         }
         if own.len() != shape.len() || self.to.len() != shape.len() {
             let (own, axes, targets) = (own.len(), shape.len(), self.to.len());
-            let text = format!("a piece with {own} axes and places along {targets} does not fit a block with {axes}");
+            let text = format!("a piece with {own} axes and indices along {targets} does not fit a block with {axes}");
             return Err(KernelError::Argument(text));
         }
         for (axis, (target, len)) in self.to.iter().zip(shape).enumerate() {
@@ -345,7 +345,7 @@ impl Piece {
                     (own[axis] > 0 && end > *len).then(|| end - 1)
                 }
                 Target::List(places) if places.len() != own[axis] => {
-                    let text = format!("{} places do not fit {} elements along axis {axis}", places.len(), own[axis]);
+                    let text = format!("{} indices do not fit {} elements along axis {axis}", places.len(), own[axis]);
                     return Err(KernelError::Argument(text));
                 }
                 Target::List(places) => places.iter().copied().find(|place| place >= len),

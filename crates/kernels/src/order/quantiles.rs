@@ -20,7 +20,7 @@ pub fn quantiles(chunk: &Chunk, axis: usize, at: &[f64], skips_nan: bool) -> Res
         return Err(KernelError::NoReduction { reduction: "quantile", dtype: chunk.dtype() });
     }
     if let Some(wrong) = at.iter().find(|part| !(0.0..=1.0).contains(*part)) {
-        return Err(KernelError::Argument(format!("a quantile is a part between 0 and 1, not {wrong}")));
+        return Err(KernelError::Argument(format!("a quantile must be between 0 and 1, not {wrong}")));
     }
     let lanes = Lanes::new(chunk, axis)?;
     let mut order: Vec<usize> = (0..at.len()).collect();

@@ -26,7 +26,7 @@ pub fn unique(chunk: &Chunk) -> Result<(Chunk, Chunk), KernelError> {
 /// If there is no part, or the parts have different types, or other than one count for each element.
 pub fn merge_unique(parts: &[(&Chunk, &Chunk)]) -> Result<(Chunk, Chunk), KernelError> {
     let Some((first, _)) = parts.first() else {
-        return Err(KernelError::Argument("there are no parts with different elements to merge".to_owned()));
+        return Err(KernelError::Argument("there are no parts with unique elements to merge".to_owned()));
     };
     with_element!(first.dtype(), T => {
         let mut entries = Vec::with_capacity(parts.iter().map(|(values, _)| values.len()).sum());

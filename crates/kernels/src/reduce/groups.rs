@@ -27,7 +27,7 @@ pub fn grouped(
     let len = *shape.get(axis).ok_or(KernelError::Axis { axis, axes: shape.len() })?;
     let first = *region.starts.get(axis).ok_or(KernelError::Axis { axis, axes: region.starts.len() })?;
     if labels.len() != len {
-        return Err(KernelError::Argument(format!("{} labels do not belong to {len} elements", labels.len())));
+        return Err(KernelError::Argument(format!("{} labels do not match {len} elements", labels.len())));
     }
     let (places, ends) = sorted(labels, groups)?;
     let starts = || std::iter::once(0).chain(ends.iter().copied());

@@ -212,7 +212,7 @@ async fn admit(
 ) -> Response {
     let text = match site.access.judge(peer.ip(), request.headers()) {
         Verdict::Admitted => return next.run(request).await,
-        Verdict::OtherSite => return problem(StatusCode::FORBIDDEN, "pages of other sites get no answer"),
+        Verdict::OtherSite => return problem(StatusCode::FORBIDDEN, "cross-site requests are refused"),
         Verdict::OtherName => return problem(StatusCode::FORBIDDEN, OTHER_NAME),
         Verdict::NoToken => {
             "give the token: `node dashboard` prints a link with it, and Python has `client.dashboard_link`"
@@ -234,7 +234,7 @@ async fn limit_time(request: Request, next: Next) -> Response {
 }
 
 async fn in_time(limit: Duration, answer: impl Future<Output = Response>) -> Response {
-    const TEXT: &str = "the cluster does not answer in time: it is busy, or has no leader; `node status` tells";
+    const TEXT: &str = "the cluster does not answer in time: it is busy, or has no leader; check `node status`";
     timeout(limit, answer).await.unwrap_or_else(|_| problem(StatusCode::GATEWAY_TIMEOUT, TEXT))
 }
 

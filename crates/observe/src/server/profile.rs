@@ -49,7 +49,7 @@ pub(super) async fn profile(
         return problem(StatusCode::NOT_FOUND, "there is no such node: /api/v1/overview lists them");
     }
     let Ok(_turn) = site.profiles.try_acquire() else {
-        return problem(StatusCode::TOO_MANY_REQUESTS, "others take profiles now: try again in some seconds");
+        return problem(StatusCode::TOO_MANY_REQUESTS, "other profiles are running: try again in a few seconds");
     };
     let answer = async {
         match source.profile(id, seconds).await {

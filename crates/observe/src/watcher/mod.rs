@@ -181,8 +181,8 @@ impl Watcher {
         };
         let problem = match asked {
             Ok(Ok(())) => None,
-            Ok(Err(error)) => Some(format!("the scheduler does not answer, so the figures are old: {error}")),
-            Err(_) => Some("the scheduler does not answer in time, so the figures are old".to_owned()),
+            Ok(Err(error)) => Some(format!("the scheduler does not answer, so the metrics are stale: {error}")),
+            Err(_) => Some("the scheduler does not answer in time, so the metrics are stale".to_owned()),
         };
         if status.leader.is_some() {
             state.vitals.refresh(&self.source).await;

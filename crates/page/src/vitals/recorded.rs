@@ -327,8 +327,8 @@ mod tests {
         let past = past_of(answers);
         let texts: Vec<&str> = past.events().iter().map(|event| event.text.as_str()).collect();
         let expected = [
-            "worker alpha begins to write outputs to disk",
-            "worker alpha pauses, because its memory is short",
+            "worker alpha begins to spill outputs to disk",
+            "worker alpha pauses, because its memory is low",
             "worker beta is up",
             "worker beta has left or does not answer",
         ];

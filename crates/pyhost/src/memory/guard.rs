@@ -143,7 +143,7 @@ fn kill_one(memory: &WorkerMemory, processes: &[Arc<Process>], used: WorkerUse, 
         nbytes,
         worker = used.total,
         limit,
-        "a Python process is killed for its memory"
+        "a Python process is killed for using too much memory"
     );
     victim.memory.over_limit.get_or_init(|| OverLimit { nbytes, total: used.total, limit, is_crowded_out });
     victim.results.set_over_limit();

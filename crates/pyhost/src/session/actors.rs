@@ -29,7 +29,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(50);
 /// The time without calls after which the address of an actor is forgotten.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-const NOT_FOUND: &str = "has not been there for a minute: it was released or stopped, or its restart has failed";
+const NOT_FOUND: &str = "has been missing for a minute: it was released or stopped, or its restart has failed";
 /// The time between two checks whether a missing actor was stopped.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const STOPPED: &str = "was stopped: start it again with start_actor";

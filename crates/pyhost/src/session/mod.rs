@@ -290,7 +290,7 @@ impl Session {
                 None => return Err(Failure::other(format!("there is no task {number}, or it was released"))),
                 Some(OutputState::Submitted(future)) => futures.push(future.clone()),
                 Some(OutputState::Answer | OutputState::Query(_)) => {
-                    return Err(Failure::other(format!("{number} is an answer and no task")));
+                    return Err(Failure::other(format!("{number} is a response, not a task")));
                 }
                 Some(OutputState::Refused(failure)) => return Err(failure.clone()),
             }

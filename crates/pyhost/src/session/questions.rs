@@ -67,7 +67,7 @@ impl Session {
     pub(super) async fn answer(self: Arc<Session>, number: u64, question: &[u8]) -> Value {
         let answered = match serde_json::from_slice(question) {
             Ok(question) => self.find_answer(number, question).await,
-            Err(error) => Err(format!("this release has no answer to that: {error}")),
+            Err(error) => Err(format!("this release does not support the request: {error}")),
         };
         match answered {
             Ok(answer) => json!({"ok": answer}),

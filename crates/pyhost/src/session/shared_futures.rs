@@ -126,7 +126,9 @@ async fn collect_while_followed(session: Weak<Session>) {
         let began = Instant::now();
         let left = collect(&session.cluster()).await;
         pause = COLLECT_INTERVAL + 2 * began.elapsed();
-        let Ok(left) = left.inspect_err(|error| tracing::debug!(%error, "shares are collected later")) else {
+        let Ok(left) =
+            left.inspect_err(|error| tracing::debug!(%error, "unused shared futures will be released later"))
+        else {
             continue;
         };
         let mut shares = session.shares.lock();

@@ -45,7 +45,7 @@ class _Side:
             if holds_missing(column.dtype):
                 return replace(column, may_be_null=True)
             if column.kind is Kind.BOOLEAN:
-                return Hole("booleans with gaps, which become objects", is_final=True)
+                return Hole("booleans with missing values, which become objects", is_final=True)
             return Column(cast_to(f"{column.sql} /* {check} */", FLOAT64), FLOAT64, null_marker=column.sql)
 
         self.frame = replace(self.frame, columns=tuple(attempt(with_gaps, value) for value in self.frame.columns))

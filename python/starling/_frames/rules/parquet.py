@@ -150,7 +150,7 @@ _ROW: Final = Column("file_row_index()", INT64, may_be_null=False)
 @rule("ReadParquetFSSpec")
 def _read_parquet(translate: Translator, expr: Expr) -> Frame:
     options, meta = options_of(expr), expr._meta
-    require(type(expr._dataset_info["fs"]) is LocalFileSystem, "files in a store")
+    require(type(expr._dataset_info["fs"]) is LocalFileSystem, "files in an object store")
     is_plain = expr.engine is ArrowDatasetEngine and set(options["kwargs"] or ()) <= {"dtype_backend"}
     require(is_plain and options["_partitions"] is None, "read_parquet with these options")
     require(not expr._plan["empty"], "an empty dataset")

@@ -109,7 +109,7 @@ impl FrameReader {
         let key = &self.cipher.key;
         let opened = Tag::try_from(tag)
             .and_then(|tag| key.open_in_place_separate_tag(nonce, Aad::from(length), tag, bytes, 0..).map(drop));
-        let changed = |_| io::Error::new(io::ErrorKind::InvalidData, "a frame is not what the peer sent");
+        let changed = |_| io::Error::new(io::ErrorKind::InvalidData, "a frame failed authentication");
         Poll::Ready(opened.map_err(changed))
     }
 }

@@ -135,7 +135,7 @@ pub(crate) async fn read_block(blocks: &mut Blocks, shape: &BlockShape, bytes_ma
     shape.check(bytes_max)?;
     let (files, places): (u32, Vec<BufferPlace>) = blocks.read_header().await?;
     if files as usize > FILES_MAX || places.is_empty() && files > 0 {
-        return Err(invalid("too many files with a block"));
+        return Err(invalid("too many file descriptors with a block"));
     }
     if places.is_empty() {
         return blocks.read_block(shape, bytes_max).await;
@@ -143,7 +143,7 @@ pub(crate) async fn read_block(blocks: &mut Blocks, shape: &BlockShape, bytes_ma
     let mut memories = Vec::with_capacity(files as usize);
     for _ in 0..files {
         blocks.read_byte().await?;
-        let file = socket(blocks)?.take_file().ok_or_else(|| invalid("a file is missing"))?;
+        let file = socket(blocks)?.take_file().ok_or_else(|| invalid("a file descriptor is missing"))?;
         // At least half of each memory belongs to the block.
         let opening = tokio::task::spawn_blocking(move || shared::open(file, bytes_max.saturating_mul(2)));
         memories.push(opening.await.map_err(io::Error::other)??);

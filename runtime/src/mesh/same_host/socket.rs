@@ -55,7 +55,7 @@ fn receive(socket: impl AsFd, buf: &mut [u8], files: &mut VecDeque<File>) -> io:
         }
     }
     if files.len() > FILES_WAITING_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "too many files were sent"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "too many file descriptors were sent"));
     }
     Ok(received.bytes)
 }
@@ -67,7 +67,7 @@ fn send(socket: impl AsFd, bytes: &[u8], file: Option<&File>) -> io::Result<usiz
     if let Some(files) = &files
         && !control.push(SendAncillaryMessage::ScmRights(files))
     {
-        return Err(io::Error::other("a file does not fit into a message"));
+        return Err(io::Error::other("a file descriptor does not fit into a message"));
     }
     Ok(sendmsg(socket, &[IoSlice::new(bytes)], &mut control, SendFlags::NOSIGNAL)?)
 }

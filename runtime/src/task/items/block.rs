@@ -75,7 +75,7 @@ pub fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, FailureCa
                 "{name} cannot travel between tasks (self-describing types such as serde_json::Value cannot): map it to a \
                  struct in the same stage"
             ),
-            error => format!("{} bytes are no {name}: {error}; {NOT_READ_BACK}", bytes.len()),
+            error => format!("{} bytes are not a valid {name}: {error}; {NOT_READ_BACK}", bytes.len()),
         };
         FailureCause::Codec { message }
     })
@@ -198,7 +198,7 @@ impl Bucket {
     pub fn pairs(&self) -> Result<impl Iterator<Item = (&[u8], &[u8])>, FailureCause> {
         let keys = self.keys.as_ref().ok_or_else(|| FailureCause::Codec { message: "a bucket has no keys".into() })?;
         if keys.count() != self.items.count() {
-            return Err(FailureCause::Codec { message: "a bucket has not as many keys as items".into() });
+            return Err(FailureCause::Codec { message: "a bucket's numbers of keys and items differ".into() });
         }
         Ok(keys.items()?.zip(self.items.items()?))
     }

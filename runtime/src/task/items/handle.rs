@@ -85,7 +85,7 @@ pub struct TaskFn<P, R> {
 /// A closure for a step of a collection: a [`TaskFn`], and nothing else. For a bare closure, the compiler says what to
 /// write.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is no task that this step takes",
+    message = "`{Self}` is not a task that this step takes",
     label = "not made by `task!`, or with other parameters or another result",
     note = "a closure goes to the workers as a task, with the types of its parameters: `task!(|line: String| line.len())`",
     note = "`filter` and `remove` take the item by reference and give a `bool`: `task!(|line: &String| line.is_empty())`"

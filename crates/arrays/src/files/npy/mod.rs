@@ -146,7 +146,10 @@ fn joined(cluster: &Cluster, mut arrays: Vec<(String, Node)>, path: &str) -> Res
         for (name, node) in &arrays {
             let own = node.shape();
             if own.is_empty() {
-                return Err(refused(name, "the array has no axes, so others cannot follow it: use from_npy_stack"));
+                return Err(refused(
+                    name,
+                    "the array has no axes, so it cannot be concatenated with others: use from_npy_stack",
+                ));
             }
             if node.dtype != like.dtype || own.len() != shape.len() || own[1..] != shape[1..] {
                 let (found, expected) = (node.dtype, like.dtype);

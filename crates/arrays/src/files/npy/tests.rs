@@ -79,7 +79,7 @@ fn what_is_wrong_with_a_file_is_told_with_its_name() {
     let bytes = fs::read(&path).unwrap();
     fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
     let error = open(&path).unwrap_err();
-    assert!(error.contains("short.npy: the file has 927 bytes, and its header tells of 928"), "{error}");
+    assert!(error.contains("short.npy: the file has 927 bytes, and its header declares 928"), "{error}");
     let error = source.read(&spans([(0, 1)])).unwrap_err().to_string();
     assert!(error.contains("short.npy is not the file that was found"), "{error}");
     fs::write(&path, "no array").unwrap();

@@ -134,7 +134,7 @@ impl Place {
     fn write_to(&self, file: &File, chunk: &Chunk, spans: &Spans) -> io::Result<()> {
         let fits = spans.len() == self.shape.len() && spans.iter().map(|span| &span.len).eq(chunk.shape());
         if !fits {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "a block has another shape than the plan says"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "a block does not have the planned shape"));
         }
         if chunk.is_empty() {
             return Ok(());

@@ -29,7 +29,7 @@ pub(super) fn check(target: &str, version: ZarrVersion, overwrite: bool) -> Resu
     blobs::check_writable(target)?;
     for above in groups_above(target) {
         match look(above)? {
-            Found::Array(_) => return Err(refused(above, "this is an array, which cannot have another one in it")),
+            Found::Array(_) => return Err(refused(above, "this is an array, which cannot contain another array")),
             Found::Group(other) if other != version => {
                 return Err(refused(
                     above,

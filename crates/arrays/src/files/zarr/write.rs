@@ -229,7 +229,7 @@ impl ChunkWriter {
             && spans.iter().map(|span| &span.len).eq(block.shape())
             && spans.iter().zip(&self.chunk).all(|(span, chunk)| *chunk > 0 && span.start.is_multiple_of(*chunk));
         if !fits {
-            return Err(refused(&self.root, "a block has another shape than the plan says"));
+            return Err(refused(&self.root, "a block does not have the planned shape"));
         }
         if block.is_empty() {
             return Ok(());

@@ -50,7 +50,7 @@ pub(crate) struct Header {
 pub(crate) fn extent(beginning: &[u8; BEGINNING]) -> Result<Range<usize>, String> {
     let [m0, m1, m2, m3, m4, m5, major, _, a, b, c, d] = *beginning;
     if [m0, m1, m2, m3, m4, m5] != *MAGIC {
-        return Err("this is no .npy file: it does not begin with NumPy's mark".to_owned());
+        return Err("this is not an .npy file: it does not begin with NumPy's magic string".to_owned());
     }
     let (start, len) = match major {
         1 => (10, u16::from_le_bytes([a, b]).into()),
@@ -79,7 +79,7 @@ impl Header {
                 (*descr, *is_fortran, shape)
             }
             (Some(Literal::List(_)), ..) => {
-                return Err("the elements have several fields: save each field in a file of its own".to_owned());
+                return Err("the array has a structured dtype: save each field in a file of its own".to_owned());
             }
             _ => return Err(damaged()),
         };
@@ -254,11 +254,11 @@ mod tests {
     fn what_cannot_be_read_says_why() {
         let error = |descr: &str| parse(&format!("{{'descr': {descr}, 'fortran_order': False, 'shape': (1,)}}"));
         assert!(error("'<f2'").unwrap_err().contains("elements of type \"<f2\" cannot be read"));
-        assert!(error("[('a', '<f8')]").unwrap_err().contains("several fields"));
+        assert!(error("[('a', '<f8')]").unwrap_err().contains("structured dtype"));
         for damaged in ["", "{", "{'descr': '<f8'}", "{'descr': '<f8', 'fortran_order': False, 'shape': (-1,)}"] {
             assert!(parse(damaged).unwrap_err().contains("damaged"), "{damaged}");
         }
         assert!(parse(&"(".repeat(100_000)).is_err());
-        assert!(extent(b"PK\x03\x04........").unwrap_err().contains("no .npy file"));
+        assert!(extent(b"PK\x03\x04........").unwrap_err().contains("not an .npy file"));
     }
 }

@@ -33,7 +33,7 @@ impl NpySource {
         let failed = |reason: String| refused(file.path(), reason);
         let nbytes = file.nbytes();
         let short = |wanted: u64| {
-            failed(format!("the file has {nbytes} bytes, and its header tells of {wanted}: copy it again, as a whole"))
+            failed(format!("the file has {nbytes} bytes, and its header declares {wanted}: copy it again in full"))
         };
         if nbytes < BEGINNING as u64 {
             return Err(short(BEGINNING as u64));

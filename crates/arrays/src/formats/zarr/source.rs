@@ -56,8 +56,8 @@ fn unknown(root: &str, error: &dyn std::error::Error) -> ArrayError {
     refused(
         root,
         format!(
-            "the array cannot be read: {error}; write it again without that: there are the codecs blosc, gzip, zlib, \
-             zstd, crc32c, sharding_indexed and transpose"
+            "the array cannot be read: {error}; write it again without that: the supported codecs are blosc, gzip, \
+             zlib, zstd, crc32c, sharding_indexed and transpose"
         ),
     )
 }

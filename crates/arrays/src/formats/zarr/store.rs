@@ -156,7 +156,7 @@ impl WritableStorageTraits for Store {
         let place = self.place(key);
         // The folder goes when the writing ends, and must not come back.
         if !is_url(&self.root) && !Path::new(&self.root).is_dir() {
-            return Err(StorageError::Other("the array is not written any more".to_owned()));
+            return Err(StorageError::Other("the write of the array has ended".to_owned()));
         }
         blobs::write(&place, value).map_err(failed)
     }

@@ -95,7 +95,7 @@ fn without_a_subscriber_the_failure_of_what_was_fired_is_told_on_stderr() {
     let (_, name) = concat!(module_path!(), "::fires_what_fails").split_once("::").unwrap();
     let output = alone.args(["--exact", name, "--ignored"]).output().unwrap();
     let told = String::from_utf8_lossy(&output.stderr);
-    assert!(told.contains("a task that was fired and forgotten has failed: "), "{told}");
+    assert!(told.contains("a fire-and-forget task has failed: "), "{told}");
 }
 
 #[tokio::test]

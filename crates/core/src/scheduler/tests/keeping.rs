@@ -148,9 +148,9 @@ fn what_cannot_be_kept_is_refused() {
     keep(&mut env, 1, data_set("a"), &[0]);
     keep(&mut env, 0, data_set("a"), &[1]);
     env.expect(&[
-        "c0 < done: 0 moveddata set a names a task that job 0 has not",
+        "c0 < done: 0 moveddata set a names a task that job 0 does not have",
         "c0 < done: 0 movedthe name of a data set has 1 to 256 bytes",
-        "c0 < done: 0 movedjob 3 is another job than 0",
+        "c0 < done: 0 movedjob 3 is not job 0",
         "c1 < done: 0 movedjob 0 is not this client's",
         "c0 < done: 0 movedwhat is needed to compute data set a again takes more than 8388608 bytes: scatter large arguments",
     ]);

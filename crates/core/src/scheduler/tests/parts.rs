@@ -46,10 +46,10 @@ fn a_task_goes_where_the_most_bytes_of_what_it_takes_are() {
 fn a_part_that_does_not_exist_is_refused() {
     let mut env = Env::new(&[1]);
     env.submit(vec![spec(0, &[]), taking(part(8, 8, 0), spec(1, &[0]))]);
-    env.expect(&["c0 < rejected: task 0.1 cannot be taken: part 8 of 8 does not exist: parts are numbered from 0"]);
+    env.expect(&["c0 < rejected: task 0.1 cannot be accepted: part 8 of 8 does not exist: parts are numbered from 0"]);
     env.submit(vec![spec(0, &[]), taking(part(7, 8, 2), spec(1, &[0]))]);
     env.expect(&[
-        "c0 < rejected: task 0.1 cannot be taken: parts are taken from input 2 on, and there are 1: name an \
+        "c0 < rejected: task 0.1 cannot be accepted: parts are taken from input 2 on, and there are 1: name an \
                   input of the task",
     ]);
     assert_eq!(env.scheduler.counts().total(), 0);

@@ -76,12 +76,12 @@ fn a_refused_submission_leaves_nothing_behind() {
     let mut foreign = spec(1, &[]);
     foreign.task = TaskId::new(JobId(5), 1);
     let refused = [
-        (vec![spec(0, &[]), spec(2, &[])], "task 2 was sent where task 1 was due"),
-        (vec![spec(1, &[])], "task 1 was sent where task 0 was due"),
+        (vec![spec(0, &[]), spec(2, &[])], "task 2 was sent where task 1 was expected"),
+        (vec![spec(1, &[])], "task 1 was sent where task 0 was expected"),
         (vec![spec(0, &[]), spec(1, &[1])], "the graph has a cycle: 0.1 -> 0.1: remove one of these inputs"),
         (
             vec![spec(0, &[]), spec(1, &[0, 2]), spec(2, &[])],
-            "task 0.1 has the input 0.2, which is no task of the graph: add it, or correct the name",
+            "task 0.1 has the input 0.2, which is not a task of the graph: add it, or correct the name",
         ),
         (
             vec![spec(0, &[]), unknown],

@@ -140,7 +140,7 @@ async fn texts_for_no_value_are_told_and_are_null_if_they_are_named() {
     let path = bench.write("a.csv", "id,age\n1,34\n2,N/A\n3,-\n");
     let table = bench.open(&path, fine()).await;
     let expected = format!(
-        "column age is text, not numbers, because of \"N/A\" in {path}, line 3; if such texts stand for no value, say \
+        "column age is text, not numbers, because of \"N/A\" in {path}, line 3; if such strings mean NULL, say \
          so: option nulls=N/A,-"
     );
     assert_eq!(table.warnings(), [expected]);
@@ -186,11 +186,11 @@ async fn what_may_not_be_meant_is_told_with_the_remedy() {
         ),
         ("at\n31.01.2024 08:30\n", "column at is text, not times, because of ", "to_timestamp(at, '%d.%m.%Y %H:%M')"),
         ("Sum\n$12.50\n$7\n", "column Sum is text, not numbers, because of \"$12.50\"", "replace(\"Sum\", '$', '')"),
-        ("sum\n(0.75)\n12.50\n", "column sum is text, not numbers, because of \"(0.75)\"", "with a minus sign before"),
+        ("sum\n(0.75)\n12.50\n", "column sum is text, not numbers, because of \"(0.75)\"", "with a leading minus sign"),
         ("day\n2024-02-01\n?\n", "column day is text, not dates, because of \"?\"", "option nulls=?"),
         ("a,b\n1,x\n,\n,\n", "ends in rows of nothing but separators, from line 3 on", "WHERE a IS NOT NULL"),
-        ("id, name\n1, Ann\n", "begin with the space that stands behind each separator", "ltrim(name)"),
-        ("a,b\n1, \"x\"\n", "the quotes in column b of ", "take the spaces behind separators out of the file"),
+        ("id, name\n1, Ann\n", "begin with the space after each separator", "ltrim(name)"),
+        ("a,b\n1, \"x\"\n", "the quotes in column b of ", "remove the spaces after separators from the file"),
     ];
     for (text, cause, remedy) in files {
         let table = bench.open(&bench.write("a.csv", text), fine()).await;
@@ -202,9 +202,8 @@ async fn what_may_not_be_meant_is_told_with_the_remedy() {
     }
     let path = bench.write("a.tsv", "id,name\n1,x\n");
     let options = CsvReadOptions { delimiter: b'\t', find_delimiter: false, ..fine() };
-    let expected = format!(
-        "{path} has one column, \"id,name\"; if these are several, say what separates them: option delimiter=','"
-    );
+    let expected =
+        format!("{path} has one column, \"id,name\"; if these are several, name their separator: option delimiter=','");
     assert_eq!(bench.open(&path, options).await.warnings(), [expected]);
 }
 
@@ -214,8 +213,8 @@ async fn a_row_of_sums_is_told_and_left_out_if_its_column_has_a_type() {
     let path = bench.write("a.csv", "id,sum\n1,2.5\n2,3\n3,4\nTotal,9.5\n");
     let table = bench.open(&path, fine()).await;
     let expected = format!(
-        "column id is text, not numbers, because of \"Total\" in {path}, line 5; if it stands for no value, say so: option \
-         nulls=Total; if its row is no record, leave that out: options types=id bigint and on_bad_row=skip"
+        "column id is text, not numbers, because of \"Total\" in {path}, line 5; if it means NULL, say so: option \
+         nulls=Total; if its row is not a record, leave that out: options types=id bigint and on_bad_row=skip"
     );
     assert_eq!(table.warnings(), [expected]);
     let mut options = fine();
@@ -280,5 +279,5 @@ async fn a_file_that_cannot_be_read_so_names_the_cause() {
     assert_eq!(names(&table), ["id", "name", "sum"]);
     let path = bench.write("b.csv", "id, name, n\n1, \"Hill, Tom\", 2\n");
     let error = bench.read_error(&path, fine(), 1).await;
-    assert!(error.contains("line 2: a space stands between a separator and a quote"), "{error}");
+    assert!(error.contains("line 2: a space is between a separator and a quote"), "{error}");
 }

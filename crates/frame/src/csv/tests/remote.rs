@@ -124,7 +124,7 @@ async fn compressed_objects_are_streamed_with_all_of_their_parts() {
                 Ok(table) => bench.read(&table, 1).await.unwrap_err(),
                 Err(error) => chain(&error),
             };
-            assert!(error.contains(&format!("{name} is not a whole {} file", compression.name())), "{error}");
+            assert!(error.contains(&format!("{name} is not a complete {} file", compression.name())), "{error}");
         }
     }
 }

@@ -129,7 +129,8 @@ fn parquet_options(state: &dyn Session, format: LakeFormat, settings: &Settings)
     options.set_config_format(ConfigFileType::PARQUET);
     options.alter_with_string_hash_map(settings).map_err(|error| match unknown_name(&error.to_string()) {
         Some(name) => plan_datafusion_err!(
-            "{format} tables have no option {name}: there are version, timestamp, metadata_file and those of Parquet"
+            "{format} tables have no option {name}: the options are version, timestamp, metadata_file and those of \
+             Parquet"
         ),
         None => error,
     })?;

@@ -137,7 +137,7 @@ pub(crate) async fn create_file_table(
     if let Some(path) = found.paths.first()
         && let Some((name, _)) = partitions.iter().find(|(name, _)| path.get(name).is_none())
     {
-        return plan_err!("{name} is not among the columns that the directories give: {:?}", keys()?);
+        return plan_err!("{name} is not among the partition columns: {:?}", keys()?);
     }
     if let Some(stored) = &stored
         && matches!(kind, TableFormat::Parquet | TableFormat::Avro | TableFormat::Arrow)

@@ -172,7 +172,7 @@ fn an_impossible_requirement_is_refused() {
     let mut play = Play::new(&[1]);
     play.submit(vec![only_at(spec(0, &[]), &[""], false)]);
     let lines = play.take();
-    assert!(lines[0].starts_with("c0 < rejected: task 0.0 cannot be taken"), "{lines:?}");
+    assert!(lines[0].starts_with("c0 < rejected: task 0.0 cannot be accepted"), "{lines:?}");
     assert_eq!(play.state(0), TaskState::Forgotten);
 }
 
