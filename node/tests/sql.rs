@@ -269,7 +269,7 @@ struct Running {
 }
 
 /// The pause between two repetitions of an action.
-const AGAIN_AFTER: Duration = Duration::from_millis(300);
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 impl Running {
     fn start(mut command: Command, output: impl FnOnce(&mut Child) -> Box<dyn Read + Send>) -> Running {
@@ -310,13 +310,13 @@ impl Running {
         let mut done = Instant::now();
         while !seen.contains(text) {
             assert!(Instant::now() < deadline, "no {text:?} came, but:\n{seen}");
-            match self.said.recv_timeout(AGAIN_AFTER) {
+            match self.said.recv_timeout(RETRY_INTERVAL) {
                 Ok(bytes) => seen.push_str(&String::from_utf8_lossy(&bytes)),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => panic!("it ended without {text:?}:\n{seen}"),
             }
             // Output may arrive all the time, such as a query's progress.
-            if done.elapsed() >= AGAIN_AFTER {
+            if done.elapsed() >= RETRY_INTERVAL {
                 again();
                 done = Instant::now();
             }

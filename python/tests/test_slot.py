@@ -83,7 +83,7 @@ def node() -> Iterator[Node]:
     node = Node(own, memory, tickets, profiles)
     node.connection.put(wire.HELLO, 0, b"{}")
     node.connection.put(wire.PROFILE, 0, b"", its_profiles.detach())
-    node.connection.put(wire.TRAY, 0, b"", os.dup(memory))
+    node.connection.put(wire.PREFETCH, 0, b"", os.dup(memory))
     node.connection.put(wire.AHEAD, 0, b"", its_tickets)
     node.connection.flush()
     assert next(node.frames()).kind == wire.HELLO

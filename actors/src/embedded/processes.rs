@@ -31,7 +31,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest time in which the processes have to end by themselves.
 const END_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time between two looks at the processes.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn start(workers: usize) -> Result<Cluster, ProcessesError> {
     if std::env::var_os(WORKER_ENV).is_some() {
@@ -57,7 +57,7 @@ pub(super) async fn start(workers: usize) -> Result<Cluster, ProcessesError> {
     }
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
-        let there = timeout(LOOK_EVERY, cluster.wait_for_workers(workers)).await;
+        let there = timeout(POLL_INTERVAL, cluster.wait_for_workers(workers)).await;
         if let Ok(there) = there {
             there.map_err(ClusterError::from)?;
             return Ok(cluster);

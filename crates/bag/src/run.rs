@@ -30,7 +30,7 @@ const INLINE_BYTES_MAX: u64 = 16 << 10;
 pub(crate) const PROGRAM_BYTES_MAX: u64 = 4 << 10;
 
 /// The number of times that a failed computation starts over.
-const AGAIN_MAX: u32 = 3;
+const RETRIES_MAX: u32 = 3;
 
 /// Counts how often a computation may still start over.
 ///
@@ -43,7 +43,7 @@ pub(crate) struct Retries {
 
 impl Retries {
     pub(crate) fn new() -> Retries {
-        Retries { left: AGAIN_MAX }
+        Retries { left: RETRIES_MAX }
     }
 
     /// Returns true if the computation should start over after `error`, and counts that.

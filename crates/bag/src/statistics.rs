@@ -102,16 +102,16 @@ pub(crate) fn statistic_sink(statistic: Statistic) -> Result<(AnySink, ItemType)
 }
 
 fn folding<A: Data, S: Serialize + 'static>(state: S, add: fn(&mut S, A)) -> (AnySink, ItemType) {
-    (AnySink::new::<A>(Folding { state, add }), ItemType::of::<A>())
+    (AnySink::new::<A>(FoldSink { state, add }), ItemType::of::<A>())
 }
 
 /// A fold by a function of this crate. The output is the state.
-struct Folding<A, S> {
+struct FoldSink<A, S> {
     state: S,
     add: fn(&mut S, A),
 }
 
-impl<A: 'static, S: Serialize + 'static> Sink<A> for Folding<A, S> {
+impl<A: 'static, S: Serialize + 'static> Sink<A> for FoldSink<A, S> {
     fn push(&mut self, item: A) -> Result<(), Stop> {
         (self.add)(&mut self.state, item);
         Ok(())

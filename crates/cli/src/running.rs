@@ -20,7 +20,7 @@ use super::status::StatusView;
 use super::{CliError, eprint_line};
 
 /// The longest time that a stopping worker waits for the scheduler to move its outputs and let it go.
-const RETIRE_PATIENCE: Duration = Duration::from_secs(60);
+const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time between two checks for a leader.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -252,7 +252,7 @@ async fn leave(node: Node, role: NodeRole, manager: &ServiceManager, hint: &str)
         NodeRole::Scheduler | NodeRole::Service => eprint_line(format_args!("leaving; {hint}")),
         NodeRole::Auto | NodeRole::Joining | NodeRole::Worker => {
             eprint_line(format_args!("leaving, once other workers hold all of this worker's outputs; {hint}"));
-            if manager.extend(node.retire(RETIRE_PATIENCE)).await {
+            if manager.extend(node.retire(RETIRE_TIMEOUT)).await {
                 eprint_line(format_args!("{LET_GO}"));
             } else {
                 eprint_line(format_args!(

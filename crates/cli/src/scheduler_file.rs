@@ -22,7 +22,7 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 /// wait, since questions that are given up only add to the load of a scheduler that many nodes join.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time between two looks at the file.
-const AGAIN_AFTER: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The largest file that is read, in bytes.
 const FILE_BYTES_MAX: u64 = 16 << 10;
 
@@ -87,7 +87,7 @@ pub(super) async fn find_cluster(
             eprint_line(format_args!("waiting for the scheduler that writes {}: {problem}", path.display()));
             has_said = true;
         }
-        sleep(AGAIN_AFTER).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 

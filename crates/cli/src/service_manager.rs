@@ -13,7 +13,7 @@ use tokio::time::timeout;
 /// The longest time that a message may take if the manager does not read.
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between two requests for more time.
-const EXTEND_EVERY: Duration = Duration::from_secs(10);
+const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
 /// A request for 30 seconds more.
 const EXTEND: &str = "EXTEND_TIMEOUT_USEC=30000000";
 
@@ -62,7 +62,7 @@ impl ServiceManager {
         let mut work = pin!(work);
         loop {
             self.say(EXTEND);
-            if let Ok(done) = timeout(EXTEND_EVERY, work.as_mut()).await {
+            if let Ok(done) = timeout(EXTEND_INTERVAL, work.as_mut()).await {
                 return done;
             }
         }

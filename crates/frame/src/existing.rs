@@ -117,7 +117,7 @@ enum PlaceError {
 
 /// Finds the existing files for a `COPY` that is about to run. Returns its plan without our option, and the files to
 /// replace; `None` for other plans.
-pub(super) async fn look(
+pub(super) async fn check_target(
     plan: &LogicalPlan,
     session: &dyn Session,
 ) -> Result<Option<(LogicalPlan, Option<ReplacedFiles>)>> {
@@ -127,7 +127,7 @@ pub(super) async fn look(
             let old = files_to_replace(&copy, existing, session).await?;
             Some((LogicalPlan::Copy(copy), old))
         }
-        LogicalPlan::Analyze(analyze) => Box::pin(look(&analyze.input, session)).await?.map(|(input, old)| {
+        LogicalPlan::Analyze(analyze) => Box::pin(check_target(&analyze.input, session)).await?.map(|(input, old)| {
             let analyze = Analyze { input: Arc::new(input), ..analyze.clone() };
             (LogicalPlan::Analyze(analyze), old)
         }),
@@ -323,13 +323,13 @@ const MARK: &str = "part";
 /// True if a write to a directory gives such names: `part-00003-5f0c...9a.parquet` by a task,
 /// `1wXb...Qe_3.part.parquet` by the client. Arrow files of the client have no mark.
 fn is_written(name: &str) -> bool {
-    let (stem, endings) = name.split_once('.').unwrap_or((name, ""));
+    let (stem, extensions) = name.split_once('.').unwrap_or((name, ""));
     let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     if let Some((number, write)) = stem.strip_prefix("part-").and_then(|rest| rest.split_once('-')) {
         return is_digits(number) && write.len() == 16 && write.bytes().all(|byte| byte.is_ascii_hexdigit());
     }
     let (write, number) = stem.split_once('_').unwrap_or((stem, "0"));
-    let is_marked = endings.starts_with(&format!("{MARK}.")) || endings == "arrow" && stem.contains('_');
+    let is_marked = extensions.starts_with(&format!("{MARK}.")) || extensions == "arrow" && stem.contains('_');
     is_marked && write.len() == 16 && write.bytes().all(|byte| byte.is_ascii_alphanumeric()) && is_digits(number)
 }
 

@@ -14,7 +14,7 @@ use crate::source::{Asked, ClusterSource, Losses, Source};
 use crate::watcher::{Message, Watcher};
 
 /// The longest wait for the scheduler.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Looks at a cluster until it is dropped.
 pub struct Viewer {
@@ -59,7 +59,7 @@ impl Viewer {
 
     /// The sizes of the outputs by function, the largest first. Empty if the scheduler does not answer.
     pub async fn outputs(&self) -> Vec<NbytesOf> {
-        let mut outputs = match timeout(PATIENCE, self.watcher.source().outputs()).await {
+        let mut outputs = match timeout(REQUEST_TIMEOUT, self.watcher.source().outputs()).await {
             Ok(Ok(outputs)) => outputs,
             Ok(Err(_)) | Err(_) => Vec::new(),
         };

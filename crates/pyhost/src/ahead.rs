@@ -1,7 +1,7 @@
 //! The next tasks of a process, which it has before it is free for them.
 //!
-//! Each lies in a [`Tray`] as one message, with its inputs. The process takes the next message when its task has ended.
-//! Until then this side can take it back, and then the task does not run there as well.
+//! Each lies in a [`PrefetchBuffer`] as one message, with its inputs. The process takes the next message when its task
+//! has ended. Until then this side can take it back, and then the task does not run there as well.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,7 +14,7 @@ use starling_runtime::executor::TakesAhead;
 use starling_runtime::task::TaskArgs;
 
 use crate::frame::{Frame, Header, Kind, QUIET};
-use crate::prefetch::{Ticket, Tray, TrayFiles};
+use crate::prefetch::{PrefetchBuffer, PrefetchFiles, Ticket};
 use crate::process::Process;
 use crate::socket::{append, task_frames};
 use crate::state::results::Reference;
@@ -40,7 +40,7 @@ pub(crate) struct Ahead {
 }
 
 struct Given {
-    tray: Tray,
+    prefetch: PrefetchBuffer,
     /// The tasks that their thread has not come to, in the order in which they run. The last ones have not begun.
     tasks: VecDeque<GivenTask>,
     /// The task that its thread has come to, until it has ended.
@@ -59,7 +59,7 @@ impl Given {
     fn split_off(&mut self, tickets: &[Ticket]) -> Vec<(TaskId, Attempt)> {
         let awaited: Vec<Ticket> = tickets.iter().copied().take_while(|ticket| !self.lists(*ticket)).collect();
         // There is room for them, since they were there before.
-        let _ = self.tray.write_tickets(&awaited);
+        let _ = self.prefetch.write_tickets(&awaited);
         // Both lists have the same order.
         let mut tickets = tickets[awaited.len()..].iter().peekable();
         let (back, begun): (VecDeque<GivenTask>, VecDeque<GivenTask>) = std::mem::take(&mut self.tasks)
@@ -76,15 +76,15 @@ struct GivenTask {
     /// Its number in the process.
     number: u64,
     ticket: Ticket,
-    /// True if the process may leave the output in the tray, which wakes nobody.
+    /// True if the process may leave the output in the prefetch buffer, which wakes nobody.
     is_quiet: bool,
 }
 
 impl Ahead {
     /// A place for the tasks of this process, and the files that the process has to get.
-    pub(crate) fn new(process: &Arc<Process>) -> io::Result<(Ahead, TrayFiles)> {
-        let (tray, files) = Tray::new()?;
-        let given = Mutex::new(Given { tray, tasks: VecDeque::new(), current: None, is_over: false });
+    pub(crate) fn new(process: &Arc<Process>) -> io::Result<(Ahead, PrefetchFiles)> {
+        let (prefetch, files) = PrefetchBuffer::new()?;
+        let given = Mutex::new(Given { prefetch, tasks: VecDeque::new(), current: None, is_over: false });
         Ok((Ahead { process: Arc::downgrade(process), given }, files))
     }
 
@@ -100,7 +100,7 @@ impl Ahead {
 
     /// Lets the process have the tasks that were [taken](TakesAhead::take) for it. After an error they can be given back.
     pub(crate) fn hand_over(&self) -> io::Result<()> {
-        self.given().tray.hand_over()
+        self.given().prefetch.hand_over()
     }
 
     /// True if the process has tasks that their thread has not come to.
@@ -129,17 +129,18 @@ impl Ahead {
         Some(given.current.insert(current).number)
     }
 
-    /// True if the process may leave the output of the current task in the tray.
+    /// True if the process may leave the output of the current task in the prefetch buffer.
     pub(crate) fn is_quiet(&self) -> bool {
         self.given().current.as_ref().is_some_and(|current| current.is_quiet)
     }
 
-    /// The ends that the process has left in the tray: none, or that of the current task and perhaps of the next ones.
+    /// The ends that the process has left in the prefetch buffer: none, or that of the current task and perhaps of the
+    /// next ones.
     pub(crate) fn left_ends(&self) -> io::Result<Vec<Frame>> {
         let given = self.given();
         let Some(current) = given.current.as_ref().filter(|current| current.is_quiet) else { return Ok(Vec::new()) };
         let tasks = || std::iter::once(current).chain(&given.tasks);
-        let outputs = given.tray.answers(tasks().map(|task| task.ticket))?;
+        let outputs = given.prefetch.answers(tasks().map(|task| task.ticket))?;
         let end = |(task, body): (&GivenTask, _)| Frame {
             kind: Kind::Return,
             flags: 0,
@@ -155,7 +156,7 @@ impl Ahead {
         let mut given = self.given();
         given.current = None;
         let oldest = given.tasks.front().map(|given| given.ticket);
-        given.tray.free_before(oldest);
+        given.prefetch.free_before(oldest);
     }
 
     /// Gives the process no more tasks. Returns the message of the task that its thread has come to, if the process has
@@ -163,8 +164,8 @@ impl Ahead {
     pub(crate) fn end(&self) -> io::Result<Option<Vec<u8>>> {
         let mut given = self.given();
         given.is_over = true;
-        let left = given.tray.take_back().into_iter().rfind(|ticket| !given.lists(*ticket));
-        left.map(|ticket| given.tray.message(ticket)).transpose()
+        let left = given.prefetch.take_back().into_iter().rfind(|ticket| !given.lists(*ticket));
+        left.map(|ticket| given.prefetch.message(ticket)).transpose()
     }
 }
 
@@ -183,14 +184,14 @@ impl TakesAhead for Ahead {
         if is_quiet {
             Header::set_flags(&mut message, QUIET);
         }
-        let Some(ticket) = (!given.is_over).then(|| given.tray.put(&message)).flatten() else { return false };
+        let Some(ticket) = (!given.is_over).then(|| given.prefetch.put(&message)).flatten() else { return false };
         given.tasks.push_back(GivenTask { task, attempt, number, ticket, is_quiet });
         true
     }
 
     fn give_back(&self) -> Vec<(TaskId, Attempt)> {
         let mut given = self.given();
-        let tickets = if given.is_over { Vec::new() } else { given.tray.take_back() };
+        let tickets = if given.is_over { Vec::new() } else { given.prefetch.take_back() };
         given.split_off(&tickets)
     }
 }
@@ -218,11 +219,11 @@ mod tests {
     }
 
     /// A process that was given three tasks, and the files by which it takes them.
-    fn with_three_tasks() -> (Arc<Process>, Ahead, TrayFiles) {
+    fn with_three_tasks() -> (Arc<Process>, Ahead, PrefetchFiles) {
         with_tasks(3)
     }
 
-    fn with_tasks(count: u32) -> (Arc<Process>, Ahead, TrayFiles) {
+    fn with_tasks(count: u32) -> (Arc<Process>, Ahead, PrefetchFiles) {
         let process = Arc::new(Process::of_cat());
         let (ahead, its) = Ahead::new(&process).unwrap();
         for index in 0..count {
@@ -234,7 +235,7 @@ mod tests {
         (process, ahead, its)
     }
 
-    fn take_one(its: &TrayFiles) {
+    fn take_one(its: &PrefetchFiles) {
         its.take().unwrap();
     }
 
@@ -249,7 +250,7 @@ mod tests {
     fn a_task_that_the_process_takes_between_two_others_stays_there() {
         let (_process, ahead, _its) = with_three_tasks();
         let mut given = ahead.given();
-        let tickets = given.tray.take_back();
+        let tickets = given.prefetch.take_back();
         assert_eq!(given.split_off(&[tickets[0], tickets[2]]), [task(0), task(2)]);
     }
 
@@ -287,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn outputs_in_the_tray_are_the_ends_of_their_tasks() {
+    fn outputs_in_the_buffer_are_the_ends_of_their_tasks() {
         let (_process, ahead, its) = with_tasks(40);
         for given in ahead.given().tasks.range(20..22) {
             its.answer(given.ticket, b"out", 3);

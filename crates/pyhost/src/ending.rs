@@ -10,7 +10,7 @@ use crate::process::Lifeline;
 /// The time after which a process that was told to end is killed.
 pub(crate) const END_MAX: Duration = Duration::from_secs(5);
 /// The time between two looks at whether a process has ended.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(5);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The number of processes that are ending.
 static ENDING: Mutex<usize> = Mutex::new(0);
@@ -29,7 +29,7 @@ pub(crate) fn reap(child: Child, lifeline: Option<Lifeline>) {
     let wait = move || {
         let deadline = Instant::now() + END_MAX;
         while matches!(ending.child.try_wait(), Ok(None)) && Instant::now() < deadline {
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         drop(ending);
     };

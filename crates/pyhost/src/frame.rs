@@ -18,7 +18,7 @@ pub(crate) const SILENT: u16 = 1;
 /// The flag of a `Return` whose value has several parts, for different tasks.
 pub(crate) const PARTS: u16 = 2;
 
-/// The flag of a task's first frame in the tray, if the process may leave the task's output there.
+/// The flag of a task's first frame in the prefetch buffer, if the process may leave the task's output there.
 pub(crate) const QUIET: u16 = 4;
 
 /// The flag of a `Waits` for something else than tasks, such as a lock.
@@ -59,7 +59,7 @@ pub(crate) enum Kind {
     /// Brings a slot the socket for profiles. On that one, a question or its answer.
     Profile = 23,
     /// Brings a slot the memory with its next tasks.
-    Tray = 24,
+    Prefetch = 24,
     /// Several inputs.
     Inputs = 25,
     /// Brings a slot the pipe whose end kills it, with the processes that its tasks have started.
@@ -103,7 +103,7 @@ impl Kind {
         Kind::Waits,
         Kind::GoesOn,
         Kind::Profile,
-        Kind::Tray,
+        Kind::Prefetch,
         Kind::Inputs,
         Kind::Lifeline,
         Kind::Order,

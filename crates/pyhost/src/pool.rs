@@ -142,13 +142,13 @@ impl PythonHost {
     }
 
     /// Counts one more task, until the returned value is dropped.
-    pub(crate) fn enter(&self) -> Result<Place<'_>, HostError> {
+    pub(crate) fn enter(&self) -> Result<TaskPermit<'_>, HostError> {
         let mut processes = self.processes();
         if processes.busy >= self.tasks_max() {
             return Err(HostError::TooManyProcesses { count: processes.busy });
         }
         processes.busy += 1;
-        Ok(Place(self))
+        Ok(TaskPermit(self))
     }
 
     /// A process for a task of this node: the one that was used last, which has warm caches, or a new one. The wait for
@@ -337,7 +337,7 @@ impl PythonHost {
         // The guard may stop a process once more.
         while Instant::now() < deadline && processes.iter().any(|process| process.is_alive()) {
             processes.iter().for_each(|process| process.close());
-            std::thread::sleep(ending::LOOK_EVERY);
+            std::thread::sleep(ending::POLL_INTERVAL);
         }
         // If this fails, the process has ended.
         processes.iter().for_each(|process| drop(process.end()));
@@ -352,9 +352,9 @@ fn is_done(slot: &Slot) -> bool {
 }
 
 /// The place of a task among those of this process.
-pub(crate) struct Place<'a>(&'a PythonHost);
+pub(crate) struct TaskPermit<'a>(&'a PythonHost);
 
-impl Drop for Place<'_> {
+impl Drop for TaskPermit<'_> {
     fn drop(&mut self) {
         self.0.processes().busy -= 1;
     }

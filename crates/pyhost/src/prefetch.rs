@@ -1,4 +1,4 @@
-//! A tray with messages, each of which is taken either by a Python process or by this one.
+//! A prefetch buffer with messages, each of which is taken either by a Python process or by this one.
 //!
 //! The messages lie in a memory that both have. For each there is a ticket in a pipe, with its place. Both read from the
 //! same end of the pipe, and the system gives a ticket to one of them. Any number of messages is put in by two system
@@ -46,13 +46,13 @@ impl Ticket {
 }
 
 /// The files by which the process takes messages.
-pub(crate) struct TrayFiles {
+pub(crate) struct PrefetchFiles {
     pub(crate) memory: OwnedFd,
     pub(crate) tickets: OwnedFd,
 }
 
-/// This process's side of a tray.
-pub(crate) struct Tray {
+/// This process's side of a prefetch buffer.
+pub(crate) struct PrefetchBuffer {
     memory: File,
     writer: PipeWriter,
     reader: PipeReader,
@@ -63,19 +63,23 @@ pub(crate) struct Tray {
     gathered_tickets: Vec<Ticket>,
 }
 
-impl Tray {
-    pub(crate) fn new() -> io::Result<(Tray, TrayFiles)> {
+impl PrefetchBuffer {
+    pub(crate) fn new() -> io::Result<(PrefetchBuffer, PrefetchFiles)> {
         let memory = SharedWriter::create()?.into_file();
         memory.set_len(MEMORY_BYTES.into())?;
         let (reader, writer) = io::pipe()?;
         ioctl_fionbio(&writer, true)?;
         // The process has this setting, too, since it belongs to the end of the pipe.
         ioctl_fionbio(&reader, true)?;
-        let files = TrayFiles { memory: memory.try_clone()?.into(), tickets: reader.try_clone()?.into() };
-        Ok((Tray { memory, writer, reader, used: None, gathered: Vec::new(), gathered_tickets: Vec::new() }, files))
+        let files = PrefetchFiles { memory: memory.try_clone()?.into(), tickets: reader.try_clone()?.into() };
+        Ok((
+            PrefetchBuffer { memory, writer, reader, used: None, gathered: Vec::new(), gathered_tickets: Vec::new() },
+            files,
+        ))
     }
 
-    /// Adds a message, which the process gets with the next [`hand_over`](Tray::hand_over). `None` if there is no room.
+    /// Adds a message, which the process gets with the next [`hand_over`](PrefetchBuffer::hand_over). `None` if there
+    /// is no room.
     pub(crate) fn put(&mut self, message: &[u8]) -> Option<Ticket> {
         let length = u32::try_from(message.len()).ok().filter(|length| (1..=MEMORY_BYTES).contains(length))?;
         let start = self.place_for(length).filter(|_| self.gathered_tickets.len() < TICKETS_MAX)?;
@@ -154,7 +158,7 @@ impl Tray {
 }
 
 #[cfg(test)]
-impl TrayFiles {
+impl PrefetchFiles {
     /// Takes the next message, as the process does.
     pub(crate) fn take(&self) -> Option<Vec<u8>> {
         let mut bytes = [0; TICKET_BYTES];
@@ -180,50 +184,50 @@ mod tests {
 
     #[test]
     fn a_message_is_there_once_it_is_handed_over() {
-        let (mut tray, its) = Tray::new().unwrap();
-        tray.put(b"one").unwrap();
+        let (mut prefetch, its) = PrefetchBuffer::new().unwrap();
+        prefetch.put(b"one").unwrap();
         let before = its.take();
-        tray.hand_over().unwrap();
+        prefetch.hand_over().unwrap();
         assert_eq!((before, its.take()), (None, Some(b"one".to_vec())));
     }
 
     #[test]
     fn what_the_process_has_not_taken_is_taken_back() {
-        let (mut tray, its) = Tray::new().unwrap();
-        let [_, second] = [b"one", b"two"].map(|message| tray.put(message).unwrap());
-        tray.hand_over().unwrap();
-        let third = tray.put(b"three").unwrap();
+        let (mut prefetch, its) = PrefetchBuffer::new().unwrap();
+        let [_, second] = [b"one", b"two"].map(|message| prefetch.put(message).unwrap());
+        prefetch.hand_over().unwrap();
+        let third = prefetch.put(b"three").unwrap();
         its.take().unwrap();
-        assert_eq!(tray.take_back(), [second, third]);
-        tray.hand_over().unwrap();
+        assert_eq!(prefetch.take_back(), [second, third]);
+        prefetch.hand_over().unwrap();
         assert_eq!(its.take(), None);
     }
 
     #[test]
     fn answers_are_found_up_to_one_that_is_half_written() {
-        let (mut tray, its) = Tray::new().unwrap();
-        let tickets = [0; 4].map(|_| tray.put(&[0; 40]).unwrap());
-        tray.hand_over().unwrap();
-        let before = tray.answers(tickets.into_iter()).unwrap();
+        let (mut prefetch, its) = PrefetchBuffer::new().unwrap();
+        let tickets = [0; 4].map(|_| prefetch.put(&[0; 40]).unwrap());
+        prefetch.hand_over().unwrap();
+        let before = prefetch.answers(tickets.into_iter()).unwrap();
         for (ticket, (answer, written)) in tickets.into_iter().zip([(b"one", 3), (b"two", 3), (b"six", 2), (b"ten", 3)])
         {
             its.answer(ticket, answer, written);
         }
         assert!(before.is_empty());
-        assert_eq!(tray.answers(tickets.into_iter()).unwrap(), ["one", "two"]);
+        assert_eq!(prefetch.answers(tickets.into_iter()).unwrap(), ["one", "two"]);
     }
 
     #[test]
     fn a_full_tray_takes_no_message() {
-        let (mut tray, _its) = Tray::new().unwrap();
-        tray.put(&vec![0; MEMORY_BYTES as usize - 2]).unwrap();
-        tray.hand_over().unwrap();
-        assert_eq!(tray.put(b"one"), None);
+        let (mut prefetch, _its) = PrefetchBuffer::new().unwrap();
+        prefetch.put(&vec![0; MEMORY_BYTES as usize - 2]).unwrap();
+        prefetch.hand_over().unwrap();
+        assert_eq!(prefetch.put(b"one"), None);
     }
 
     #[test]
     fn no_message_is_overwritten_before_it_is_taken() {
-        let (mut tray, its) = Tray::new().unwrap();
+        let (mut prefetch, its) = PrefetchBuffer::new().unwrap();
         let mut waiting: VecDeque<(Ticket, Vec<u8>)> = VecDeque::new();
         let (mut seed, mut refused) = (7_u64, 0);
         for step in 0..5_000 {
@@ -231,14 +235,14 @@ mod tests {
             let drawn = (seed >> 33) as usize;
             if drawn % 5 < 3 {
                 let message = vec![step as u8; 1 + drawn % 32 * 1024];
-                match tray.put(&message) {
+                match prefetch.put(&message) {
                     Some(ticket) => waiting.push_back((ticket, message)),
                     None => refused += 1,
                 }
             } else if let Some((_, message)) = waiting.pop_front() {
-                tray.hand_over().unwrap();
+                prefetch.hand_over().unwrap();
                 assert!(its.take() == Some(message), "in step {step}");
-                tray.free_before(waiting.front().map(|(ticket, _)| *ticket));
+                prefetch.free_before(waiting.front().map(|(ticket, _)| *ticket));
             }
         }
         assert!((100..2_000).contains(&refused), "{refused} were refused");

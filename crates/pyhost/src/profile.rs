@@ -23,7 +23,7 @@ use crate::task::PYTHON;
 /// The longest wait for an answer after the last sample. A task may keep the interpreter to itself for a while.
 const LATE_MAX: Duration = Duration::from_secs(3);
 /// The time between two looks at whether it is too late.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 inventory::submit! { ForeignTasks { task: &PYTHON, sample } }
 
@@ -50,7 +50,7 @@ impl ProfileSocket {
     /// The socket, and the end for the process.
     pub(crate) fn pair() -> io::Result<(ProfileSocket, OwnedFd)> {
         let (own, its) = UnixStream::pair()?;
-        own.set_read_timeout(Some(LOOK_EVERY))?;
+        own.set_read_timeout(Some(POLL_INTERVAL))?;
         let writer = FrameWriter::new(own.try_clone()?);
         Ok((ProfileSocket { writer, reader: FrameReader::new(own), question: 0 }, its.into()))
     }

@@ -30,7 +30,7 @@ use crate::interpreter::{Interpreter, START_MAX, version_in};
 use crate::memory::WorkerMemory;
 use crate::outcome::Outcome;
 use crate::pool::PythonHost;
-use crate::prefetch::TrayFiles;
+use crate::prefetch::PrefetchFiles;
 use crate::process::{Lifeline, Process, TaskState};
 use crate::profile::ProfileSocket;
 use crate::router::Router;
@@ -43,11 +43,11 @@ use crate::value::PyValue;
 use crate::worker::PythonWorker;
 
 /// The time between two looks at whether the task was cancelled.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// The shortest time between two looks for a task's end in the tray.
-const TRAY_LOOK_MIN: Duration = Duration::from_micros(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The shortest time between two looks for a task's end in the prefetch buffer.
+const PREFETCH_POLL_MIN: Duration = Duration::from_micros(50);
 /// The divisor of the time that a task has taken so far, which gives the time until the next of these looks.
-const TRAY_DELAY_PART: u32 = 4;
+const PREFETCH_DELAY_PART: u32 = 4;
 /// The number of tasks after which a process gets further ones, while their ends are there already.
 const GIVE_AHEAD_EVERY: u64 = 32;
 
@@ -61,8 +61,8 @@ pub(crate) struct Slot {
     incoming: Incoming,
     /// The next tasks of the process; `None` once it is a client of the cluster.
     ahead: Option<Arc<Ahead>>,
-    /// The ends of tasks that were read before their turn: those from the tray, and those of tasks that the process has
-    /// run before the current one, while that was taken out of the tray.
+    /// The ends of tasks that were read before their turn: those from the prefetch buffer, and those of tasks that the
+    /// process has run before the current one, while that was taken out of the prefetch buffer.
     early: VecDeque<Frame>,
     /// The number of the current task, or of the last one.
     task: u64,
@@ -87,7 +87,7 @@ impl Slot {
     /// Starts a process for tasks of this worker. It is ready after [`Slot::greet`].
     pub(crate) fn spawn(interpreter: &Interpreter, worker: &Arc<PythonWorker>) -> Result<Slot, HostError> {
         let (own, its) = UnixStream::pair()?;
-        own.set_read_timeout(Some(LOOK_EVERY))?;
+        own.set_read_timeout(Some(POLL_INTERVAL))?;
         let (written, closed) = (own.try_clone()?, own.try_clone()?);
         let (profiles, its_profiles) = ProfileSocket::pair()?;
         let (lifeline, its_lifeline) = Lifeline::pair()?;
@@ -101,11 +101,11 @@ impl Slot {
             .spawn()
             .map_err(|source| HostError::Start { python: interpreter.path.clone(), source })?;
         let process = Arc::new(Process::new(child, closed, Arc::clone(worker)).profiled_by(profiles).held_by(lifeline));
-        let (ahead, TrayFiles { memory, tickets }) = Ahead::new(&process)?;
+        let (ahead, PrefetchFiles { memory, tickets }) = Ahead::new(&process)?;
         let files = vec![
             (Kind::Lifeline, its_lifeline),
             (Kind::Profile, its_profiles),
-            (Kind::Tray, memory),
+            (Kind::Prefetch, memory),
             (Kind::Ahead, tickets),
         ];
         let outlet = Arc::new(Mutex::new(FrameWriter::new(written)));
@@ -335,12 +335,13 @@ impl Slot {
         Ok(())
     }
 
-    /// Waits for the end of the current task in the tray, if it may come there. `None` if the socket has to be read.
-    fn next_in_tray(&mut self) -> Result<Option<Frame>, HostError> {
+    /// Waits for the end of the current task in the prefetch buffer, if it may come there. `None` if the socket has to
+    /// be read.
+    fn next_prefetched_end(&mut self) -> Result<Option<Frame>, HostError> {
         let (Some(ahead), Incoming::Direct(reader)) = (&self.ahead, &self.incoming) else { return Ok(None) };
         let began = Instant::now();
         while ahead.is_quiet() && !is_cancelled() {
-            // The tray is looked at last, since what is in the socket may come from a later task.
+            // The prefetch buffer is looked at last, since what is in the socket may come from a later task.
             let has_news = reader.has_news();
             let mut ends = ahead.left_ends()?.into_iter();
             if let Some(end) = ends.next() {
@@ -350,7 +351,7 @@ impl Slot {
             if has_news {
                 break;
             }
-            std::thread::sleep((began.elapsed() / TRAY_DELAY_PART).clamp(TRAY_LOOK_MIN, LOOK_EVERY));
+            std::thread::sleep((began.elapsed() / PREFETCH_DELAY_PART).clamp(PREFETCH_POLL_MIN, POLL_INTERVAL));
         }
         Ok(None)
     }
@@ -377,7 +378,7 @@ impl Slot {
             let frame = match early.and_then(|at| self.early.remove(at)) {
                 Some(frame) => frame,
                 None if self.state != TaskState::Runs => self.next_lending_slot()?,
-                None if let Some(end) = self.next_in_tray()? => end,
+                None if let Some(end) = self.next_prefetched_end()? => end,
                 None => self.next()?,
             };
             match frame.kind {
@@ -442,7 +443,7 @@ impl Slot {
             let received = match &mut self.incoming {
                 Incoming::Direct(reader) => reader.next()?,
                 Incoming::Routed { frames, .. } => {
-                    let next = async { tokio::time::timeout(LOOK_EVERY, frames.recv()).await };
+                    let next = async { tokio::time::timeout(POLL_INTERVAL, frames.recv()).await };
                     match Handle::current().block_on(next) {
                         Ok(Some(frame)) => Received::Frame(frame),
                         Ok(None) => Received::End,

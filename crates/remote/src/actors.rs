@@ -31,7 +31,7 @@ use crate::wire::{ActorId, ActorInfo, MEMBERS_MAX, NAME_BYTES_MAX, ToHost};
 /// The time limit for a node's answer to a question.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time between two checks for hosted actors that have ended. actix does not report an actor's end.
-const SWEEP_EVERY: Duration = Duration::from_millis(100);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of nodes that are asked at the same time.
 const ASKED_AT_ONCE: usize = 32;
 
@@ -150,8 +150,8 @@ impl Actors {
     pub async fn look_after(&self) {
         while !self.shared.mesh.is_closed() {
             // An idle node seldom wakes, but has to notice the end of the mesh.
-            drop(tokio::time::timeout(20 * SWEEP_EVERY, self.shared.table.filled()).await);
-            tokio::time::sleep(SWEEP_EVERY).await;
+            drop(tokio::time::timeout(20 * SWEEP_INTERVAL, self.shared.table.filled()).await);
+            tokio::time::sleep(SWEEP_INTERVAL).await;
             self.release(self.shared.table.sweep());
         }
         self.close();

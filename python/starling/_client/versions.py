@@ -19,7 +19,7 @@ PACKAGES: Final = ("cloudpickle", "dask", "numpy", "pandas", "pyarrow")
 _PYTHON: Final = ".".join(platform.python_version_tuple()[:2])
 _PAUSE_SECONDS: Final = 1.0
 """The shortest time between two looks at the workers, of which many may join at once."""
-_LOOK_EVERY_SECONDS: Final = 60.0
+_POLL_INTERVAL_SECONDS: Final = 60.0
 """The time after which a worker is noticed that has taken the place of another."""
 
 Versions = Mapping[str, str | None]
@@ -112,6 +112,6 @@ def watch(session: Session) -> None:
 def _wait_for_more(session: Session, count: int) -> None:
     another = Question(session, "wait_for_workers", {"count": count + 1})
     try:
-        another.answer(_LOOK_EVERY_SECONDS)
+        another.answer(_POLL_INTERVAL_SECONDS)
     except TimeoutError:
         another.withdraw()

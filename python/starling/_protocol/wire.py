@@ -48,7 +48,7 @@ VALUES: Final = 14
 INPUT: Final = 16
 RUN: Final = 17
 AHEAD: Final = 18
-TRAY: Final = 24
+PREFETCH: Final = 24
 INPUTS: Final = 25
 LIFELINE: Final = 26
 ALLOCATOR: Final = 28
@@ -70,7 +70,7 @@ SILENT: Final = 1
 PARTS: Final = 2
 """The flag of a RETURN whose value has several parts, for different tasks."""
 QUIET: Final = 4
-"""The flag of a task's first frame in the tray, if the task's output may be left there."""
+"""The flag of a task's first frame in the prefetch buffer, if the task's output may be left there."""
 NOT_FOR_TASKS: Final = 8
 """The flag of a WAITS for something else than tasks, such as a lock."""
 KEEPS_PROCESS: Final = 16

@@ -152,7 +152,7 @@ class Slot:
             shared_arrays.library_descriptor = frame.descriptor
         elif frame.kind == wire.LOANS:
             shared_arrays.socket_descriptor = frame.descriptor
-        elif frame.kind == wire.TRAY:
+        elif frame.kind == wire.PREFETCH:
             self._prefetch_memory = frame.descriptor
         elif frame.kind == wire.AHEAD:
             self._prefetch = PrefetchBuffer(self._prefetch_memory, frame.descriptor)

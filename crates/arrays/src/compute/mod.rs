@@ -22,7 +22,7 @@ use crate::node::NodeKind;
 use crate::run::{held, held_all};
 
 /// The number of times that a failed computation starts over.
-const AGAIN_MAX: u32 = 3;
+const RETRIES_MAX: u32 = 3;
 
 /// Counts how often a computation may still start over.
 ///
@@ -35,7 +35,7 @@ pub(crate) struct Retries {
 
 impl Retries {
     pub(crate) fn new() -> Retries {
-        Retries { left: AGAIN_MAX }
+        Retries { left: RETRIES_MAX }
     }
 
     /// Returns true if the computation should start over after `error`, and counts that.

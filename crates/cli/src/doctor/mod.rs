@@ -33,7 +33,7 @@ mod protocols;
 mod python;
 
 /// The longest wait for a scheduler file.
-const FILE_PATIENCE: Duration = Duration::from_secs(5);
+const FILE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest wait for the answers of the workers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 /// The largest number of workers that are asked.
@@ -87,7 +87,7 @@ fn memory_limit(configured: Option<u64>, system: Option<u64>) -> Option<Finding>
 }
 
 async fn cluster_findings(options: &DoctorOptions, here: &Machine) -> Vec<Finding> {
-    let (addrs, connect) = match resolve_connection(&options.connection, FILE_PATIENCE).await {
+    let (addrs, connect) = match resolve_connection(&options.connection, FILE_TIMEOUT).await {
         Ok(found) => found,
         Err(CliError::NoCluster) => {
             return vec![Finding::note("cluster", "none is named: --join ADDRESS checks one, too")];

@@ -118,14 +118,14 @@ pub(super) fn launch(
         if parse_addrs(&listen)?.iter().any(|addr| *addr != on_free_port(addr)) {
             return Err(LaunchError::SharedPort.into());
         }
-        let place = Place::of(given)?;
+        let place = NodePlacement::of(given)?;
         // The workers would not notice options that conflict with a ticket.
         place.connection.ticket_in_join(&place.file)?;
         let (own, ticket) = take_from_args(std::env::args_os().skip(1));
         let secret = ticket.map(|ticket| ticket.to_text()).or_else(in_environment);
         return workers::serve(place.args_of_workers(count, &own)?, secret.as_deref());
     }
-    if options.death_timeout.is_some() && Place::of(given)?.is_first()? {
+    if options.death_timeout.is_some() && NodePlacement::of(given)?.is_first()? {
         return Err(CliError::NoCluster);
     }
     let lifetime = options.lifetime.map(|lifetime| {
@@ -149,7 +149,7 @@ fn on_interface(name: &str, given: &ArgMatches, args: &[OsString]) -> Result<Nod
     if ["listen", "no_listen"].iter().any(|id| given.value_source(id) == Some(ValueSource::CommandLine)) {
         return Err(LaunchError::TwoPlaces.into());
     }
-    let addrs = interface::listen_addrs(name, Place::of(given)?.port()?)?;
+    let addrs = interface::listen_addrs(name, NodePlacement::of(given)?.port()?)?;
     let listen = addrs.into_iter().flat_map(|addr| ["--listen".into(), OsString::from(addr)]);
     // The arguments were read before, and addresses of the system are right.
     let (cli, _) = read_args(args.iter().cloned().chain(listen)).map_err(|_| LaunchError::TwoPlaces)?;
@@ -157,7 +157,7 @@ fn on_interface(name: &str, given: &ArgMatches, args: &[OsString]) -> Result<Nod
 }
 
 /// The options that say which node of a cluster this one is.
-struct Place {
+struct NodePlacement {
     connection: ConnectionOptions,
     file: ConfigFile,
     role: Option<RoleOption>,
@@ -169,8 +169,8 @@ struct Place {
     no_data_dir: bool,
 }
 
-impl Place {
-    fn of(given: &ArgMatches) -> Result<Place, CliError> {
+impl NodePlacement {
+    fn of(given: &ArgMatches) -> Result<NodePlacement, CliError> {
         // The options were read from the same arguments before.
         let Ok(connection) = ConnectionOptions::from_arg_matches(given) else { return Err(CliError::NoCluster) };
         let file = ConfigFile::load(connection.config.as_deref())?;
@@ -178,7 +178,7 @@ impl Place {
         let (threads, name) = (given.get_one::<u32>("threads").copied(), given.get_one::<String>("name").cloned());
         let says_where = given.get_flag("no_listen") || given.contains_id("interface") || given.contains_id("listen");
         let no_data_dir = given.get_flag("no_data_dir");
-        Ok(Place { connection, file, role, threads, name, says_where, no_data_dir })
+        Ok(NodePlacement { connection, file, role, threads, name, says_where, no_data_dir })
     }
 
     /// True if no option names a cluster.
@@ -242,8 +242,8 @@ mod tests {
     use super::super::USAGE;
     use super::*;
 
-    fn place(args: &[&str]) -> Place {
-        Place::of(&read_args(["node", "--config", "/dev/null"].iter().chain(args)).unwrap().1).unwrap()
+    fn place(args: &[&str]) -> NodePlacement {
+        NodePlacement::of(&read_args(["node", "--config", "/dev/null"].iter().chain(args)).unwrap().1).unwrap()
     }
 
     #[test]
@@ -265,7 +265,7 @@ mod tests {
         std::fs::write(file.path(), text).unwrap();
         let own = ["--join", "a", "--nworkers", "2"];
         let args = ["node", "--config", file.path().to_str().unwrap()];
-        let place = Place::of(&read_args(args.iter().chain(&own)).unwrap().1).unwrap();
+        let place = NodePlacement::of(&read_args(args.iter().chain(&own)).unwrap().1).unwrap();
         let workers = place.args_of_workers(2, &own.map(OsString::from)).unwrap();
         [0, 1].map(|worker: usize| {
             let at = workers[worker].iter().position(|arg| arg == option)?;

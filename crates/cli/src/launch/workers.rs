@@ -18,7 +18,7 @@ use super::super::{CliError, block_on, eprint_line};
 use super::LaunchError;
 
 /// The time between two signs of life. A worker takes a minute without one for the end.
-const SIGN_EVERY: Duration = Duration::from_secs(10);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of signals that a worker may not have got yet.
 const SIGNALS_WAITING: usize = 4;
 
@@ -98,7 +98,7 @@ async fn follow(mut worker: Child, mut stop: broadcast::Receiver<StopSignal>) ->
                 // An error means that the worker has just ended.
                 let _ = pid.map(|pid| kill_process(pid, signal));
             }
-            () = tokio::time::sleep(SIGN_EVERY) => {
+            () = tokio::time::sleep(KEEP_ALIVE_INTERVAL) => {
                 if let Some(lifeline) = &mut lifeline {
                     let _ = lifeline.write_all(b"\n").await;
                 }

@@ -29,7 +29,7 @@ const BYTES_MAX: u64 = 2_000_000_000;
 /// The time after which an unused copy is deleted if there are too many, in minutes: a day.
 const UNUSED_MAX_IF_FULL: u32 = 24 * 60;
 /// The time after which a node marks its copy as used again.
-const MARK_EVERY: Duration = Duration::from_secs(3_600);
+const MARK_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The beginning of the line that names a machine's system. A login shell may print other lines.
 const SYSTEM: &str = "starling-system ";
 /// The line of a machine that has the copy.
@@ -149,7 +149,7 @@ pub(in super::super) async fn mark_own_copy() {
     loop {
         // Without the mark, the copy is deleted some day and made again.
         let _ = File::open(&own).and_then(|file| file.set_modified(SystemTime::now()));
-        sleep(MARK_EVERY).await;
+        sleep(MARK_INTERVAL).await;
     }
 }
 

@@ -23,7 +23,7 @@ use super::{CliError, block_on, print_text, scheduler_file};
 /// The default of `--timeout`, in seconds.
 const TIMEOUT_SECONDS: u64 = 60;
 /// The time between two questions of `--wait`.
-const AGAIN_AFTER: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The options of `node status`.
 #[derive(Debug, Args)]
@@ -135,7 +135,7 @@ async fn wait_for(
         if is_over() {
             return last.unwrap_or_else(|| Err(CliError::NoAnswer(addrs.join(", "))));
         }
-        sleep(AGAIN_AFTER).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 

@@ -15,7 +15,7 @@ use starling_link::{Hello, WorkerVitals, question};
 /// The largest number of workers that are asked at the same time.
 const ASKED_MAX: usize = 64;
 /// The longest wait for one worker.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Cluster {
     /// The workers' own accounts of their processes, transfers and disks, in the order of their names. The question
@@ -57,6 +57,6 @@ impl Cluster {
 
 /// Asks one worker. `None` if it does not answer in time.
 async fn ask(mesh: &Mesh, node: NodeId) -> Option<WorkerVitals> {
-    let answer = timeout(PATIENCE, question::ask(mesh, node, &Hello::Vitals)).await.ok()?;
+    let answer = timeout(REQUEST_TIMEOUT, question::ask(mesh, node, &Hello::Vitals)).await.ok()?;
     answer.inspect_err(|error| tracing::debug!(%node, %error, "a worker did not report its metrics")).ok()
 }

@@ -17,7 +17,7 @@ const MISSED_FOR: Duration = Duration::from_secs(15);
 /// The longest wait for the first worker, if none was known.
 const FIRST_FOR: Duration = Duration::from_secs(3);
 /// The time between two looks at the members of the mesh.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl JobClient {
     pub(crate) fn workers(&self) -> BTreeMap<WorkerId, WorkerInfo> {
@@ -104,7 +104,7 @@ impl JobClient {
                 return Ok(state.workers.clone());
             }
             // The state is checked again after a change and after a timeout.
-            let _ = timeout_at(deadline.min(Instant::now() + LOOK_EVERY), changed).await;
+            let _ = timeout_at(deadline.min(Instant::now() + POLL_INTERVAL), changed).await;
         }
     }
 }

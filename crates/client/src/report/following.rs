@@ -25,7 +25,7 @@ impl Following {
         let (route, cluster) = (cluster.route(), cluster.clone());
         let following = async move {
             let mut past = RecordedVitals::default();
-            look(&cluster, &mut past).await;
+            poll_vitals(&cluster, &mut past).await;
             drop(begins);
             loop {
                 let is_last = tokio::select! {
@@ -35,7 +35,7 @@ impl Following {
                 if tell.is_closed() {
                     return;
                 }
-                look(&cluster, &mut past).await;
+                poll_vitals(&cluster, &mut past).await;
                 if is_last {
                     break;
                 }
@@ -60,7 +60,7 @@ impl Following {
     }
 }
 
-async fn look(cluster: &Cluster, past: &mut RecordedVitals) {
+async fn poll_vitals(cluster: &Cluster, past: &mut RecordedVitals) {
     // If the client has lost its cluster, the recording of tasks gives the error.
     let Ok(answers) = cluster.vitals().await else { return };
     past.know(cluster.worker_ids());

@@ -14,7 +14,7 @@ use crate::paths::{shown_url, without_user};
 use crate::stores::{AbortOnDrop, MakeError, Remote, environment, open, threads};
 
 /// The interval at which a thread that waits for a store checks if its task was cancelled.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The stores, by scheme, host and port.
 static STORES: Mutex<Option<HashMap<String, Remote>>> = Mutex::new(None);
@@ -113,7 +113,7 @@ pub(super) fn wait<T: Send + 'static>(work: impl Future<Output = T> + Send + 'st
         let _ = sender.send(work.await);
     }));
     loop {
-        match receiver.recv_timeout(LOOK_EVERY) {
+        match receiver.recv_timeout(POLL_INTERVAL) {
             Ok(output) => return Ok(output),
             Err(RecvTimeoutError::Timeout) => stop_if_cancelled(),
             Err(RecvTimeoutError::Disconnected) => {

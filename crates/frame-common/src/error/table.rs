@@ -5,7 +5,7 @@ use datafusion_common::DataFusionError;
 use crate::table_format::TableFormat;
 
 /// The file extensions that are known.
-const ENDINGS: &str = ".csv, .tsv, .json, .jsonl, .ndjson, .parquet, .pq, .avro, .arrow or .feather, the text formats \
+const EXTENSIONS: &str = ".csv, .tsv, .json, .jsonl, .ndjson, .parquet, .pq, .avro, .arrow or .feather, the text formats \
                        also with .gz, .zst, .bz2 or .xz appended; or name the format (--format, TableSource::format)";
 
 /// What to do about a file whose extension is not that of a table.
@@ -20,7 +20,7 @@ fn about_extension(path: &str) -> String {
             "is that of an ORC file, which cannot be read: convert it with dask.dataframe.read_orc(...).to_parquet(...)"
                 .to_owned()
         }
-        _ => format!("has no known extension: it should end in {ENDINGS}"),
+        _ => format!("has no known extension: it should end in {EXTENSIONS}"),
     }
 }
 
@@ -69,8 +69,8 @@ pub enum TableError {
     },
     /// No file at the location has a known extension.
     #[error(
-        "{location} holds {files}, whose names have no known extension: they should end in {endings}",
-        endings = ENDINGS
+        "{location} holds {files}, whose names have no known extension: they should end in {extensions}",
+        extensions = EXTENSIONS
     )]
     OtherFiles {
         /// The location that was given.

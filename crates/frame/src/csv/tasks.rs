@@ -88,7 +88,7 @@ pub(super) fn sample<'a>(
 ) -> Result<Sample, CsvTableError> {
     let mut given = format.given();
     loop {
-        match look(open()?, path, format, &given, records, late)? {
+        match sample_records(open()?, path, format, &given, records, late)? {
             SampleOutcome::Sample(sample) => return Ok(sample),
             SampleOutcome::NotUtf8 { is_western: true, .. } if given.encoding.is_none() => {
                 given.encoding = Some(Encoding::western());
@@ -107,7 +107,7 @@ enum SampleOutcome {
     },
 }
 
-fn look(
+fn sample_records(
     mut input: Box<dyn Read + Send + '_>,
     path: &str,
     format: &Format,

@@ -79,14 +79,14 @@ pub enum JsonTableError {
 }
 
 /// The advice if the columns were inferred from a sample of the records.
-const LOOK: &str = "infer the columns from more records (--option schema_infer_max_rec=1000000000, infer_rows in a \
+const INFER_MORE: &str = "infer the columns from more records (--option schema_infer_max_rec=1000000000, infer_rows in a \
                     program, OPTIONS (schema_infer_max_rec 1000000000) in CREATE EXTERNAL TABLE), or give a schema";
 const CHANGE: &str = "change the schema, or leave such rows out (on_bad_row skip)";
 
 impl JsonTableError {
     pub(super) fn of(misfit: JsonMisfit, path: String, line: u64, typed: TypeOrigin) -> JsonTableError {
         let remedy = match typed {
-            TypeOrigin::Inferred => LOOK,
+            TypeOrigin::Inferred => INFER_MORE,
             TypeOrigin::Given => CHANGE,
         };
         let column = misfit.column;
@@ -102,7 +102,7 @@ impl JsonTableError {
 
 impl JsonTableError {
     /// Converts the error of a task that could not look at a file.
-    pub(super) fn of_look(error: DataFusionError) -> JsonTableError {
+    pub(super) fn of_inference(error: DataFusionError) -> JsonTableError {
         let message = if let DataFusionError::External(own) = &error { own.to_string() } else { error.to_string() };
         JsonTableError::Look { message }
     }

@@ -40,7 +40,7 @@ const PART_BYTES_MIN: u64 = 10 << 20;
 /// The approximate number of parts of large files.
 const PARTS: u64 = 1024;
 /// The smallest number of bytes that are looked at in each part.
-const LOOKED_BYTES_MIN: u64 = 64 << 10;
+const SAMPLE_BYTES_MIN: u64 = 64 << 10;
 
 /// The number of simultaneous requests to a store.
 const REQUESTS: usize = 8;
@@ -82,7 +82,7 @@ fn parts(
     let starts = |file: &ObjectMeta| (0..file.size).step_by(usize::try_from(step).unwrap_or(usize::MAX));
     let count = files.iter().map(|file| starts(file).count() as u64).sum::<u64>().max(1);
     let is_all = total <= budget && !compression.is_compressed();
-    let bytes_max = if is_all { u64::MAX } else { (budget / count).max(LOOKED_BYTES_MIN) };
+    let bytes_max = if is_all { u64::MAX } else { (budget / count).max(SAMPLE_BYTES_MIN) };
     let part = |file: &ObjectMeta, start: u64| Part {
         location: file.location.to_string(),
         size: file.size,
@@ -96,7 +96,7 @@ fn parts(
     files.iter().flat_map(|file| starts(file).map(|start| part(file, start)).collect::<Vec<_>>()).collect()
 }
 
-async fn look(store: Arc<dyn ObjectStore>, root: String, part: &Part) -> Result<Seen> {
+async fn infer_part(store: Arc<dyn ObjectStore>, root: String, part: &Part) -> Result<Seen> {
     let file = File {
         store,
         root,
@@ -124,9 +124,9 @@ fn look_at(part: &Part) -> Result<Seen, JsonTableError> {
     let url = ObjectStoreUrl::local_filesystem();
     let look = || {
         let store = stage::environment()?.object_store(&url)?;
-        stage::with_runtime(|runtime| runtime.block_on(look(store, root_of(url.as_str()), part)))?
+        stage::with_runtime(|runtime| runtime.block_on(infer_part(store, root_of(url.as_str()), part)))?
     };
-    look().map_err(JsonTableError::of_look)
+    look().map_err(JsonTableError::of_inference)
 }
 
 /// Infers the common columns of all files. Files without any record give a table without columns, whose rows can be
@@ -160,7 +160,8 @@ pub(super) async fn columns(
         }
         None => {
             let parts = parts(files, compression, layout, on_bad_row, rows, REMOTE_BYTES);
-            let looks: Vec<_> = parts.iter().map(|part| look(Arc::clone(store), root.clone(), part).boxed()).collect();
+            let looks: Vec<_> =
+                parts.iter().map(|part| infer_part(Arc::clone(store), root.clone(), part).boxed()).collect();
             stream::iter(looks).buffered(REQUESTS).try_collect().await?
         }
     };

@@ -29,14 +29,14 @@ pub(super) async fn layout_of(
     compression: FileCompressionType,
 ) -> Result<RecordLayout> {
     let files = files.iter().filter(|file| file.size > 0).take(FILES_MAX);
-    let looks: Vec<_> = files.map(|file| look(Arc::clone(store), file.clone(), compression).boxed()).collect();
+    let looks: Vec<_> = files.map(|file| detect_layout(Arc::clone(store), file.clone(), compression).boxed()).collect();
     let found: Vec<Option<RecordLayout>> = stream::iter(looks).buffered(FILES_AT_ONCE).try_collect().await?;
     let mut found = found.into_iter().flatten();
     let first = found.next().unwrap_or(RecordLayout::Lines);
     Ok(if found.all(|layout| layout == first) { first } else { RecordLayout::Either })
 }
 
-async fn look(
+async fn detect_layout(
     store: Arc<dyn ObjectStore>,
     file: ObjectMeta,
     compression: FileCompressionType,

@@ -7,7 +7,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::encoding::utf_16_name;
-use super::repair::{MendedEnd, mend};
+use super::repair::{RepairedEnd, repair_record};
 use super::value::JsonValue;
 use starling_bag::csv_files::BYTE_ORDER_MARK;
 use starling_files::input::{ItemEnd, ItemScan};
@@ -60,7 +60,7 @@ pub(super) struct RecordSplitter {
     layout: RecordLayout,
     buffer: Vec<u8>,
     /// The last record with the missing escapes added, if it needed any.
-    mended: Vec<u8>,
+    repaired: Vec<u8>,
     /// The index in the buffer up to which it was read.
     at: usize,
     /// The offset of the buffer's first byte in the file.
@@ -93,7 +93,7 @@ impl RecordSplitter {
         RecordSplitter {
             layout,
             buffer: Vec::new(),
-            mended: Vec::new(),
+            repaired: Vec::new(),
             at: 0,
             offset,
             line_start: offset,
@@ -156,7 +156,7 @@ impl RecordSplitter {
             return Err(broken(lines, format!("Not valid JSON records: there is {what}")));
         }
         let mut values = serde_json::Deserializer::from_slice(bytes).into_iter::<IgnoredAny>();
-        let mut is_mended = false;
+        let mut is_repaired = false;
         let length = match values.next() {
             None => return Ok(None),
             Some(Ok(_)) => values.byte_offset(),
@@ -164,16 +164,16 @@ impl RecordSplitter {
                 self.enough = 2 * bytes.len();
                 return Ok(None);
             }
-            Some(Err(error)) => match mend(bytes, &error, &mut self.mended) {
-                MendedEnd::At(length) => {
-                    is_mended = true;
+            Some(Err(error)) => match repair_record(bytes, &error, &mut self.repaired) {
+                RepairedEnd::At(length) => {
+                    is_repaired = true;
                     length
                 }
-                MendedEnd::ToCome if !self.at_end => {
+                RepairedEnd::Incomplete if !self.at_end => {
                     self.enough = 2 * bytes.len();
                     return Ok(None);
                 }
-                MendedEnd::ToCome | MendedEnd::Never => {
+                RepairedEnd::Incomplete | RepairedEnd::Never => {
                     let (line, column) = (error.line() as u64, error.column());
                     let text = error.to_string();
                     let text = text.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&text);
@@ -185,7 +185,7 @@ impl RecordSplitter {
         let range = start..start + length;
         self.pass(range.clone());
         self.enough = 0;
-        match std::str::from_utf8(if is_mended { &self.mended } else { &self.buffer[range] }) {
+        match std::str::from_utf8(if is_repaired { &self.repaired } else { &self.buffer[range] }) {
             Ok(text) => Ok(Some(JsonRecord { value: JsonValue::new(text), lines, line_start })),
             Err(_) => {
                 let message = "the text is not UTF-8; convert the file".to_owned();
@@ -285,11 +285,11 @@ impl RecordSplitter {
                 self.pass(self.at..self.at + end);
                 return Ok(true);
             }
-            ItemEnd::ToCome if !self.at_end => {
+            ItemEnd::Incomplete if !self.at_end => {
                 self.pass(self.at..self.buffer.len());
                 return Ok(false);
             }
-            ItemEnd::ToCome => "the file ends in it",
+            ItemEnd::Incomplete => "the file ends in it",
             ItemEnd::Lost(why) => why,
         };
         let message = format!("{}; the array's next item cannot be found, since {why}", broken.message);

@@ -3,34 +3,34 @@
 use serde::de::IgnoredAny;
 
 /// The end of a record that needs repair.
-pub(super) enum MendedEnd {
+pub(super) enum RepairedEnd {
     At(usize),
     /// The record continues behind the bytes.
-    ToCome,
+    Incomplete,
     /// The record cannot be repaired.
     Never,
 }
 
 /// Writes the record at the beginning of `bytes` to `record` with the missing escapes. `error` is the parser's.
-pub(super) fn mend(bytes: &[u8], error: &serde_json::Error, record: &mut Vec<u8>) -> MendedEnd {
+pub(super) fn repair_record(bytes: &[u8], error: &serde_json::Error, record: &mut Vec<u8>) -> RepairedEnd {
     if !error.to_string().starts_with("control character") {
-        return MendedEnd::Never;
+        return RepairedEnd::Never;
     }
     match escape(bytes, record) {
-        MendedEnd::At(_) if serde_json::from_slice::<IgnoredAny>(record).is_err() => MendedEnd::Never,
+        RepairedEnd::At(_) if serde_json::from_slice::<IgnoredAny>(record).is_err() => RepairedEnd::Never,
         end => end,
     }
 }
 
 /// Copies the record at the beginning of `bytes`, and escapes the control characters in its texts.
-fn escape(bytes: &[u8], record: &mut Vec<u8>) -> MendedEnd {
+fn escape(bytes: &[u8], record: &mut Vec<u8>) -> RepairedEnd {
     record.clear();
     let (mut depth, mut is_text, mut is_escaped) = (0_usize, false, false);
     for (at, byte) in bytes.iter().enumerate() {
         match byte {
             // A newline here mostly means that the text's closing quote is missing.
-            b'\n' if is_text => return MendedEnd::Never,
-            0..0x20 if is_escaped => return MendedEnd::Never,
+            b'\n' if is_text => return RepairedEnd::Never,
+            0..0x20 if is_escaped => return RepairedEnd::Never,
             0..0x20 if is_text => {
                 record.extend_from_slice(format!("\\u{byte:04x}").as_bytes());
                 continue;
@@ -43,8 +43,8 @@ fn escape(bytes: &[u8], record: &mut Vec<u8>) -> MendedEnd {
         is_escaped = is_text && *byte == b'\\' && !is_escaped;
         record.push(*byte);
         if depth == 0 {
-            return MendedEnd::At(at + 1);
+            return RepairedEnd::At(at + 1);
         }
     }
-    MendedEnd::ToCome
+    RepairedEnd::Incomplete
 }

@@ -34,23 +34,27 @@ const PARTITIONS_MAX: usize = 512;
 const PACKED: u64 = 4;
 
 /// Settings for a query that is large for the workers' memory.
-pub(super) struct Tight {
+pub(super) struct LowMemoryConfig {
     partitions: usize,
     partition_bytes: u64,
 }
 
-impl Tight {
+impl LowMemoryConfig {
     /// The settings for a query with this plan; `None` if the plan can stay.
-    pub(super) fn of(plan: &Arc<dyn ExecutionPlan>, state: &SessionState, cluster: &Cluster) -> Option<Tight> {
-        Tight::for_bytes(bytes_read(plan), state.config().target_partitions(), partition_bytes_max(cluster)?)
+    pub(super) fn of(
+        plan: &Arc<dyn ExecutionPlan>,
+        state: &SessionState,
+        cluster: &Cluster,
+    ) -> Option<LowMemoryConfig> {
+        LowMemoryConfig::for_bytes(bytes_read(plan), state.config().target_partitions(), partition_bytes_max(cluster)?)
     }
 
-    fn for_bytes(nbytes: u64, partitions: usize, partition_bytes: u64) -> Option<Tight> {
+    fn for_bytes(nbytes: u64, partitions: usize, partition_bytes: u64) -> Option<LowMemoryConfig> {
         if nbytes / partitions.max(1) as u64 <= partition_bytes {
             return None;
         }
         let wanted = usize::try_from(nbytes.div_ceil(partition_bytes)).unwrap_or(PARTITIONS_MAX);
-        Some(Tight { partitions: wanted.min(PARTITIONS_MAX).max(partitions), partition_bytes })
+        Some(LowMemoryConfig { partitions: wanted.min(PARTITIONS_MAX).max(partitions), partition_bytes })
     }
 
     /// The session and the logical plan for planning the query again.
@@ -101,7 +105,8 @@ mod tests {
     #[test]
     fn only_what_is_large_beside_a_threads_memory_gets_smaller_partitions() {
         let partitions = |nbytes, per_thread| {
-            Tight::for_bytes(nbytes, 4, partition_bytes_of(per_thread)).map(|tight| tight.partitions)
+            LowMemoryConfig::for_bytes(nbytes, 4, partition_bytes_of(per_thread))
+                .map(|low_memory| low_memory.partitions)
         };
         assert_eq!(partitions(1 << 30, 12 << 30), None);
         assert_eq!(partitions(0, 0), None);

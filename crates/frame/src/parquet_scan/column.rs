@@ -13,34 +13,34 @@ use datafusion::parquet::basic::Encoding;
 use datafusion::parquet::column::page::{Page, PageReader};
 
 use super::plain::{PlainValues, Stored, converted};
-use super::runs::Runs;
-use super::unknown;
+use super::runs::RleDecoder;
+use super::unsupported_error;
 
 /// The cells of a column in a window.
 pub(super) struct Cells {
     /// Values as the file stores them, without NULLs.
     values: ArrayRef,
     /// For each row the index of its value, or NULL; `None` if each row has the value with its own index.
-    places: Option<UInt32Array>,
+    indices: Option<UInt32Array>,
     /// True if the values are the dictionary of the row group.
-    is_keyed: bool,
+    is_dictionary_encoded: bool,
     data_type: DataType,
 }
 
 impl Cells {
     /// The values of these rows of the window, or of all.
     pub(super) fn of(&self, rows: Option<&UInt32Array>) -> Result<ArrayRef> {
-        let values = match (&self.places, rows) {
+        let values = match (&self.indices, rows) {
             (None, None) => Arc::clone(&self.values),
-            (Some(places), None) | (None, Some(places)) => take(&self.values, places, None)?,
-            (Some(places), Some(rows)) => take(&self.values, &take(places, rows, None)?, None)?,
+            (Some(indices), None) | (None, Some(indices)) => take(&self.values, indices, None)?,
+            (Some(indices), Some(rows)) => take(&self.values, &take(indices, rows, None)?, None)?,
         };
         Ok(converted(values, &self.data_type))
     }
 
     /// The key of each row and the size of the dictionary, if all rows have keys. Each key is less than that size.
     pub(super) fn keys(&self) -> Option<(&UInt32Array, usize)> {
-        self.places.as_ref().filter(|_| self.is_keyed).map(|keys| (keys, self.values.len()))
+        self.indices.as_ref().filter(|_| self.is_dictionary_encoded).map(|keys| (keys, self.values.len()))
     }
 
     /// The values that the [`keys`](Cells::keys) stand for.
@@ -54,7 +54,7 @@ pub(super) struct ColumnReader {
     pages: Box<dyn PageReader>,
     stored: Stored,
     data_type: DataType,
-    /// True if the pages have marks of NULLs.
+    /// True if the pages have definition levels.
     is_optional: bool,
     dictionary: Option<ArrayRef>,
     /// The page of the row `at`, if it was begun.
@@ -66,12 +66,12 @@ pub(super) struct ColumnReader {
 struct DataPage {
     rows: usize,
     /// 1 for each row with a value, and 0 for NULL.
-    marks: Option<Runs>,
+    definition_levels: Option<RleDecoder>,
     values: PageValues,
 }
 
 enum PageValues {
-    Keys(Runs),
+    Keys(RleDecoder),
     Plain(PlainValues),
 }
 
@@ -90,7 +90,7 @@ impl ColumnReader {
             let present = page.pass(count, &mut nulls)?;
             match &mut page.values {
                 PageValues::Keys(_) if !plain.is_empty() => {
-                    return Err(unknown("dictionary indices after plain values"));
+                    return Err(unsupported_error("dictionary indices after plain values"));
                 }
                 PageValues::Keys(runs) => {
                     let before = keys.len();
@@ -112,17 +112,22 @@ impl ColumnReader {
         let size = u32::try_from(dictionary.len()).unwrap_or(u32::MAX);
         // This has no branch, and so compares several keys at once.
         if keys.iter().fold(false, |is_beyond, key| is_beyond | (*key >= size)) {
-            return Err(unknown("an index that the dictionary does not have"));
+            return Err(unsupported_error("an index that the dictionary does not have"));
         }
         if plain.is_empty() {
-            return Ok(Cells { values: dictionary, places: Some(spread(keys, nulls)), is_keyed: true, data_type });
+            return Ok(Cells {
+                values: dictionary,
+                indices: Some(insert_nulls(keys, nulls)),
+                is_dictionary_encoded: true,
+                data_type,
+            });
         }
         if !keys.is_empty() {
             plain.insert(0, take(&dictionary, &UInt32Array::from(keys), None)?);
         }
         let values = concat(&plain.iter().map(AsRef::as_ref).collect::<Vec<_>>())?;
-        let places = nulls.map(|nulls| spread((0..values.len() as u32).collect(), Some(nulls)));
-        Ok(Cells { values, places, is_keyed: false, data_type })
+        let indices = nulls.map(|nulls| insert_nulls((0..values.len() as u32).collect(), Some(nulls)));
+        Ok(Cells { values, indices, is_dictionary_encoded: false, data_type })
     }
 
     fn skip_to(&mut self, row: usize) -> Result<()> {
@@ -169,7 +174,7 @@ impl ColumnReader {
         if let Some(page) = self.page.take() {
             return Ok(Some(page));
         }
-        match self.pages.get_next_page()?.ok_or_else(|| unknown("a column with too few rows"))? {
+        match self.pages.get_next_page()?.ok_or_else(|| unsupported_error("a column with too few rows"))? {
             Page::DictionaryPage {
                 buf, num_values, encoding: Encoding::PLAIN | Encoding::PLAIN_DICTIONARY, ..
             } if self.dictionary.is_none() => {
@@ -181,46 +186,50 @@ impl ColumnReader {
             }
             Page::DataPage { mut buf, num_values, encoding, def_level_encoding: Encoding::RLE, .. } => {
                 let length = split(&mut buf, 4)?.first_chunk().map_or(0, |length| u32::from_le_bytes(*length));
-                let marks = split(&mut buf, length)?;
-                DataPage::new(num_values, Some(marks), buf, encoding).map(Some)
+                let levels = split(&mut buf, length)?;
+                DataPage::new(num_values, Some(levels), buf, encoding).map(Some)
             }
             Page::DataPageV2 { mut buf, num_values, encoding, def_levels_byte_len, rep_levels_byte_len, .. } => {
                 split(&mut buf, rep_levels_byte_len)?;
-                let marks = split(&mut buf, def_levels_byte_len)?;
-                DataPage::new(num_values, self.is_optional.then_some(marks), buf, encoding).map(Some)
+                let levels = split(&mut buf, def_levels_byte_len)?;
+                DataPage::new(num_values, self.is_optional.then_some(levels), buf, encoding).map(Some)
             }
-            _ => Err(unknown("a page of another kind")),
+            _ => Err(unsupported_error("a page of another kind")),
         }
     }
 }
 
 impl DataPage {
-    fn new(rows: u32, marks: Option<Bytes>, mut bytes: Bytes, encoding: Encoding) -> Result<DataPage> {
+    fn new(rows: u32, definition_levels: Option<Bytes>, mut bytes: Bytes, encoding: Encoding) -> Result<DataPage> {
         let values = match encoding {
             Encoding::PLAIN => PageValues::Plain(PlainValues::new(bytes)),
             Encoding::PLAIN_DICTIONARY | Encoding::RLE_DICTIONARY => {
                 let width = split(&mut bytes, 1)?[0];
-                PageValues::Keys(Runs::new(bytes, width)?)
+                PageValues::Keys(RleDecoder::new(bytes, width)?)
             }
-            other => return Err(unknown(format_args!("the encoding {other}"))),
+            other => return Err(unsupported_error(format_args!("the encoding {other}"))),
         };
-        Ok(DataPage { rows: rows as usize, marks: marks.map(|marks| Runs::new(marks, 1)).transpose()?, values })
+        Ok(DataPage {
+            rows: rows as usize,
+            definition_levels: definition_levels.map(|levels| RleDecoder::new(levels, 1)).transpose()?,
+            values,
+        })
     }
 
-    /// Passes the marks of `count` rows, and returns the number of those that have a value.
+    /// Passes the definition levels of `count` rows, and returns the number of those that have a value.
     fn pass(&mut self, count: usize, nulls: &mut NullBufferBuilder) -> Result<usize> {
         self.rows -= count;
-        if let Some(runs) = self.marks.as_mut().filter(|_| count > 0)
+        if let Some(runs) = self.definition_levels.as_mut().filter(|_| count > 0)
             && !runs.skip_run_of(1, count)?
         {
-            let mut marks = vec![0; count];
-            runs.read(&mut marks)?;
-            if marks.iter().fold(0, |all, mark| all | mark) > 1 {
-                return Err(unknown("a definition level of more than one bit"));
+            let mut levels = vec![0; count];
+            runs.read(&mut levels)?;
+            if levels.iter().fold(0, |all, level| all | level) > 1 {
+                return Err(unsupported_error("a definition level of more than one bit"));
             }
-            let marks = NullBuffer::new(BooleanBuffer::collect_bool(count, |row| marks[row] == 1));
-            nulls.append_buffer(&marks);
-            return Ok(count - marks.null_count());
+            let validity = NullBuffer::new(BooleanBuffer::collect_bool(count, |row| levels[row] == 1));
+            nulls.append_buffer(&validity);
+            return Ok(count - validity.null_count());
         }
         nulls.append_n_non_nulls(count);
         Ok(count)
@@ -230,11 +239,11 @@ impl DataPage {
 /// Takes the first bytes.
 fn split(bytes: &mut Bytes, count: u32) -> Result<Bytes> {
     let count = count as usize;
-    if count <= bytes.len() { Ok(bytes.split_to(count)) } else { Err(unknown("a truncated page")) }
+    if count <= bytes.len() { Ok(bytes.split_to(count)) } else { Err(unsupported_error("a truncated page")) }
 }
 
 /// Gives the rows that are not NULL these numbers, one after the other.
-fn spread(numbers: Vec<u32>, nulls: Option<NullBuffer>) -> UInt32Array {
+fn insert_nulls(numbers: Vec<u32>, nulls: Option<NullBuffer>) -> UInt32Array {
     let Some(nulls) = nulls else { return numbers.into() };
     let mut spread = vec![0; nulls.len()];
     for (row, number) in nulls.valid_indices().zip(numbers) {

@@ -26,7 +26,7 @@ use datafusion::physical_plan::metrics::Count;
 
 use super::column::{Cells, ColumnReader};
 use super::plain::Stored;
-use super::unknown;
+use super::unsupported_error;
 
 /// The number of bytes that are read at a time for the header of a page.
 const HEADER_BYTES: usize = 512;
@@ -79,7 +79,7 @@ impl FilteredFile {
             let is_same = is_flat && field.data_type() == wanted.data_type();
             is_same.then_some(FileColumn { leaf, stored, reader: None, cells: None })
         });
-        let columns = columns.collect::<Option<_>>().ok_or_else(|| unknown("a column of another kind"))?;
+        let columns = columns.collect::<Option<_>>().ok_or_else(|| unsupported_error("a column of another kind"))?;
         let mut groups = RowGroupAccessPlanFilter::new(ParquetAccessPlan::new_all(metadata.num_row_groups()));
         if let Some(range) = &listed.range {
             groups.prune_by_range(metadata.row_groups(), range);

@@ -65,7 +65,7 @@ pub(super) fn with_filtered_scans(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dy
 }
 
 /// The reason why DataFusion reads the rest of a file.
-fn unknown(what: impl fmt::Display) -> DataFusionError {
+fn unsupported_error(what: impl fmt::Display) -> DataFusionError {
     DataFusionError::NotImplemented(format!("the filtered scan does not read {what}"))
 }
 

@@ -15,7 +15,7 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion::parquet::basic::Type;
 use datafusion::parquet::schema::types::ColumnDescriptor;
 
-use super::unknown;
+use super::unsupported_error;
 
 /// The size of the length before a text.
 const LENGTH_BYTES: usize = 4;
@@ -163,7 +163,7 @@ fn next_text<'a>(bytes: &'a [u8], at: &mut usize) -> Option<&'a [u8]> {
 }
 
 fn cut_off() -> DataFusionError {
-    unknown("truncated values")
+    unsupported_error("truncated values")
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! Parquet's encoding of small numbers: runs of one repeated number, and runs of numbers that are packed into bits. It
-//! holds the keys into a dictionary, and the marks of NULLs.
+//! holds the keys into a dictionary, and the definition levels.
 
 use bytes::Bytes;
 use datafusion::error::{DataFusionError, Result};
 
-use super::unknown;
+use super::unsupported_error;
 
 /// The number of packed numbers that end at a whole byte.
 const GROUP: usize = 8;
@@ -13,7 +13,7 @@ const GROUP: usize = 8;
 const GROUP_BYTES_READ: usize = 28;
 
 /// Reads numbers one after the other.
-pub(super) struct Runs {
+pub(super) struct RleDecoder {
     bytes: Bytes,
     /// The offset of the next run.
     end: usize,
@@ -33,12 +33,12 @@ enum Run {
     },
 }
 
-impl Runs {
-    pub(super) fn new(bytes: Bytes, width: u8) -> Result<Runs> {
+impl RleDecoder {
+    pub(super) fn new(bytes: Bytes, width: u8) -> Result<RleDecoder> {
         if width > 32 {
-            return Err(unknown("numbers of more than 32 bits"));
+            return Err(unsupported_error("numbers of more than 32 bits"));
         }
-        Ok(Runs { bytes, end: 0, width: width.into(), run: Run::Repeated(0), left: 0 })
+        Ok(RleDecoder { bytes, end: 0, width: width.into(), run: Run::Repeated(0), left: 0 })
     }
 
     /// Fills `numbers` with the next ones.
@@ -118,7 +118,7 @@ impl Runs {
 }
 
 fn cut_off() -> DataFusionError {
-    unknown("a truncated run")
+    unsupported_error("a truncated run")
 }
 
 /// Fills `numbers` with the packed numbers from index `first` on.
@@ -192,7 +192,7 @@ mod tests {
         for seed in 0..330 {
             let (mut random, width) = (ChaCha8Rng::seed_from_u64(seed), seed as usize % 33);
             let (bytes, numbers) = encoded(&mut random, width);
-            let (mut runs, mut expected) = (Runs::new(bytes, width as u8).unwrap(), &numbers[..]);
+            let (mut runs, mut expected) = (RleDecoder::new(bytes, width as u8).unwrap(), &numbers[..]);
             while !expected.is_empty() {
                 let piece = expected.split_off(..random.random_range(1..=expected.len().min(200))).unwrap();
                 if random.random_bool(0.3) {
@@ -209,7 +209,7 @@ mod tests {
 
     #[test]
     fn a_run_that_promises_more_than_it_has_is_an_error() {
-        let mut runs = Runs::new(Bytes::from_static(&[0xff, 0xff, 0xff, 0xff, 0x7f, 1, 2]), 8).unwrap();
+        let mut runs = RleDecoder::new(Bytes::from_static(&[0xff, 0xff, 0xff, 0xff, 0x7f, 1, 2]), 8).unwrap();
         assert!(runs.read(&mut [0; 3]).is_err());
     }
 }

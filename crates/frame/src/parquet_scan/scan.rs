@@ -24,7 +24,7 @@ use object_store::{GetResultPayload, ObjectStoreExt};
 
 use super::condition::{Condition, columns_of};
 use super::file::{FilteredFile, SomeColumns};
-use super::{FilteredScan, HANDED_OVER, unknown};
+use super::{FilteredScan, HANDED_OVER, unsupported_error};
 use crate::keys::KeySet;
 use crate::parquet_files::deleted_rows;
 
@@ -129,23 +129,24 @@ impl ScanRun {
 
     async fn open(&mut self, listed: &PartitionedFile) -> Result<FilteredFile> {
         if deleted_rows(listed).is_some() {
-            return Err(unknown("a file with deleted rows"));
+            return Err(unsupported_error("a file with deleted rows"));
         }
         let FilteredScan { config, source, .. } = &*self.spec;
-        let readers = source.parquet_file_reader_factory().ok_or_else(|| unknown("a scan without readers"))?;
+        let readers =
+            source.parquet_file_reader_factory().ok_or_else(|| unsupported_error("a scan without readers"))?;
         let hint = source.table_parquet_options().global.metadata_size_hint;
         let mut reader = readers.create_reader(self.partition, listed.clone(), hint, source.metrics())?;
         let metadata = reader.get_metadata(Some(&ArrowReaderOptions::new())).await?;
         let location = &listed.object_meta.location;
         let store = self.context.runtime_env().object_store(&config.object_store_url)?;
         let GetResultPayload::File(file, _) = store.get(location).await?.payload else {
-            return Err(unknown("a file of another node"));
+            return Err(unsupported_error("a file of another node"));
         };
         let metrics = ParquetFileMetrics::new(self.partition, location.as_ref(), source.metrics());
         let file = FilteredFile::new(file, listed, metadata, Arc::clone(&self.used), metrics)?;
         // DataFusion asks them for the values that a column is compared with, and may then read nothing at all.
         if self.pruning().is_some_and(|pruning| file.has_bloom_filter(&pruning.literal_columns())) {
-            return Err(unknown("Bloom filters"));
+            return Err(unsupported_error("Bloom filters"));
         }
         Ok(file)
     }

@@ -37,7 +37,7 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, replace_
 use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner};
 
 use super::cut::limited;
-use super::low_memory::Tight;
+use super::low_memory::LowMemoryConfig;
 use super::mesh_exec::{MeshExec, MeshSession};
 use super::parquet_files::with_row_selections;
 use super::semantics::{InexactFloatBounds, NanSafePruning, NoFloatTopK, compute_shared_ctes};
@@ -65,7 +65,7 @@ impl QueryPlanner for MeshPlanner {
         session: &dyn Session,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let levels = deep::levels(logical)?;
-        let plan = match existing::look(logical, session).await? {
+        let plan = match existing::check_target(logical, session).await? {
             Some((copy, old)) => existing::replacing(deep::statement(levels, planned(&copy, session)).await?, old)?,
             None => {
                 let explained = existing::explained(logical)?;
@@ -97,8 +97,10 @@ async fn planned(logical: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn
         LogicalPlan::Explain(explain) => Some(planner.create_physical_plan(&explain.plan, session).await?),
         _ => None,
     };
-    let Some(tight) = Tight::of(explained.as_ref().unwrap_or(&plan), state, &cluster) else { return Ok(plan) };
-    let (state, logical) = tight.session(state, logical)?;
+    let Some(low_memory) = LowMemoryConfig::of(explained.as_ref().unwrap_or(&plan), state, &cluster) else {
+        return Ok(plan);
+    };
+    let (state, logical) = low_memory.session(state, logical)?;
     planner.create_physical_plan(&logical, &state).await
 }
 

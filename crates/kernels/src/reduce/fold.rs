@@ -71,7 +71,7 @@ pub(crate) const FOLDED_ROWS: usize = 64;
 const SHORT: usize = 16;
 
 /// A reduction on its way over a block.
-pub(crate) struct Folding {
+pub(crate) struct BlockReduction {
     parts: SmallVec<[Part; 2]>,
     /// Memory for what the loops of the parts make.
     scratch: [Register; 2],
@@ -86,12 +86,12 @@ struct Part {
     states: Box<dyn States>,
 }
 
-impl Folding {
+impl BlockReduction {
     /// Begins a reduction of elements of type `dtype` to `len` results.
     ///
     /// # Errors
     /// If the reduction does not take the type.
-    pub(crate) fn new(reduction: Reduction, dtype: DType, len: usize) -> Result<Folding, KernelError> {
+    pub(crate) fn new(reduction: Reduction, dtype: DType, len: usize) -> Result<BlockReduction, KernelError> {
         reduction.result(dtype)?;
         let wide = wide(reduction.fold, dtype);
         let skips_nan = reduction.skips_nan && dtype.is_inexact();
@@ -116,7 +116,7 @@ impl Folding {
             let made = loops.last().map(|(_, dtype)| *dtype);
             Part { loops, dtype: made.or((number == 0).then_some(dtype)), states }
         });
-        Ok(Folding { parts: parts.collect(), scratch: Default::default() })
+        Ok(BlockReduction { parts: parts.collect(), scratch: Default::default() })
     }
 
     /// Folds a tile, whose values lie row by row. If `folds_cols`, each row has one result, else each column. `is_last`
@@ -203,7 +203,7 @@ pub(super) fn merge(reduction: Reduction, partials: &[&Partial]) -> Result<Parti
             chunks = chunks.get(taken..).unwrap_or_default();
         }
     }
-    let folding = Folding {
+    let folding = BlockReduction {
         parts: states.into_iter().map(|states| Part { loops: SmallVec::new(), dtype: None, states }).collect(),
         scratch: Default::default(),
     };

@@ -1,6 +1,6 @@
 //! Reductions of groups of elements along an axis.
 
-use super::fold::{FOLDED_ROWS, Folding, Span};
+use super::fold::{BlockReduction, FOLDED_ROWS, Span};
 use super::{Fold, Partial, Reduction};
 use crate::copy::take;
 use crate::ops::Ahead;
@@ -34,7 +34,7 @@ pub fn grouped(
 
     let inner = shape[axis + 1..].iter().product::<usize>();
     let outer = shape[..axis].iter().product::<usize>();
-    let mut folding = Folding::new(reduction, values.dtype(), outer * groups * inner)?;
+    let mut folding = BlockReduction::new(reduction, values.dtype(), outer * groups * inner)?;
     let elements = take(values, axis, &places)?.to_bytes();
     let nbytes = values.dtype().nbytes();
     let mut ahead = Ahead::new(0);

@@ -17,7 +17,7 @@ use crate::{Chunk, DType, KernelError, Kind};
 
 pub use groups::grouped;
 
-pub(crate) use fold::{FOLDED_ROWS, Folding, Span};
+pub(crate) use fold::{BlockReduction, FOLDED_ROWS, Span};
 
 /// A way to make one value of many.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

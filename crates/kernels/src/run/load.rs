@@ -61,9 +61,9 @@ impl<'a> Inputs<'a> {
     pub(super) fn get(&self, number: usize) -> &[u8] {
         let input = &self.0[number];
         let memory = match input.now.place {
-            Place::Memory => input.memory(),
-            Place::Copied => input.copied.bytes(),
-            Place::Panel => input.panel.bytes(),
+            Storage::Memory => input.memory(),
+            Storage::Copied => input.copied.bytes(),
+            Storage::Panel => input.panel.bytes(),
         };
         &memory[input.now.start..][..input.now.len]
     }
@@ -89,13 +89,13 @@ struct Input<'a> {
 /// Elements that were made ready, from the byte `start` on.
 #[derive(Clone, Copy, Debug)]
 struct Elements {
-    place: Place,
+    place: Storage,
     start: usize,
     len: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Place {
+enum Storage {
     Memory,
     Copied,
     Panel,
@@ -145,7 +145,7 @@ impl<'a> Input<'a> {
             copied: Register::default(),
             copy_of: None,
             panel: Register::default(),
-            now: Elements { place: Place::Copied, start: 0, len: 0 },
+            now: Elements { place: Storage::Copied, start: 0, len: 0 },
         };
         Ok((input, line))
     }
@@ -166,14 +166,14 @@ impl<'a> Input<'a> {
             let next = (tile.lines[line].at(tile.next.0, tile.next.1) as usize).saturating_mul(self.nbytes);
             let memory = self.memory().get(next..).unwrap_or_default();
             ahead.push(&memory[..len.min(memory.len())]);
-            Elements { place: Place::Memory, start: run.start as usize * self.nbytes, len }
+            Elements { place: Storage::Memory, start: run.start as usize * self.nbytes, len }
         } else if is_stored && run.row_step != 0 && run.row_step.unsigned_abs() < run.col_step.unsigned_abs() {
             // Neighbours in memory lie along the rows, so the whole panel is read at once.
             if tile.begins_panel() {
                 let len = tile.panel.1 * tile.cols * self.nbytes;
                 self.source.load(ahead.vectors, self.dtype, &run, tile.cols, self.panel.room(len));
             }
-            Elements { place: Place::Panel, start: (tile.row - tile.panel.0) * tile.cols * self.nbytes, len }
+            Elements { place: Storage::Panel, start: (tile.row - tile.panel.0) * tile.cols * self.nbytes, len }
         } else {
             // Many tiles of one row need the same elements of a shorter operand.
             let copy = (run.start, tile.rows, tile.cols);
@@ -185,7 +185,7 @@ impl<'a> Input<'a> {
                 }
                 self.copy_of = Some(copy);
             }
-            Elements { place: Place::Copied, start: 0, len }
+            Elements { place: Storage::Copied, start: 0, len }
         };
     }
 }

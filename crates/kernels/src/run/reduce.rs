@@ -6,7 +6,7 @@ use super::load::Inputs;
 use super::machine::Machine;
 use super::tiles::{Line, Space, Tile};
 use super::{Kernel, Operand, Region};
-use crate::reduce::{Fold, Folding, Partial, Span};
+use crate::reduce::{BlockReduction, Fold, Partial, Span};
 use crate::{Chunk, Dims, KernelError, Reduction, Scalar};
 
 impl Kernel {
@@ -42,7 +42,8 @@ impl Kernel {
         let mut ahead = inputs.ahead(self.steps.passes());
         let cut = space.cut(machine.len(), &inputs.stored(), Some(results));
         let foldings = self.steps.outputs.iter().zip(reductions);
-        let foldings = foldings.map(|(output, reduction)| Ok((output, Folding::new(*reduction, output.dtype, len)?)));
+        let foldings =
+            foldings.map(|(output, reduction)| Ok((output, BlockReduction::new(*reduction, output.dtype, len)?)));
         let mut foldings = foldings.collect::<Result<Vec<_>, KernelError>>()?;
         space.walk(&cut, |tile| {
             machine.compute(&mut inputs, &mut ahead, tile);

@@ -30,7 +30,7 @@ const TICK: Duration = Duration::from_millis(500);
 /// The age at which figures are asked for again.
 const FRESH: Duration = Duration::from_secs(1);
 /// The longest wait for the scheduler.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of messages that a slow viewer may be behind. Then it begins anew.
 const MESSAGES_WAITING: usize = 16;
 /// The pause between two questions for the progress of functions, in nanoseconds for each known task. The scheduler
@@ -94,7 +94,7 @@ impl Watcher {
     pub(crate) async fn overview(&self) -> Overview {
         let mut state = self.state.lock().await;
         if state.looked_at.is_none_or(|at| at.elapsed() >= FRESH) {
-            self.look(&mut state).await;
+            self.poll_cluster(&mut state).await;
         }
         state.past.before(&state.now)
     }
@@ -103,7 +103,7 @@ impl Watcher {
     pub(crate) async fn follow(&self) -> (Message, broadcast::Receiver<Message>) {
         let mut state = self.state.lock().await;
         if self.messages.receiver_count() == 0 {
-            self.look(&mut state).await;
+            self.poll_cluster(&mut state).await;
             (state.told, state.told_at) = (state.now.clone(), None);
         }
         // Messages are sent under the lock, so none is missed and none comes twice.
@@ -135,8 +135,8 @@ impl Watcher {
     /// Looks at the cluster, and tells the viewers what has changed.
     async fn tick(&self) {
         let mut state = self.state.lock().await;
-        self.look(&mut state).await;
-        let ended = match timeout(PATIENCE, self.read_stream(&mut state)).await {
+        self.poll_cluster(&mut state).await;
+        let ended = match timeout(REQUEST_TIMEOUT, self.read_stream(&mut state)).await {
             Ok(Ok(ended)) => ended,
             // The next look begins another recording. The figures have the problem, too.
             Ok(Err(_)) | Err(_) => {
@@ -172,10 +172,10 @@ impl Watcher {
     }
 
     /// Asks for everything but the tasks that have ended. If the scheduler does not answer, the old figures stay.
-    async fn look(&self, state: &mut Watched) {
+    async fn poll_cluster(&self, state: &mut Watched) {
         let status = self.source.status();
         let asked = match status.leader {
-            Some(_) => timeout(PATIENCE, self.ask(state)).await,
+            Some(_) => timeout(REQUEST_TIMEOUT, self.ask(state)).await,
             // A question would wait for a leader.
             None => Ok(Ok(())),
         };

@@ -14,7 +14,7 @@ use crate::api::Overview;
 use crate::source::Source;
 
 /// The longest time for the answers of all workers.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest time for which a look waits for them. The next one takes those that come later.
 const WAIT: Duration = Duration::from_millis(200);
 /// The pause between two questions, in microseconds for each pair of nodes in the last answers. 1,000 workers that all
@@ -41,7 +41,7 @@ impl Vitals {
             self.asked_at = Some(Instant::now());
             let source = Arc::clone(source);
             self.pending = Some(tokio::spawn(async move {
-                let answers = timeout(PATIENCE, source.vitals()).await.ok()?.ok()?;
+                let answers = timeout(REQUEST_TIMEOUT, source.vitals()).await.ok()?.ok()?;
                 Some((Instant::now(), answers))
             }));
         }

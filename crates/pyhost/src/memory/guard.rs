@@ -32,7 +32,7 @@ pub(crate) fn guard(host: &PythonHost) {
             let worker = &process.worker;
             guards.entry(worker.node).or_insert_with(|| WorkerGuard { worker: Arc::clone(worker), brake: Brake::Off });
         }
-        let period = guards.values_mut().filter_map(|guard| guard.look(host)).min();
+        let period = guards.values_mut().filter_map(|guard| guard.check_memory(host)).min();
         host.drop_retired();
         std::thread::sleep(period.unwrap_or(PERIOD_MAX));
     }
@@ -83,7 +83,7 @@ impl Brake {
 
 impl WorkerGuard {
     /// Measures the worker's processes and acts. Returns the time until the next look.
-    fn look(&mut self, host: &PythonHost) -> Option<Duration> {
+    fn check_memory(&mut self, host: &PythonHost) -> Option<Duration> {
         let memory = self.worker.memory.as_ref()?;
         let processes = host.of_node(self.worker.node);
         for process in &processes {

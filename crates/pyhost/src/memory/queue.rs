@@ -13,7 +13,7 @@ use crate::error::HostError;
 use crate::process::Process;
 
 /// The longest time between two looks at the memory.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The least size that a process is expected to reach, with the imports of a script.
 const PROCESS_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
@@ -101,7 +101,7 @@ impl WorkerMemory {
             }
             let mut tickets = queue.tickets.lock();
             if is_first || tickets.front() != Some(number) {
-                queue.changed.wait_for(&mut tickets, LOOK_EVERY);
+                queue.changed.wait_for(&mut tickets, POLL_INTERVAL);
             }
         }
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::Mutex;
 
 /// The time between two looks at the clock.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest gap that counts. The cluster drops a job after 15 s of silence.
 const GAP_MIN: Duration = Duration::from_secs(10);
 /// The time for which a suspension is the likely cause of a loss.
@@ -24,7 +24,7 @@ struct Clock {
 pub(crate) async fn watch_for_suspensions() {
     CLOCK.lock().looked_at = Some(SystemTime::now());
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         last_suspension();
     }
 }

@@ -22,7 +22,7 @@ const WORD: usize = 8;
 /// The longest wait for a thread. One that has no processor answers later.
 const PATIENCE: Duration = Duration::from_millis(20);
 /// The time between two looks at whether the copy is there.
-const LOOK_EVERY: Duration = Duration::from_micros(50);
+const POLL_INTERVAL: Duration = Duration::from_micros(50);
 
 /// The number of states that a request may have.
 const STATES: u64 = 4;
@@ -115,7 +115,7 @@ pub(super) fn copy(thread: i32, stack: Range<usize>) -> Option<StackCopy> {
         if (!is_sent || Instant::now() >= deadline) && withdraw() {
             return None;
         }
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
     let [instruction, stack_pointer, base] = REQUEST.registers.each_ref().map(|value| value.load(Ordering::Relaxed));
     let len = REQUEST.len.load(Ordering::Relaxed);

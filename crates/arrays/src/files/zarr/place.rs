@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::consolidated;
 use crate::error::ArrayError;
 use crate::formats::errors::refused;
-use crate::formats::zarr::metadata::{Described, Found, group_file, look};
+use crate::formats::zarr::metadata::{Described, Found, group_file, inspect_folder};
 use crate::formats::zarr::options::ZarrVersion;
 
 /// The groups that an array is in: the folders above it, from the one whose name ends in `.zarr` on.
@@ -28,7 +28,7 @@ fn groups_above(target: &str) -> Vec<&str> {
 pub(super) fn check(target: &str, version: ZarrVersion, overwrite: bool) -> Result<bool, ArrayError> {
     blobs::check_writable(target)?;
     for above in groups_above(target) {
-        match look(above)? {
+        match inspect_folder(above)? {
             Found::Array(_) => return Err(refused(above, "this is an array, which cannot contain another array")),
             Found::Group(other) if other != version => {
                 return Err(refused(
@@ -39,7 +39,7 @@ pub(super) fn check(target: &str, version: ZarrVersion, overwrite: bool) -> Resu
             Found::Group(_) | Found::Nothing => {}
         }
     }
-    let problem = match look(target)? {
+    let problem = match inspect_folder(target)? {
         Found::Array(_) if overwrite => return Ok(true),
         Found::Array(_) => "there is an array already: set overwrite to replace it, or choose another path",
         Found::Group(_) => "there is a group: add a name for the array to the path",
@@ -72,7 +72,7 @@ fn is_chunk(name: &str) -> bool {
 /// Makes the folders above an array groups, unless they are already.
 fn write_groups(target: &str, version: ZarrVersion) -> Result<(), ArrayError> {
     for above in groups_above(target) {
-        if look(above)? == Found::Nothing {
+        if inspect_folder(above)? == Found::Nothing {
             write_files(above, &[group_file(version)])?;
         }
     }

@@ -28,7 +28,7 @@ pub(crate) enum Found {
 }
 
 /// Looks into a folder.
-pub(crate) fn look(root: &str) -> Result<Found, ArrayError> {
+pub(crate) fn inspect_folder(root: &str) -> Result<Found, ArrayError> {
     if let Some(mut json) = read_object(&format!("{root}/zarr.json"))? {
         json.remove("attributes");
         return match json.get("node_type").and_then(Value::as_str) {
@@ -58,7 +58,7 @@ pub(crate) fn attributes(root: &str) -> Result<Option<Map<String, Value>>, Array
     if let Some(attributes) = read_object(&format!("{root}/.zattrs"))? {
         return Ok(Some(attributes));
     }
-    Ok((look(root)? != Found::Nothing).then(Map::new))
+    Ok((inspect_folder(root)? != Found::Nothing).then(Map::new))
 }
 
 /// As [`attributes`], without the names of dimensions that an array got by default.

@@ -13,7 +13,7 @@ use zarrs::array::{Array as StoredArray, ArrayBytes, ArrayMetadata, ArraySharded
 use zarrs::plugin::ExtensionName;
 
 use super::fill_value::with_complex_default;
-use super::metadata::{Found, look};
+use super::metadata::{Found, inspect_folder};
 use super::store::Store;
 use super::variable::ZarrVariable;
 use crate::error::ArrayError;
@@ -47,12 +47,12 @@ pub(crate) fn stored_array(store: &Arc<Store>, root: &str, metadata: &str) -> Re
             ArrayMetadata::V3(serde_json::from_value(metadata)?)
         })
     };
-    let described = described().map_err(|error: serde_json::Error| unknown(root, &error))?;
-    StoredArray::new_with_metadata(Arc::clone(store), "/", described).map_err(|error| unknown(root, &error))
+    let described = described().map_err(|error: serde_json::Error| unsupported_error(root, &error))?;
+    StoredArray::new_with_metadata(Arc::clone(store), "/", described).map_err(|error| unsupported_error(root, &error))
 }
 
 /// An error about an array that this program cannot read.
-fn unknown(root: &str, error: &dyn std::error::Error) -> ArrayError {
+fn unsupported_error(root: &str, error: &dyn std::error::Error) -> ArrayError {
     refused(
         root,
         format!(
@@ -65,14 +65,14 @@ fn unknown(root: &str, error: &dyn std::error::Error) -> ArrayError {
 impl ZarrSource {
     /// Opens the array at a path or URL. Returns it with the shape of its stored chunks.
     pub(crate) fn open(root: &str) -> Result<(ZarrSource, Dims), ArrayError> {
-        let metadata = match look(root)? {
+        let metadata = match inspect_folder(root)? {
             Found::Array(metadata) => metadata,
             Found::Group(_) => return Err(refused(root, group_of(root))),
             Found::Nothing => return Err(ArrayError::Missing { path: shown_url(root) }),
         };
         let store = Arc::new(Store::new(root));
         // This reads the description again, and refuses parts of it that a reader must understand.
-        let array = StoredArray::open(Arc::clone(&store), "/").map_err(|error| unknown(root, &error))?;
+        let array = StoredArray::open(Arc::clone(&store), "/").map_err(|error| unsupported_error(root, &error))?;
         let dtype = DType::named(&array.data_type().name_v3().unwrap_or_default()).ok_or_else(|| {
             let known = DType::ALL.map(DType::name).join(", ");
             let reason = format!("elements of type {} cannot be read: write them as {known}", array.data_type());
@@ -119,7 +119,7 @@ impl ZarrSource {
 
     /// Fails if the array is not there any more, or was replaced.
     fn check(&self) -> Result<(), ArrayError> {
-        let reason = match look(&self.root)? {
+        let reason = match inspect_folder(&self.root)? {
             Found::Array(metadata) if metadata == self.metadata => return Ok(()),
             Found::Nothing => {
                 "the array is not here: it was removed, or this worker does not see it under this path, as all must"
