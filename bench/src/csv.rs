@@ -127,7 +127,7 @@ impl CsvQuery {
             |(name, is_number)| Field::new(name, if is_number { DataType::Int64 } else { DataType::Utf8 }, true);
         let options = CsvReadOptions {
             schema: Some(Arc::new(Schema::new(COLUMNS.map(field).to_vec()))),
-            // Each run finds the records anew.
+            // Each run finds the records again.
             reuse_cuts: false,
             ..CsvReadOptions::default()
         };

@@ -226,7 +226,7 @@ struct CommonOptions {
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(64..=1 << 30))]
     worker_memory: Option<u64>,
 
-    /// Measure only the cases whose name contains one of these texts.
+    /// Measure only the cases whose name contains one of these strings.
     #[arg(long, value_name = "TEXT", value_delimiter = ',')]
     only: Vec<String>,
 }

@@ -13,7 +13,7 @@ pub(crate) struct BenchPlan {
     pub(crate) threads: u32,
     /// The memory limit of each worker in bytes; `None` for the one that it finds itself.
     pub(crate) worker_memory: Option<u64>,
-    /// A case is measured if its name contains one of these texts, or if there are none.
+    /// A case is measured if its name contains one of these strings, or if there are none.
     pub(crate) only: Vec<String>,
     pub(crate) started: Instant,
 }

@@ -29,7 +29,7 @@ pub(crate) struct ResultLine {
     median: Option<f64>,
     min: Option<f64>,
     max: Option<f64>,
-    /// The processor seconds of an average run: all processes of the cluster, and the client.
+    /// The CPU seconds of an average run: all processes of the cluster, and the client.
     cpu_s: Option<f64>,
     /// The sum of the peak memory of these processes.
     peak_rss_mb: Option<u64>,
@@ -107,7 +107,7 @@ impl ResultLine {
         self.with(field, rounded(value))
     }
 
-    /// Clears processor time and memory, which were not measured.
+    /// Clears CPU time and memory, which were not measured.
     pub(crate) fn without_usage(mut self) -> ResultLine {
         self.cpu_s = None;
         self.peak_rss_mb = None;

@@ -1,15 +1,15 @@
-//! Processor time and memory of processes, from `/proc`. A process that has ended counts as zero.
+//! CPU time and memory of processes, from `/proc`. A process that has ended counts as zero.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-/// The kernel counts processor time in these units: 100 per second on every Linux.
+/// The kernel counts CPU time in these units: 100 per second on every Linux.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// The resources that a measurement used.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Used {
-    /// The processor seconds of all processes.
+    /// The CPU seconds of all processes.
     pub(crate) cpu_s: f64,
     /// The sum of the peak memory of all processes.
     pub(crate) peak_rss_mb: u64,
@@ -45,7 +45,7 @@ impl Meter {
     }
 }
 
-/// The processor time of a process so far, in seconds.
+/// The CPU time of a process so far, in seconds.
 pub(crate) fn cpu_seconds(pid: u32) -> Option<f64> {
     Some(ticks(pid)? as f64 / TICKS_PER_SECOND)
 }
@@ -74,7 +74,7 @@ fn stat(pid: u32) -> Option<Vec<String>> {
     Some(after_name.split_whitespace().map(str::to_owned).collect())
 }
 
-/// The processor time of a process and of the children that it has waited for.
+/// The CPU time of a process and of the children that it has waited for.
 fn ticks(pid: u32) -> Option<u64> {
     let stat = stat(pid)?;
     // utime, stime, cutime, cstime
@@ -130,7 +130,7 @@ mod tests {
         let started = std::time::Instant::now();
         let mut block = vec![0_u8; 32 << 20];
         let mut round = 0_u8;
-        // Other programs may use the processor most of the time.
+        // Other programs may use the CPU most of the time.
         while ticks(pid).unwrap() < before + 5 {
             assert!(started.elapsed().as_secs() < 60);
             round = round.wrapping_add(1);

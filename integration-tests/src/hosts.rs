@@ -140,7 +140,7 @@ impl Hosts {
         connections.collect()
     }
 
-    /// Drops all packets of one connection, as an address translator does after it has forgotten the connection.
+    /// Drops all packets of one connection, as a NAT does after it has forgotten the connection.
     pub fn drop_connection(&self, host: usize, other: usize, (port, others): (u16, u16)) -> Result<()> {
         for (to, to_port, from, from_port) in [(host, port, other, others), (other, others, host, port)] {
             let (name, addr) = (self.name(to), self.addr(from));

@@ -34,7 +34,7 @@ pub fn total(parts: &[i64]) -> i64 {
     parts.iter().sum()
 }
 
-/// Counts each word of a text.
+/// Counts each word of a string.
 #[task]
 pub fn count_words(text: &str) -> BTreeMap<String, u64> {
     let mut counts = BTreeMap::new();
@@ -340,7 +340,7 @@ pub fn take_after(first: &Buffer, second: &Parts, number: u64) -> anyhow::Result
 /// The number of groups that [`group_texts`] makes.
 pub const GROUPS: u64 = 256;
 
-/// Groups `count` texts of this length by their numbers. Returns the number, the size and the bytes of each of the
+/// Groups `count` strings of this length by their numbers. Returns the number, the size and the bytes of each of the
 /// [`GROUPS`] groups.
 pub async fn group_texts(
     cluster: &Cluster,

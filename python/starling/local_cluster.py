@@ -224,7 +224,7 @@ def _port_if_free(port: int) -> int:
         try:
             socket.create_server(("127.0.0.1", port)).close()
         except OSError as error:
-            warnings.warn(f"the scheduler uses another port, since {port} is unavailable: {error.strerror}", stacklevel=3)
+            warnings.warn(f"the scheduler takes another port than {port}: {error.strerror}", stacklevel=3)
             return 0
     return port
 

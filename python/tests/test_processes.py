@@ -17,7 +17,7 @@ from starling import Client, Lock, get_client
 
 
 def never_let_go(told: Path | None = None) -> None:
-    """Keeps the interpreter's lock for years."""
+    """Keeps the GIL for years."""
     if told is not None:
         told.write_text(str(os.getpid()))
     re.fullmatch("(a+)+b", "a" * 80)

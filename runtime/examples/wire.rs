@@ -1,7 +1,7 @@
 //! Measures the mesh between two nodes on runtimes of their own, over loopback TCP: `cargo run --release --example
 //! wire`.
 //!
-//! Both ends share the processor, as the workers of a small cluster on one machine do.
+//! Both ends share the CPU, as the workers of a small cluster on one machine do.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout)]
 

@@ -97,7 +97,7 @@ impl Parts {
     /// exist.
     ///
     /// # Errors
-    /// If the part is no `T`.
+    /// If the part is not a `T`.
     pub fn get<T: Data>(&self, number: usize) -> Result<Option<Arc<T>>, CodecError> {
         self.value(number).map(Value::get).transpose()
     }

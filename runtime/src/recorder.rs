@@ -44,7 +44,7 @@ pub enum RecordError {
         /// The system's error.
         source: io::Error,
     },
-    /// The file exists and is no recording.
+    /// The file exists and is not a recording.
     #[error("{path} exists and is not a recording, so it is not replaced: give --record another file, or move it away")]
     NotARecording {
         /// The file.
@@ -151,7 +151,7 @@ impl Recorder {
             shared.wake.notify_one();
         }
         if let Some(ending) = ending {
-            tracing::warn!(file = %shared.path.display(), "the recording ends here, and the scheduler continues: {ending}");
+            tracing::warn!(file = %shared.path.display(), "the recording ends here; the scheduler continues: {ending}");
         }
     }
 }
@@ -167,7 +167,7 @@ impl RecorderShared {
         loop {
             let has_ended = self.take(&mut bytes);
             if let Err(error) = out.write_all(&bytes).and_then(|()| out.flush()) {
-                tracing::error!(file = %self.path.display(), %error, "the recording ends here, and the scheduler continues");
+                tracing::error!(file = %self.path.display(), %error, "the recording ends here; the scheduler continues");
                 self.fail();
                 return;
             }
@@ -241,7 +241,7 @@ fn create(path: &Path) -> Result<File, RecordError> {
             options.create_new(true);
         }
     }
-    // The names of tasks and the texts of errors are for the owner only.
+    // The names of tasks and the messages of errors are for the owner only.
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     let file = options.open(path).map_err(failed)?;

@@ -81,7 +81,7 @@ fn hash<const N: usize>(numbers: &[u32]) -> [u8; N] {
 /// A value that describes a span.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fact {
-    /// A text.
+    /// A string.
     Text(String),
     /// A number.
     Number(u64),

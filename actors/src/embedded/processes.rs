@@ -30,7 +30,7 @@ const WORKER_ENV: &str = "STARLING_LOCAL_WORKER";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest time in which the processes have to end by themselves.
 const END_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time between two looks at the processes.
+/// The interval between polls of the processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn start(workers: usize) -> Result<Cluster, ProcessesError> {

@@ -229,7 +229,7 @@ impl RegistryActor {
             match opened {
                 Ok(link) => read_link(link, peer, inbox).await,
                 Err(error) => {
-                    tracing::debug!(peer = %peer.node, %error, "a link to the registry of data locations could not be opened");
+                    tracing::debug!(peer = %peer.node, %error, "a link to the data registry could not be opened");
                     inbox.push(RegistryInput::LinkClosed { peer });
                 }
             }

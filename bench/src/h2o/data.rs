@@ -105,7 +105,7 @@ fn write_joins(folder: &Path, rows: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes a table with a column of numbers and one of texts for each of these keys, and a value.
+/// Writes a table with a column of numbers and one of strings for each of these keys, and a value.
 fn write_join(folder: &Path, name: &str, rows: u64, keys: &[&[i64]], value: &str) -> anyhow::Result<()> {
     let mut random = random_of(name);
     let numbered = (1..=keys.len()).map(|number| (format!("id{number}"), DataType::Int64));

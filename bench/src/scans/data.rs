@@ -1,4 +1,4 @@
-//! A table of page views with 50 columns, from a fixed seed. Small numbers, and the texts made of them, are much more
+//! A table of page views with 50 columns, from a fixed seed. Small numbers, and the strings made of them, are much more
 //! frequent than large ones, as visitors and pages are.
 
 use std::path::{Path, PathBuf};

@@ -71,7 +71,7 @@ impl ColumnKind {
     }
 }
 
-/// The error of a record. The files contain these texts.
+/// The error of a record. The files contain these strings.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum EngineError {
     #[error("DataFusion error: {}", told(.0))]

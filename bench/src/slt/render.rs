@@ -1,8 +1,8 @@
 //! Formats answers as DataFusion's files of sqllogictest have them, and compares rows.
 //!
 //! NULL is `NULL`, and an empty text is `(empty)`. Floats have up to twelve digits after the point, and decimals as
-//! many as they need. If the last column has a text of several lines, the lines follow in rows of their own, numbered,
-//! with dashes for leading spaces. Everything else is displayed as Arrow does.
+//! many as they need. If the last column has a string of several lines, the lines follow in rows of their own,
+//! numbered, with dashes for leading spaces. Everything else is displayed as Arrow does.
 
 use datafusion::arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use datafusion::arrow::datatypes::{DataType, Float16Type, Float32Type, Float64Type};

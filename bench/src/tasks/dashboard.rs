@@ -29,7 +29,7 @@ const CLOSING: Duration = Duration::from_millis(1_200);
 #[derive(Clone, Copy)]
 struct Cost {
     wall_us: f64,
-    /// The processor time of the scheduler's process, which serves the dashboard.
+    /// The CPU time of the scheduler's process, which serves the dashboard.
     scheduler_us: f64,
 }
 

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// The places of an array's elements along one axis of another array.
+/// The indices of an array's elements along one axis of another array.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum AxisMap {
-    /// Each element is at its own place.
+    /// Each element is at its own index.
     Same,
-    /// Runs of places, one behind the other, which fill the axis.
+    /// Runs of indices, one behind the other, which fill the axis.
     Runs(Arc<[AxisRun]>),
-    /// The place of each element.
+    /// The index of each element.
     List(Arc<[usize]>),
 }
 
@@ -20,6 +20,6 @@ pub(crate) enum AxisMap {
 pub(crate) struct AxisRun {
     /// The number of elements.
     pub(crate) len: usize,
-    /// The place of the first one, and the step to each further one (-1, 0 or 1); `None` if the elements are filled.
+    /// The index of the first one, and the step to each further one (-1, 0 or 1); `None` if the elements are filled.
     pub(crate) from: Option<(usize, isize)>,
 }

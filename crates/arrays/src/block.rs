@@ -72,7 +72,7 @@ impl<T: Element<Stored = T>> Block<T> {
             .unwrap_or_else(|error| unreachable!("a block has as many elements as its shape says: {error}"))
     }
 
-    /// The elements in the order of their places, the last axis fastest.
+    /// The elements in the order of their indices, the last axis fastest.
     pub fn as_slice(&self) -> &[T] {
         self.chunk.elements::<T>().unwrap_or_default()
     }
@@ -90,7 +90,7 @@ impl<T> fmt::Debug for Block<T> {
     }
 }
 
-/// Takes over the elements. They are copied only if they do not lie in the order of their places.
+/// Takes over the elements. They are copied only if they do not lie in the order of their indices.
 impl<T: Element, D: Dimension> From<ndarray::Array<T, D>> for Block<T> {
     fn from(array: ndarray::Array<T, D>) -> Block<T> {
         let chunk = chunk_of_array(array)
@@ -113,7 +113,8 @@ impl<'de, T: Element> Deserialize<'de> for Block<T> {
     }
 }
 
-/// The elements of an ndarray. Copies them only if it borrows them, or if they do not lie in the order of their places.
+/// The elements of an ndarray. Copies them only if it borrows them, or if they do not lie in the order of their
+/// indices.
 pub(crate) fn chunk_of_array<T: Element, S: Data<Elem = T>, D: Dimension>(
     array: ArrayBase<S, D>,
 ) -> Result<Chunk, KernelError> {
@@ -121,7 +122,7 @@ pub(crate) fn chunk_of_array<T: Element, S: Data<Elem = T>, D: Dimension>(
     Chunk::new::<T>(&shape, converted(elements(array), T::to_stored))
 }
 
-/// The elements in the order of their places.
+/// The elements in the order of their indices.
 fn elements<S: Data<Elem = T>, D: Dimension, T: Clone>(array: ArrayBase<S, D>) -> Vec<T> {
     if !array.is_standard_layout() {
         return array.iter().cloned().collect();

@@ -20,6 +20,7 @@ pub enum ArrayError {
     #[error("{problem} (built at {place})")]
     Built {
         /// The mistake.
+        #[source]
         problem: Arc<BuildError>,
         /// The line of the program.
         place: Place,

@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use starling_kernels::Dims;
 
-/// A run of places along an axis.
+/// A run of indices along an axis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Span {
-    /// The first place.
+    /// The first index.
     pub start: usize,
-    /// The number of places.
+    /// The number of indices.
     pub len: usize,
 }
 
@@ -82,7 +82,7 @@ impl Cuts {
         }
     }
 
-    /// The places of a block. A block that does not exist is empty.
+    /// The indices of a block. A block that does not exist is empty.
     pub fn span(&self, number: usize) -> Span {
         match self {
             Cuts::Regular { len, block } => {
@@ -96,7 +96,7 @@ impl Cuts {
         }
     }
 
-    /// The number of the block that has this place.
+    /// The number of the block that has this index.
     pub fn block_of(&self, place: usize) -> usize {
         match self {
             Cuts::Regular { block, .. } => place / block,
@@ -104,7 +104,7 @@ impl Cuts {
         }
     }
 
-    /// The numbers of the blocks that have some of these places.
+    /// The numbers of the blocks that have some of these indices.
     pub fn overlapping(&self, span: Span) -> Range<usize> {
         if span.len == 0 {
             let first = self.block_of(span.start).min(self.count() - 1);
@@ -122,7 +122,7 @@ impl Cuts {
     }
 }
 
-/// The blocks of an array: the cuts of each axis. Blocks are numbered in the order of their places, the last axis
+/// The blocks of an array: the cuts of each axis. Blocks are numbered in the order of their indices, the last axis
 /// fastest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Grid {
@@ -130,7 +130,7 @@ pub struct Grid {
     pub axes: SmallVec<[Cuts; 4]>,
 }
 
-/// A box of places: a run along each axis.
+/// A box of indices: a run along each axis.
 pub type Spans = SmallVec<[Span; 4]>;
 
 impl Grid {
@@ -174,7 +174,7 @@ impl Grid {
         self.axes.iter().zip(position).fold(0, |number, (cuts, at)| number * cuts.count() + at)
     }
 
-    /// The places of a block.
+    /// The indices of a block.
     pub fn spans(&self, number: usize) -> Spans {
         self.axes.iter().zip(self.position(number)).map(|(cuts, at)| cuts.span(at)).collect()
     }

@@ -45,7 +45,7 @@ impl AnyArray {
         let blocks = blocks.into();
         AnyArray::scalar(cluster, Scalar::new(false).cast(dtype)).then(&[], |_, _| {
             check_axes(shape.len())?;
-            // Places are counted with a sign.
+            // Indices are counted with a sign.
             let elements = shape.iter().filter(|len| **len > 0).try_fold(1_usize, |count, len| count.checked_mul(*len));
             if elements.is_none_or(|count| isize::try_from(count).is_err()) {
                 return Err(BuildError::Shape(format!("an array of shape {shape:?} has too many elements")));
@@ -89,7 +89,7 @@ impl AnyArray {
         self.node.nbytes()
     }
 
-    /// Tells of the first mistake in the expression, which every method that computes also does.
+    /// Reports the first mistake in the expression, which every method that computes also does.
     ///
     /// # Errors
     /// The mistake, with the line of the program that made it.

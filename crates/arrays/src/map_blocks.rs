@@ -50,7 +50,7 @@ impl BlockFunction {
         BlockFunction { reference: function.reference(), name: function.name().to_owned() }
     }
 
-    /// The results of the closure in these blocks. It gets each block with `overlap` places more at both ends of each
+    /// The results of the closure in these blocks. It gets each block with `overlap` indices more at both ends of each
     /// axis.
     fn on<R: BlockResult>(self, inputs: Vec<Arc<Node>>, grid: Grid, overlap: Dims) -> Result<Node, BuildError> {
         let kind = NodeKind::Blocks { inputs, function: self.reference?, name: self.name, overlap, trims: true };
@@ -58,7 +58,7 @@ impl BlockFunction {
     }
 }
 
-/// No places around a block.
+/// No indices around a block.
 fn no_overlap(grid: &Grid) -> Dims {
     Dims::from_elem(0, grid.axes.len())
 }
@@ -137,10 +137,10 @@ impl<T: Element> Array<T> {
         }))
     }
 
-    /// The results of a closure on the blocks of two arrays at the same place. `other` is repeated to the shape of this
+    /// The results of a closure on the blocks of two arrays at the same index. `other` is repeated to the shape of this
     /// array, and brought into its blocks. The results have their shape.
     ///
-    /// A closure that must know where its block lies gets an array of places as `other`.
+    /// A closure that must know where its block lies gets an array of indices as `other`.
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
@@ -168,9 +168,9 @@ impl<T: Element> Array<T> {
         }))
     }
 
-    /// The results of a closure on each block together with the elements around it: `depth` places at both ends of each
-    /// axis, from the neighbouring blocks or, beyond the edges of the array, as `mode` says. With `None` the blocks at
-    /// the edges get fewer elements.
+    /// The results of a closure on each block together with the elements around it: `depth` indices at both ends of
+    /// each axis, from the neighbouring blocks or, beyond the edges of the array, as `mode` says. With `None` the
+    /// blocks at the edges get fewer elements.
     ///
     /// The result has the shape of what the closure gets, and the elements around the block are cut off. Or it has the
     /// shape of the block itself.

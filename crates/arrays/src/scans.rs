@@ -22,7 +22,7 @@ use crate::types::{Float, Number, Real};
 
 /// Running results along an axis, in the shape of the array: each element is that of all elements up to it.
 impl AnyArray {
-    /// The running sum along `axis`. Sums of integers and truth values are `int64` or `uint64`, and exact.
+    /// The running sum along `axis`. Sums of integers and booleans are `int64` or `uint64`, and exact.
     ///
     /// ```no_run
     /// # fn run(rain: starling_arrays::AnyArray) {

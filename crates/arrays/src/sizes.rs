@@ -210,7 +210,7 @@ fn fitted(shape: &[usize], storage: &Grid, elements: usize) -> Dims {
     block
 }
 
-/// Joins neighbouring blocks as long as they have no more than `most` places together.
+/// Joins neighbouring blocks as long as they have no more than `most` indices together.
 fn joined(cuts: &Cuts, most: usize) -> Cuts {
     if let Cuts::Regular { len, block } = cuts {
         return Cuts::regular(*len, (most / block).max(1) * block);
@@ -226,7 +226,7 @@ fn joined(cuts: &Cuts, most: usize) -> Cuts {
     Cuts::of_lengths(lengths)
 }
 
-/// Cuts each block that has more than `most` places into parts of similar length. All present cuts stay.
+/// Cuts each block that has more than `most` indices into parts of similar length. All present cuts stay.
 pub(crate) fn divided(cuts: &Cuts, most: usize) -> Cuts {
     let longest = cuts.longest();
     if longest <= most {

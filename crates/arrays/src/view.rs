@@ -1,4 +1,4 @@
-//! Views: arrays whose elements lie in another array, at places that follow from their own by one step for each axis.
+//! Views: arrays whose elements lie in another array, at indices that follow from their own by one step for each axis.
 //! Slices, transposed and broadcast arrays are views, and so are views of views.
 
 use serde::{Deserialize, Serialize};
@@ -7,18 +7,18 @@ use starling_kernels::{Chunk, Dims, KernelError};
 
 use crate::grid::{Span, Spans};
 
-/// The places along one axis of the array behind a view.
+/// The indices along one axis of the array behind a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct ViewAxis {
-    /// The axis of the view whose places count here; `None` if the place is always `start`.
+    /// The axis of the view whose indices count here; `None` if the index is always `start`.
     pub(crate) axis: Option<u8>,
-    /// The place that belongs to place 0 of that axis.
+    /// The index that belongs to index 0 of that axis.
     pub(crate) start: usize,
-    /// The step for each further place; 0 if the view repeats one place.
+    /// The step for each further index; 0 if the view repeats one index.
     pub(crate) step: isize,
 }
 
-/// The places of a view in the array behind it.
+/// The indices of a view in the array behind it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct View {
     /// The shape of the view.
@@ -27,19 +27,19 @@ pub(crate) struct View {
     pub(crate) axes: SmallVec<[ViewAxis; 4]>,
 }
 
-/// Some places along one axis of the array behind: `start`, `start + step` and so on.
+/// Some indices along one axis of the array behind: `start`, `start + step` and so on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Steps {
-    /// The first place.
+    /// The first index.
     pub(crate) start: usize,
-    /// The step, not 0 if there are several places.
+    /// The step, not 0 if there are several indices.
     pub(crate) step: isize,
-    /// The number of places.
+    /// The number of indices.
     pub(crate) len: usize,
 }
 
 impl Steps {
-    /// The run that has all of the places.
+    /// The run that has all of the indices.
     pub(crate) fn span(self) -> Span {
         let last = self.start.wrapping_add_signed(self.step * self.len.saturating_sub(1) as isize);
         let (start, end) = (self.start.min(last), self.start.max(last) + 1);
@@ -54,7 +54,7 @@ impl View {
         View { shape: shape.into(), axes: axes.collect() }
     }
 
-    /// True if the view has each element at its own place.
+    /// True if the view has each element at its own index.
     pub(crate) fn is_whole(&self, behind: &[usize]) -> bool {
         *self == View::whole(behind)
     }
@@ -84,7 +84,7 @@ impl View {
         self
     }
 
-    /// The view without an axis, of which only one place is taken.
+    /// The view without an axis, of which only one index is taken.
     pub(crate) fn at(self, axis: usize, place: usize) -> View {
         let mut view = self.sliced(axis, place, 1, 1);
         view.shape.remove(axis);
@@ -130,7 +130,7 @@ impl View {
         View { shape: self.shape.clone(), axes: axes.collect() }
     }
 
-    /// Gives the elements behind a box, which are one place along each axis that the view repeats or leaves out, the
+    /// Gives the elements behind a box, which are one index along each axis that the view repeats or leaves out, the
     /// shape of the box.
     ///
     /// # Errors

@@ -115,7 +115,7 @@ impl<T: Data> Bag<T> {
     }
 }
 
-/// The least and the greatest of numbers, texts, characters and truth values. For other items use [`topk`](Bag::topk)
+/// The least and the greatest of numbers, strings, characters and booleans. For other items use [`topk`](Bag::topk)
 /// with 1.
 impl<T: Scalar> Bag<T> {
     /// The least item; `None` for an empty bag. Among floats NaN wins, and -0.0 is less than 0.0.
@@ -175,7 +175,7 @@ impl<T: Number> Bag<T> {
     }
 }
 
-/// Tests of truth values. Each partition stops at the item that decides.
+/// Tests of booleans. Each partition stops at the item that decides.
 impl Bag<bool> {
     /// Returns true if any item is true; false for an empty bag.
     pub async fn any(&self) -> Result<bool, BagError> {

@@ -258,7 +258,7 @@ impl<J: JsonItem> Bag<J> {
         self.with_step(BagStep::Pluck(Pluck { default, ..Pluck::of::<J>(field.into()) }))
     }
 
-    /// As [`pluck`](Bag::pluck), and converts the field to a number, text or truth value. The computation fails if a
+    /// As [`pluck`](Bag::pluck), and converts the field to a number, string or boolean. The computation fails if a
     /// field has another type. An absent or null field fails it too, unless `R` is an `Option`.
     pub fn pluck_as<R: Plucked>(self, field: impl Into<Field>) -> Bag<R> {
         let scalar = Some((R::KIND, R::OPTIONAL));

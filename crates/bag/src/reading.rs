@@ -194,10 +194,10 @@ impl<T: Data> Bag<T> {
     /// | `delimiter` | the byte between fields | detected |
     /// | `quote` | the byte around fields that hold delimiters, quotes or newlines | `"` |
     /// | `escape` | the byte that makes the next one in a quoted field plain text | detected, if it is a backslash |
-    /// | `comment` | the first byte of lines that are no records | none |
+    /// | `comment` | the first byte of lines that are not records | none |
     /// | `encoding` | a name such as `windows-1250` | detected |
     /// | `decimal`, `thousands` | the bytes before the decimals and between the thousands of numbers | a point, or detected; none |
-    /// | `null_values` | texts that stand for no value, besides the empty one | none |
+    /// | `null_values` | strings that stand for no value, besides the empty one | none |
     /// | `truncated_rows` | true if a record may be too short; its missing fields are then empty | `false` |
     /// | `on_bad_row` | the treatment of a record that does not fit: the computation fails, or the record is left out | it fails |
     /// | `missing_columns` | true if files may lack columns of `T` | `false` |
@@ -291,7 +291,7 @@ impl<T: Data> Bag<T> {
     }
 
     /// The records of Parquet files. A row group is one partition. Columns that `T` lacks are not read. Dates and times
-    /// are numbers in the file's unit. Decimals are texts or numbers, as `T` asks. Needs the feature `parquet`.
+    /// are numbers in the file's unit. Decimals are strings or numbers, as `T` asks. Needs the feature `parquet`.
     ///
     /// For much arithmetic over a table a data frame is faster.
     pub fn read_parquet(cluster: &Cluster, paths: impl Into<Paths>) -> Bag<T> {

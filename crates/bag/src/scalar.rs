@@ -1,4 +1,4 @@
-//! Types of items that workers know without a closure: numbers, texts, characters and truth values.
+//! Types of items that workers know without a closure: numbers, strings, characters and booleans.
 
 use std::cmp::Ordering;
 
@@ -30,7 +30,7 @@ mod sealed {
     pub trait Sealed {}
 }
 
-/// An item that workers can compare without a closure: a number, a text, a character or a truth value.
+/// An item that workers can compare without a closure: a number, a string, a character or a boolean.
 pub trait Scalar: Data + sealed::Sealed {
     #[doc(hidden)]
     const KIND: ScalarKind;

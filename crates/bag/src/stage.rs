@@ -265,7 +265,7 @@ pub(super) fn unable(what: &str) -> FailureCause {
     FailureCause::Codec { message: format!("a closure of the plan cannot {what}") }
 }
 
-/// Turns a sink's stop into the task's result. A sink that has enough items is no failure.
+/// Turns a sink's stop into the task's result. A sink that has enough items is not a failure.
 pub(super) fn ended(outcome: Result<(), Stop>) -> Result<(), FailureCause> {
     match outcome {
         Ok(()) | Err(Stop::Enough) => Ok(()),

@@ -149,7 +149,7 @@ fn deciding(decisive: bool) -> (AnySink, ItemType) {
     (AnySink::new::<bool>(Deciding { decisive, outcome: !decisive }), ItemType::of::<bool>())
 }
 
-/// Looks for one truth value and stops once it is found. The output is that value if it was found, else the other one.
+/// Looks for one boolean and stops once it is found. The output is that value if it was found, else the other one.
 struct Deciding {
     decisive: bool,
     outcome: bool,

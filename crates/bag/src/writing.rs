@@ -74,8 +74,8 @@ impl<T> Bag<T> {
 impl<T: Data> Bag<T> {
     /// Writes each item as a line of JSON, to files as in [`to_text_files`](Bag::to_text_files).
     ///
-    /// Workers must know the items' type to write them. So the items must come from a closure, unless they are texts,
-    /// texts with counts, or [`Json`]. After [`persist`](Bag::persist) they need a closure again:
+    /// Workers must know the items' type to write them. So the items must come from a closure, unless they are strings,
+    /// strings with counts, or [`Json`]. After [`persist`](Bag::persist) they need a closure again:
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }

@@ -283,7 +283,7 @@ async fn show_results(
     match output {
         ResultOutput::Lines => Ok(shown.into_iter().map(|(_, result)| result + "\n").collect()),
         ResultOutput::Json => {
-            // The results are JSON texts already.
+            // The results are JSON strings already.
             let results =
                 shown.into_iter().map(|(task, result)| Ok(format!("{{\"task\":{},\"result\":{result}}}", json(task)?)));
             let results = results.collect::<Result<Vec<_>, CliError>>()?;

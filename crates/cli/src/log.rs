@@ -36,7 +36,7 @@ impl LogFormat {
     }
 }
 
-/// Lets the command's own messages into a log in JSON, whatever `STARLING_LOG` says. Texts are printed in any case.
+/// Lets the command's own messages into a log in JSON, whatever `STARLING_LOG` says. Plain text is printed in any case.
 const OWN_MESSAGES: &str = "starling_cli::log=info";
 
 /// The importance of a message, which its first word tells.

@@ -33,7 +33,7 @@ pub(super) struct ReplayOptions {
 /// The end of a record.
 enum RecordEnd {
     Recorded(Ending),
-    /// The record ends without an ending event.
+    /// The record ends without an end marker.
     Open,
     /// An event could not be read.
     Error(ReadError),

@@ -21,7 +21,7 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 /// The longest time for an answer from the file's addresses, before the file is read again. It grows with the
 /// wait, since questions that are given up only add to the load of a scheduler that many nodes join.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time between two looks at the file.
+/// The interval between polls of the file.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The largest file that is read, in bytes.
 const FILE_BYTES_MAX: u64 = 16 << 10;

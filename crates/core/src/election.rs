@@ -76,7 +76,7 @@ pub fn next_voters(
 }
 
 /// The place of a node in the order in which the voters stand for election when the leader `without` is gone; 0 is the
-/// first. Voters that are not live come last, and so does a node that is no voter.
+/// first. Voters that are not live come last, and so does a node that is not a voter.
 pub fn position(node: NodeId, voters: &BTreeSet<NodeId>, live: &[(NodeId, Rank)], without: Option<NodeId>) -> usize {
     let mut order: Vec<(Rank, NodeId)> = live
         .iter()

@@ -28,7 +28,7 @@ pub enum FailureCause {
     Error {
         /// The error's own text.
         message: String,
-        /// The texts of the error's chain of sources, nearest first.
+        /// The messages of the error's chain of sources, nearest first.
         sources: Vec<String>,
     },
     /// The task panicked.
@@ -99,8 +99,8 @@ impl FailureCause {
         matches!(self, FailureCause::Raised { data, .. } if data == PROCESS_ENDED)
     }
 
-    /// Cuts long texts and drops the last sources. A failure is sent to every client that waits for a task which needs
-    /// the failed one, so its size is bounded.
+    /// Cuts long strings and drops the last sources. A failure is sent to every client that waits for a task which
+    /// needs the failed one, so its size is bounded.
     pub fn shortened(mut self) -> FailureCause {
         match &mut self {
             FailureCause::Error { message, sources } => {

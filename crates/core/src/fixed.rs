@@ -21,7 +21,7 @@ pub type FixedSet<K> = std::collections::HashSet<K, FixedState>;
 /// well enough.
 ///
 /// Numbers that differ only in their last five bits get neighbouring places in a table. Tasks mostly pass through a map
-/// in the order of their ids, so few of them miss the processor's caches, however large the map is.
+/// in the order of their ids, so few of them miss the CPU's caches, however large the map is.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FixedHasher(u64);
 

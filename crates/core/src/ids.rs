@@ -87,7 +87,7 @@ impl TaskId {
         TaskId { job, index, part: 0 }
     }
 
-    /// Part `number` of this task's output. `u32::MAX` is no part's number and gives the whole output.
+    /// Part `number` of this task's output. `u32::MAX` is not a part's number and gives the whole output.
     pub const fn part(self, number: u32) -> TaskId {
         TaskId { part: number.wrapping_add(1), ..self }
     }

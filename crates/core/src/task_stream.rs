@@ -63,7 +63,7 @@ pub struct StreamFailure {
 /// heard of the ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamPage {
-    /// The scheduler's term. A scheduler of another term counts records anew, and by another clock.
+    /// The scheduler's term. A scheduler of another term restarts the count of records, and by another clock.
     pub term: Term,
     /// The scheduler's time when it sent the page.
     pub now: Time,

@@ -14,7 +14,7 @@ pub struct WorkerVitals {
     /// The resident memory of the node's process, and of the processes that it has started, such as those of Python
     /// tasks. Workers that share a process, as in an embedded cluster, each give the memory of the whole process.
     pub process_bytes: u64,
-    /// The processor time of the same processes since the last question, in percent of one core. A question within half
+    /// The CPU time of the same processes since the last question, in percent of one core. A question within half
     /// a second of another one gets the same figure.
     pub cpu_percent: f32,
     /// The worker's memory limit in bytes; `None` without one.

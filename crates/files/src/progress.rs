@@ -24,7 +24,7 @@ impl CopyProgress {
         self.0.size.load(Ordering::Relaxed)
     }
 
-    /// Begins to count, or begins anew with another copy of the file.
+    /// Begins to count, or starts over with another copy of the file.
     pub(super) fn begin(&self, size: u64) {
         self.0.copied.store(0, Ordering::Relaxed);
         self.0.size.store(size, Ordering::Relaxed);

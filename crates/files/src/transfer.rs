@@ -382,7 +382,7 @@ pub async fn get_counted(
     if listing.is_directory {
         return Err(FilesError::IsDirectory { path: path.clone() });
     }
-    // A path that exists and is no directory is one file.
+    // A path that exists and is not a directory is one file.
     let Some(file) = listing.files.first() else {
         return Err(FilesError::Nowhere {
             path: path.to_owned(),

@@ -399,7 +399,7 @@ impl<'a> TypedCells<'a> {
         self.cells.iter().enumerate().map(one).collect()
     }
 
-    /// The texts or byte strings, whose total length must fit the `i32` offsets of the column.
+    /// The strings or byte strings, whose total length must fit the `i32` offsets of the column.
     fn within_offsets<T: ?Sized + 'a>(&self, len: fn(&T) -> usize) -> Result<Vec<Option<&'a T>>, CellMisfit>
     where
         &'a T: FromCell<'a>,

@@ -229,10 +229,10 @@ fn levels_of(expr: &Expr) -> Result<usize> {
 }
 
 /// An upper estimate of the expression levels in a statement, from its text: each operator and operand counts as a
-/// level, and a comma starts anew. Each query adds the levels of its operators.
+/// level, and a comma starts over. Each query adds the levels of its operators.
 fn levels_of_text(sql: &str, dialect: &Dialect) -> usize {
     let tokens = dialect_from_str(dialect).map(|dialect| Tokenizer::new(&*dialect, sql).tokenize());
-    // The parser fails for a text that has no tokens.
+    // The parser fails for a string that has no tokens.
     let Some(Ok(tokens)) = tokens else { return 0 };
     let keywords = [Keyword::SELECT, Keyword::VALUES, Keyword::JOIN];
     let is_query = |token: &&Token| matches!(token, Token::Word(word) if keywords.contains(&word.keyword));

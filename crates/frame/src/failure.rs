@@ -31,7 +31,7 @@ pub(super) fn failed(error: ClientError) -> DataFusionError {
     DataFusionError::External(Box::new(QueryFailed { text, error }))
 }
 
-/// A failure that is no error of DataFusion's own.
+/// A failure that is not an error of DataFusion's own.
 #[derive(Debug)]
 struct QueryFailed {
     text: String,

@@ -144,8 +144,8 @@ fn are_same(sent: &[Arc<dyn PhysicalExpr>], got: &[Arc<dyn PhysicalExpr>]) -> Re
 type Comparable = (Arc<dyn PhysicalExpr>, Vec<(u64, u64)>);
 
 /// Makes an expression comparable: a dynamic filter, which is never equal to another, becomes a literal, and functions
-/// lose the session's settings, which take long to compare. Functions count as equal if their debug texts have the same
-/// words, since the decoded ones are other objects.
+/// lose the session's settings, which take long to compare. Functions count as equal if their debug strings have the
+/// same words, since the decoded ones are other objects.
 fn comparable(expr: &Arc<dyn PhysicalExpr>) -> Result<Comparable> {
     static SETTINGS: OnceLock<Arc<ConfigOptions>> = OnceLock::new();
     let mut functions = Vec::new();

@@ -38,7 +38,7 @@ pub(super) fn without_idle_filters(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<d
     plan.data()
 }
 
-/// The scan without filters that are not in `filled`; `None` if the plan is no scan that has any.
+/// The scan without filters that are not in `filled`; `None` if the plan is not a scan that has any.
 fn scan_without(plan: &Arc<dyn ExecutionPlan>, filled: &BTreeSet<u64>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let scan = plan.downcast_ref::<DataSourceExec>();
     let scan = scan.and_then(|scan| scan.downcast_to_file_source::<ParquetSource>());
@@ -56,7 +56,7 @@ fn scan_without(plan: &Arc<dyn ExecutionPlan>, filled: &BTreeSet<u64>) -> Result
     Ok(Some(DataSourceExec::from_data_source(scan)))
 }
 
-/// The join without its filter; `None` if the plan is no join with a filter, or if the stage reads it.
+/// The join without its filter; `None` if the plan is not a join with a filter, or if the stage reads it.
 fn join_without(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let Some(join) = plan.downcast_ref::<HashJoinExec>() else { return Ok(None) };
     let filters = join.dynamic_expressions_produced();

@@ -129,7 +129,8 @@ fn join_on(keys: JoinOnRef<'_>) -> String {
     format!("join on {}", keys.collect::<Vec<_>>().join(", "))
 }
 
-/// A short name of some files: that of the only one without its ending, or else the beginning that their paths share.
+/// A short name of some files: that of the only one without its extension, or else the beginning that their paths
+/// share.
 fn name_of_files(mut paths: impl Iterator<Item = String>) -> String {
     let Some(first) = paths.next() else { return "no files".to_owned() };
     let mut shared = first.len();

@@ -459,7 +459,7 @@ fn gather_metrics(outputs: Vec<Arc<Parts>>, part: u32) -> Result<StageMetrics> {
     Ok(all)
 }
 
-/// The settings that differ from the defaults, as texts. The sessions of tasks get them.
+/// The settings that differ from the defaults, as strings. The sessions of tasks get them.
 fn settings_of(options: &ConfigOptions) -> Vec<(String, String)> {
     let defaults = ConfigOptions::new().entries();
     let defaults: std::collections::HashMap<_, _> =

@@ -99,7 +99,7 @@ impl StageMetrics {
     }
 }
 
-/// A metric as a number that can be added; `None` for a point in time, and for metrics that are no number.
+/// A metric as a number that can be added; `None` for a point in time, and for metrics that are not a number.
 fn figure(value: &MetricValue) -> Option<(String, FigureKind, u64)> {
     let kind = match value {
         MetricValue::OutputRows(_) => FigureKind::OutputRows,

@@ -73,8 +73,8 @@ fn without_dictionary(data_type: &DataType) -> &DataType {
 }
 
 /// Resolves the partition columns that are inside the files, too. Such a column gets its type from the files, and its
-/// values from the directories. If these do not have that type, it is no partition column. Returns the indices of the
-/// columns that are read from the files.
+/// values from the directories. If these do not have that type, it is not a partition column. Returns the indices of
+/// the columns that are read from the files.
 pub(crate) fn resolve_stored(stored: &Schema, columns: &mut PartitionColumns, paths: &[PartitionPath]) -> Vec<usize> {
     columns.retain_mut(|(name, data_type)| {
         let field = stored.field_with_name(name).ok().filter(|field| !field.data_type().is_null());

@@ -37,7 +37,7 @@ pub(super) fn is_repeatable(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
     Ok(true)
 }
 
-/// True if one of the operator's aggregate or window functions is volatile. They are no expressions.
+/// True if one of the operator's aggregate or window functions is volatile. They are not expressions.
 fn calls_volatile(plan: &Arc<dyn ExecutionPlan>) -> bool {
     let varies = |signature: &Signature| signature.volatility == Volatility::Volatile;
     let aggregates = plan.downcast_ref::<AggregateExec>().map(AggregateExec::aggr_expr).unwrap_or_default();

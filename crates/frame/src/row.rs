@@ -1,6 +1,6 @@
 //! Rows of frames for closures: cells with the names of their columns, which postcard can encode.
 //!
-//! A few types of cells stand for Arrow's many: all integers are `Int` or `UInt`, all texts are `Text`, and a
+//! A few types of cells stand for Arrow's many: all integers are `Int` or `UInt`, all strings are `Text`, and a
 //! dictionary's value stands for its key.
 
 use std::cell::RefCell;
@@ -38,7 +38,7 @@ pub struct Row {
 pub enum Cell {
     /// A missing value.
     Null,
-    /// A truth value.
+    /// A boolean.
     Bool(bool),
     /// A signed integer of any width.
     Int(i64),
@@ -53,7 +53,7 @@ pub enum Cell {
         /// The number of digits behind the decimal point.
         scale: i8,
     },
-    /// A text.
+    /// A string.
     Text(String),
     /// Bytes.
     Bytes(Buffer),
@@ -116,7 +116,7 @@ impl Unit {
         }
     }
 
-    /// Converts a time to another unit; `None` if that is no whole number, or too large.
+    /// Converts a time to another unit; `None` if that is not a whole number, or too large.
     pub(super) fn rescale(self, value: i64, unit: Unit) -> Option<i64> {
         let (have, want) = (i128::from(self.per_second()), i128::from(unit.per_second()));
         let scaled = i128::from(value) * want;
@@ -247,10 +247,10 @@ impl Cell {
     }
 }
 
-/// The largest number of characters of a text in an error.
+/// The largest number of characters of a string in an error.
 const SHOWN_MAX: usize = 40;
 
-/// A short form for error texts.
+/// A short form for error messages.
 impl fmt::Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -94,7 +94,7 @@ impl Frames {
     /// VIEW` take effect at once.
     ///
     /// # Errors
-    /// [`FrameError::Query`] if the query is no SQL, or names tables or columns that do not exist. Also if an
+    /// [`FrameError::Query`] if the query is not SQL, or names tables or columns that do not exist. Also if an
     /// expression is nested more than 1,000 levels deep, or too deeply for the calling thread's stack.
     pub async fn sql(&self, query: &str) -> Result<DataFrame, FrameError> {
         Ok(plan_text(self, query).await?)

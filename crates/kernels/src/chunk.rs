@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use crate::copy::contiguous;
 use crate::{DType, Element, KernelError, Scalar, with_element};
 
-/// A length, start or place for each axis.
+/// A length, start or index for each axis.
 pub type Dims = SmallVec<[usize; 4]>;
 
 /// A step for each axis, in elements.
@@ -47,7 +47,7 @@ pub fn dense_strides(shape: &[usize]) -> Strides {
 }
 
 impl Chunk {
-    /// Elements in the order of their places, the last axis fastest. Copies nothing.
+    /// Elements in the order of their indices, the last axis fastest. Copies nothing.
     ///
     /// # Errors
     /// If the number of elements is not that of the shape.
@@ -87,7 +87,7 @@ impl Chunk {
         Ok(Chunk { dtype, shape: shape.into(), strides: dense_strides(shape), offset: 0, data })
     }
 
-    /// The same value at every place. Takes the memory of one element.
+    /// The same value at every index. Takes the memory of one element.
     pub fn full(shape: &[usize], value: Scalar) -> Chunk {
         let data = with_element!(value.dtype(), T => Bytes::from_owner(Owned(vec![value.get::<T>().to_stored()])));
         let strides = Strides::from_elem(0, shape.len());
@@ -129,7 +129,7 @@ impl Chunk {
         self.len() * self.dtype.nbytes()
     }
 
-    /// True if the elements lie one after the other, in the order of their places.
+    /// True if the elements lie one after the other, in the order of their indices.
     pub fn is_contiguous(&self) -> bool {
         let dense = dense_strides(&self.shape);
         self.is_empty()
@@ -152,7 +152,7 @@ impl Chunk {
         bytemuck::try_cast_slice(&self.data).map_err(|_| KernelError::Misaligned)
     }
 
-    /// The elements in the order of their places; `None` if they do not lie so, or have another type.
+    /// The elements in the order of their indices; `None` if they do not lie so, or have another type.
     pub fn elements<T: Element>(&self) -> Option<&[T::Stored]> {
         if !self.is_contiguous() {
             return None;
@@ -168,7 +168,7 @@ impl Chunk {
         if self.is_contiguous() { self.clone() } else { contiguous(self) }
     }
 
-    /// The bytes of the elements, in the order of their places. Copies them only if they lie otherwise.
+    /// The bytes of the elements, in the order of their indices. Copies them only if they lie otherwise.
     pub fn to_bytes(&self) -> Bytes {
         let whole = self.to_contiguous();
         if whole.is_empty() {

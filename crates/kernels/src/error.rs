@@ -22,7 +22,7 @@ pub enum KernelError {
         /// The type of the elements.
         found: DType,
     },
-    /// A byte is no `bool`.
+    /// A byte is not a `bool`.
     #[error("a byte is neither 0 nor 1, and so not a boolean")]
     NotBool,
     /// The memory is not aligned for the type, or too short. This is a fault of this crate.

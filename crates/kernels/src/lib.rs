@@ -4,11 +4,11 @@
 //! give the same bits on every machine, whatever its vector instructions.
 //!
 //! - [`Chunk`]: elements in a shape, and views on them. [`DType`], [`Element`], [`Scalar`]: their types.
-//! - [`Program`]: operations on elements at the same place. [`Kernel`] runs one over whole blocks, in tiles that stay in
-//!   the processor's cache.
+//! - [`Program`]: operations on elements at the same index. [`Kernel`] runs one over whole blocks, in tiles that stay
+//!   in the CPU's cache.
 //! - [`reduce`]: sums, extremes and moments, from partial results that can be merged.
 //! - [`copy`]: blocks from pieces of others. [`order`]: sorting and searching. [`scan`]: running sums.
-//! - [`random`]: numbers that depend only on a seed and an element's place.
+//! - [`random`]: numbers that depend only on a seed and an element's index.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! Fused operations over elements at the same place, in the form that is sent to workers.
+//! Fused operations over elements at the same index, in the form that is sent to workers.
 //!
 //! A program is a list of instructions, each of which gives one value that later ones use. Every value has a type of its
 //! own, which follows from the types of the arguments.
@@ -38,11 +38,11 @@ pub enum Op {
     CopySign,
     /// `ln(exp(a) + exp(b))` without overflow.
     LogAddExp,
-    /// The bits or truth values that both have.
+    /// The bits or booleans that both have.
     And,
-    /// The bits or truth values that one of them has.
+    /// The bits or booleans that one of them has.
     Or,
-    /// The bits or truth values that only one of them has.
+    /// The bits or booleans that only one of them has.
     Xor,
     /// `a << b`, for integers; 0 if `b` exceeds the bits.
     Shl,
@@ -114,7 +114,7 @@ pub enum Op {
     Trunc,
     /// Rounds to the nearest, halves to even.
     Round,
-    /// Turns truth values and bits around.
+    /// Inverts booleans and bits.
     Not,
     /// The complex conjugate. Other types stay.
     Conj,
@@ -201,7 +201,7 @@ pub struct Instr {
     pub args: [Src; 3],
 }
 
-/// Operations over elements at the same place of all inputs.
+/// Operations over elements at the same index of all inputs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Program {
     /// The types of the inputs.

@@ -54,7 +54,7 @@ pub fn task(attributes: TokenStream, item: TokenStream) -> TokenStream {
 ///
 /// A closure with one parameter `&T` can return references into the item if its result type says so:
 /// `|line: &str| -> &str { line.trim() }`, or for `flat_map`
-/// `|line: &str| -> impl Iterator<Item = &str> { line.split(' ') }`. Texts then reach the next step without a copy.
+/// `|line: &str| -> impl Iterator<Item = &str> { line.split(' ') }`. Strings then reach the next step without a copy.
 /// Such a closure gets its captures by reference.
 ///
 /// `crate = path,` at the start sets the path at which the generated code finds Starling. The default is `::starling`.
@@ -82,8 +82,8 @@ pub fn task_closure(input: TokenStream) -> TokenStream {
 /// `#[remote(version = 2, Counter)]`. `crate = path` sets the path at which the generated code finds Starling. The
 /// default is `::starling`.
 ///
-/// A handler returns a number, a text, an `Option`, a `Result` or a `Vec` directly. Any other answer, such as a tuple,
-/// is wrapped in an `actix::MessageResult`.
+/// A handler returns a number, a string, an `Option`, a `Result` or a `Vec` directly. Any other answer, such as a
+/// tuple, is wrapped in an `actix::MessageResult`.
 #[proc_macro_derive(RemoteMessage, attributes(remote))]
 pub fn remote_message(input: TokenStream) -> TokenStream {
     remote::expand(input.into()).unwrap_or_else(syn::Error::into_compile_error).into()

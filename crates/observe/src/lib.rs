@@ -1,4 +1,4 @@
-//! The dashboard of a node: a page for people, figures for machines, and the API that both use.
+//! The dashboard of a node: a page for people, metrics, and the API that both use.
 //!
 //! A [`Dashboard`] is a small web server beside a [`Node`](starling_actors::Node). It asks the cluster as any client
 //! does, so every node that may lead can serve it, whoever leads. It changes nothing in the cluster.

@@ -18,7 +18,7 @@ use tokio::time::{Instant, Sleep, sleep};
 /// The largest number of connections. Further ones wait until one of them ends.
 const CONNECTIONS_MAX: usize = 256;
 /// The longest time in which a request must arrive and its answer begin, and the longest pause in an answer. An idle
-/// connection ends after this time, too. All answers take less, and the live stream gives signs of life.
+/// connection ends after this time, too. All answers take less, and the live stream gives keep-alives.
 const QUIET_MAX: Duration = Duration::from_secs(30);
 
 /// Accepts connections as long as there are places.

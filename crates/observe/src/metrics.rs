@@ -1,4 +1,4 @@
-//! The figures in the text format of Prometheus.
+//! The metrics in the text format of Prometheus.
 
 use std::fmt::Write;
 
@@ -6,7 +6,7 @@ use starling_core::scaling::Demand;
 
 use crate::api::{Counts, Overview, VitalsView, WorkerView};
 
-/// Writes all figures of a cluster. Every node reports the same cluster, so one of them is enough for a scraper.
+/// Writes all metrics of a cluster. Every node reports the same cluster, so one of them is enough for a scraper.
 pub(crate) fn text(overview: &Overview) -> String {
     let mut out = Metrics(String::new());
     let cluster = &overview.cluster;

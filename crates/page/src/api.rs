@@ -22,7 +22,7 @@ pub struct Overview {
     pub jobs: BTreeMap<u32, JobView>,
     /// The functions of the recorded tasks, by numbers that this node gave them.
     pub functions: BTreeMap<u32, FunctionView>,
-    /// Earlier figures, oldest first.
+    /// Earlier metrics, oldest first.
     pub history: Vec<Sample>,
     /// The last events, oldest first.
     pub events: Vec<EventView>,
@@ -35,7 +35,7 @@ pub struct Overview {
 /// The data of a performance report: what a cluster did during some work.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Recorded {
-    /// The functions, figures, events, bars and transfers of the work, and each worker at its fullest.
+    /// The functions, metrics, events, bars and transfers of the work, and each worker at its fullest.
     pub overview: Overview,
     /// The sums of each worker's tasks, like those of a function.
     pub by_worker: BTreeMap<u32, FunctionView>,
@@ -72,7 +72,7 @@ pub struct Update {
     pub jobs: Changes<JobView>,
     /// The functions that have changed.
     pub functions: Changes<FunctionView>,
-    /// The figures of this moment.
+    /// The metrics of this moment.
     pub sample: Sample,
     /// New events.
     pub events: Vec<EventView>,
@@ -188,7 +188,7 @@ pub struct WorkerView {
 pub struct VitalsView {
     /// The resident memory of the worker's process and of those that it has started.
     pub process: u64,
-    /// The processor time of these processes, in percent of one core.
+    /// The CPU time of these processes, in percent of one core.
     pub cpu_percent: u32,
     /// The memory of these processes above which outputs go to disk; 0 for none.
     pub spill_at: u64,
@@ -330,7 +330,7 @@ impl FunctionView {
     }
 }
 
-/// The figures of one moment.
+/// The metrics of one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Sample {
     /// The time.
@@ -349,7 +349,7 @@ pub struct Sample {
     pub on_disk: u64,
     /// The memory of the workers' processes, as far as they answer.
     pub process: u64,
-    /// True if tasks since the figures before may be missing: nobody looked for too long, or nobody led.
+    /// True if tasks since the metrics before may be missing: nobody looked for too long, or nobody led.
     pub is_after_gap: bool,
 }
 
@@ -491,9 +491,9 @@ pub struct ActorView {
     pub node: Option<String>,
     /// `registered`, `starting`, `running`, `waiting` or `stopping`.
     pub state: &'static str,
-    /// The number of times that the actor was made anew.
+    /// The number of times that the actor was restarted.
     pub restarts: u32,
-    /// The reason why the actor was made anew, or does not run.
+    /// The reason why the actor was restarted, or does not run.
     pub problem: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! The events that the page lists, with their levels and texts.
+//! The events that the page lists, with their levels and messages.
 //!
 //! The dashboard compares two states of the cluster. A report has only the workers' vitals, in which
 //! [`RecordedVitals`](crate::vitals::RecordedVitals) finds the events.

@@ -9,7 +9,7 @@ use crate::process::Lifeline;
 
 /// The time after which a process that was told to end is killed.
 pub(crate) const END_MAX: Duration = Duration::from_secs(5);
-/// The time between two looks at whether a process has ended.
+/// The time between two checks of whether a process has ended.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The number of processes that are ending.

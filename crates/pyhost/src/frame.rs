@@ -118,7 +118,7 @@ impl Kind {
         Kind::ALL.into_iter().find(|kind| *kind as u8 == byte)
     }
 
-    /// True for the frames with which a slot tells of its task. All others come from clients.
+    /// True for the frames with which a slot reports its task. All others come from clients.
     pub(crate) fn is_of_slot(self) -> bool {
         matches!(self, Kind::Return | Kind::Raised | Kind::Waits | Kind::GoesOn)
     }

@@ -64,7 +64,7 @@ impl Interpreter {
         let (mut output, (sender, said)) = (child.stdout.take(), mpsc::sync_channel(1));
         std::thread::Builder::new().name("python-probe".to_owned()).spawn(move || {
             let mut text = String::new();
-            // What cannot be read is no description.
+            // What cannot be read is not a description.
             let _ = output.as_mut().map(|output| output.read_to_string(&mut text));
             sender.send(text)
         })?;
@@ -103,7 +103,7 @@ impl Interpreter {
     }
 }
 
-/// The version of Python in the greeting of a process. `None` if this is no greeting.
+/// The version of Python in the greeting of a process. `None` if this is not a greeting.
 ///
 /// # Errors
 /// The process speaks another protocol.

@@ -22,7 +22,7 @@ use crate::task::PYTHON;
 
 /// The longest wait for an answer after the last sample. A task may keep the interpreter to itself for a while.
 const LATE_MAX: Duration = Duration::from_secs(3);
-/// The time between two looks at whether it is too late.
+/// The time between two checks of whether it is too late.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 inventory::submit! { ForeignTasks { task: &PYTHON, sample } }

@@ -63,7 +63,7 @@ pub(crate) fn next_change(
     (!leaving.is_empty()).then_some(MembershipChange::RemoveMembers(leaving))
 }
 
-/// Makes the change, or gives up after `patience`. The driver then decides anew.
+/// Makes the change, or gives up after `patience`. The driver then decides again.
 pub(crate) async fn apply_change(raft: &Raft, change: MembershipChange, patience: Duration) {
     let changes = match change {
         MembershipChange::ReplaceVoters(voters) => ChangeMembers::ReplaceAllVoters(voters),

@@ -28,7 +28,7 @@ pub(crate) fn content(file: &[u8], at: usize) -> Option<Range<usize>> {
     (checksum(len, content) == crc).then_some(range)
 }
 
-/// The checksum covers the length as well, so that a run of zeros is no valid record.
+/// The checksum covers the length as well, so that a run of zeros is not a valid record.
 fn checksum(len: u32, content: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(b"starling");

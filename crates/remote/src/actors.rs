@@ -124,7 +124,7 @@ impl Actors {
     /// Decodes a value. Addresses inside it belong to these actors.
     ///
     /// # Errors
-    /// The bytes are no value of type `T`.
+    /// The bytes are not a value of type `T`.
     pub fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, postcard::Error> {
         scope(self, || postcard::from_bytes(bytes))
     }

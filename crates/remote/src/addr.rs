@@ -529,7 +529,7 @@ impl AddrInner {
         decoded.map_err(|error| RemoteError::Decode { type_name: type_name::<M>(), message: error.to_string() })
     }
 
-    /// The name of the actor for error texts.
+    /// The name of the actor for error messages.
     fn label(&self) -> String {
         let location = self.location();
         self.label_in(&location)

@@ -50,7 +50,7 @@ pub(crate) struct LocalFlow {
     dropped: AtomicU64,
 }
 
-/// A value on cache lines of its own, for data that two threads write. It takes two lines, since some processors fetch
+/// A value on cache lines of its own, for data that two threads write. It takes two lines, since some CPUs fetch
 /// them in pairs.
 #[repr(align(128))]
 struct CachePadded<T>(T);

@@ -54,7 +54,7 @@ impl MergeBench {
         if is_recorded {
             drive.record();
         }
-        // Joining workers are no cost of a task.
+        // Joining workers are not a cost of a task.
         drive.spent = Duration::ZERO;
         let before = resident_bytes();
         let mut index = 0;

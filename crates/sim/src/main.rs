@@ -238,7 +238,7 @@ impl SeedRuns {
     }
 }
 
-/// The processor time of this process so far, in seconds; 0 where the system does not tell it.
+/// The CPU time of this process so far, in seconds; 0 where the system does not tell it.
 fn cpu_seconds() -> f64 {
     // User and system time are fields 14 and 15, in hundredths of a second. The second field may contain blanks.
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();

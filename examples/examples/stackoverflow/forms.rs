@@ -49,7 +49,7 @@ pub(crate) async fn report_on(cluster: &Cluster, options: &ReportOptions, is_joi
     Box::pin(report_on_other(cluster, options, refusal, is_joined)).await
 }
 
-/// Returns whether the file's name says that it is no plain CSV.
+/// Returns whether the file's name says that it is not plain CSV.
 fn is_named_otherwise(input: &str) -> bool {
     Compression::ByName.of(input) != Compression::None || input.to_ascii_lowercase().ends_with(".xml")
 }
@@ -59,7 +59,7 @@ fn reason(error: &BagError) -> Error {
     anyhow!("{}", error.reason())
 }
 
-/// Reports on a file that is no plain CSV, or was refused as such.
+/// Reports on a file that is not plain CSV, or was refused as such.
 async fn report_on_other(
     cluster: &Cluster,
     options: &ReportOptions,

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use starling::mesh::parse_addr;
 use starling::{Cluster, ClusterSecret, Node, NodeConfig, NodeRole, RemoteAddr, RemoteMessage};
 
-/// Counts the words of a text. Any free worker runs this task.
+/// Counts the words of a string. Any free worker runs this task.
 #[starling::task]
 fn count_words(text: String) -> u64 {
     text.split_whitespace().count() as u64

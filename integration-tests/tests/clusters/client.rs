@@ -403,7 +403,7 @@ async fn outputs_of_data_sets_and_detached_jobs_are_arguments_of_another_clients
     open(&gate);
     assert_eq!(in_time(second.gather(&sums)).await.unwrap(), [7, 8, 9]);
 
-    // The kept results of another client are no arguments, and results that are no longer kept are refused.
+    // The kept results of another client are not arguments, and results that are no longer kept are refused.
     let third = connect(&nodes).await;
     let foreign = third.submit(tasks::add::task(&detached[0], 1));
     assert_eq!(in_time(foreign.result()).await.unwrap_err(), ClientError::ForeignFuture(detached[0].task()));

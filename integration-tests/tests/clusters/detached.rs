@@ -172,7 +172,7 @@ fn any_node_says_how_the_cluster_is_and_that_nobody_leads() {
     let shown = printed(&status);
     assert!(shown.starts_with("alpha leads, in term ") && shown.contains("\nvoters: alpha ("), "{shown}");
     assert!(shown.contains("if alpha is lost, the cluster stops until alpha is started again"), "{shown}");
-    // A node that is no voter knows the leader, but not the voters.
+    // A node that is not a voter knows the leader, but not the voters.
     let object: serde_json::Value =
         serde_json::from_str(printed(&ask(&processes, &other, &["status", "--output", "json"]))).unwrap();
     assert_eq!((&object["leader"], &object["voters"]), (&"alpha".into(), &serde_json::json!([])));

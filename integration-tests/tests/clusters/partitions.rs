@@ -146,7 +146,7 @@ fn the_side_with_a_quorum_finishes_its_job_and_the_other_says_that_it_has_none_a
         assert_eq!(repeated_runs(&far_notes, 20), 0);
         // Both sides use the whole cluster again.
         expect_results(&cluster, &noted(&cluster, &folder.path().join("last"), 40, 1)).await;
-        // A cut is no error that must wake somebody up.
+        // A cut is not an error that must wake somebody up.
         for node in 0..5 {
             let said = auto.process(node).unwrap().output();
             assert!(!said.contains("ERROR") && !said.contains("panicked"), "node {node}: {said}");

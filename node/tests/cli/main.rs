@@ -73,7 +73,7 @@ impl Running {
         Running::reading(child, BufReader::new(stderr).lines().map_while(Result::ok))
     }
 
-    /// Starts a command that draws on a terminal. The texts between two escape sequences take the place of lines.
+    /// Starts a command that draws on a terminal. The strings between two escape sequences take the place of lines.
     #[cfg(feature = "dashboard")]
     fn drawing(mut command: Command) -> Running {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

@@ -55,7 +55,7 @@ fn node_takes_the_arguments_of_every_command_in_the_pages() {
     for (page, blocks) in pages() {
         for command in blocks.iter().flat_map(commands) {
             count += 1;
-            // `node help` is an error that prints a text.
+            // `node help` is an error that prints text.
             if !command.starts_with("node help")
                 && !command.ends_with("--version")
                 && let Err(error) = starling::cli::check(words(command))

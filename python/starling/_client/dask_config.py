@@ -24,7 +24,7 @@ it hands a graph to a client, so they hold for all clients."""
 _THRESHOLD: Final = "array.rechunk.threshold"
 _THRESHOLD_OF_DASK: Final = 4
 _THRESHOLD_WANTED: Final = 16
-"""Dask rechunks in several steps if one would cut more pieces than this for each block. Here the pieces are no tasks,
+"""Dask rechunks in several steps if one would cut more pieces than this for each block. Here the pieces are not tasks,
 while each step copies the whole array. A program's own threshold stays."""
 _HIDDEN: Final = "admin.traceback.shorten"
 _OWN_FRAMES: Final = (

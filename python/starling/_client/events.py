@@ -57,7 +57,7 @@ class EventReader:
         session, found = self._session, []
         for topic in topics(session):
             after, last = self._after.get(topic, 0), _last(session, topic)
-            # A new scheduler counts anew.
+            # A new scheduler restarts its count.
             after = after if after <= last else 0
             while after < last and (page := _page(session, topic, after, waits=False).answer()):
                 found += [(topic, message) for _, message in _events_in(page)]

@@ -134,7 +134,7 @@ class Task:
         self._value: Received | None = None
         self._callbacks: list[Callable[[], None]] | None = None
         self._fetches: deque[Fetch] | None = None
-        # True from a cancellation until the cluster tells of the end, which is known here by then.
+        # True from a cancellation until the cluster reports the end, which is known here by then.
         self._has_stale_end = False
 
     def __del__(self) -> None:

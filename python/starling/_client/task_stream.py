@@ -33,7 +33,7 @@ class TaskStreamReader:
         while end is None or self._next < end:
             page = self._session.ask("task_stream", since=self._next)
             if page["term"] != self._term:
-                # Another scheduler has taken over, and counts anew.
+                # Another scheduler has taken over, and restarts its count.
                 self._term, self._next, end = page["term"], 0, None
                 continue
             end = page["end"] if end is None else min(end, page["end"])

@@ -18,7 +18,7 @@ from starling._protocol import call_format, task_keys
 PACKAGES: Final = ("cloudpickle", "dask", "numpy", "pandas", "pyarrow")
 _PYTHON: Final = ".".join(platform.python_version_tuple()[:2])
 _PAUSE_SECONDS: Final = 1.0
-"""The shortest time between two looks at the workers, of which many may join at once."""
+"""The shortest time between two polls of the workers, of which many may join at once."""
 _POLL_INTERVAL_SECONDS: Final = 60.0
 """The time after which a worker is noticed that has taken the place of another."""
 
@@ -49,7 +49,7 @@ def differences(own: Versions, its: Versions) -> str:
 
 def told(worker: str, difference: str) -> str:
     """The message about a worker's :func:`differences`."""
-    return f"the worker {worker} has different packages than this client ({difference}): install the same versions for both"
+    return f"the worker {worker} has other packages than this client ({difference}): install the same versions for both"
 
 
 def runs_here(worker: Mapping[str, Any]) -> bool:

@@ -36,7 +36,9 @@ def binary(name: str, left: Column, right: Column) -> Column:
         require(right.constant == 2, "a power other than the square")
         text = f"({a} * {a})"
     else:
-        require(kind_of(dtype) is Kind.INTEGER and (right.constant or 0) > 0, "// or % by anything but a positive integer")
+        require(
+            kind_of(dtype) is Kind.INTEGER and (right.constant or 0) > 0, "// or % by anything but a positive integer"
+        )
         # SQL rounds toward zero, and Python down.
         borrow = cast_to(f"{a} % {b} < 0", dtype)
         text = f"({a} / {b} - {borrow})" if name == "floordiv" else f"({a} % {b} + {b} * {borrow})"

@@ -175,7 +175,7 @@ def name_of(function: Callable[..., Any]) -> str:
 
 
 def pickle_function(function: Callable[..., Any]) -> PickledFunction:
-    """Pickles a function. One that is not constant is loaded anew for each task, so that no task sees what another
+    """Pickles a function. One that is not constant is loaded again for each task, so that no task sees what another
     has changed."""
     if not callable(function):
         raise TypeError(f"a {type(function).__qualname__} is not callable: the first argument is the function to call")
@@ -245,7 +245,7 @@ _last: tuple[bytes, Callable[..., Any]] | None = None
 
 
 def forget_functions() -> None:
-    """Has later calls load their functions anew, since modules have changed."""
+    """Has later calls load their functions again, since modules have changed."""
     global _last
     _kept.clear()
     _last = None

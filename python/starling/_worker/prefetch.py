@@ -27,7 +27,7 @@ _PLAIN_RETURN: Final = wire.HEADER.pack(0, wire.RETURN, 0, 0, 0)[4:8]
 Call: TypeAlias = tuple[int, Received, list[Received]]
 """A task that came from the node: its number, its call and its inputs."""
 Run: TypeAlias = Callable[[int, Received, list[Received]], tuple[bytes, int]]
-"""Runs such a task. Returns the frame that tells of its end, and the frame's descriptor."""
+"""Runs such a task. Returns the frame that reports its end, and the frame's descriptor."""
 
 
 class PrefetchBuffer:

@@ -171,7 +171,7 @@ class Slot:
         return None
 
     def _run(self, number: int, call: Received, inputs: list[Received]) -> tuple[bytes, int]:
-        """Runs a task on this thread. Returns the frame that tells of its end, and the frame's descriptor."""
+        """Runs a task on this thread. Returns the frame that reports its end, and the frame's descriptor."""
         thread = threading.get_ident()
         self._running[thread] = number
         # Until the function is known, the time goes into loading it with its arguments.
@@ -296,7 +296,7 @@ def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tu
 
 
 def raised_frame(number: int, error: BaseException, name: str = "a call") -> bytes:
-    """The frame that tells of the exception of a task or call. The worker's log gets it, too."""
+    """The frame that reports the exception of a task or call. The worker's log gets it, too."""
     text, pickled = errors.pack(_for_client(error))
     to_node.log_line("ERROR", f"{name} has failed: {text}")
     told = text.encode(errors="replace")[: 8 * 1024]
@@ -322,7 +322,7 @@ def _for_client(error: BaseException) -> BaseException:
     """The exception of a task for its client. One about memory says what to do."""
     if isinstance(error, _ENDS_PROGRAM):
         # Raised again in the client, it would end that one.
-        harmless = errors.TaskError(f"the task raised {error!r}, which ends a program: return or raise another exception")
+        harmless = errors.TaskError(f"the task raised {error!r}, which ends a program: raise another exception")
         harmless.__cause__ = error
         return harmless
     if not isinstance(error, MemoryError) or oom.ADVICE in str(error):

@@ -214,7 +214,7 @@ def _file_of(module: object) -> str:
 
 
 def _reload(names: Iterable[str]) -> None:
-    """Imports these top-level modules anew. Code that holds one of the old modules gets the new members."""
+    """Imports these top-level modules again. Code that holds one of the old modules gets the new members."""
     import importlib.util
 
     names = list(filter(_can_reload, names))

@@ -49,7 +49,7 @@ impl TaskProcessMemory {
         let outputs = store.nbytes();
         let total = nbytes + self.counts_process.then(resident_bytes).flatten().unwrap_or(outputs);
         store.set_other_bytes(total.saturating_sub(outputs));
-        // The worker's own look comes too late for a task that allocates fast.
+        // The worker's own poll comes too late for a task that allocates fast.
         let thresholds = Thresholds { spill: self.thresholds.spill.min(self.thresholds.refuse), ..self.thresholds };
         store.relieve(excess(thresholds, total, outputs), total > thresholds.refuse);
         WorkerUse { total, outputs, spilled: store.spilled_bytes_total() }

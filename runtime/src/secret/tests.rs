@@ -1,4 +1,4 @@
-//! The places of a secret, refused secrets and the texts of their errors, and the making of a private file.
+//! The places of a secret, refused secrets and the messages of their errors, and the making of a private file.
 
 use super::*;
 

@@ -137,7 +137,7 @@ impl Ticket {
         Ok(Ticket { credential: Credential { format: FORMAT, id, seed, authority, signature, role }, addrs })
     }
 
-    /// True if the text is meant as a ticket, whole or not. Such a text must not be logged.
+    /// True if the text is meant as a ticket, whole or not. Such a string must not be logged.
     pub fn is_meant(text: &str) -> bool {
         text.contains(SCHEME)
     }

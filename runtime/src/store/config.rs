@@ -60,7 +60,7 @@ impl Default for MemoryConfig {
 /// Errors of a [`MemoryConfig`].
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum MemoryConfigError {
-    /// The value of a threshold is no fraction from 0 to 1.
+    /// The value of a threshold is not a fraction from 0 to 1.
     #[error("--memory-{name} {value} is not a fraction of the memory limit: give a number from 0 to 1, such as 0.6")]
     NoFraction {
         /// The threshold.
@@ -102,13 +102,13 @@ impl MemoryConfig {
     }
 
     /// The configuration of each of `workers` workers in this process: an equal share of what the system lets the
-    /// process have, which is the least of the machine's memory, the limits of its control groups, and its own limit
+    /// process have, which is the least of the machine's memory, the limits of its cgroups, and its own limit
     /// (`ulimit`).
     pub fn of_each(workers: usize) -> MemoryConfig {
         MemoryConfig::limited(SystemLimits::read().of_each(workers).map_or(0, |(bytes, _)| bytes))
     }
 
-    /// Fails if a threshold is no fraction, or if the thresholds do not rise.
+    /// Fails if a threshold is not a fraction, or if the thresholds do not rise.
     pub fn check(&self) -> Result<(), MemoryConfigError> {
         let named = [("target", self.target), ("spill", self.spill), ("pause", self.pause), ("refuse", self.refuse)];
         if let Some(&(name, value)) = named.iter().find(|(_, value)| !(0.0..=1.0).contains(value)) {

@@ -25,7 +25,7 @@ pub enum Arg {
 }
 
 /// A value that a caller may pass where a task takes a `T`: a `T`, a reference to one, a future of one, or, for a list,
-/// a list of futures. Texts, paths and lists may also be borrowed: a `&str`, a `&Path`, a `&[T]`.
+/// a list of futures. Strings, paths and lists may also be borrowed: a `&str`, a `&Path`, a `&[T]`.
 ///
 /// ```
 /// #[starling_macros::task(crate = starling_runtime)]

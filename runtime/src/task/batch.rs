@@ -101,7 +101,7 @@ fn run(args: &mut TaskArgs) -> Result<Value, FailureCause> {
     Ok(Value::Encoded(Encoded { head: head.into(), buffers }))
 }
 
-/// Adds the number of the call to a failure that has a text.
+/// Adds the number of the call to a failure that has a message.
 fn of_call(cause: FailureCause, name: &str, at: usize, count: usize) -> FailureCause {
     let located = |message: String| format!("call {at} of {count}, of {name}: {message}");
     match cause {

@@ -49,7 +49,7 @@ struct Untyped {
 /// let call = submit(double::task(3));
 /// ```
 ///
-/// Without `::task`, the function runs where it is called and gives a number, which is no call:
+/// Without `::task`, the function runs where it is called and gives a number, which is not a call:
 ///
 /// ```compile_fail,E0277
 /// # use starling_runtime::task::{Call, IntoCall};
@@ -208,7 +208,7 @@ impl<R> Call<R> {
     }
 
     /// Lets only these workers run the task. Each is given by its name, its host's name, or the beginning of its node's
-    /// id. An empty list is no restriction.
+    /// id. An empty list is not a restriction.
     ///
     /// ```
     /// # use starling_runtime::task::Call;

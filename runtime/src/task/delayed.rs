@@ -143,7 +143,7 @@ impl<R> Delayed<R> {
     }
 
     /// Submits the call and all calls that it needs as one graph, and returns a future of its output. Every use of this
-    /// method computes everything anew. Neither blocks nor waits.
+    /// method computes everything again. Neither blocks nor waits.
     ///
     /// # Errors
     /// If a call could not be encoded, an option of one is out of its bounds, the cluster does not have its task, or an
@@ -173,7 +173,7 @@ impl<R> Delayed<R> {
         self.graph()?.visualize(path)
     }
 
-    /// The call and all calls that it needs as a text that Graphviz draws.
+    /// The call and all calls that it needs as a string that Graphviz draws.
     ///
     /// # Errors
     /// If one of the calls is invalid.

@@ -73,7 +73,7 @@ struct PictureNode {
 }
 
 impl Graph {
-    /// Draws the graph into this file: as a picture for `.svg`, as a text that Graphviz draws for `.dot` and `.gv`. A
+    /// Draws the graph into this file: as a picture for `.svg`, as a string that Graphviz draws for `.dot` and `.gv`. A
     /// graph of some hundred tasks may take a second.
     ///
     /// # Errors
@@ -88,7 +88,7 @@ impl Graph {
         whole_file::write(path, text.as_bytes()).map_err(|source| DrawError::Io { path: path.to_owned(), source })
     }
 
-    /// The graph as a text that Graphviz draws.
+    /// The graph as a string that Graphviz draws.
     pub fn to_dot(&self) -> String {
         let Picture { nodes, arrows } = self.picture();
         let mut dot = "digraph {\n  node [shape=box, style=rounded, fontname=\"sans-serif\"];\n".to_owned();

@@ -39,7 +39,7 @@ pub struct JsonParameter {
 /// Errors of reading an argument from JSON.
 #[derive(Debug, thiserror::Error)]
 pub enum JsonArgumentError {
-    /// The text is no JSON, or that of another type.
+    /// The text is not JSON, or that of another type.
     #[error(transparent)]
     Json(#[from] serde_json::Error),
     /// The value cannot be sent to a task.
@@ -50,7 +50,7 @@ pub enum JsonArgumentError {
 /// Errors of writing a result as JSON. The result itself can still be used.
 #[derive(Debug, thiserror::Error)]
 pub enum JsonResultError {
-    /// JSON cannot express the value, such as a map whose keys are no strings, numbers or truth values.
+    /// JSON cannot express the value, such as a map whose keys are not strings, numbers or booleans.
     #[error("a value of type {type_name} cannot be written as JSON: {source}")]
     Json {
         /// The Rust type.
@@ -95,7 +95,7 @@ pub enum JsonCallError {
         /// The task's name.
         task: &'static str,
     },
-    /// The text is no JSON array.
+    /// The text is not a JSON array.
     #[error("the arguments of {call} are not a JSON array, such as [\"a.txt\", 3]: {problem}")]
     NoArray {
         /// The task, with its parameters.
@@ -129,13 +129,13 @@ pub enum JsonCallError {
     },
 }
 
-/// Problems of a text that should be a JSON array.
+/// Problems of a string that should be a JSON array.
 #[derive(Debug, thiserror::Error)]
 pub enum ArrayProblem {
     /// The text begins with something else.
     #[error("it does not begin with [")]
     NoBeginning,
-    /// An element is no JSON.
+    /// An element is not JSON.
     #[error("element {position}: {source}")]
     Element {
         /// The position of the element, from 1.
@@ -199,7 +199,7 @@ impl TaskDef {
     /// become their sizes, and a number that is not finite becomes `null`.
     ///
     /// # Errors
-    /// If JSON cannot express the value, or it is no result of this task.
+    /// If JSON cannot express the value, or it is not a result of this task.
     pub fn show(&self, result: &Value) -> Result<String, JsonResultError> {
         let entry = self.json.as_ref().ok_or(JsonResultError::NotByJson { task: self.name })?;
         (entry.show)(result)
@@ -313,7 +313,7 @@ fn cut(text: &str) -> String {
     }
 }
 
-/// The texts of an array's elements. Each is read later by code that knows its type: a general JSON value could not
+/// The strings of an array's elements. Each is read later by code that knows its type: a general JSON value could not
 /// hold every number.
 fn elements(text: &str) -> Result<Vec<&str>, ArrayProblem> {
     let mut rest = text.trim_ascii().strip_prefix('[').ok_or(ArrayProblem::NoBeginning)?.trim_ascii_start();

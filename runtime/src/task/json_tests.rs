@@ -138,8 +138,8 @@ fn a_wrong_argument_is_named_with_the_task_its_parameters_and_its_place() {
     assert_eq!(
         refusal("halved", r#"["three"]"#),
         format!(
-            "argument 1 of {HERE}halved(n: u64) is \"three\", which is not a valid u64: invalid type: string \"three\", expected \
-             u64 at line 1 column 7"
+            "argument 1 of {HERE}halved(n: u64) is \"three\", which is not a valid u64: invalid type: string \
+             \"three\", expected u64 at line 1 column 7"
         )
     );
     let limits = r#"["", [], {}, {"min": 1.5, "label": "a very long label that goes on and on and on without end"}]"#;

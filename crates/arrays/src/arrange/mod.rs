@@ -52,7 +52,7 @@ typed! {
 
 /// Other blocks and shapes.
 impl AnyArray {
-    /// The same array in other blocks. Elements that are made anew, such as random ones or those of a file, are made in
+    /// The same array in other blocks. Elements that are generated, such as random ones or those of a file, are made in
     /// these blocks at once.
     ///
     /// ```no_run
@@ -83,7 +83,7 @@ impl AnyArray {
         self.then(&[], |node, _| reshaped(node, &wanted_shape(&node.shape(), shape.as_ref())?))
     }
 
-    /// All elements along one axis, in the order of their places, the last axis fastest.
+    /// All elements along one axis, in the order of their indices, the last axis fastest.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -101,7 +101,7 @@ impl AnyArray {
         self.ravel()
     }
 
-    /// The elements moved along an axis by `shift` places. Those that leave it at one end come in at the other.
+    /// The elements moved along an axis by `shift` indices. Those that leave it at one end come in at the other.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -128,7 +128,7 @@ impl AnyArray {
         self.then(&[], |node, _| pad::padded(node, widths.as_ref(), mode))
     }
 
-    /// Each element of an axis `count` times, one after the other. To repeat them in different numbers, name each place
+    /// Each element of an axis `count` times, one after the other. To repeat them in different numbers, name each index
     /// as often as it is wanted in [`take`](AnyArray::take).
     ///
     /// ```no_run
@@ -162,10 +162,10 @@ impl AnyArray {
         })
     }
 
-    /// All runs of `len` neighbouring elements of an axis, as a further last axis: window `n` begins at place `n`.
+    /// All runs of `len` neighbouring elements of an axis, as a further last axis: window `n` begins at index `n`.
     /// NumPy's `sliding_window_view`.
     ///
-    /// A plan has one step for each place of a window. For windows of thousands of elements,
+    /// A plan has one step for each index of a window. For windows of thousands of elements,
     /// [`map_overlap`](crate::Array::map_overlap) is cheaper.
     ///
     /// ```no_run

@@ -27,12 +27,12 @@ pub enum PadMode {
 }
 
 impl PadMode {
-    /// One value at every place beyond the edges.
+    /// One value at every index beyond the edges.
     pub fn constant<T: Element>(value: T) -> PadMode {
         PadMode::Constant(Scalar::new(value))
     }
 
-    /// The value that elements without a place get.
+    /// The value that elements without an index get.
     fn fill(self, dtype: DType) -> Scalar {
         match self {
             PadMode::Constant(value) => value.cast(dtype),
@@ -40,7 +40,7 @@ impl PadMode {
         }
     }
 
-    /// The element that stands at a place beyond the edges of an axis, the step to the next one's, and the number of
+    /// The element that stands at an index beyond the edges of an axis, the step to the next one's, and the number of
     /// elements for which that step holds. The axis has elements.
     fn run_at(self, place: isize, len: usize) -> (Option<(usize, isize)>, usize) {
         let within = |period: usize| place.rem_euclid(period as isize) as usize;
@@ -68,7 +68,7 @@ impl PadMode {
         }
     }
 
-    /// The runs of places beyond an edge of an axis with `len` elements.
+    /// The runs of indices beyond an edge of an axis with `len` elements.
     fn runs(self, mut place: isize, count: usize, len: usize) -> Vec<AxisRun> {
         let mut runs = Vec::new();
         let mut left = count;
@@ -83,7 +83,7 @@ impl PadMode {
     }
 }
 
-/// The node with this number of further places before and behind each axis.
+/// The node with this number of further indices before and behind each axis.
 pub(crate) fn padded(node: &Arc<Node>, widths: &[(usize, usize)], mode: PadMode) -> Result<Node, BuildError> {
     let shape = node.shape();
     if widths.len() != shape.len() {
@@ -112,7 +112,7 @@ pub(crate) fn padded(node: &Arc<Node>, widths: &[(usize, usize)], mode: PadMode)
     Ok(filled(node, maps, mode.fill(node.dtype), grid))
 }
 
-/// The node with `depth` further places before and behind each axis, in as many blocks: those at the ends are longer.
+/// The node with `depth` further indices before and behind each axis, in as many blocks: those at the ends are longer.
 pub(crate) fn framed(node: &Arc<Node>, depth: &[usize], mode: PadMode) -> Result<Node, BuildError> {
     let widths: Vec<_> = depth.iter().map(|depth| (*depth, *depth)).collect();
     let padded = padded(node, &widths, mode)?;
@@ -121,19 +121,19 @@ pub(crate) fn framed(node: &Arc<Node>, depth: &[usize], mode: PadMode) -> Result
     Ok(Node { grid: Grid { axes: longer.collect() }, ..padded })
 }
 
-/// The lengths of blocks, of which the first one gets `before` further places, and the last one `after`.
+/// The lengths of blocks, of which the first one gets `before` further indices, and the last one `after`.
 fn lengthened(cuts: &Cuts, before: usize, after: usize) -> Vec<usize> {
     let last = cuts.count() - 1;
     let further = |number: usize| usize::from(number == 0) * before + usize::from(number == last) * after;
     (0..=last).map(|number| cuts.span(number).len + further(number)).collect()
 }
 
-/// The blocks of an axis that gets `before` and `after` further places. Few of them join the blocks at the ends.
+/// The blocks of an axis that gets `before` and `after` further indices. Few of them join the blocks at the ends.
 fn widened(cuts: &Cuts, before: usize, after: usize) -> Cuts {
     if (before, after) == (0, 0) {
         return cuts.clone();
     }
-    // The number of places that join a block, and the number of those that get a block of their own.
+    // The number of indices that join a block, and the number of those that get a block of their own.
     let shared = |block: usize, count: usize| {
         if cuts.span(block).len + count <= 2 * cuts.longest() { (count, 0) } else { (0, count) }
     };
@@ -142,7 +142,7 @@ fn widened(cuts: &Cuts, before: usize, after: usize) -> Cuts {
     Cuts::of_lengths(lengths.filter(|len| *len > 0))
 }
 
-/// The elements moved along an axis by `shift` places. Those that leave it at one end come in at the other.
+/// The elements moved along an axis by `shift` indices. Those that leave it at one end come in at the other.
 pub(super) fn rolled(node: &Arc<Node>, shift: isize, axis: usize) -> Node {
     let len = node.grid.axes[axis].len();
     let shift = if len == 0 { 0 } else { shift.rem_euclid(len as isize) as usize };

@@ -54,7 +54,7 @@ pub(crate) fn reshaped(node: &Arc<Node>, shape: &[usize]) -> Result<Node, BuildE
     Ok(if wanted.as_slice() == shape { unshared(split) } else { viewed(&split, resized(&wanted, shape)) })
 }
 
-/// The lengths of the axes that have several places.
+/// The lengths of the axes that have several indices.
 fn long_axes(shape: &[usize]) -> Dims {
     shape.iter().copied().filter(|len| *len != 1).collect()
 }
@@ -129,7 +129,7 @@ fn split(node: Arc<Node>, groups: &[Group], to: &[usize]) -> Arc<Node> {
     block_by_block(&node, before, after)
 }
 
-/// True if each block is one run of the elements in their order: its first axes have one place each, and its last ones
+/// True if each block is one run of the elements in their order: its first axes have one index each, and its last ones
 /// are whole.
 fn is_run(cuts: &[Cuts]) -> bool {
     cuts.iter().skip_while(|cuts| cuts.longest() <= 1).skip(1).all(|cuts| cuts.count() == 1)
@@ -186,7 +186,7 @@ fn block_by_block(node: &Arc<Node>, before: Grid, after: Grid) -> Arc<Node> {
     Arc::new(Node { dtype: node.dtype, grid: after, kind })
 }
 
-/// Gives each block another shape, where blocks are no runs of all elements.
+/// Gives each block another shape, where blocks are not runs of all elements.
 struct BlockShapes {
     /// The blocks of the result.
     grid: Grid,

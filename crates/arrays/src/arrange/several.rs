@@ -77,7 +77,7 @@ impl AnyArray {
         })
     }
 
-    /// The array at each place of an axis, without that axis. If the axis does not exist, this is one array with that
+    /// The array at each index of an axis, without that axis. If the axis does not exist, this is one array with that
     /// mistake.
     ///
     /// ```no_run
@@ -112,7 +112,7 @@ impl AnyArray {
         self.split_at((1..parts).map(end).collect::<Vec<_>>(), axis)
     }
 
-    /// The array in parts along an axis, which end before each of these places and at the end. The places ascend. A
+    /// The array in parts along an axis, which end before each of these indices and at the end. The indices ascend. A
     /// mistake gives one array that has it.
     ///
     /// ```no_run

@@ -1,5 +1,5 @@
 //! Blocks on their way from the workers into one array of this process. A thread of its own puts them into their
-//! places, so that the next ones arrive meanwhile, and the runtime's threads do not wait for memory.
+//! indices, so that the next ones arrive meanwhile, and the runtime's threads do not wait for memory.
 
 use std::hint::black_box;
 use std::pin::pin;
@@ -17,7 +17,7 @@ use crate::grid::{Grid, Spans};
 use crate::handle::AnyArray;
 use crate::node::Held;
 
-/// The number of fetches at the same time, and of blocks that may wait for their place.
+/// The number of fetches at the same time, and of blocks that may wait to be copied.
 const AT_ONCE: usize = 4;
 
 /// Small blocks are fetched together, up to about this size in bytes.
@@ -110,7 +110,7 @@ impl Arriving {
         })
     }
 
-    /// All elements in the order of their places.
+    /// All elements in the order of their indices.
     fn elements<T: Element>(mut self) -> Result<Vec<T::Stored>, ArrayError> {
         let shape = self.grid.shape();
         if shape.contains(&0) {
@@ -137,7 +137,7 @@ impl Arriving {
     }
 }
 
-/// Copies the elements of a block into their places.
+/// Copies the elements of a block to their indices.
 fn copy_into<S: Copy>(whole: &mut ArrayD<S>, spans: &Spans, shape: &[usize], elements: &[S]) {
     let block = ArrayViewD::from_shape(IxDyn(shape), elements)
         .unwrap_or_else(|error| unreachable!("a chunk has as many elements as its shape says: {error}"));

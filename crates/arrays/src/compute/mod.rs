@@ -154,7 +154,7 @@ impl AnyArray {
 }
 
 impl<T: Element> Array<T> {
-    /// Computes the array, and fetches all of its elements. Each block is put into its place as soon as it is here.
+    /// Computes the array, and fetches all of its elements. Each block is copied to its position as soon as it is here.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, ArrayError, Blocks};

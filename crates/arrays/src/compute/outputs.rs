@@ -14,7 +14,7 @@ use crate::run::held;
 
 impl<T: Element> Array<T> {
     /// Submits the tasks, and returns a future of each block, for tasks of your own. The blocks are in the order of
-    /// their places, the last axis fastest, and [`grid`](crate::AnyArray::grid) says where they lie.
+    /// their indices, the last axis fastest, and [`grid`](crate::AnyArray::grid) says where they lie.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, ArrayError, Block};
@@ -36,7 +36,7 @@ impl<T: Element> Array<T> {
     }
 }
 
-// The attribute knows no outputs that are encoded. A live `AnyBlock` is no `Block<T>`, but has its encoding.
+// The attribute knows no outputs that are encoded. A live `AnyBlock` is not a `Block<T>`, but has its encoding.
 static GIVE: TaskDef = TaskDef {
     name: concat!(module_path!(), "::give"),
     signature: "(AnyBlock) -> Block<T>",

@@ -30,7 +30,7 @@ pub(crate) fn head(head: Head) -> Head {
     head
 }
 
-/// The same cuts, made anew since their numbers come from another node; `None` if they are not in order.
+/// The same cuts, recreated since their numbers come from another node; `None` if they are not in order.
 fn checked(cuts: &Cuts) -> Option<Cuts> {
     match cuts {
         Cuts::Regular { len, block } => Some(Cuts::regular(*len, *block)),
@@ -80,7 +80,7 @@ impl AnyArray {
     /// The array that was [published](AnyArray::publish) under this name.
     ///
     /// # Errors
-    /// [`ClientError::NoSuchDataSet`] if there is none. [`ArrayError::Data`] if the data set is no array.
+    /// [`ClientError::NoSuchDataSet`] if there is none. [`ArrayError::Data`] if the data set is not an array.
     pub async fn open(cluster: &Cluster, name: impl Into<String>) -> Result<AnyArray, ArrayError> {
         let name = name.into();
         let futures = cluster.data_set::<AnyBlock>(name.as_str()).await?;

@@ -97,7 +97,7 @@ impl<T: Element> Array<T> {
         Ok(Array::of(joined(bag.cluster(), T::DTYPE, None, blocks).await?))
     }
 
-    /// A bag whose items are the array's blocks, in the order of their places, the last axis fastest. Each is a
+    /// A bag whose items are the array's blocks, in the order of their indices, the last axis fastest. Each is a
     /// partition of its own. Otherwise as [`to_bag`](Array::to_bag).
     ///
     /// ```no_run

@@ -31,7 +31,7 @@ pub trait NewArrays: Borrow<Cluster> {
         Array::from_ndarray(self.borrow(), array, Auto)
     }
 
-    /// An array with `value` at every place.
+    /// An array with `value` at every index.
     #[track_caller]
     fn full<T: Element>(&self, shape: impl AsRef<[usize]>, value: T) -> Array<T> {
         Array::full(self.borrow(), shape, value, Auto)

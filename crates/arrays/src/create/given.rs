@@ -22,7 +22,7 @@ const INLINE_BYTES_MAX: usize = 16 << 10;
 
 impl<T: Element> Array<T> {
     /// An array of the client's own elements. Copies them only if `array` borrows them, or if they do not lie in the
-    /// order of their places.
+    /// order of their indices.
     ///
     /// Each computation sends the elements to the workers, and sends them again if a worker is lost with some of them.
     /// [`persist`](Array::persist) sends them only once; but then the cluster cannot make up for such a loss.
@@ -47,7 +47,7 @@ impl<T: Element> Array<T> {
     }
 
     /// An array whose blocks are the outputs of tasks. `blocks` says how they lie in the array, and `futures` are in
-    /// the order of their places, the last axis fastest. A block of another shape fails the tasks that need it.
+    /// the order of their indices, the last axis fastest. A block of another shape fails the tasks that need it.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, Block, Grid};
@@ -146,7 +146,7 @@ fn read_call<T: Element>(block: Future<Block<T>>, shape: Dims) -> Call<AnyBlock>
     Call::new(&READ).arg::<Block<T>>(block).arg::<DType>(T::DTYPE).arg::<Dims>(shape)
 }
 
-// The attribute knows no arguments of any type. A live `Block<T>` is no `AnyBlock`, but has its encoding.
+// The attribute knows no arguments of any type. A live `Block<T>` is not an `AnyBlock`, but has its encoding.
 static READ: TaskDef = TaskDef {
     name: concat!(module_path!(), "::read"),
     signature: "(Value,DType,Dims) -> AnyBlock",

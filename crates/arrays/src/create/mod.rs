@@ -1,5 +1,5 @@
-//! New arrays: of one value, of places, and of elements that the client or the cluster has. All but the last follow
-//! from their places, so that they take no memory until they are computed.
+//! New arrays: of one value, of indices, and of elements that the client or the cluster has. All but the last follow
+//! from their indices, so that they take no memory until they are computed.
 
 mod defaults;
 mod given;
@@ -19,7 +19,7 @@ use crate::node::{Node, NodeKind};
 use crate::sizes::Blocks;
 use crate::types::{Float, Real};
 
-/// The place of each element along an axis of an array of this shape.
+/// The index of each element along an axis of an array of this shape.
 #[track_caller]
 fn places(cluster: &Cluster, shape: &[usize], axis: usize, blocks: impl Into<Blocks>) -> Array<i64> {
     Array::of(AnyArray::made(cluster, DType::Int64, shape, blocks, Ok(NodeKind::Place { axis })))
@@ -27,7 +27,7 @@ fn places(cluster: &Cluster, shape: &[usize], axis: usize, blocks: impl Into<Blo
 
 /// New arrays. `blocks` is the shape of the blocks, such as `[1000, 1000]`, or [`Blocks::Auto`].
 impl<T: Element> Array<T> {
-    /// An array with `value` at every place.
+    /// An array with `value` at every index.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, Blocks};
@@ -62,7 +62,7 @@ impl<T: Element> Array<T> {
         Array::full(cluster, shape, T::of_i64(1), blocks)
     }
 
-    /// An array with the shape and blocks of this one, and `value` at every place.
+    /// An array with the shape and blocks of this one, and `value` at every index.
     #[track_caller]
     pub fn full_like(&self, value: T) -> Array<T> {
         let kind = NodeKind::Full(Scalar::new(value));

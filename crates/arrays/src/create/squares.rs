@@ -57,7 +57,7 @@ impl<T: Element> Array<T> {
         self.places_along(-1) - self.places_along(-2)
     }
 
-    /// The place of each element along an axis.
+    /// The index of each element along an axis.
     #[track_caller]
     fn places_along(&self, axis: isize) -> Array<i64> {
         Array::of(self.untyped().then(&[], |node, _| {

@@ -1,4 +1,4 @@
-//! Operations on elements at the same place: operators, functions of the array API standard, and comparisons.
+//! Operations on elements at the same index: operators, functions of the array API standard, and comparisons.
 //!
 //! All of them are [`AnyArray::apply`] with an [`Op`]. None computes anything: neighbouring operations become one
 //! program, which reads each block once.
@@ -46,7 +46,7 @@ impl<T: Element> IntoOperand<T> for &Array<T> {
 }
 
 impl AnyArray {
-    /// Applies an operation to the elements at the same place of this array and of `others`, whose shapes are
+    /// Applies an operation to the elements at the same index of this array and of `others`, whose shapes are
     /// broadcast. All have the same element type, except that the first argument of [`Op::Select`] is `bool`.
     ///
     /// ```no_run

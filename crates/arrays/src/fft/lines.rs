@@ -221,7 +221,7 @@ fn refused(error: realfft::FftError) -> KernelError {
     KernelError::Argument(format!("the Fourier transform along an axis failed: {error}"))
 }
 
-/// The elements as complex numbers, in the order of their places.
+/// The elements as complex numbers, in the order of their indices.
 fn complex_numbers<F: Part>(chunk: &Chunk) -> Result<Vec<Complex<F>>, KernelError> {
     if let Some(elements) = chunk.elements::<F::Complex>() {
         return Ok(elements.to_vec());

@@ -70,7 +70,7 @@ impl AnyArray {
     }
 
     /// The Fourier transform of real numbers along an axis, without its second half, which would be the conjugate of
-    /// the first: of `n` places, `n / 2 + 1` are left. It takes half the time and memory of [`fft`](AnyArray::fft).
+    /// the first: of `n` indices, `n / 2 + 1` are left. It takes half the time and memory of [`fft`](AnyArray::fft).
     ///
     /// ```no_run
     /// # fn run(signals: starling_arrays::Array<f32>) {
@@ -273,7 +273,7 @@ impl<T: Float + Spectral> Array<T> {
     }
 }
 
-/// The frequencies that belong to the places of a transform of `len` elements, which are `spacing` apart: from 0 on,
+/// The frequencies that belong to the indices of a transform of `len` elements, which are `spacing` apart: from 0 on,
 /// and behind the middle the negative ones.
 ///
 /// ```no_run
@@ -290,7 +290,7 @@ pub fn fftfreq(cluster: &Cluster, len: usize, spacing: f64, blocks: impl Into<Bl
     waves.astype::<f64>() / (len as f64 * spacing)
 }
 
-/// The frequencies that belong to the places of [`rfft`](AnyArray::rfft) for `len` real elements, which are `spacing`
+/// The frequencies that belong to the indices of [`rfft`](AnyArray::rfft) for `len` real elements, which are `spacing`
 /// apart.
 #[track_caller]
 pub fn rfftfreq(cluster: &Cluster, len: usize, spacing: f64, blocks: impl Into<Blocks>) -> Array<f64> {

@@ -1,6 +1,6 @@
 //! The scale of transforms.
 
-/// The scale of transforms along an axis of `n` places. A transform and its inverse with the same scale give the array
+/// The scale of transforms along an axis of `n` indices. A transform and its inverse with the same scale give the array
 /// again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Norm {

@@ -8,7 +8,7 @@
 //! | [`from_npy`](crate::Array::from_npy) | paths and patterns on the workers, URLs | whole rows |
 //! | [`to_npy`](crate::AnyArray::to_npy) | paths of the client | any |
 //! | `from_zarr` | paths on the workers, URLs | whole stored chunks |
-//! | `to_zarr` | paths of the client, URLs | any; they are cut anew where stored chunks need it |
+//! | `to_zarr` | paths of the client, URLs | any; they are cut again where stored chunks need it |
 //!
 //! URLs begin with `http://`, `https://`, `s3://`, `gs://`, `az://`, `abfss://` or `hdfs://`, and need the feature
 //! `zarr`, or `object-store` of `starling-collections`. Nothing is written to `http://` and `https://`. The environment

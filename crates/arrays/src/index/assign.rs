@@ -36,7 +36,7 @@ pub(super) fn with_slice(node: &Arc<Node>, slice: &[SliceInfoElem], values: &Arc
     Ok(rechunked(&whole, node.grid.clone()))
 }
 
-/// The node with `values` at the places that are taken along the axes from `axis` on. Of the axes before, all places
+/// The node with `values` at the indices that are taken along the axes from `axis` on. Of the axes before, all indices
 /// are taken. Steps are positive.
 fn replaced(node: &Arc<Node>, taken: &[Steps], axis: usize, values: Arc<Node>) -> Result<Arc<Node>, BuildError> {
     let is_partly_taken = |axis: &usize| taken[*axis].len < node.grid.axes[*axis].len();
@@ -63,8 +63,8 @@ fn replaced(node: &Arc<Node>, taken: &[Steps], axis: usize, values: Arc<Node>) -
     Ok(Arc::new(arranged(&both, maps, node.grid.clone())))
 }
 
-/// The nodes that are these places of an axis, one after the other. They are the inputs of a concatenation, if the node
-/// is one: so an array to which many slices were assigned is one concatenation, and not as many within each other.
+/// The nodes that are these indices of an axis, one after the other. They are the inputs of a concatenation, if the
+/// node is one: so an array to which many slices were assigned is one concatenation, and not as many within each other.
 fn pieces(node: &Arc<Node>, axis: usize, span: Span) -> Vec<Arc<Node>> {
     if span.len == 0 {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! Indexing: slices, axes in another order or shape, chosen places, and assignment.
+//! Indexing: slices, axes in another order or shape, chosen indices, and assignment.
 //!
 //! A slice or a transposed array is a view: it costs nothing until it is computed, and then only its own elements are.
 //! Its blocks stay where they are. Methods that replace elements give a new array.
@@ -46,10 +46,10 @@ typed! {
 
 /// Indexing, and the order of axes.
 impl AnyArray {
-    /// The elements that `slice` names, an ndarray `s![]`: ranges with steps, single places, which leave out their
+    /// The elements that `slice` names, an ndarray `s![]`: ranges with steps, single indices, which leave out their
     /// axis, and `NewAxis`. Negative numbers count from the end. Axes that are not named are taken whole.
     ///
-    /// As in ndarray, a negative step reverses the range: `s![2..8;-1]` has the places 7 to 2. NumPy's `a[2:8:-1]` is
+    /// As in ndarray, a negative step reverses the range: `s![2..8;-1]` has the indices 7 to 2. NumPy's `a[2:8:-1]` is
     /// empty. A range beyond the end of its axis is a mistake, not cut short.
     ///
     /// ```no_run
@@ -67,7 +67,7 @@ impl AnyArray {
         self.then(&[], |node, _| views::sliced(node, slice.as_ref()))
     }
 
-    /// The elements at one place of an axis, which is left out. Negative numbers count from the end.
+    /// The elements at one index of an axis, which is left out. Negative numbers count from the end.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -79,8 +79,8 @@ impl AnyArray {
         self.then(&[], |node, _| views::at(node, axis, index))
     }
 
-    /// The elements at these places of an axis, in this order. Places may occur several times, and negative ones count
-    /// from the end. The blocks are as long as before.
+    /// The elements at these indices of an axis, in this order. Indices may occur several times, and negative ones
+    /// count from the end. The blocks are as long as before.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -92,8 +92,8 @@ impl AnyArray {
         self.then(&[], |node, _| taken(node, indices.as_ref(), axis))
     }
 
-    /// The elements at those places of an axis that an array of `int64` with one axis names. This computes and fetches
-    /// the places, and not the elements. See [`take`](AnyArray::take).
+    /// The elements at those indices of an axis that an array of `int64` with one axis names. This computes and fetches
+    /// the indices, and not the elements. See [`take`](AnyArray::take).
     ///
     /// ```no_run
     /// # use starling_arrays::{AnyArray, ArrayError};
@@ -104,7 +104,7 @@ impl AnyArray {
     /// ```
     ///
     /// # Errors
-    /// If the places cannot be computed or do not exist.
+    /// If the indices cannot be computed or do not exist.
     #[track_caller]
     pub fn take_array(&self, indices: &AnyArray, axis: isize) -> BoxFuture<'static, Result<AnyArray, ArrayError>> {
         let caller = Place::here();
@@ -188,7 +188,7 @@ impl AnyArray {
         self.then(&[], |node, _| views::swapped(node, one, other))
     }
 
-    /// The axis `from` in the place `to`, and the others in their order.
+    /// The axis `from` at position `to`, and the others in their order.
     ///
     /// ```no_run
     /// # fn run(images: starling_arrays::Array<u8>) {
@@ -285,8 +285,8 @@ impl AnyArray {
 }
 
 impl<T: Element> Array<T> {
-    /// The elements at those places of an axis that another array names. This computes and fetches the places, and not
-    /// the elements. See [`take`](Array::take).
+    /// The elements at those indices of an axis that another array names. This computes and fetches the indices, and
+    /// not the elements. See [`take`](Array::take).
     ///
     /// ```no_run
     /// # use starling_arrays::{Array, ArrayError};
@@ -297,7 +297,7 @@ impl<T: Element> Array<T> {
     /// ```
     ///
     /// # Errors
-    /// If the places cannot be computed or do not exist.
+    /// If the indices cannot be computed or do not exist.
     #[track_caller]
     pub fn take_array(&self, indices: &Array<i64>, axis: isize) -> BoxFuture<'static, Result<Array<T>, ArrayError>> {
         let taken = self.untyped().take_array(indices.untyped(), axis);
@@ -333,7 +333,7 @@ impl<T: Element> Array<T> {
     }
 }
 
-/// The elements at these places of an axis.
+/// The elements at these indices of an axis.
 fn taken(node: &Arc<Node>, indices: &[i64], axis: isize) -> Result<Node, BuildError> {
     let axis = node.axis(axis)?;
     let cuts = &node.grid.axes[axis];
@@ -348,7 +348,7 @@ fn taken(node: &Arc<Node>, indices: &[i64], axis: isize) -> Result<Node, BuildEr
     Ok(arranged(node, maps, grid))
 }
 
-/// The places as steps of the same length, if they are that.
+/// The indices as steps of the same length, if they are that.
 fn steady(places: &[usize]) -> Option<Steps> {
     let (start, len) = (places.first().copied().unwrap_or_default(), places.len());
     let step = places.get(1).map_or(1, |second| *second as isize - start as isize);
@@ -357,7 +357,7 @@ fn steady(places: &[usize]) -> Option<Steps> {
 }
 
 /// The diagonals of the last two axes. Each piece between two cuts is a square within one block. In one row, its
-/// diagonal is every place that is one more than the square's side from the last.
+/// diagonal is every index that is one more than the square's side from the last.
 fn diagonal(node: &Arc<Node>, offset: isize) -> Result<Node, BuildError> {
     let (row, column) = (node.axis(-2)?, node.axis(-1)?);
     let (rows, columns) = (&node.grid.axes[row], &node.grid.axes[column]);

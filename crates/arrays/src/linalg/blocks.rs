@@ -46,7 +46,7 @@ macro_rules! with_field {
 
 pub(super) use with_field;
 
-/// Refuses integers and truth values, of which no matrix can be decomposed.
+/// Refuses integers and booleans, of which no matrix can be decomposed.
 pub(super) fn check_dtype(found: DType) -> Result<(), BuildError> {
     if found.is_inexact() { Ok(()) } else { Err(BuildError::DType { expected: DType::Float64, found }) }
 }

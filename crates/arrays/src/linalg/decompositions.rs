@@ -22,7 +22,7 @@ const FURTHER: usize = 10;
 const TURNS: usize = 2;
 
 /// Decompositions of matrices along the last two axes. Their results are computed together if they are asked for
-/// together, as by [`compute_all`](crate::compute_all); else each computes the decomposition anew, unless
+/// together, as by [`compute_all`](crate::compute_all); else each computes the decomposition again, unless
 /// [`persist`](AnyArray::persist) keeps it.
 impl AnyArray {
     /// A matrix with orthonormal columns, and an upper triangular one, whose product is this one: `q` and `r`. The
@@ -216,7 +216,7 @@ impl AnyArray {
         values.apply(Op::Gt, &[&largest.apply(Op::Mul, &[&values.number(cutoff)])])
     }
 
-    /// The numbers of rows and columns; 0 if the array is no matrix, or its expression has a mistake.
+    /// The numbers of rows and columns; 0 if the array is not a matrix, or its expression has a mistake.
     fn sides(&self) -> [usize; 2] {
         match self.node().map(|node| node.shape()).unwrap_or_default()[..] {
             [.., rows, columns] => [rows, columns],
@@ -224,7 +224,7 @@ impl AnyArray {
         }
     }
 
-    /// Some places of an axis.
+    /// Some indices of an axis.
     #[track_caller]
     fn places(&self, axis: isize, start: usize, len: usize) -> AnyArray {
         self.then(&[], |node, _| Ok(ranged(node, node.axis(axis)?, Steps { start, step: 1, len })))

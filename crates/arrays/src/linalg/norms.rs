@@ -125,7 +125,7 @@ impl AnyArray {
         self.then(&[], |_, _| Err(BuildError::Shape(problem.to_owned())))
     }
 
-    /// The elements, integers and truth values as `float64`.
+    /// The elements, integers and booleans as `float64`.
     #[track_caller]
     fn inexact(&self) -> AnyArray {
         if self.dtype().is_inexact() { self.clone() } else { self.astype(DType::Float64) }

@@ -51,7 +51,7 @@ pub(super) enum TallOp {
 /// The results of `op` for a matrix with at least as many rows as columns; least squares take any matrix.
 ///
 /// # Errors
-/// If the elements are integers, the array is no matrix, or it has too many columns.
+/// If the elements are integers, the array is not a matrix, or it has too many columns.
 pub(super) fn tall(node: &Arc<Node>, right: Option<&Arc<Node>>, op: TallOp) -> Result<Node, BuildError> {
     check_dtype(node.dtype)?;
     let shape = node.shape();

@@ -36,30 +36,31 @@ pub(crate) enum NodeKind {
     Held(Held),
     /// Every element has this value.
     Full(Scalar),
-    /// Each element is its own place along this axis, as `int64`.
+    /// Each element is its own index along this axis, as `int64`.
     Place { axis: usize },
-    /// Random numbers, each of which depends on the seed and the element's place only.
+    /// Random numbers, each of which depends on the seed and the element's index only.
     Random { seed: u64, distribution: Distribution },
-    /// The elements lie in files, from which workers read the places that they need.
+    /// The elements lie in files, from which workers read the indices that they need.
     File(Arc<FileSource>),
-    /// An operation on the elements at the same place of each input. The inputs broadcast to the node's shape.
+    /// An operation on the elements at the same index of each input. The inputs broadcast to the node's shape.
     Map { op: Op, inputs: Vec<Arc<Node>> },
     /// Elements of another array.
     View { input: Arc<Node>, view: View },
     /// Elements folded along the axes for which `axes` is true. These axes have the length 1.
     Reduce { input: Arc<Node>, reduction: Reduction, axes: Vec<bool> },
     /// Elements folded by group along the only axis for which `axes` is true. The inputs are the elements, and `int64`
-    /// labels, one for each place of that axis. The axis has the length that is the number of groups.
+    /// labels, one for each index of that axis. The axis has the length that is the number of groups.
     Grouped { inputs: [Arc<Node>; 2], reduction: Reduction, axes: Vec<bool> },
-    /// Elements of another array at places that [`AxisMap`]s name, and `fill` where there are none. Without maps only the
-    /// blocks differ.
+    /// Elements of another array at indices that [`AxisMap`]s name, and `fill` where there are none. Without maps only
+    /// the blocks differ.
     Arranged { input: Arc<Node>, axes: Vec<AxisMap>, fill: Scalar },
     /// Arrays one after the other along an axis.
     Concat { inputs: Vec<Arc<Node>>, axis: usize },
     /// The elements in the same order, in another shape. Each block of both arrays is one run of that order.
     Reshaped { input: Arc<Node> },
     /// The results of a closure that gets the blocks at the same position of each input. `overlap` is the number of
-    /// places that each block is extended by at both ends of each axis; the results are cut back by as much if `trims`.
+    /// indices that each block is extended by at both ends of each axis; the results are cut back by as much if
+    /// `trims`.
     Blocks { inputs: Vec<Arc<Node>>, function: FnRef, name: String, overlap: Dims, trims: bool },
     /// An operation that submits its own tasks.
     Submitted { inputs: Vec<Arc<Node>>, algorithm: Arc<dyn Algorithm> },

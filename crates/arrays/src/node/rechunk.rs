@@ -1,4 +1,4 @@
-//! The same elements in other blocks or at other places, with as few steps as the plan allows.
+//! The same elements in other blocks or at other indices, with as few steps as the plan allows.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ pub(crate) fn whole_along(node: &Arc<Node>, axes: &[usize]) -> Arc<Node> {
     in_grid(node, whole_grid(&node.grid, axes))
 }
 
-/// The same array in other blocks. Elements that are made anew for each block are made in the new blocks at once.
+/// The same array in other blocks. Elements that are generated for each block are made in the new blocks at once.
 pub(crate) fn rechunked(node: &Arc<Node>, grid: Grid) -> Node {
     let kind = match &node.kind {
         NodeKind::Full(value) => NodeKind::Full(*value),
@@ -42,7 +42,7 @@ pub(crate) fn rechunked(node: &Arc<Node>, grid: Grid) -> Node {
     Node { dtype: node.dtype, grid, kind }
 }
 
-/// The input of a node that has the same elements at the same places, in other blocks.
+/// The input of a node that has the same elements at the same indices, in other blocks.
 pub(crate) fn only_in_other_blocks(node: &Node) -> Option<&Arc<Node>> {
     match &node.kind {
         NodeKind::Arranged { input, axes, .. } if axes.iter().all(|map| *map == AxisMap::Same) => Some(input),
@@ -68,12 +68,12 @@ fn joins(large: &Grid, small: &Grid) -> bool {
     })
 }
 
-/// The elements at the places that `axes` name, in the blocks `grid`.
+/// The elements at the indices that `axes` name, in the blocks `grid`.
 pub(crate) fn arranged(node: &Arc<Node>, axes: Vec<AxisMap>, grid: Grid) -> Node {
     filled(node, axes, zero(node), grid)
 }
 
-/// The elements at the places that `axes` name, and `fill` where there are none, in the blocks `grid`. Places in an
+/// The elements at the indices that `axes` name, and `fill` where there are none, in the blocks `grid`. Indices in an
 /// arrangement of another array are looked up there, if they do not differ in both along the same axis.
 pub(crate) fn filled(node: &Arc<Node>, axes: Vec<AxisMap>, fill: Scalar, grid: Grid) -> Node {
     if let NodeKind::Arranged { input, axes: inner, fill: inner_fill } = &node.kind
@@ -95,7 +95,7 @@ fn has_gaps(axes: &[AxisMap]) -> bool {
     axes.iter().any(|map| matches!(map, AxisMap::Runs(runs) if runs.iter().any(|run| run.from.is_none())))
 }
 
-/// Both maps of each axis as one; `None` if both change the places of an axis.
+/// Both maps of each axis as one; `None` if both change the indices of an axis.
 fn combined(outer: &[AxisMap], inner: &[AxisMap]) -> Option<Vec<AxisMap>> {
     let both = outer.iter().zip(inner).map(|maps| match maps {
         (AxisMap::Same, map) | (map, AxisMap::Same) => Some(map.clone()),

@@ -1,4 +1,4 @@
-//! Views of nodes: the places that a slice names, and the blocks of the result.
+//! Views of nodes: the indices that a slice names, and the blocks of the result.
 //!
 //! A sliced axis is cut where its input is, so that no block leaves its worker. Views of views become one view.
 
@@ -47,7 +47,7 @@ fn view_grid(view: &View, behind: &Grid, dtype: DType) -> Grid {
     bounded(Grid { axes }, &sliced, grown_len(behind, dtype))
 }
 
-/// The cuts between some places of an axis, where those of the axis fall.
+/// The cuts between some indices of an axis, where those of the axis fall.
 fn falling(cuts: &Cuts, places: Steps) -> Cuts {
     if places.len == 0 {
         return Cuts::whole(0);
@@ -71,7 +71,7 @@ fn falling(cuts: &Cuts, places: Steps) -> Cuts {
     Cuts::of_lengths(lengths)
 }
 
-/// The place that an index names; negative ones count from the end.
+/// Resolves an index, which counts from the end if it is negative.
 ///
 /// # Errors
 /// If it does not exist.
@@ -81,7 +81,7 @@ pub(crate) fn place(index: i64, axis: usize, len: usize) -> Result<usize, BuildE
     Ok(place as usize)
 }
 
-/// The places of a range with a step, as ndarray takes them: a negative step reverses the range. `None` if the range
+/// The indices of a range with a step, as ndarray takes them: a negative step reverses the range. `None` if the range
 /// reaches beyond the axis, or the step is 0.
 fn range(start: isize, end: Option<isize>, step: isize, len: usize) -> Option<Steps> {
     let own = |place: isize| if place < 0 { len.checked_add_signed(place) } else { Some(place.unsigned_abs()) };
@@ -94,11 +94,11 @@ fn range(start: isize, end: Option<isize>, step: isize, len: usize) -> Option<St
     Some(Steps { start, step: if count > 1 { step } else { 1 }, len: count })
 }
 
-/// The view that a slice names, and the places that it takes along each axis of the array. Axes that it does not name
+/// The view that a slice names, and the indices that it takes along each axis of the array. Axes that it does not name
 /// are taken whole.
 ///
 /// # Errors
-/// If the slice has more axes than the array, or names places that do not exist.
+/// If the slice has more axes than the array, or names indices that do not exist.
 pub(crate) fn slice_view(shape: &[usize], slice: &[SliceInfoElem]) -> Result<(View, Vec<Steps>), BuildError> {
     let named = slice.iter().filter(|part| !part.is_new_axis()).count();
     if named > shape.len() {
@@ -146,14 +146,14 @@ pub(crate) fn sliced(node: &Arc<Node>, slice: &[SliceInfoElem]) -> Result<Node, 
     Ok(viewed(node, slice_view(&node.shape(), slice)?.0))
 }
 
-/// The elements at one place of an axis, which is left out.
+/// The elements at one index of an axis, which is left out.
 pub(crate) fn at(node: &Arc<Node>, axis: isize, index: isize) -> Result<Node, BuildError> {
     let axis = node.axis(axis)?;
     let shape = node.shape();
     Ok(viewed(node, View::whole(&shape).at(axis, place(index as i64, axis, shape[axis])?)))
 }
 
-/// Some places of an axis, which the caller has checked.
+/// Some indices of an axis, which the caller has checked.
 pub(crate) fn ranged(node: &Arc<Node>, axis: usize, places: Steps) -> Node {
     let step = if places.len > 1 { places.step } else { 1 };
     viewed(node, View::whole(&node.shape()).sliced(axis, places.start, step, places.len))

@@ -103,7 +103,7 @@ fn shorten(sides: &mut [Side], elements: usize) {
     }
 }
 
-/// Cuts with blocks of at most `most` places: the present ones if their blocks are not much shorter.
+/// Cuts with blocks of at most `most` indices: the present ones if their blocks are not much shorter.
 pub(crate) fn suited(cuts: &Cuts, most: usize) -> Cuts {
     let longest = cuts.longest();
     if longest > most {
@@ -140,7 +140,7 @@ fn behind(node: &Arc<Node>, order: &[usize]) -> (Arc<Node>, Dims) {
     (Arc::clone(node), order.into())
 }
 
-/// For each axis of a view, the axis behind that has the same places; `None` if there is none for one of them.
+/// For each axis of a view, the axis behind that has the same indices; `None` if there is none for one of them.
 fn order_behind(view: &View, behind: &[usize]) -> Option<Dims> {
     if view.axes.len() != view.shape.len() {
         return None;

@@ -1,7 +1,7 @@
 //! Products of the matrices in two blocks, on one thread.
 //!
 //! Large matrices of floating-point numbers go to the kernels of `faer` with the feature `linalg`, and to those of
-//! `ndarray` without it. Integers, truth values and small matrices take a plain loop.
+//! `ndarray` without it. Integers, booleans and small matrices take a plain loop.
 
 use std::borrow::Cow;
 
@@ -11,7 +11,7 @@ use starling_kernels::{Chunk, Complex32, Complex64, Dims, Element, KernelError};
 /// Up to this number of multiplications, a plain loop is done before a large kernel has begun.
 const SMALL: usize = 512;
 
-/// The part of the right matrix that a plain loop keeps in the processor's cache.
+/// The part of the right matrix that a plain loop keeps in the CPU's cache.
 const CACHED: (usize, usize) = (64, 1024);
 
 /// The axes of two blocks, by what they mean in a product of matrices.
@@ -202,7 +202,7 @@ fn as_one(axes: &[Steps]) -> Option<Steps> {
     })
 }
 
-/// Elements that matrices can have. Integers wrap around, and truth values are combined by *or* and *and*.
+/// Elements that matrices can have. Integers wrap around, and booleans are combined by *or* and *and*.
 pub(super) trait Multiply: Element {
     fn plus(one: Self::Stored, other: Self::Stored) -> Self::Stored;
     fn times(one: Self::Stored, other: Self::Stored) -> Self::Stored;

@@ -27,7 +27,7 @@ use crate::types::Number;
 #[cfg(feature = "linalg")]
 pub(crate) use self::contraction::suited;
 
-/// Products of matrices. The results have the type of the elements: integers wrap around, and truth values are combined
+/// Products of matrices. The results have the type of the elements: integers wrap around, and booleans are combined
 /// by *and* and *or*. With the feature `linalg`, large matrices of floating-point numbers are multiplied two to four
 /// times as fast.
 impl AnyArray {

@@ -16,7 +16,7 @@ use crate::sorting::blocks::only;
 /// The name of an axis: a letter, or a number beyond all letters.
 pub(super) type Name = u32;
 
-/// The first name that is no letter.
+/// The first name that is not a letter.
 pub(super) const UNNAMED: Name = char::MAX as Name + 1;
 
 /// Names for axes without letters. They count from the last axis, so that the last ones of several arrays belong
@@ -88,7 +88,7 @@ fn lengths(factors: &[Named]) -> Result<HashMap<Name, usize>, BuildError> {
 
 impl Named {
     /// The array with each name once: of several axes with the same name, only their diagonal is left. An axis of
-    /// length 1 is left out if other arrays have more places there.
+    /// length 1 is left out if other arrays have more indices there.
     #[track_caller]
     fn prepared(mut self, lens: &HashMap<Name, usize>) -> Named {
         let shape = self.array.shape();
@@ -140,7 +140,7 @@ impl Named {
     }
 }
 
-/// The sums along these axes, which have the type of the elements. Truth values are combined by *or*.
+/// The sums along these axes, which have the type of the elements. Booleans are combined by *or*.
 #[track_caller]
 pub(super) fn summed(array: &AnyArray, axes: Vec<isize>) -> AnyArray {
     let fold = if array.dtype() == DType::Bool { Fold::Any } else { Fold::Sum };

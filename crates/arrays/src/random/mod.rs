@@ -1,6 +1,6 @@
 //! Arrays of random numbers, and random choices.
 //!
-//! Each number depends only on the seed and on its place in the array. So blocks do not matter, and no other number is
+//! Each number depends only on the seed and on its index in the array. So blocks do not matter, and no other number is
 //! computed to get one. Two arrays of the same seed, shape and distribution are equal: give each a seed of its own. The
 //! seed `None` stands for one that is drawn when the array is made.
 //!
@@ -152,10 +152,10 @@ pub fn permutation(
     Array::of(keys.untyped().argsort(0))
 }
 
-/// The array with the places along `axis` in random order, that of [`permutation`] for the same seed. Rows, for
+/// The array with the indices along `axis` in random order, that of [`permutation`] for the same seed. Rows, for
 /// example, stay whole.
 ///
-/// The client draws the order, so the axis has at most 8,388,608 places.
+/// The client draws the order, so the axis has at most 8,388,608 indices.
 ///
 /// ```no_run
 /// use starling_arrays::{Array, random};
@@ -170,10 +170,10 @@ pub fn shuffle<T: Element>(array: &Array<T>, axis: isize, seed: impl Into<Option
     picked(array, axis, |len| order(len, seed))
 }
 
-/// `count` random places along the first axis of the array, in random order. A place may occur several times if
+/// `count` random indices along the first axis of the array, in random order. An index may occur several times if
 /// `repeats`.
 ///
-/// The client draws the places. Without repetition the axis has at most 8,388,608 of them.
+/// The client draws the indices. Without repetition the axis has at most 8,388,608 of them.
 ///
 /// ```no_run
 /// use starling_arrays::{Array, random};
@@ -228,7 +228,7 @@ fn stretched(numbers: Array<f64>, scale: f64, offset: f64) -> Array<f64> {
     if offset == 0.0 { numbers } else { numbers + offset }
 }
 
-/// The array at those places of an axis that `pick` chooses. It gets the number of places.
+/// The array at those indices of an axis that `pick` chooses. It gets the number of indices.
 #[track_caller]
 fn picked<T: Element>(
     array: &Array<T>,

@@ -13,8 +13,8 @@ use crate::view::View;
 /// Weighted means.
 impl AnyArray {
     /// The mean along `axes` in which each element counts as much as its weight: the sum of their products, divided by
-    /// the sum of the weights. There is one weight for each place of `axes`, or for each element; an axis of length 1 is
-    /// repeated. Integers are taken as `float64`. The result is NaN or infinite where the weights add up to 0.
+    /// the sum of the weights. There is one weight for each index of `axes`, or for each element; an axis of length 1
+    /// is repeated. Integers are taken as `float64`. The result is NaN or infinite where the weights add up to 0.
     #[track_caller]
     pub fn average(&self, weights: &AnyArray, axes: impl Into<Axes>) -> AnyArray {
         let axes = axes.into();
@@ -33,7 +33,7 @@ impl AnyArray {
 }
 
 impl<T: Number> Array<T> {
-    /// The mean along `axes` in which each element counts as much as its weight. There is one weight for each place of
+    /// The mean along `axes` in which each element counts as much as its weight. There is one weight for each index of
     /// `axes`, or for each element; an axis of length 1 is repeated. The result is NaN or infinite where the weights add
     /// up to 0.
     ///

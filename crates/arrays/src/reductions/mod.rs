@@ -140,10 +140,10 @@ reductions! { Real:
     min Min gives T;
     /// The largest element along `axes`; NaN if one is NaN.
     max Max gives T;
-    /// The place of the first smallest element along an axis, or in the order of all elements for [`All`](crate::All).
+    /// The index of the first smallest element along an axis, or in the order of all elements for [`All`](crate::All).
     /// NaN counts as the smallest.
     argmin ArgMin gives i64;
-    /// The place of the first largest element along an axis, or in the order of all elements for [`All`](crate::All).
+    /// The index of the first largest element along an axis, or in the order of all elements for [`All`](crate::All).
     /// NaN counts as the largest.
     argmax ArgMax gives i64;
 }

@@ -14,10 +14,10 @@ use crate::node::Held;
 use crate::stage::Stage;
 use crate::tasks::{SharedStage, finish_call, merge_call, split_call, stage_call};
 
-/// The number of submitted tasks between two looks at how far the scheduler is.
+/// The number of submitted tasks between two checks of how far the scheduler is.
 const STEP: usize = 4 * 1024;
 
-/// The number of looks that the scheduler may be behind.
+/// The number of polls that the scheduler may be behind.
 const STEPS_MAX: usize = 16;
 
 /// The largest number of tasks of a step whose needs are worked out before the first task is submitted. That takes some

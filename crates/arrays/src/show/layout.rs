@@ -5,7 +5,7 @@ const LINE: usize = 75;
 
 /// The words of an array, and its shape.
 pub(super) struct Layout<'a> {
-    /// One word for each element, in the order of the places.
+    /// One word for each element, in the order of the indices.
     words: Vec<String>,
     shape: &'a [usize],
     /// True for each axis with dots behind its first `edge` elements.

@@ -1,4 +1,4 @@
-//! The texts are those that NumPy 2.4 prints for the same elements.
+//! The strings are those that NumPy 2.4 prints for the same elements.
 
 use ndarray::{Array1, Array2, ArrayD};
 use starling_client::Cluster;

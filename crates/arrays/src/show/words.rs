@@ -11,13 +11,13 @@ const DIGITS: usize = 8;
 /// The text of a single value.
 pub(super) fn word(value: Scalar) -> String {
     match value.dtype().kind() {
-        // Unlike `Display`, this shows that 1.0 is no integer.
+        // Unlike `Display`, this shows that 1.0 is not an integer.
         Kind::Float => with_element!(value.dtype(), T => format!("{:?}", value.get::<T>())),
         _ => value.to_string(),
     }
 }
 
-/// The texts of the elements, in the order of their places. Points lie below each other.
+/// The strings of the elements, in the order of their indices. Points lie below each other.
 pub(super) fn words(elements: &Chunk) -> Vec<String> {
     let elements = elements.to_contiguous();
     with_element!(elements.dtype(), T => {
@@ -84,7 +84,7 @@ fn aligned(words: Vec<String>) -> Vec<String> {
     words.iter().map(|word| format!("{word:>width$}")).collect()
 }
 
-/// The texts of floating-point numbers. `plus` stands before those that are not negative.
+/// The strings of floating-point numbers. `plus` stands before those that are not negative.
 fn decimals<F: Element + LowerExp>(values: &[F], plus: &str) -> Vec<String> {
     let has_exponents = needs_exponents(values);
     let numbers: Vec<Option<Number>> = values.iter().map(|value| Number::of(*value, has_exponents)).collect();

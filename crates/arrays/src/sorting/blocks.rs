@@ -136,14 +136,14 @@ pub(crate) fn joined(chunks: &[&Chunk], axis: usize) -> Result<Chunk, KernelErro
     assemble(first.dtype(), &shape, Scalar::new(false).cast(first.dtype()), &pieces)
 }
 
-/// The elements of a chunk of places or counts.
+/// The elements of a chunk of indices or counts.
 pub(crate) fn places_of(chunk: &Chunk) -> Result<Vec<usize>, KernelError> {
     let whole = chunk.to_contiguous();
     let unfit = KernelError::DType { expected: DType::Int64, found: chunk.dtype() };
     Ok(whole.elements::<i64>().ok_or(unfit)?.iter().map(|place| *place as usize).collect())
 }
 
-/// Counts the places along the first axis.
+/// Counts the indices along the first axis.
 #[task(crate = starling_runtime, json = false)]
 fn length(block: &AnyBlock) -> usize {
     block.0.shape().first().copied().unwrap_or_default()

@@ -17,7 +17,7 @@ use crate::run::{Run, held};
 
 /// Choosing elements.
 impl AnyArray {
-    /// The elements at the places where `mask` is true, in the order of their places: NumPy's `x[mask]`. The mask has
+    /// The elements at the indices where `mask` is true, in the order of their indices: NumPy's `x[mask]`. The mask has
     /// the shape of the array. The result has one axis, and one block for each block with such elements.
     ///
     /// This computes both arrays, and resolves when the elements are counted. They stay on the workers.
@@ -61,7 +61,7 @@ impl AnyArray {
         })
     }
 
-    /// The places along `axis` at which `mask` is true. The mask has one axis, which is as long as `axis`. It is
+    /// The indices along `axis` at which `mask` is true. The mask has one axis, which is as long as `axis`. It is
     /// computed and fetched; the array itself is not computed.
     ///
     /// ```no_run
@@ -97,7 +97,7 @@ impl AnyArray {
         })
     }
 
-    /// The place of each element that is not 0, as a row of an `int64` array with one column for each axis. NaN is not
+    /// The index of each element that is not 0, as a row of an `int64` array with one column for each axis. NaN is not
     /// 0.
     ///
     /// This computes the array, and resolves when the elements are counted.
@@ -118,12 +118,12 @@ impl AnyArray {
             let start = held.grid.spans(number).first().map_or(0, |span| span.start);
             places_in::task(block, start, &shape)
         }));
-        // The cluster may forget each block as soon as its places are known.
+        // The cluster may forget each block as soon as its indices are known.
         drop(held);
         counted(cluster, DType::Int64, places, &[shape.len()]).await
     }
 
-    /// The places of the elements that are not 0: one `int64` array for each axis. NaN is not 0. See
+    /// The indices of the elements that are not 0: one `int64` array for each axis. NaN is not 0. See
     /// [`argwhere`](AnyArray::argwhere), which gives them in one array.
     ///
     /// ```no_run
@@ -155,8 +155,8 @@ fn chosen(block: &AnyBlock, mask: &AnyBlock) -> Result<AnyBlock, KernelError> {
     order::compress(&block.0, &mask.0).map(AnyBlock)
 }
 
-/// The places of the elements that are not 0, one in each row. The block is a run of the flattened array of this shape,
-/// and begins at `start`.
+/// The indices of the elements that are not 0, one in each row. The block is a run of the flattened array of this
+/// shape, and begins at `start`.
 #[task(crate = starling_runtime, json = false)]
 fn places_in(block: &AnyBlock, start: usize, shape: &Dims) -> Result<AnyBlock, KernelError> {
     let block = block.0.to_contiguous();

@@ -1,4 +1,4 @@
-//! Sorts a 1-d array that is too large for one block: each block by itself, then all cut at the same places of the
+//! Sorts a 1-d array that is too large for one block: each block by itself, then all cut at the same indices of the
 //! whole order, and the parts merged. Each element moves once. The result has the blocks of the input.
 
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::node::{Algorithm, Held};
 
 /// Sorts a 1-d array of any size. The result has the same cuts.
 pub(super) struct LargeSort {
-    /// True if the places of the elements are wanted, and not the elements.
+    /// True if the indices of the elements are wanted, and not the elements.
     pub(super) gives_places: bool,
     pub(super) is_descending: bool,
 }
@@ -107,8 +107,8 @@ impl Algorithm for LargeQuantiles {
     }
 }
 
-/// Sorts the elements of a block. With `first`, the place of its first element in the array, it also gives their
-/// places. If it is reversed, equal elements are in the reverse of their order.
+/// Sorts the elements of a block. With `first`, the index of its first element in the array, it also gives their
+/// indices. If it is reversed, equal elements are in the reverse of their order.
 #[task(crate = starling_runtime, json = false)]
 fn sorted_run(block: &AnyBlock, first: Option<usize>, is_reversed: bool) -> Result<SortedRun, KernelError> {
     let len = block.0.len();

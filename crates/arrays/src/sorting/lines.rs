@@ -27,9 +27,9 @@ use super::blocks::with_cuts;
 pub(crate) enum LineOp {
     /// The elements in order.
     Sort { is_descending: bool },
-    /// The places of the elements in order.
+    /// The indices of the elements in order.
     Argsort { is_descending: bool },
-    /// The quantiles at these fractions, the axis having one place for each.
+    /// The quantiles at these fractions, the axis having one index for each.
     Quantiles { at: Vec<f64>, skips_nan: bool },
 }
 

@@ -59,7 +59,7 @@ impl AnyArray {
         self.then(&[], |node, _| sorted(node, node.axis(axis)?, false, true))
     }
 
-    /// The places of the elements along `axis` in the order of [`sort`](AnyArray::sort), as `int64`. Equal elements
+    /// The indices of the elements along `axis` in the order of [`sort`](AnyArray::sort), as `int64`. Equal elements
     /// keep their order.
     ///
     /// ```no_run
@@ -72,7 +72,7 @@ impl AnyArray {
         self.then(&[], |node, _| sorted(node, node.axis(axis)?, true, false))
     }
 
-    /// The places of the elements along `axis` in the order of [`sort_descending`](AnyArray::sort_descending), as
+    /// The indices of the elements along `axis` in the order of [`sort_descending`](AnyArray::sort_descending), as
     /// `int64`. Equal elements keep their order.
     #[track_caller]
     pub fn argsort_descending(&self, axis: isize) -> AnyArray {
@@ -110,7 +110,7 @@ impl AnyArray {
     }
 }
 
-/// The sorted elements, or their places.
+/// The sorted elements, or their indices.
 fn sorted(node: &Arc<Node>, axis: usize, gives_places: bool, is_descending: bool) -> Result<Node, BuildError> {
     if fits_in_block(node, axis) {
         let (op, dtype) = match gives_places {
@@ -122,14 +122,14 @@ fn sorted(node: &Arc<Node>, axis: usize, gives_places: bool, is_descending: bool
     line_by_line(node, axis, &|line| Ok(sorted_in_many(line, gives_places, is_descending)))
 }
 
-/// The sorted elements of an array with one axis, or their places, in the blocks of the array.
+/// The sorted elements of an array with one axis, or their indices, in the blocks of the array.
 fn sorted_in_many(node: &Arc<Node>, gives_places: bool, is_descending: bool) -> Node {
     let algorithm = Arc::new(LargeSort { gives_places, is_descending });
     let kind = NodeKind::Submitted { inputs: vec![Arc::clone(node)], algorithm };
     Node { dtype: if gives_places { DType::Int64 } else { node.dtype }, grid: node.grid.clone(), kind }
 }
 
-/// The quantiles at these parts of each line along `axis`, which gets one place for each of them.
+/// The quantiles at these parts of each line along `axis`, which gets one index for each of them.
 pub(crate) fn quantiles_along(node: &Arc<Node>, axis: usize, at: &[f64], skips_nan: bool) -> Result<Node, BuildError> {
     if fits_in_block(node, axis) {
         let op = LineOp::Quantiles { at: at.to_vec(), skips_nan };
@@ -160,7 +160,7 @@ fn quantile_dtype(dtype: DType) -> Result<DType, BuildError> {
     }
 }
 
-/// All elements in one axis, in the order of their places.
+/// All elements in one axis, in the order of their indices.
 fn flattened(node: &Arc<Node>) -> Result<Arc<Node>, BuildError> {
     if node.grid.axes.len() == 1 {
         return Ok(Arc::clone(node));

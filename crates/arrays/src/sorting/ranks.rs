@@ -7,8 +7,8 @@
 //! one task a rank    sorts its windows, and has the answer
 //! ```
 //!
-//! Equal elements are in the order of their runs, and of their places in the run. So every rank belongs to one element,
-//! and an array of few distinct values is cut as evenly as any other.
+//! Equal elements are in the order of their runs, and of their indices in the run. So every rank belongs to one
+//! element, and an array of few distinct values is cut as evenly as any other.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ const SAMPLES_MAX: usize = 1 << 22;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct SortedRun {
     pub(super) values: AnyBlock,
-    /// A number for each element, if somebody needs it: its place in the array, or how often it occurs.
+    /// A number for each element, if somebody needs it: its index in the array, or how often it occurs.
     pub(super) numbers: Option<AnyBlock>,
 }
 
@@ -48,7 +48,7 @@ pub(super) enum Wanted {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Samples {
     values: AnyBlock,
-    /// The place of each sample in the run.
+    /// The index of each sample in the run.
     places: Vec<usize>,
     /// The length of the run.
     len: usize,
@@ -61,12 +61,12 @@ struct Samples {
 pub(super) struct Marks {
     /// The elements that are marks.
     values: AnyBlock,
-    /// The run of each mark, and its place there.
+    /// The run of each mark, and its index there.
     places: Vec<(usize, usize)>,
     brackets: Vec<Bracket>,
 }
 
-/// The place of some neighbouring ranks in the order.
+/// The position of some neighbouring ranks in the order.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 struct Bracket {
     /// The first rank.
@@ -88,7 +88,7 @@ struct Window {
 }
 
 impl Samples {
-    /// The place of the sample with this number in the run, or the end of the run if there are not so many.
+    /// The index of the sample with this number in the run, or the end of the run if there are not so many.
     fn place(&self, number: usize) -> usize {
         self.places.get(number).copied().unwrap_or(self.len)
     }
@@ -103,7 +103,7 @@ impl SortedRun {
 }
 
 impl Marks {
-    /// The places at which to cut a run near the wanted ranks, so that equal elements of all runs stay together.
+    /// The indices at which to cut a run near the wanted ranks, so that equal elements of all runs stay together.
     pub(super) fn places_by_value(&self, run: &Chunk) -> Result<Vec<usize>, KernelError> {
         let before = places_of(&order::search_sorted(run, &self.values.0, false)?)?;
         let place = |bracket: &Bracket| bracket.low.and_then(|mark| before.get(mark).copied()).unwrap_or(0);
@@ -119,7 +119,7 @@ pub(super) fn marked(cluster: &Cluster, runs: &[Future<SortedRun>], wanted: &Wan
     cluster.submit(marks::task(samples, wanted))
 }
 
-/// Submits the search for the places at which each run is cut, so that all first parts together are the first ones of
+/// Submits the search for the indices at which each run is cut, so that all first parts together are the first ones of
 /// the whole order, and so on. The result has a row for each cut and a column for each run.
 pub(super) fn cut_places(cluster: &Cluster, runs: &[Future<SortedRun>], cuts: Vec<usize>) -> Future<AnyBlock> {
     let count = cuts.len();
@@ -205,7 +205,7 @@ fn marks(samples: &[Arc<Samples>], wanted: &Wanted) -> Result<Marks, KernelError
 }
 
 /// The least and the largest number of elements that may be before each sample. `sorted` has the run of each sample and
-/// its place there. Both numbers grow from sample to sample.
+/// its index there. Both numbers grow from sample to sample.
 fn rank_bounds(samples: &[Arc<Samples>], sorted: &[(usize, usize)]) -> Vec<(usize, usize)> {
     // Of each run, `least` elements are surely before the next sample, and at most `most` are.
     struct Known {
@@ -298,7 +298,7 @@ impl Gathered {
     }
 }
 
-/// The place in each run at which the order is cut, as a row.
+/// The index in each run at which the order is cut, as a row.
 #[task(crate = starling_runtime, json = false)]
 fn cut(marks: &Marks, windows: &[Arc<Parts>], target: usize) -> Result<AnyBlock, TaskError> {
     let all = Gathered::of(marks, windows, target)?;

@@ -21,7 +21,7 @@ use crate::node::{Algorithm, Held, Node, NodeKind};
 
 /// Looking up elements in a sorted array, and in a set of elements.
 impl AnyArray {
-    /// The place in this sorted 1-d array at which each element of `values` would be inserted to keep the order, as
+    /// The index in this sorted 1-d array at which each element of `values` would be inserted to keep the order, as
     /// `int64` in the shape of `values`. Before equal elements, that is the number of smaller ones.
     ///
     /// ```no_run
@@ -57,7 +57,7 @@ impl AnyArray {
     }
 }
 
-/// A question about the place of a value among sorted elements.
+/// A question about the index of a value among sorted elements.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Search {
     /// The number of elements that are less.
@@ -136,7 +136,7 @@ fn look(
     Ok(AnyBlock(sum))
 }
 
-/// The results of `join` for the elements at the same places.
+/// The results of `join` for the elements at the same indices.
 fn both<T: Element>(
     one: &Chunk,
     other: &Chunk,

@@ -12,7 +12,7 @@ fn numbers() -> Array2<f64> {
     Array2::from_shape_fn((7, 6), |(row, column)| ((row * 7 + column * 13) * 31 % 11) as f64)
 }
 
-/// The places of the elements of a line in order. NaN is the largest element, and equal elements keep their order.
+/// The indices of the elements of a line in order. NaN is the largest element, and equal elements keep their order.
 fn order(line: &[f64], is_descending: bool) -> Vec<i64> {
     let mut places: Vec<usize> = (0..line.len()).collect();
     places.sort_by(|one, other| {

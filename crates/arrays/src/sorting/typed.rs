@@ -23,7 +23,7 @@ known! { Element:
 
 /// Chosen and distinct elements.
 impl<T: Element> Array<T> {
-    /// The elements at the places where `mask` is true, in the order of their places: NumPy's `x[mask]`. The mask has
+    /// The elements at the indices where `mask` is true, in the order of their indices: NumPy's `x[mask]`. The mask has
     /// the shape of the array. Resolves when the elements are counted; they stay on the workers.
     ///
     /// ```no_run

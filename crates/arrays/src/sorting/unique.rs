@@ -55,7 +55,7 @@ impl AnyArray {
         Ok((distinct.values(), distinct.counts()))
     }
 
-    /// The distinct elements in ascending order, and for each element of the array the place of its value among them,
+    /// The distinct elements in ascending order, and for each element of the array the index of its value among them,
     /// as `int64` in the shape of the array.
     ///
     /// ```no_run

@@ -28,7 +28,7 @@ fn are_cuts_of(cuts: &Cuts, len: usize) -> bool {
     is_valid && cuts.len() == len
 }
 
-/// True if the place `start` and `count - 1` further ones, `step` apart, are among `len`.
+/// True if the index `start` and `count - 1` further ones, `step` apart, are among `len`.
 fn are_places(start: usize, step: isize, count: usize, len: usize) -> bool {
     let way = step.checked_mul(count.saturating_sub(1) as isize);
     let last = way.and_then(|way| start.checked_add_signed(way));
@@ -36,7 +36,7 @@ fn are_places(start: usize, step: isize, count: usize, len: usize) -> bool {
 }
 
 impl Origin {
-    /// True if this gives `len` elements, and each is filled or among `behind` places.
+    /// True if this gives `len` elements, and each is filled or among `behind` indices.
     fn fits(&self, len: usize, behind: usize) -> bool {
         match self {
             Origin::Same => len == behind,
@@ -57,7 +57,7 @@ impl Origin {
 }
 
 impl Read {
-    /// The source in which the places are.
+    /// The source in which the indices are.
     ///
     /// # Errors
     /// If it does not exist.
@@ -65,10 +65,10 @@ impl Read {
         known.get(self.source as usize).ok_or(KernelError::Program("a source does not exist before it is read"))
     }
 
-    /// The shape of the view, all of whose places the source has.
+    /// The shape of the view, all of whose indices the source has.
     ///
     /// # Errors
-    /// If there is no such source, or it lacks some of the places.
+    /// If there is no such source, or it lacks some of the indices.
     pub(crate) fn shape_in<'a>(&'a self, known: &'a [Source]) -> Result<&'a [usize], KernelError> {
         let behind = &self.source_in(known)?.shape;
         let Some(view) = &self.view else { return Ok(behind) };

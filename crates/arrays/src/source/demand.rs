@@ -1,4 +1,4 @@
-//! The first pass over sources: the places that are wanted of each.
+//! The first pass over sources: the indices that are wanted of each.
 
 use smallvec::SmallVec;
 use starling_kernels::Dims;

@@ -1,4 +1,4 @@
-//! Runs of an array's flat order, in which elements keep their places when an array gets another shape.
+//! Runs of an array's flat order, in which elements keep their indices when an array gets another shape.
 
 use smallvec::SmallVec;
 use starling_kernels::Dims;
@@ -6,7 +6,7 @@ use starling_kernels::Dims;
 use super::places::{Area, Places};
 use crate::grid::Span;
 
-/// The number of elements behind each place of an axis.
+/// The number of elements behind each index of an axis.
 fn strides(shape: &[usize]) -> Dims {
     let mut strides = Dims::from_elem(1, shape.len());
     for axis in (1..shape.len()).rev() {
@@ -15,7 +15,7 @@ fn strides(shape: &[usize]) -> Dims {
     strides
 }
 
-/// The smallest area that has the wanted places and is one run of the flat order: single places, then a run along one
+/// The smallest area that has the wanted indices and is one run of the flat order: single indices, then a run along one
 /// axis, then whole axes.
 pub(super) fn rows(shape: &[usize], wanted: &Area) -> Area {
     let mut is_whole = false;
@@ -45,7 +45,7 @@ pub(super) fn boxes(shape: &[usize], run: Span) -> SmallVec<[Area; 2]> {
     let mut at = run.start;
     while at < end {
         let position: Dims = strides.iter().zip(shape).map(|(stride, len)| at / stride % len).collect();
-        // The outermost axis along which whole places lie before the end.
+        // The outermost axis along which whole indices lie before the end.
         let is_begun = |axis: &usize| at.is_multiple_of(strides[*axis]) && end - at >= strides[*axis];
         let Some(axis) = (0..shape.len()).find(is_begun) else {
             boxes.push(Area::new());

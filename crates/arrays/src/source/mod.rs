@@ -1,11 +1,11 @@
-//! The arrays that a task computes for itself, each in only those places that are wanted of it.
+//! The arrays that a task computes for itself, each in only those indices that are wanted of it.
 //!
 //! A task gets a list of [`Source`]s, in which each refers to earlier ones: held blocks, files, fused operations, and
 //! arrangements of these. Two passes give an area of the last ones. [`Demand`] goes from the last source to the first
-//! and finds the places that are wanted of each. [`Supply`] goes from the first to the last and computes them. The
+//! and finds the indices that are wanted of each. [`Supply`] goes from the first to the last and computes them. The
 //! client does the first pass as well: so it knows which blocks a task needs.
 //!
-//! If several places of a task want overlapping areas of a source, as the shifted slices of a stencil do, it is
+//! If several parts of a task want overlapping areas of a source, as the shifted slices of a stencil do, it is
 //! computed once for all of them. A source that is wanted in a larger area than its task's own share (a stencil of a
 //! stencil) is computed in part by neighbours, too, instead of being sent.
 
@@ -47,15 +47,15 @@ pub(crate) struct Source {
 pub(crate) enum SourceKind {
     /// The blocks of a held array, which the task has as inputs.
     Blocks { input: u32 },
-    /// A file. Areas that are no box are read by the blocks of `grid`.
+    /// A file. Areas that are not a box are read by the blocks of `grid`.
     File { file: Arc<FileSource>, grid: Grid },
-    /// Each element is its own place along this axis.
+    /// Each element is its own index along this axis.
     Place { axis: u8 },
     /// Random numbers.
     Random { seed: u64, distribution: Distribution },
-    /// The result of operations on elements at the same place.
+    /// The result of operations on elements at the same index.
     Fused(Fused),
-    /// Elements of another source at other places, and `fill` where there are none.
+    /// Elements of another source at other indices, and `fill` where there are none.
     Arranged { input: Read, axes: Vec<Origin>, fill: Scalar },
     /// Sources one behind the other along an axis, at these cuts.
     Concat { inputs: Vec<Read>, axis: u8, cuts: Cuts },
@@ -117,7 +117,7 @@ impl Read {
         Read { source, view: None }
     }
 
-    /// The places that are wanted of the source, if an area is wanted of the view.
+    /// The indices that are wanted of the source, if an area is wanted of the view.
     fn behind(&self, area: &Area) -> Area {
         self.view.as_ref().map_or_else(|| area.clone(), |view| places::behind(view, area))
     }
@@ -134,7 +134,7 @@ impl Source {
         }
     }
 
-    /// True if the elements follow from their places alone. Such a source is not computed in advance: a program makes
+    /// True if the elements follow from their indices alone. Such a source is not computed in advance: a program makes
     /// the elements while it runs.
     fn is_generated(&self) -> bool {
         matches!(self.kind, SourceKind::Place { .. } | SourceKind::Random { .. })
@@ -222,7 +222,7 @@ impl Source {
     }
 }
 
-/// The same area with other places along one axis.
+/// The same area with other indices along one axis.
 fn with_places(area: &Area, axis: usize, places: Places) -> Area {
     let mut area = area.clone();
     area[axis] = places;

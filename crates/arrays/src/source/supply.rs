@@ -277,7 +277,7 @@ impl<'a> Supply<'a> {
     }
 }
 
-/// An area of an array, from its pieces in all blocks. `piece` gives the elements at the places that the parts name.
+/// An area of an array, from its pieces in all blocks. `piece` gives the elements at the indices that the parts name.
 fn joined(
     dtype: DType,
     grid: &Grid,
@@ -295,7 +295,7 @@ fn joined(
     Ok(assemble(dtype, &lens(area), Scalar::new(false), &pieces)?)
 }
 
-/// An area of a file. A box is read at once. Places that lie apart are read together if they are in the same block of
+/// An area of a file. A box is read at once. Indices that lie apart are read together if they are in the same block of
 /// `grid`.
 fn read(file: &FileSource, grid: &Grid, dtype: DType, area: &Area) -> Result<Chunk, SourceError> {
     let read_box = |spans: &Spans| {
@@ -324,8 +324,8 @@ fn read(file: &FileSource, grid: &Grid, dtype: DType, area: &Area) -> Result<Chu
     })
 }
 
-/// The elements of a source that follow from their places, as a rule for a program; `None` if the source is another
-/// one, or its places have no common step.
+/// The elements of a source that follow from their indices, as a rule for a program; `None` if the source is another
+/// one, or its indices have no common step.
 fn follows(source: &Source, read: &Read, area: &Area) -> Option<Operand> {
     match source.kind {
         SourceKind::Place { axis } => {
@@ -350,7 +350,7 @@ fn weights_of(shape: &[usize]) -> SmallVec<[i64; 4]> {
     dense_strides(shape).iter().map(|stride| *stride as i64).collect()
 }
 
-/// The sum of the places of an element behind a view, each times its weight: that of the area's first element, and the
+/// The sum of the indices of an element behind a view, each times its weight: that of the area's first element, and the
 /// step along each of the area's axes. `None` if there is no such step.
 fn linear(weights: &[i64], read: &Read, area: &Area) -> Option<(i64, SmallVec<[i64; 4]>)> {
     let mut start = 0_i64;
@@ -370,7 +370,7 @@ fn linear(weights: &[i64], read: &Read, area: &Area) -> Option<(i64, SmallVec<[i
     Some((start, steps))
 }
 
-/// Elements that follow from their places, in memory.
+/// Elements that follow from their indices, in memory.
 fn generated(source: &Source, area: &Area) -> Result<Chunk, SourceError> {
     let shape = lens(area);
     if let SourceKind::Place { axis } = source.kind {

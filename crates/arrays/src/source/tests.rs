@@ -1,4 +1,4 @@
-//! Compares places, and the blocks in which they lie, with lists of single places.
+//! Compares indices, and the blocks in which they lie, with lists of single indices.
 
 use starling_kernels::copy::Target;
 
@@ -19,7 +19,7 @@ fn cuts(rng: &mut TestRng, len: usize) -> Cuts {
     Cuts::Irregular(starts.into())
 }
 
-/// Some runs of places below `len`, up to the ends of the axis.
+/// Some runs of indices below `len`, up to the ends of the axis.
 fn places(rng: &mut TestRng, len: usize) -> Places {
     let runs = (0..rng.below(4)).map(|_| run(rng, len)).collect::<Vec<_>>();
     Places::of_runs(runs)

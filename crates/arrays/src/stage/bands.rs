@@ -1,5 +1,5 @@
 //! Blocks that are computed band by band. If operations of a task need results of others, as those of a stencil's
-//! sweeps do, the results of a band stay in the processor's cache until they are read.
+//! sweeps do, the results of a band stay in the CPU's cache until they are read.
 
 use starling_kernels::copy::{Piece, Target, assemble};
 use starling_kernels::{Chunk, KernelError, Scalar};
@@ -23,7 +23,7 @@ const PASSES_MIN: usize = 3;
 pub(crate) struct Band {
     area: Area,
     demand: Demand,
-    /// The first place within the block along each axis.
+    /// The first index within the block along each axis.
     to: Vec<Target>,
 }
 
@@ -57,7 +57,7 @@ impl Stage {
         None
     }
 
-    /// About `count` bands across the first axis along which the block has several places; `None` if there is none.
+    /// About `count` bands across the first axis along which the block has several indices; `None` if there is none.
     fn cut(&self, root: &Read, block: usize, count: usize) -> Option<Vec<Band>> {
         let spans = self.grid.spans(block);
         let axis = spans.iter().position(|span| span.len > 1)?;

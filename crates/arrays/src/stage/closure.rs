@@ -23,7 +23,7 @@ pub(crate) struct Closure {
     pub(crate) function: FnRef,
     /// The closure's name, for people.
     pub(crate) name: String,
-    /// The number of places along each axis that a block is extended by at both ends, as far as the array goes.
+    /// The number of indices along each axis that a block is extended by at both ends, as far as the array goes.
     pub(crate) overlap: Dims,
     /// True if the results are cut back by as much.
     pub(crate) trims: bool,
@@ -55,7 +55,7 @@ fn block_of(input: &Grid, grid: &Grid, block: usize) -> usize {
 }
 
 impl Closure {
-    /// The places of an input's block, with those around it that the closure gets, too.
+    /// The indices of an input's block, with those around it that the closure gets, too.
     fn extended(&self, input: &Grid, block: usize) -> Spans {
         let spans = input.spans(block);
         let missing = self.overlap.len().saturating_sub(spans.len());
@@ -124,7 +124,8 @@ impl Closure {
         Ok((Encoded::of(&args)?.head, blocks.collect::<Result<_, _>>()?))
     }
 
-    /// Cuts a result back to the places of its own block. A result that was not extended like its block stays as it is.
+    /// Cuts a result back to the indices of its own block. A result that was not extended like its block stays as it
+    /// is.
     fn trimmed(&self, mut chunk: Chunk, expected: &[usize], block: usize) -> Result<Chunk, KernelError> {
         let Some((_, input)) = self.inputs.first().filter(|_| self.trims && chunk.shape().len() == expected.len())
         else {
@@ -146,7 +147,7 @@ impl Closure {
     }
 }
 
-/// Adds the block to a failure of the closure that has a text.
+/// Adds the block to a failure of the closure that has a message.
 fn in_block(cause: FailureCause, place: &str) -> FailureCause {
     match cause {
         FailureCause::Error { message, sources } => {

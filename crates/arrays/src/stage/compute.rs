@@ -24,7 +24,7 @@ pub(crate) struct Partials(Vec<Vec<AnyBlock>>);
 /// The number of partial results that a task gathers before it merges them.
 const GATHERED_MAX: usize = 64;
 
-/// The size in bytes at which it merges fewer. Groups may be more than the places of a block.
+/// The size in bytes at which it merges fewer. Groups may be more than the indices of a block.
 const GATHERED_BYTES: usize = 32 << 20;
 
 impl Partials {

@@ -1,4 +1,4 @@
-//! Tasks that need just the held blocks at their own places, as a chain of operations on elements does. With very many
+//! Tasks that need just the held blocks at their own indices, as a chain of operations on elements does. With very many
 //! tasks, a client must not work out the needs of each before it submits the first one.
 
 use super::{Stage, StageOutput};
@@ -41,7 +41,7 @@ impl Stage {
     }
 }
 
-/// Records that a source is read at the places of the task's block, or elsewhere.
+/// Records that a source is read at the indices of the task's block, or elsewhere.
 fn read_by(in_step: &mut [bool], read: &Read, keeps_places: bool) {
     if let Some(source) = in_step.get_mut(read.source as usize) {
         *source &= keeps_places && read.view.is_none();

@@ -1,4 +1,4 @@
-//! Estimates of what the tasks of a stage read and hold. They come from a few tasks, for which the same places are
+//! Estimates of what the tasks of a stage read and hold. They come from a few tasks, for which the same indices are
 //! worked out as when they run.
 
 use std::collections::BTreeMap;
@@ -103,7 +103,7 @@ impl Stage {
         bytes
     }
 
-    /// The places of a block, or of the result to which it is folded.
+    /// The indices of a block, or of the result to which it is folded.
     fn result_spans(&self, block: usize) -> Spans {
         let mut spans = self.grid.spans(block);
         if let StageOutput::Reduce(spec) = &self.output {

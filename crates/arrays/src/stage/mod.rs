@@ -69,7 +69,7 @@ pub(crate) enum StageOutput {
 pub(crate) struct ReductionSpec {
     /// The elements. There is one output for each reduction, or a single one if there are groups.
     pub(crate) fused: Fused,
-    /// The groups into which the elements are folded, if these are several for each place of the other axes.
+    /// The groups into which the elements are folded, if these are several for each index of the other axes.
     pub(crate) groups: Option<Groups>,
     pub(crate) dtype: DType,
     pub(crate) reductions: Vec<Reduction>,
@@ -83,10 +83,10 @@ pub(crate) struct ReductionSpec {
     pub(crate) drops_axes: bool,
 }
 
-/// The groups of the places along the only axis that is folded.
+/// The groups of the indices along the only axis that is folded.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Groups {
-    /// The group of each place, as `int64`.
+    /// The group of each index, as `int64`.
     pub(crate) labels: Read,
     pub(crate) axis: usize,
     /// The number of groups.
@@ -94,12 +94,12 @@ pub(crate) struct Groups {
 }
 
 impl Groups {
-    /// The places of the labels for an area of the elements.
+    /// The indices of the labels for an area of the elements.
     fn area(&self, area: &Area) -> Area {
         area.iter().skip(self.axis).take(1).cloned().collect()
     }
 
-    /// True if there is a label for each place of the folded axis of elements with this shape.
+    /// True if there is a label for each index of the folded axis of elements with this shape.
     ///
     /// # Errors
     /// If the labels do not exist.

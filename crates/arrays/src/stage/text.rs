@@ -61,7 +61,7 @@ impl Stage {
             StageOutput::Reduce(spec) => {
                 let mut end = folded(&text.results(&spec.fused), &spec.reductions, &spec.axes);
                 if let Some(groups) = &spec.groups {
-                    // Writing to a text cannot fail.
+                    // Writing to a string cannot fail.
                     let _ = write!(end, " in {} groups", groups.count);
                 }
                 end
@@ -89,7 +89,7 @@ fn folded(values: &[String], reductions: &[Reduction], axes: &[bool]) -> String 
     let mut text = folds.collect::<Vec<_>>().join(", ");
     if axes.contains(&false) {
         let axes = axes.iter().enumerate().filter(|(_, is_folded)| **is_folded).map(|(axis, _)| axis.to_string());
-        // Writing to a text cannot fail.
+        // Writing to a string cannot fail.
         let _ = write!(text, " over {}", axes.collect::<Vec<_>>().join(", "));
     }
     text

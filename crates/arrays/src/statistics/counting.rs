@@ -94,7 +94,7 @@ impl AnyArray {
         })
     }
 
-    /// The place of each element among ascending edges, as `int64`: the number of edges that are not larger. So 0
+    /// The index of each element among ascending edges, as `int64`: the number of edges that are not larger. So 0
     /// stands for elements before the first edge, and the number of edges for those from the last one on. NaN is behind
     /// all.
     ///

@@ -1,4 +1,4 @@
-//! Reductions of labelled places along an axis, such as the mean of each month over many years.
+//! Reductions of labelled elements along an axis, such as the mean of each month over many years.
 //!
 //! As other reductions, they end the stage that makes their elements: each task folds its own blocks into a table of all
 //! groups, and the tables meet in a tree.
@@ -21,10 +21,10 @@ const LABELS_TOGETHER: usize = 1 << 17;
 
 /// Reductions by group.
 impl AnyArray {
-    /// The reduction of the places of each group along `axis`, which gets the length `groups`. `labels` has the group
-    /// of each place, from 0 on. Places with a negative label are left out.
+    /// The reduction of the elements of each group along `axis`, which gets the length `groups`. `labels` has the group
+    /// of each index, from 0 on. Indices with a negative label are left out.
     ///
-    /// The mean of a group without places is NaN, and its sum 0. Its smallest and largest element are NaN as well, or
+    /// The mean of an empty group is NaN, and its sum 0. Its smallest and largest element are NaN as well, or
     /// fail the computation if the elements are integers.
     ///
     /// ```no_run
@@ -87,9 +87,9 @@ macro_rules! group_reductions {
 }
 
 group_reductions! { Number:
-    /// The sum of the places of each group along `axis`. See [`group_reduce`](AnyArray::group_reduce).
+    /// The sum of the elements of each group along `axis`. See [`group_reduce`](AnyArray::group_reduce).
     group_sum Sum gives T::Sum;
-    /// The mean of the places of each group along `axis`. See [`group_reduce`](AnyArray::group_reduce).
+    /// The mean of the elements of each group along `axis`. See [`group_reduce`](AnyArray::group_reduce).
     ///
     /// ```no_run
     /// # use starling_arrays::Array;

@@ -63,7 +63,7 @@ def answer(request, elements):
 
 def main():
     warnings.simplefilter("ignore")
-    # What libraries print is no answer.
+    # What libraries print is not an answer.
     answers = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)
     while line := sys.stdin.buffer.readline():

@@ -42,7 +42,7 @@ pub struct CsvFileOptions {
     pub quote: u8,
     /// The byte that makes the next one in a quoted field plain text.
     pub escape: Option<u8>,
-    /// The first byte of lines that are no records.
+    /// The first byte of lines that are not records.
     pub comment: Option<u8>,
     /// The encoding of the files, by a name such as `windows-1250`. By default it is the one that they show: UTF-8,
     /// UTF-16, or else Windows-1252 with a warning.
@@ -53,7 +53,7 @@ pub struct CsvFileOptions {
     pub decimal: Option<u8>,
     /// The byte between the thousands of numbers; none by default.
     pub thousands: Option<u8>,
-    /// Texts that stand for no value, besides the empty one. They become `None` in a field that is an `Option`.
+    /// Strings that stand for no value, besides the empty one. They become `None` in a field that is an `Option`.
     pub null_values: Vec<String>,
     /// If set, a record may be too short, and its missing fields are empty.
     pub truncated_rows: bool,

@@ -100,7 +100,7 @@ impl<R: Read> AnyRecords<R> {
 enum ScanStep {
     /// A record of this many bytes.
     Record(usize),
-    /// An empty line of this many bytes, which is no record.
+    /// An empty line of this many bytes, which is not a record.
     Blank(usize),
     /// The beginning of a record that does not end in the buffer.
     More,

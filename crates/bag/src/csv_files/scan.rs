@@ -101,7 +101,7 @@ impl BlockScan {
     }
 
     /// Scans two adjacent quotes, the first of them at `place`, as two calls of `quote` would. In one state such a pair
-    /// is text. In the other it may be stray, but in most texts an earlier quote was, which leaves nothing to check.
+    /// is text. In the other it may be stray, but in most files an earlier quote was, which leaves nothing to check.
     #[inline(always)]
     fn two_quotes(&mut self, marks: Marks, bytes: &[u8], place: usize) {
         let stray = if self.quotes_odd { &mut self.stray_if_inside } else { &mut self.stray_if_outside };

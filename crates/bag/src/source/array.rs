@@ -55,7 +55,7 @@ enum Reached {
 /// The place of an item in the text, and its bytes. An error says what is wrong; no items follow it.
 type ArrayItem<'a> = (u64, Result<&'a [u8], String>);
 
-/// Reads the items of a text that is one JSON array.
+/// Reads the items of a string that is one JSON array.
 pub(super) struct ArrayItems<R> {
     input: R,
     buffer: Vec<u8>,
@@ -167,7 +167,7 @@ mod tests {
         }
     }
 
-    /// The items of a text with their places, or the place and text of the error.
+    /// The items of a string with their places, or the place and text of the error.
     fn items(text: &str, item_bytes_max: u64) -> Result<Vec<(u64, String)>, (u64, String)> {
         let mut items = ArrayItems::new(Slowly(text.as_bytes()), item_bytes_max);
         let mut found = Vec::new();

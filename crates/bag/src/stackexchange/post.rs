@@ -30,7 +30,7 @@ pub struct Post {
     pub favorite_count: Option<i64>,
 }
 
-/// The tags in a text such as `<a><b>`, or `|a|b|` in newer dumps.
+/// The tags in a string such as `<a><b>`, or `|a|b|` in newer dumps.
 pub fn tags(text: &str) -> impl Iterator<Item = &str> {
     text.split(['<', '>', '|']).filter(|tag| !tag.is_empty())
 }

@@ -321,7 +321,7 @@ impl Queries {
     }
 }
 
-/// The size of a text in bytes, without keeping the text.
+/// The size of a string in bytes, without keeping the text.
 #[derive(Clone, Copy, Debug, Serialize)]
 struct TextLen(u64);
 

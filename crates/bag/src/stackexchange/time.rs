@@ -75,7 +75,7 @@ impl Moment {
 
 impl<'de> Deserialize<'de> for Moment {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Moment, D::Error> {
-        // In a file this is a text, and between tasks a number.
+        // In a file this is a string, and between tasks a number.
         if deserializer.is_human_readable() {
             deserializer.deserialize_str(MomentVisitor)
         } else {

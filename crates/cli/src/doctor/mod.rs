@@ -195,7 +195,7 @@ struct Answer {
     has_connected: bool,
 }
 
-/// Tells about the worker's machine, and connects to `asker`.
+/// Describes the worker's machine, and connects to `asker`.
 #[task(crate = starling_runtime, json = false, module = "starling::cli::doctor")]
 fn look(asker: Option<SocketAddr>) -> Answer {
     let machine = Machine::read(&[std::env::temp_dir()]);

@@ -16,7 +16,7 @@ pub(super) fn staggered(lifetime: Duration, stagger: Duration, chance: f64) -> D
     lifetime.saturating_add(stagger.mul_f64(2.0 * chance)).saturating_sub(stagger)
 }
 
-/// Runs this process's command anew in its place. Returns only if that fails. `present` is the node's last secret or
+/// Runs this process's command again in its place. Returns only if that fails. `present` is the node's last secret or
 /// ticket, which a rotation may have changed.
 pub(super) fn restart(present: Option<ClusterSecret>) -> LaunchError {
     // If an upgrade has replaced the program's file, the system names one that is gone, but the command still works.

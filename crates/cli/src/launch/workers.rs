@@ -17,7 +17,7 @@ use super::super::service_manager::ServiceManager;
 use super::super::{CliError, block_on, eprint_line};
 use super::LaunchError;
 
-/// The time between two signs of life. A worker takes a minute without one for the end.
+/// The time between two keep-alives. A worker takes a minute without one for the end.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of signals that a worker may not have got yet.
 const SIGNALS_WAITING: usize = 4;
@@ -82,7 +82,7 @@ async fn count_failed(running: &mut JoinSet<std::io::Result<ExitStatus>>) -> usi
     failed
 }
 
-/// Gives a worker signs of life and signals until it has ended.
+/// Gives a worker keep-alives and signals until it has ended.
 async fn follow(mut worker: Child, mut stop: broadcast::Receiver<StopSignal>) -> std::io::Result<ExitStatus> {
     // It ends with this process, so that the worker does, too.
     let mut lifeline = worker.stdin.take();

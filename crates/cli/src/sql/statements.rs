@@ -18,7 +18,7 @@ impl StatementText {
     }
 }
 
-/// The statements of a text.
+/// The statements of a string.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct SplitStatements {
     /// The statements that end with a semicolon.
@@ -118,7 +118,7 @@ impl StatementScanner<'_> {
         true
     }
 
-    /// Moves behind a quoted text, or by one character. A doubled quote counts as two texts, which ends at the same
+    /// Moves behind a quoted string, or by one character. A doubled quote counts as two strings, which ends at the same
     /// place.
     fn skip_token(&mut self, next: char) {
         match next {

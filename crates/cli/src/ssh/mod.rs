@@ -214,7 +214,7 @@ struct SshCluster<'a> {
 }
 
 impl SshCluster<'_> {
-    /// Starts the nodes, and tells of those that end. Returns when the cluster cannot go on.
+    /// Starts the nodes, and reports those that end. Returns when the cluster cannot go on.
     async fn run(&mut self, scheduler: &str, mut workers: Vec<&str>) -> Result<(), CliError> {
         let without = self.provide(scheduler, &workers).await?;
         workers.retain(|host| !without.contains(*host));

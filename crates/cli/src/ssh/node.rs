@@ -17,7 +17,7 @@ use super::super::running::{IS_READY, LISTENING};
 use super::SshError;
 use super::shell::{Ssh, quoted, reason_of};
 
-/// The time between two signs of life. A node takes a minute without one for the end.
+/// The time between two keep-alives. A node takes a minute without one for the end.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest time that a node may take to end, before its connection is closed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,7 +89,7 @@ impl RemoteNode {
     }
 }
 
-/// Writes the node's input, and then signs of life until the other end of `cut` is dropped.
+/// Writes the node's input, and then keep-alives until the other end of `cut` is dropped.
 async fn keep_alive(mut stdin: ChildStdin, input: String, mut cut: oneshot::Receiver<()>) {
     let mut written = stdin.write_all(input.as_bytes()).await;
     while written.is_ok() && timeout(KEEP_ALIVE_INTERVAL, &mut cut).await.is_err() {

@@ -31,7 +31,7 @@ impl Colours {
         Colours { are_on: std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()) }
     }
 
-    /// The style of a text that has this colour if `is_marked`.
+    /// The style of a string that has this colour if `is_marked`.
     pub(super) fn of(self, colour: Color, is_marked: bool) -> Style {
         if self.are_on && is_marked { Style::new().fg(colour) } else { Style::new() }
     }

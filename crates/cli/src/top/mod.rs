@@ -1,4 +1,4 @@
-//! `node top`, which shows a cluster at work in a terminal, or as plain lines elsewhere. The figures are those of the
+//! `node top`, which shows a cluster at work in a terminal, or as plain lines elsewhere. The metrics are those of the
 //! dashboard.
 
 use std::io::IsTerminal;
@@ -25,9 +25,9 @@ mod screen;
 mod timeline;
 mod view;
 
-/// The time between two looks.
+/// The time between two polls.
 const EVERY: Duration = Duration::from_secs(1);
-/// The number of looks between two questions for what changes slowly.
+/// The number of polls between two questions for what changes slowly.
 const SELDOM: u64 = 5;
 /// The longest wait for a node's status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -43,7 +43,7 @@ pub(super) struct TopOptions {
     connection: ConnectionOptions,
 }
 
-/// The figures of one moment.
+/// The metrics of one moment.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seen {
     overview: Overview,
@@ -97,7 +97,7 @@ async fn keep_looking(viewer: &Viewer, addrs: Vec<String>, cluster: &Cluster, se
             // The secret may have been rotated since the start.
             let secret = cluster.mesh().secret();
             let connect = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
-            // If no node answers, the last status stays, and the figures have the problem.
+            // If no node answers, the last status stays, and the metrics have the problem.
             if let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, ask_first(&addrs, &connect)).await {
                 viewer.set_status(status);
             }
@@ -107,7 +107,7 @@ async fn keep_looking(viewer: &Viewer, addrs: Vec<String>, cluster: &Cluster, se
     }
 }
 
-/// Prints a line for each look, `count` of them or without an end.
+/// Prints a line for each poll, `count` of them or without an end.
 async fn print_lines(mut seen: watch::Receiver<Arc<Seen>>, count: Option<u64>) -> Result<(), CliError> {
     let mut printed = 0;
     while count.is_none_or(|count| printed < count) {
@@ -121,7 +121,7 @@ async fn print_lines(mut seen: watch::Receiver<Arc<Seen>>, count: Option<u64>) -
     Ok(())
 }
 
-/// The main figures in a line.
+/// The main metrics in a line.
 fn line(overview: &Overview) -> String {
     let workers = || overview.workers.values();
     let busy: f32 = workers().map(|worker| worker.busy * worker.threads as f32).sum();

@@ -23,7 +23,7 @@ impl Drop for Restored {
     }
 }
 
-/// Shows the figures until the user leaves.
+/// Shows the metrics until the user leaves.
 pub(super) async fn show(mut seen: watch::Receiver<Arc<Seen>>) -> Result<(), CliError> {
     let mut interrupts = Interrupts::listen()?;
     let colours = Colours::of_environment();

@@ -1,5 +1,5 @@
 //! The JSON form of OTLP, the protocol of OpenTelemetry (`ExportTraceServiceRequest`). Ids are hexadecimal digits, and
-//! 64-bit numbers are texts.
+//! 64-bit numbers are strings.
 
 use serde_json::{Value, json};
 use starling_runtime::spans::{Fact, Span};

@@ -56,7 +56,7 @@ impl AccessControl {
     ///
     /// # Errors
     /// This node lacks the secret, a member would be shut out, or the new secret cannot be stored. Members that fail
-    /// after the announcement are no error, but are listed in the outcome.
+    /// after the announcement are not an error, but are listed in the outcome.
     pub async fn rotate_secret(&self, options: RotateOptions) -> Result<Rotation, AccessError> {
         let old = self.secret("rotating the secret")?;
         let missing = self.check_members(options.force).await?;

@@ -44,7 +44,7 @@ pub use starling_core::task_stream::TaskStream;
 
 /// The largest number of calls of [`Cluster::submit_all`] that the scheduler may not have accepted yet.
 pub(crate) const UNACCEPTED_MAX: usize = 64 * 1024;
-/// The number of submitted calls between two looks at that.
+/// The number of submitted calls between two checks of that.
 pub(crate) const UNACCEPTED_STEP: usize = 4 * 1024;
 
 /// The options of connecting to a running cluster.

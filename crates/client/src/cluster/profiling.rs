@@ -89,7 +89,7 @@ impl Cluster {
 }
 
 fn milliseconds(seconds: f32) -> Result<u32, ProfileError> {
-    // A time that is no number is not within the bounds either.
+    // A time that is not a number is not within the bounds either.
     let is_allowed = seconds > 0.0 && seconds <= DURATION_MAX.as_secs_f32();
     is_allowed.then_some(((seconds * 1000.0) as u32).max(1)).ok_or(ProfileError::Seconds(seconds))
 }

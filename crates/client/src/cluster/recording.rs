@@ -64,7 +64,7 @@ impl TaskRecording {
         loop {
             let page = client.task_stream_page(client.ask_task_stream(since)?).await?;
             if page.term != term {
-                // The next scheduler numbers the tasks anew, and has another clock.
+                // The next scheduler renumbers the tasks, and has another clock.
                 term = page.term;
                 stream = TaskStream { is_partial: true, began_us: page.now.0, ..TaskStream::default() };
                 (since, until) = (0, None);

@@ -67,8 +67,8 @@ impl Metadata {
     ///
     /// # Errors
     /// [`CoordinationError::Json`] if the value has no JSON. [`Refused::NotAnObject`](super::Refused::NotAnObject) if
-    /// the path leads through a number, a text or an array. [`Refused::TooLarge`](super::Refused::TooLarge) if a text
-    /// or array has more than 64 KiB. Otherwise another [`CoordinationError`].
+    /// the path leads through a number, a string or an array. [`Refused::TooLarge`](super::Refused::TooLarge) if a
+    /// string or array has more than 64 KiB. Otherwise another [`CoordinationError`].
     pub async fn set(&self, path: impl IntoPath, value: &(impl Serialize + ?Sized)) -> Result<(), CoordinationError> {
         let path = path.into_path();
         let value = serde_json::to_value(value).map_err(|error| no_json(&error))?;

@@ -38,7 +38,7 @@ impl Cluster {
     ///
     /// The set lasts until it is [cleared](SharedSet::clear). It is a part of the cluster's
     /// [metadata](Cluster::metadata), below `$sets`, and shares the limit of 16 MiB. That is enough for about a hundred
-    /// thousand short texts.
+    /// thousand short strings.
     ///
     /// ```no_run
     /// # use starling_client::Cluster;

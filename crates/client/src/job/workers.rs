@@ -16,7 +16,7 @@ use super::JobClient;
 const MISSED_FOR: Duration = Duration::from_secs(15);
 /// The longest wait for the first worker, if none was known.
 const FIRST_FOR: Duration = Duration::from_secs(3);
-/// The time between two looks at the members of the mesh.
+/// The interval between polls of the members of the mesh.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl JobClient {

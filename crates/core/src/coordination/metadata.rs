@@ -1,6 +1,6 @@
 //! The cluster's metadata: a tree of JSON objects, stored as its leaves, so that this module never reads JSON.
 //!
-//! A leaf is any value that is not an object with keys: a number, a text, an array, `null`, or the empty object.
+//! A leaf is any value that is not an object with keys: a number, a string, an array, `null`, or the empty object.
 
 use std::collections::BTreeMap;
 

@@ -58,7 +58,7 @@ impl Scheduler {
         }
     }
 
-    /// Marks an output that is kept under one name more or less to be listed anew.
+    /// Marks an output that is kept under one name more or less to be listed again.
     pub(super) fn list_anew(&mut self, task: TaskId) {
         if self.board.jobs.get(task).is_some_and(|record| record.state.is_memory()) {
             self.listing.soon.insert(task);

@@ -5,7 +5,7 @@
 //! recovery is over, so that it knows all reports before it acts on one of them ([`take_up`](super::take_up)).
 //!
 //! Messages about a job that is not taken up yet are deferred, and handled afterwards in their order. During the
-//! recovery, this also applies to messages about kept outputs. Every result that the client holds is announced anew.
+//! recovery, this also applies to messages about kept outputs. Every result that the client holds is announced again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -230,7 +230,7 @@ impl Scheduler {
                 }
                 job
             }
-            // The client is told anew where the output is.
+            // The client is told again where the output is.
             FromClient::Unreachable { task, .. } if awaits(task.job) => return None,
             _ => None,
         };

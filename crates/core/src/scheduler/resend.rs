@@ -45,7 +45,7 @@ impl Scheduler {
         }
     }
 
-    /// Decides anew on the missing values of a job whose client has come or gone.
+    /// Decides again on the missing values of a job whose client has come or gone.
     pub(super) fn require_values_anew(&mut self, job: JobId, effects: &mut Effects) {
         let records = self.board.jobs.job(job).into_iter().flat_map(|job| job.iter());
         let missing = records.filter(|(_, record)| matches!(record.state, StateData::AtClient));

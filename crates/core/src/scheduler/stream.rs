@@ -47,7 +47,7 @@ struct StreamRing {
     /// The messages of the last failures, each with the number of its record.
     failures: VecDeque<StreamFailure>,
     workers: BTreeMap<WorkerId, StreamWorker>,
-    /// The texts of the records' labels.
+    /// The strings of the records' labels.
     labels: BTreeMap<KindId, String>,
 }
 

@@ -367,7 +367,7 @@ impl Board {
             .set_state(task, StateData::Processing { worker, position, expected_us: next_us, claim_us, phase: next });
     }
 
-    /// Places the tasks in a worker's queue anew.
+    /// Places the tasks in a worker's queue again.
     pub(super) fn drain_queue_of(&mut self, slot: PoolSlot) {
         let jobs = &self.jobs;
         let Some(worker) = self.pool.get_mut(slot) else { return };
@@ -378,7 +378,7 @@ impl Board {
         }
     }
 
-    /// Places the roots and the tasks in the queues of all workers anew.
+    /// Places the roots and the tasks in the queues of all workers again.
     fn drain_shared_queues(&mut self) {
         for slot in self.pool.iter().map(|(slot, _)| slot).collect::<Vec<_>>() {
             self.drain_queue_of(slot);

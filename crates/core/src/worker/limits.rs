@@ -170,7 +170,7 @@ impl Worker {
         }
     }
 
-    /// Frees the id of a cancelled task that is wanted again, so that it can run anew. A task with a resource is not
+    /// Frees the id of a cancelled task that is wanted again, so that it can rerun. A task with a resource is not
     /// abandoned: the next try waits until its thread is done.
     pub(super) fn free_for_next_try(&mut self, task: TaskId, effects: &mut Vec<Effect>) {
         let Some(running) = self.running.get_mut(&task).filter(|running| running.has_resource()) else {

@@ -1,7 +1,7 @@
 //! Detects the dialect of a CSV file from its first records.
 //!
 //! The right separator makes a table of the records: a header of several names, and rows with as many fields. A comma
-//! that does so wins, so that no other separator in the texts of a file with commas can. Lines above the header are
+//! that does so wins, so that no other separator in the strings of a file with commas can. Lines above the header are
 //! skipped if they are narrower than it and it looks like a header.
 
 use std::borrow::Cow;
@@ -43,7 +43,7 @@ pub struct Given {
     /// The byte before the decimals of numbers, and the byte between their thousands.
     pub decimal: Option<u8>,
     pub thousands: Option<u8>,
-    /// Texts that stand for no value, besides the empty one.
+    /// Strings that stand for no value, besides the empty one.
     pub null_values: Vec<String>,
     /// If set, a record may be too short, and its missing fields are empty.
     pub truncated_rows: bool,
@@ -96,7 +96,7 @@ pub struct Dialect {
     pub marks: Marks,
     /// The byte that makes the next one in a quoted field plain text.
     pub escape: Option<u8>,
-    /// The first byte of lines that are no records.
+    /// The first byte of lines that are not records.
     pub comment: Option<u8>,
     /// The length of the byte-order mark in the file.
     pub mark: u64,
@@ -135,7 +135,7 @@ pub struct InspectedFile {
 
 impl Dialect {
     /// As [`look`](Dialect::look), but reads as much of `input` as is needed to see the first record. Broken letters
-    /// behind the header are no error here, since nobody may want their fields.
+    /// behind the header are not an error here, since nobody may want their fields.
     pub fn look_into(path: &str, input: &mut impl Read, given: &Given) -> io::Result<Result<InspectedFile, CsvError>> {
         let mut first = Vec::new();
         let mut enough = LOOK_BYTES;
@@ -229,7 +229,7 @@ impl Dialect {
         Dialect { mark: 0, ..self.clone() } == Dialect::default()
     }
 
-    /// Reads the records of a text in this dialect, from a place where a record begins.
+    /// Reads the records of a string in this dialect, from a place where a record begins.
     pub fn records<R: Read>(&self, text: R) -> csv::Reader<R> {
         csv::ReaderBuilder::new()
             .has_headers(false)
@@ -329,7 +329,7 @@ struct SheetLine {
     /// The place in the text where the line, or an empty line before it, begins.
     start: u64,
     fields: ByteRecord,
-    /// The number of fields up to the last one with a text.
+    /// The number of fields up to the last one with a string.
     filled: usize,
     /// True if an empty line precedes this one.
     is_after_gap: bool,
@@ -342,7 +342,7 @@ impl SheetLine {
         fields == columns || (fields > columns || header.filled < columns) && self.filled <= header.filled
     }
 
-    /// Returns true if an empty field stands between two with texts.
+    /// Returns true if an empty field stands between two with strings.
     fn has_gap(&self) -> bool {
         let mut fields = self.fields.iter().take(self.filled).skip_while(|field| field.trim_ascii().is_empty());
         fields.any(|field| field.trim_ascii().is_empty())
@@ -478,7 +478,7 @@ fn is_below_title(titles: &[SheetLine], header: &SheetLine, rest: &[SheetLine]) 
     !rest.is_empty() && titles.iter().all(is_narrower) && has_names && has_others_below
 }
 
-/// Returns true if a text looks like a number, a date or a time, in any notation.
+/// Returns true if a string looks like a number, a date or a time, in any notation.
 fn is_number(text: &[u8]) -> bool {
     let is_part = |byte: &u8| byte.is_ascii_digit() || b"+-.,:/% ".contains(byte);
     text.iter().any(u8::is_ascii_digit) && text.iter().all(is_part)
@@ -502,7 +502,7 @@ mod tests {
         assert_eq!(delimiter("a\tb\n1,2\tx\n"), '\t');
         assert_eq!(delimiter("a|b\n1|\"x|\ny\"\n2|z\n"), '|');
         assert_eq!(delimiter("a;b\n"), ';');
-        // Texts with other separators do not change a table with commas, or one of a single column.
+        // Strings with other separators do not change a table with commas, or one of a single column.
         assert_eq!(delimiter("a,b\n1;2,x|y\n3;4,z|\n"), ',');
         assert_eq!(delimiter("a,b\n\"1;2;3\",x\n\"1;2;3\",x\n"), ',');
         assert_eq!(delimiter("text\nfirst; second\nthird\n"), ',');

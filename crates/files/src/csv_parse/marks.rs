@@ -1,4 +1,4 @@
-//! The bytes that separate the records and fields of a text.
+//! The bytes that separate the records and fields of a string.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! Reads CSV files for bags and for tables of SQL: detects their dialect, and finds their fields.
 //!
 //! [`Dialect::look`] inspects the beginning of a file for its encoding, its delimiter, and lines above the header.
-//! Options of the user always win. Ambiguous values stay as they are: `1,200` is a text, unless other values of its
+//! Options of the user always win. Ambiguous values stay as they are: `1,200` is a string, unless other values of its
 //! column show what the comma means.
 
 mod dialect;

@@ -164,7 +164,7 @@ impl RowReader {
         }
     }
 
-    /// The wanted fields of the current record. Missing columns and texts that stand for no value are empty.
+    /// The wanted fields of the current record. Missing columns and strings that stand for no value are empty.
     pub fn fields(&mut self) -> &ByteRecord {
         self.fields.clear();
         let bytes = &self.buffer[self.record_start..];

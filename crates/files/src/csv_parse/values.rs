@@ -34,7 +34,7 @@ pub fn with_point(text: &[u8], number: &mut Vec<u8>) -> bool {
 
 /// Writes a number in the usual notation. `decimal` is the byte before its decimals, and `thousands` the one between
 /// its thousands. Without `decimal` a comma precedes the decimals, unless it separates thousands. Returns false if the
-/// text is in the usual notation already, or is no number.
+/// text is in the usual notation already, or is not a number.
 pub(super) fn plain_number(text: &[u8], decimal: Option<u8>, thousands: Option<u8>, number: &mut Vec<u8>) -> bool {
     let decimal = decimal.unwrap_or(match thousands {
         Some(b',') => b'.',

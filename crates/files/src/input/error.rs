@@ -11,7 +11,7 @@ pub enum ReadError {
     /// A file could not be found or read.
     #[error(transparent)]
     File(#[from] CsvError),
-    /// A text is not UTF-8.
+    /// A string is not UTF-8.
     #[error(
         "{path}, {line}byte {offset}: the text is not UTF-8; convert the file, or set TextOptions::not_utf8 to \
          TextErrors::Lossy or TextErrors::Skip"

@@ -16,11 +16,11 @@ enum Last {
     Between,
     /// Part of a number or a name, or of something invalid.
     Word,
-    /// Part of a text.
+    /// Part of a string.
     Text,
-    /// A backslash in a text.
+    /// A backslash in a string.
     Escape,
-    /// The quote that closes a text.
+    /// The quote that closes a string.
     Quote,
 }
 
@@ -74,7 +74,7 @@ impl ItemScan {
 mod tests {
     use super::*;
 
-    /// Finds the end of the item at the beginning of a text, in pieces of `step` bytes.
+    /// Finds the end of the item at the beginning of a string, in pieces of `step` bytes.
     fn end(text: &str, step: usize) -> ItemEnd {
         let mut scan = ItemScan::default();
         for (number, piece) in text.as_bytes().chunks(step).enumerate() {

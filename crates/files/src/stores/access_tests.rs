@@ -89,7 +89,7 @@ fn a_profile_names_the_region_and_the_endpoint() {
 async fn the_metadata_service_is_asked_unless_it_is_disabled() {
     let machine = AwsMachine::new();
     let disabled = ("AWS_EC2_METADATA_DISABLED", "True");
-    // Half of a web identity is no credential.
+    // Half of a web identity is not a credential.
     for variables in [&[disabled][..], &[disabled, ("AWS_WEB_IDENTITY_TOKEN_FILE", "token")]] {
         let error = machine.read(variables).await.unwrap_err();
         assert!(error.contains("AWS_EC2_METADATA_DISABLED forbids"), "{error}");

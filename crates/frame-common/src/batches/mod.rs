@@ -256,7 +256,7 @@ pub fn nbytes_of(batch: &RecordBatch) -> u64 {
     columns.map(|data| (data.get_slice_memory_size().unwrap_or_default() + viewed_bytes(&data)) as u64).sum()
 }
 
-/// The size of the texts that the views in an array name. Arrow leaves them out of the size of a slice.
+/// The size of the strings that the views in an array name. Arrow leaves them out of the size of a slice.
 fn viewed_bytes(data: &ArrayData) -> usize {
     let texts = match data.data_type() {
         DataType::Utf8View | DataType::BinaryView => {

@@ -17,7 +17,7 @@ pub enum CsvTableError {
     /// The files are not where workers can read them.
     #[error(transparent)]
     Files(#[from] FilesError),
-    /// A text does not fit its column's type.
+    /// A string does not fit its column's type.
     #[error(
         "{path}, line {line}: {value:?} in column {column} is not of type {data_type}; {}give the column another type (option types), or \
          skip bad rows",
@@ -151,7 +151,7 @@ pub enum CsvTableError {
     Client(#[from] ClientError),
 }
 
-/// The advice for a text that is not a number: an option to read it as one, or as NULL.
+/// The advice for a string that is not a number: an option to read it as one, or as NULL.
 fn remedy(value: &str) -> &'static str {
     match value.bytes().any(|byte| byte.is_ascii_digit()) {
         true if value.contains([',', '.']) => {

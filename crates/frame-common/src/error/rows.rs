@@ -40,7 +40,7 @@ pub enum RowsError {
         /// The type that was asked for.
         wanted: &'static str,
     },
-    /// A value is NULL, and the type that was asked for is no `Option`.
+    /// A value is NULL, and the type that was asked for is not an `Option`.
     #[error(
         "column {column:?} is NULL in row {row} of partition {partition}: ask for Option<{wanted}>, or leave such rows \
          out with WHERE {column:?} IS NOT NULL"

@@ -1,4 +1,4 @@
-//! Builds Arrow columns from the texts of fields, which are parsed as in Arrow's own CSV reader.
+//! Builds Arrow columns from the strings of fields, which are parsed as in Arrow's own CSV reader.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use datafusion::arrow::error::ArrowError;
 
 use starling_files::csv_parse::{Form, Splitter, with_point, without_thousands};
 
-/// The error for a text that does not fit the column's type.
+/// The error for a string that does not fit the column's type.
 #[derive(Debug)]
 pub(crate) struct NoValue;
 
@@ -40,7 +40,7 @@ impl From<ArrowError> for TextColumnError {
 
 /// An Arrow column that is being built.
 pub(crate) trait TextColumn: Send {
-    /// Appends the value of a text that is not empty.
+    /// Appends the value of a string that is not empty.
     fn push(&mut self, text: &[u8]) -> Result<(), NoValue>;
 
     /// Unescapes a field, and appends its value. `scratch` is a buffer for that.
@@ -216,7 +216,7 @@ fn has_few_digits(number: &str, digits_max: usize) -> bool {
     }
 }
 
-/// Parses an integer of up to 18 digits, the most common case. Returns `None` for all other texts.
+/// Parses an integer of up to 18 digits, the most common case. Returns `None` for all other strings.
 #[inline]
 fn short_integer(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
@@ -330,7 +330,7 @@ impl TextColumn for Nulls {
     }
 }
 
-/// A column of texts. Their bytes are appended to one buffer, which is validated as UTF-8 at the end.
+/// A column of strings. Their bytes are appended to one buffer, which is validated as UTF-8 at the end.
 struct Texts {
     bytes: Vec<u8>,
     offsets: Vec<i32>,
@@ -348,7 +348,7 @@ impl Texts {
     }
 
     fn end(&mut self) -> Result<(), NoValue> {
-        // Batches end long before their texts reach 2 GiB, so only a single text can be too large.
+        // Batches end long before their strings reach 2 GiB, so only a single string can be too large.
         self.offsets.push(i32::try_from(self.bytes.len()).map_err(|_| NoValue)?);
         self.nulls.append_non_null();
         Ok(())

@@ -1,4 +1,4 @@
-//! Infers the types of texts, and of columns with several types.
+//! Infers the types of strings, and of columns with several types.
 //!
 //! The types are those that Arrow infers, with four exceptions. Digits with a leading zero are text, since the zero
 //! would be lost. Times with an offset make a column with a time zone. Numbers may have a comma before their decimals,
@@ -63,7 +63,7 @@ impl InferredType {
         matches!(self, InferredType::LongInt64 | InferredType::LongNumber)
     }
 
-    /// The type that keeps all digits of a text of this type.
+    /// The type that keeps all digits of a string of this type.
     pub(super) fn keeping_digits(self, text: &str) -> InferredType {
         let is_integer = || {
             let unsigned = text.strip_prefix('-').unwrap_or(text).as_bytes();
@@ -112,7 +112,7 @@ impl InferredType {
         }
     }
 
-    /// Widens the type by values late in the file. Late texts do not turn a column into text, since a single wrong
+    /// Widens the type by values late in the file. Late strings do not turn a column into text, since a single wrong
     /// value would do it.
     pub(super) fn widen(self, late: InferredType) -> InferredType {
         match self.merge(late) {

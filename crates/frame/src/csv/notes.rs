@@ -52,7 +52,7 @@ impl SampledFile<'_> {
         })
     }
 
-    /// Texts begin with the space that follows each separator.
+    /// Strings begin with the space that follows each separator.
     fn spaces(&self) -> Option<String> {
         let path = self.path;
         let column = |has: fn(&ColumnSample) -> bool| {
@@ -98,7 +98,7 @@ impl SampledFile<'_> {
         ))
     }
 
-    /// A column of texts looks like one of numbers, dates or times.
+    /// A column of strings looks like one of numbers, dates or times.
     fn text_column(&self, column: &str, seen: &ColumnSample) -> Option<String> {
         let (text, line, kind) = seen.odd()?;
         let (what, data_type) = match kind {

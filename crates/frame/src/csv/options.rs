@@ -36,7 +36,7 @@ pub struct CsvReadOptions {
     pub escape: Option<u8>,
     /// The first character of comment lines. Files with such an option are not read in parallel.
     pub comment: Option<u8>,
-    /// Texts that mean NULL. The empty text always does.
+    /// Strings that mean NULL. The empty string always does.
     pub null_values: Vec<String>,
     /// The columns in the order of the files, which replace the names in the header. By default they are inferred.
     pub schema: Option<SchemaRef>,

@@ -19,10 +19,10 @@ use starling_files::csv_parse::{
     BYTE_ORDER_MARK, FieldSpan, Form, FoundRecord, Splitter, fields_but_trailing, is_blank, respelled,
 };
 
-/// The number of bytes to read at a time. They stay in the processor's cache until they are parsed.
+/// The number of bytes to read at a time. They stay in the CPU's cache until they are parsed.
 const READ_BYTES: usize = 256 * 1024;
 
-/// A batch ends when the texts of a column have this many bytes. The offsets of a column allow far more.
+/// A batch ends when the strings of a column have this many bytes. The offsets of a column allow far more.
 const TEXT_BYTES_MAX: usize = 64 << 20;
 
 /// An error shows this many bytes of a value.
@@ -45,12 +45,12 @@ pub(super) enum BatchProgress {
     Done,
 }
 
-/// True if a text means NULL, perhaps with spaces around it.
+/// True if a string means NULL, perhaps with spaces around it.
 fn is_named(null_values: &[Vec<u8>], text: &[u8]) -> bool {
     null_values.iter().any(|null| null == text || null == text.trim_ascii())
 }
 
-/// Tries to append a text that does not fit its column as it is, but does in the usual spelling.
+/// Tries to append a string that does not fit its column as it is, but does in the usual spelling.
 fn push_respelled(column: &mut dyn TextColumn, text: &[u8], null_values: &[Vec<u8>]) -> bool {
     let Ok(text) = std::str::from_utf8(text) else { return false };
     let spelled = respelled(text);

@@ -13,7 +13,7 @@ use super::options::{Compression, Format};
 use super::part::FilePlace;
 use super::tasks::Sample;
 
-/// The number of columns of all samples together. Beyond it the cache starts anew.
+/// The number of columns of all samples together. Beyond it the cache starts over.
 const COLUMNS_MAX: usize = 1 << 18;
 /// The number of columns that an entry itself counts for.
 const ENTRY_COLUMNS: usize = 8;

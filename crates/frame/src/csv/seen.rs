@@ -27,14 +27,14 @@ pub(super) enum Decimals {
     Found,
 }
 
-/// A text and its line.
+/// A string and its line.
 type LocatedText = (String, u64);
 
 /// The values of a column that were looked at.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ColumnSample {
     kind: Option<InferredType>,
-    /// The common type of all values that are no plain text, including those in unusual spellings. `count` is their
+    /// The common type of all values that are not plain text, including those in unusual spellings. `count` is their
     /// number.
     typed: Option<InferredType>,
     count: usize,
@@ -48,17 +48,17 @@ pub(super) struct ColumnSample {
     /// The first value in an unusual spelling. `odds` is their number.
     odd: Option<LocatedText>,
     odds: usize,
-    /// The different texts that seem to mean NULL.
+    /// The different strings that seem to mean NULL.
     markers: Vec<String>,
     /// The first plain text.
     text: Option<LocatedText>,
-    /// True if there are other plain texts.
+    /// True if there are other plain strings.
     has_texts: bool,
     /// True if a field has only spaces.
     has_blanks: bool,
-    /// True if a text begins with a space.
+    /// True if a string begins with a space.
     has_spaces: bool,
-    /// True if a text begins with a space and a quote.
+    /// True if a string begins with a space and a quote.
     has_late_quotes: bool,
 }
 
@@ -130,7 +130,7 @@ impl ColumnSample {
             self.has_spaces = true;
             self.has_late_quotes |= behind.trim_start().starts_with('"');
         }
-        // Two plain texts, or very many unusual values, settle the type.
+        // Two plain strings, or very many unusual values, settle the type.
         let is_known = self.text.as_ref().is_some_and(|(first, _)| first == written);
         if self.has_texts || is_known || self.odds >= ODDS_MAX {
             return;
@@ -206,13 +206,13 @@ impl ColumnSample {
         Some((text.as_str(), *line, kind))
     }
 
-    /// The texts that may mean NULL, as a value for the option `nulls`.
+    /// The strings that may mean NULL, as a value for the option `nulls`.
     pub(super) fn markers(&self) -> String {
         let others = self.text.iter().map(|(text, _)| text.trim());
         self.markers.iter().map(String::as_str).chain(others).collect::<Vec<_>>().join(",")
     }
 
-    /// True for a column of texts, if one begins with a space.
+    /// True for a column of strings, if one begins with a space.
     pub(super) fn has_spaces(&self) -> bool {
         self.has_spaces && self.kind() == InferredType::Utf8
     }
@@ -228,7 +228,7 @@ fn may_have_thousands(number: &str) -> bool {
     commas(number.replace('.', ",").as_bytes()) == Some(Commas::Either)
 }
 
-/// True if a text has only digits but is not a number, such as `01067` or a very long one.
+/// True if a string has only digits but is not a number, such as `01067` or a very long one.
 fn is_code(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'-' | b'.'))
 }
@@ -236,7 +236,7 @@ fn is_code(text: &str) -> bool {
 /// A text that people read as something else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Oddity {
-    /// A text that means NULL.
+    /// A string that means NULL.
     Marker,
     /// A number with separators between its thousands, or with another character before its decimals.
     Separators,
@@ -248,7 +248,7 @@ pub(super) enum Oddity {
     Date { has_time: bool },
 }
 
-/// Texts that people write for missing values.
+/// Strings that people write for missing values.
 const MARKERS: [&str; 14] =
     ["n/a", "na", "#n/a", "null", "(null)", "\\n", "none", "nil", "nan", "-", "--", "?", ".", "missing"];
 
@@ -283,7 +283,7 @@ impl Oddity {
     }
 }
 
-/// True if a text begins with a date that has its day or month first: `31/01/2024`, `1.2.2024 08:30`, `1 Feb 2024`.
+/// True if a string begins with a date that has its day or month first: `31/01/2024`, `1.2.2024 08:30`, `1 Feb 2024`.
 fn is_date(text: &str) -> bool {
     let parts = text.split(['/', '.', '-', ' ', ',']).filter(|part| !part.is_empty());
     let parts: Vec<&str> = parts.take(3).collect();
@@ -393,7 +393,7 @@ mod tests {
         assert_eq!(odd(&["31/01/2024", "1/2/2024"]), expected("31/01/2024", 2, InferredType::Date32));
         assert_eq!(odd(&["$5", "$7.50"]), expected("$5", 2, InferredType::Float64));
         assert_eq!(odd(&["5", "(7)", "(8)"]), expected("(7)", 3, InferredType::Float64));
-        // A single text may be a mistake, but several make a column of texts.
+        // A single string may be a mistake, but several make a column of strings.
         assert_eq!(odd(&["1", "2", "3", "Total"]), expected("Total", 5, InferredType::Int64));
         assert_eq!(odd(&["1", "2", "3", "4a", "4b"]), None);
         assert_eq!(odd(&["34", "N/A", "unknown"]), None);

@@ -14,7 +14,7 @@ impl CsvReadOptions {
     /// | `delimiter`, `quote`, `escape`, `comment` | a character; `tab` and `\t` are a tab |
     /// | `decimal`, `thousands` | what numbers have before decimals (`.` or `,`) and between thousands |
     /// | `encoding` | a name such as `windows-1250` |
-    /// | `nulls` (or `null_values`) | texts that are NULL, with commas between them: `N/A,-` |
+    /// | `nulls` (or `null_values`) | strings that are NULL, with commas between them: `N/A,-` |
     /// | `types` | types of some columns: `zip text, price decimal(10,2)`, or `zip:text` |
     /// | `has_header`, `truncated_rows`, `union_by_name` | `true` or `false` |
     /// | `schema_infer_max_rec` | a number |

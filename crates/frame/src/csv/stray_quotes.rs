@@ -37,7 +37,7 @@ enum QuoteState {
 }
 
 impl<R> QuoteChecker<R> {
-    /// Checks a text that begins with a record in this line.
+    /// Checks a string that begins with a record in this line.
     pub(super) fn new(text: R, dialect: &Dialect, line: u64) -> QuoteChecker<R> {
         let marks = dialect.marks;
         let (escape, comment) = (dialect.escape.unwrap_or(marks.quote), dialect.comment.unwrap_or(marks.quote));

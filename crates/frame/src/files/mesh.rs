@@ -130,9 +130,9 @@ impl MeshFiles {
     /// Looks for a path, directory or pattern on all workers, and remembers the files.
     ///
     /// # Errors
-    /// [`FilesError::Nowhere`] if no worker has the path, and it is no directory of the client; [`FilesError::Differs`]
-    /// if copies differ; [`FilesError::NotEverywhere`] if a worker lacks a file that is [required
-    /// everywhere](MeshFiles::require_everywhere); errors of the workers.
+    /// [`FilesError::Nowhere`] if no worker has the path, and it is not a directory of the client;
+    /// [`FilesError::Differs`] if copies differ; [`FilesError::NotEverywhere`] if a worker lacks a file that is
+    /// [required everywhere](MeshFiles::require_everywhere); errors of the workers.
     pub async fn look_up(&self, path: &str) -> std::result::Result<Listing, FilesError> {
         let cluster = self.cluster()?;
         let listing = starling_files::list(&cluster, path).await?;

@@ -23,7 +23,7 @@ use crate::csv::columns::{NoValue, TextColumn, TextColumnError, column as text_c
 pub(super) enum TypeOrigin {
     /// The values of the files. A value that does not fit was not among those that were looked at.
     Inferred,
-    /// A schema that the user gave. Texts may hold numbers, and keys without a column are ignored.
+    /// A schema that the user gave. Strings may hold numbers, and keys without a column are ignored.
     Given,
 }
 
@@ -150,7 +150,7 @@ impl JsonColumn {
     }
 }
 
-/// A column of simple values, whose texts are parsed as in CSV.
+/// A column of simple values, whose strings are parsed as in CSV.
 pub(super) struct ScalarColumn {
     data_type: DataType,
     typed: TypeOrigin,
@@ -389,7 +389,7 @@ mod tests {
 
     use super::*;
 
-    /// The texts of a column's values, or the misfit.
+    /// The strings of a column's values, or the misfit.
     fn column(data_type: DataType, typed: TypeOrigin, values: &[&str]) -> Result<Vec<String>, String> {
         let mut column = JsonColumn::new(&data_type, typed, 8).unwrap();
         for value in values {
@@ -409,7 +409,7 @@ mod tests {
             assert!(column(DataType::Null, typed, &["0"]).is_err());
             assert_eq!(column(DataType::Int64, typed, &["1.0", "1e3", "null"]).unwrap(), ["1", "1000", ""]);
         }
-        // If the sample had held a text, the column would be one of texts.
+        // If the sample had held a string, the column would be one of strings.
         assert!(column(DataType::Int64, TypeOrigin::Inferred, &["\"007\""]).is_err());
         assert_eq!(column(DataType::Int64, TypeOrigin::Given, &["\"7\""]).unwrap(), ["7"]);
         assert!(column(DataType::Float64, TypeOrigin::Inferred, &["0.5", "9007199254740993"]).is_err());

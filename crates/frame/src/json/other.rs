@@ -10,10 +10,10 @@ use datafusion::arrow::json::ReaderBuilder;
 use super::misfit::{JsonColumnError, JsonMisfit, LateMisfits};
 use super::value::JsonValue;
 
-/// Collects the texts of values, which Arrow then reads at once.
+/// Collects the strings of values, which Arrow then reads at once.
 pub(super) struct ArrowColumn {
     data_type: DataType,
-    /// The texts, each followed by a newline.
+    /// The strings, each followed by a newline.
     texts: Vec<u8>,
     ends: Vec<usize>,
 }

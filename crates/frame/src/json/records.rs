@@ -263,7 +263,7 @@ impl RecordSplitter {
         match (self.layout, broken.resume) {
             (_, ResumeAt::Never) => return false,
             (RecordLayout::Lines, _) => {
-                // An object can span several lines. Nested objects on them are no records.
+                // An object can span several lines. Nested objects on them are not records.
                 self.deepest = (self.buffer.get(self.at) == Some(&b'{')).then(|| self.column());
                 self.skips_line = true;
             }

@@ -1,4 +1,4 @@
-//! Repairs records whose texts contain tabs and other control characters, which JSON requires to be escaped.
+//! Repairs records whose strings contain tabs and other control characters, which JSON requires to be escaped.
 
 use serde::de::IgnoredAny;
 
@@ -22,7 +22,7 @@ pub(super) fn repair_record(bytes: &[u8], error: &serde_json::Error, record: &mu
     }
 }
 
-/// Copies the record at the beginning of `bytes`, and escapes the control characters in its texts.
+/// Copies the record at the beginning of `bytes`, and escapes the control characters in its strings.
 fn escape(bytes: &[u8], record: &mut Vec<u8>) -> RepairedEnd {
     record.clear();
     let (mut depth, mut is_text, mut is_escaped) = (0_usize, false, false);

@@ -37,7 +37,7 @@ pub(super) enum JsonShape {
     /// Whole numbers of up to 38 digits.
     Long,
     Float,
-    /// Texts, or values that have no other common type.
+    /// Strings, or values that have no other common type.
     Text,
     List(Box<JsonShape>),
     Object(ObjectShape),

@@ -108,7 +108,7 @@ impl FileSource for JsonRows {
             compression: config.file_compression_type,
             projected: Arc::new(schema.project(&self.projection.file_indices)?),
             wanted: self.projection.file_indices.clone(),
-            // Records may repeat the partition columns, which are no unknown keys.
+            // Records may repeat the partition columns, which are not unknown keys.
             schema: Arc::clone(self.schema.table_schema()),
             options: self.options,
             batch_size: self.batch_size.max(1),

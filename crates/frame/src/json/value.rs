@@ -1,5 +1,5 @@
 //! Splits JSON values without decoding them. `serde_json` has already validated the text. Numbers keep their spelling,
-//! so that none becomes a float on its way into a column of texts or long integers.
+//! so that none becomes a float on its way into a column of strings or long integers.
 
 use std::borrow::Cow;
 
@@ -140,7 +140,7 @@ mod tests {
 
     use super::*;
 
-    /// Any JSON value, with characters in its texts that are hard to split.
+    /// Any JSON value, with characters in its strings that are hard to split.
     fn json() -> impl Strategy<Value = Json> {
         let text = "[a\"\\\\,:{}\\[\\]\n\u{fc}\u{1f600} ]{0,6}";
         let leaf = prop_oneof![

@@ -1,6 +1,6 @@
 //! Copies batches whose buffers also hold other rows. A sort counts the whole buffers of each batch, and keeps them. So
-//! slices of one large batch, or texts that lie in the pages of a Parquet file, would count many times their size, and a
-//! sort would run out of memory that nobody uses.
+//! slices of one large batch, or strings that lie in the pages of a Parquet file, would count many times their size,
+//! and a sort would run out of memory that nobody uses.
 
 use std::sync::Arc;
 

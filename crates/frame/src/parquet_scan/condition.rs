@@ -168,7 +168,7 @@ impl Condition {
 /// Those of the rows that pass.
 fn kept(window: usize, rows: Option<&UInt32Array>, passes: impl Fn(u32) -> bool) -> Vec<u32> {
     let (mut kept, mut count) = (vec![0; rows.map_or(window, UInt32Array::len)], 0);
-    // Each row is written, since the processor could not foresee a branch.
+    // Each row is written, since the CPU could not foresee a branch.
     let look = |row| {
         kept[count] = row;
         count += usize::from(passes(row));

@@ -17,7 +17,7 @@ use datafusion::parquet::schema::types::ColumnDescriptor;
 
 use super::unsupported_error;
 
-/// The size of the length before a text.
+/// The size of the length before a string.
 const LENGTH_BYTES: usize = 4;
 
 /// The way in which a file stores the values of a column.
@@ -88,7 +88,7 @@ impl PlainValues {
         PlainValues { bytes: Buffer::from(bytes), at: 0 }
     }
 
-    /// The next `count` values. Texts are views into the page, and other values are copied.
+    /// The next `count` values. Strings are views into the page, and other values are copied.
     pub(super) fn read(&mut self, stored: &Stored, count: usize) -> Result<ArrayRef> {
         let from = self.at;
         if let Stored::Texts | Stored::Binaries = stored {
@@ -139,11 +139,11 @@ impl PlainValues {
         Ok(views)
     }
 
-    /// The array of the views of the texts from offset `from` up to the next value.
+    /// The array of the views of the strings from offset `from` up to the next value.
     #[allow(unsafe_code)]
     fn texts(&self, views: Vec<u128>, from: usize) -> Result<ArrayRef> {
         let buffers = vec![self.bytes.clone()];
-        // The lengths of short texts are characters of ASCII. Then one look at all bytes tells of each text.
+        // The lengths of short strings are characters of ASCII. Then one look at all bytes validates each string.
         let are_short = views.iter().all(|view| (*view as u32) < 0x80);
         if are_short && simdutf8::basic::from_utf8(&self.bytes[from..self.at]).is_ok() {
             // SAFETY: each view was made of a range of this buffer. The ranges lie between characters of ASCII, or end

@@ -92,7 +92,7 @@ async fn planned(logical: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn
     let state = session.as_any().downcast_ref::<SessionState>();
     let cluster = session.config().get_extension::<MeshSession>().and_then(|session| session.cluster.upgrade());
     let Some((state, cluster)) = state.zip(cluster) else { return Ok(plan) };
-    // The plan of an `EXPLAIN` is only a text, without the scans of the explained query.
+    // The plan of an `EXPLAIN` is only a string, without the scans of the explained query.
     let explained = match logical {
         LogicalPlan::Explain(explain) => Some(planner.create_physical_plan(&explain.plan, session).await?),
         _ => None,

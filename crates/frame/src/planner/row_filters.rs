@@ -71,7 +71,7 @@ fn is_filtered(plan: &Arc<dyn ExecutionPlan>) -> bool {
     plan.is::<FilterExec>() || plan.children().into_iter().any(is_filtered)
 }
 
-/// The scan that compares each row with its filter; `None` if the plan is no scan with one of these filters.
+/// The scan that compares each row with its filter; `None` if the plan is not a scan with one of these filters.
 fn scan_with_row_filter(plan: &Arc<dyn ExecutionPlan>, keys: &[u64]) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let scan = plan.downcast_ref::<DataSourceExec>();
     let scan = scan.and_then(|scan| scan.downcast_to_file_source::<ParquetSource>());

@@ -105,7 +105,7 @@ fn partitioned(location: &str) -> Result<Option<ListingTableUrl>, TableError> {
 
 /// The URL of a location in a store. Its path may be a glob.
 fn remote(location: &str) -> Result<ListingTableUrl, TableError> {
-    // A question mark is no glob, since it begins the query of a URL.
+    // A question mark is not a glob, since it begins the query of a URL.
     let path = location.match_indices('/').nth(2).map_or(location.len(), |(slash, _)| slash);
     match location[path..].find(['*', '[']).and_then(|wildcard| location[..path + wildcard].rfind('/')) {
         Some(slash) => with_glob(&location[..=slash], &location[slash + 1..], location),

@@ -469,7 +469,7 @@ async fn json_records_that_are_broken_or_do_not_fit_can_be_left_out() {
     let skipping = TableOptions { on_bad_row: OnBadRow::Skip, ..TableOptions::default() };
     assert_eq!(folder.answer(TableSource::new(&path).options(skipping.clone()), count).await, ["4,4"]);
     assert_eq!(folder.answer(TableSource::new(&path).option("on_bad_row", "skip"), count).await, ["4,4"]);
-    // With a schema, a text that is not a number is skipped too.
+    // With a schema, a string that is not a number is skipped too.
     let schema = Arc::new(Schema::new(vec![Field::new("n", DataType::Int64, false)]));
     let numbers = TableSource::new(&path).options(TableOptions { schema: Some(schema), ..skipping });
     assert_eq!(folder.answer(numbers, "SELECT n FROM t ORDER BY n").await, ["1", "4", "8"]);

@@ -54,7 +54,7 @@ fn widest(one: &DataType, other: &DataType) -> Option<DataType> {
         (DataType::Timestamp(unit, zone), DataType::Timestamp(other_unit, other_zone)) if zone == other_zone => {
             Some(DataType::Timestamp(*unit.max(other_unit), zone.clone()))
         }
-        // Both are instants, and a zone only says how to show them. A time without a zone is no instant.
+        // Both are instants, and a zone only says how to show them. A time without a zone is not an instant.
         (DataType::Timestamp(unit, Some(_)), DataType::Timestamp(other_unit, Some(_))) => {
             Some(DataType::Timestamp(*unit.max(other_unit), Some("UTC".into())))
         }

@@ -62,7 +62,7 @@ impl TestRng {
     }
 }
 
-/// All places of a shape in their order.
+/// All indices of a shape in their order.
 pub(crate) fn places(shape: &[usize]) -> Vec<Dims> {
     let count = shape.iter().product::<usize>();
     let place = |mut number: usize| {
@@ -76,7 +76,7 @@ pub(crate) fn places(shape: &[usize]) -> Vec<Dims> {
     (0..count).map(place).collect()
 }
 
-/// The elements in the order of their places, one by one.
+/// The elements in the order of their indices, one by one.
 pub(crate) fn scalars(chunk: &Chunk) -> Vec<Scalar> {
     places(chunk.shape()).iter().map(|place| chunk.get(place).unwrap()).collect()
 }

@@ -1,4 +1,5 @@
-//! Copies of elements: views in the order of their places, blocks from pieces of others, and chosen places of an axis.
+//! Copies of elements: views in the order of their indices, blocks from pieces of others, and chosen indices of an
+//! axis.
 //!
 //! Elements are moved as plain memory, so that all types of the same size and alignment share their loops.
 
@@ -14,12 +15,12 @@ use self::weave::woven;
 use crate::chunk::dense_strides;
 use crate::{Chunk, Complex32, Complex64, DType, Dims, Element, KernelError, Scalar, with_element};
 
-/// The places of a piece along one axis of the whole.
+/// The indices of a piece along one axis of the whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// Places one after the other, from this one on.
+    /// Indices one after the other, from this one on.
     From(usize),
-    /// One place for each element of the piece. If a place occurs again, its last element stays.
+    /// One index for each element of the piece. If an index occurs again, its last element stays.
     List(Arc<[usize]>),
 }
 
@@ -28,7 +29,7 @@ pub enum Target {
 pub struct Piece {
     /// The elements.
     pub chunk: Chunk,
-    /// Their places, for each axis.
+    /// Their indices, for each axis.
     pub to: Vec<Target>,
 }
 
@@ -48,12 +49,12 @@ macro_rules! movable {
 movable!(u8 => u8, u16 => u16, u32 => u32, u64 => u64, i8 => u8, i16 => u16, i32 => u32, i64 => u64);
 movable!(f32 => u32, f64 => u64, Complex32 => Complex32, Complex64 => Complex64);
 
-/// The positions of elements along an axis, counted from the element at place 0 of the axis behind.
+/// The positions of elements along an axis, counted from the element at index 0 of the axis behind.
 #[derive(Clone, Copy, Debug)]
 enum Along<'a> {
     /// Positions with this distance from one to the next.
     Step(isize),
-    /// The positions of a list of places. Neighbouring places lie this far from each other.
+    /// The positions of a list of indices. Neighbouring indices lie this far from each other.
     List(&'a [usize], isize),
 }
 
@@ -85,7 +86,7 @@ impl Axis<'_> {
     }
 }
 
-/// The places at which a copy begins, and its axes, the last one innermost. No axis is empty.
+/// The indices at which a copy begins, and its axes, the last one innermost. No axis is empty.
 struct Route<'a> {
     from: isize,
     to: isize,
@@ -131,7 +132,7 @@ impl<'a> Route<'a> {
         }
     }
 
-    /// Copies elements to their places.
+    /// Copies elements to their indices.
     fn place<T: Pod>(&self, source: &[T], target: &mut [T]) {
         let mut tile = if self.is_tiled { vec![[T::zeroed(); TILE]; TILE] } else { Vec::new() };
         place(source, self.from, target, self.to, &self.axes, &mut tile);
@@ -150,7 +151,7 @@ impl<'a> Route<'a> {
     }
 }
 
-/// Copies elements to their places, the last two axes by way of `tile`, if it is not empty.
+/// Copies elements to their indices, the last two axes by way of `tile`, if it is not empty.
 fn place<T: Pod>(source: &[T], from: isize, target: &mut [T], to: isize, axes: &[Axis<'_>], tile: &mut [[T; TILE]]) {
     match axes {
         [] => target[to as usize] = source[from as usize],
@@ -244,8 +245,8 @@ fn append<T: Pod>(source: &[T], from: isize, target: &mut Vec<T>, axes: &[Axis<'
     }
 }
 
-/// The elements one after the other, in the order of their places. Transposed ones are copied tile by tile, so that the
-/// cache is used.
+/// The elements one after the other, in the order of their indices. Transposed ones are copied tile by tile, so that
+/// the cache is used.
 pub fn contiguous(chunk: &Chunk) -> Chunk {
     with_element!(chunk.dtype(), T => to_vec::<T>(chunk).and_then(|elements| Chunk::new::<T>(chunk.shape(), elements)))
         .unwrap_or_else(|error| unreachable!("a chunk's elements lie in its memory: {error}"))
@@ -260,7 +261,7 @@ pub(crate) fn in_order<T: Element>(chunk: &Chunk) -> Result<&[T::Stored], Kernel
     chunk.elements::<T>().ok_or(KernelError::Misaligned)
 }
 
-/// The elements in the order of their places, in a vector of their own.
+/// The elements in the order of their indices, in a vector of their own.
 ///
 /// # Errors
 /// If the elements have another type.
@@ -294,8 +295,8 @@ fn count(shape: &[usize]) -> Result<usize, KernelError> {
     count.ok_or_else(|| KernelError::Argument(format!("an array of shape {shape:?} does not fit into memory")))
 }
 
-/// A block from pieces. Places that no piece covers get the value `fill`. Where several pieces cover a place, the last
-/// one stays. A single piece that is the whole block is given as it is, uncopied.
+/// A block from pieces. Indices that no piece covers get the value `fill`. Where several pieces cover an index, the
+/// last one stays. A single piece that is the whole block is given as it is, uncopied.
 ///
 /// # Errors
 /// If a piece has another type, or does not lie inside of the shape.
@@ -379,10 +380,10 @@ impl Piece {
     }
 }
 
-/// The elements at these places of an axis, in their order. A place may occur several times.
+/// The elements at these indices of an axis, in their order. An index may occur several times.
 ///
 /// # Errors
-/// If the axis or a place does not exist.
+/// If the axis or an index does not exist.
 pub fn take(chunk: &Chunk, axis: usize, places: &[usize]) -> Result<Chunk, KernelError> {
     let len = *chunk.shape().get(axis).ok_or(KernelError::Axis { axis, axes: chunk.shape().len() })?;
     if let Some(outside) = places.iter().find(|place| **place >= len) {

@@ -21,7 +21,7 @@ struct Strand<'a, T> {
     lens: &'a [usize],
 }
 
-/// A piece that has elements at the current place of the outer axes, and the position of the first of them.
+/// A piece that has elements at the current index of the outer axes, and the position of the first of them.
 type Member = (usize, isize);
 
 struct Loom<'a, T> {
@@ -33,7 +33,7 @@ struct Loom<'a, T> {
     target: Vec<T>,
 }
 
-/// The elements of a block; `None` if the pieces overlap or have lists of places, or if a piece is transposed and so
+/// The elements of a block; `None` if the pieces overlap or have lists of indices, or if a piece is transposed and so
 /// better copied in tiles. The pieces were checked, and none is empty.
 pub(super) fn woven<T: Element<Stored: Movable>>(
     shape: &[usize],
@@ -87,7 +87,7 @@ impl<T: Pod> Strand<'_, T> {
 }
 
 impl<T: Pod> Loom<'_, T> {
-    /// Appends everything at the current place of the axes before `axis`.
+    /// Appends everything at the current index of the axes before `axis`.
     fn weave(&mut self, axis: usize, members: &[Member]) {
         let (len, width) = (self.shape[axis], self.widths[axis] as usize);
         let mut place = 0;

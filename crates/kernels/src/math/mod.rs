@@ -1,7 +1,7 @@
 //! Sine, cosine, tangent, exponential and logarithm, without branches, so that a loop over them uses vector
 //! instructions when it runs inside pulp's dispatch.
 //!
-//! All of them use the fused `mul_add` everywhere, so that the bits are the same on every machine. A processor without
+//! All of them use the fused `mul_add` everywhere, so that the bits are the same on every machine. A CPU without
 //! such an instruction calls a slow function for it: there they are right, but many times slower.
 //!
 //! Results differ from the exact ones by less than one unit in the last place. The trigonometric functions take
@@ -169,7 +169,7 @@ pub(crate) fn exp_f64(x: f64) -> f64 {
     let sum = 1.0 + rest;
     let power = sum + (rest * rest).mul_add(higher, rest - (sum - 1.0));
     // Two factors, since the result may be subnormal, or the power of two larger than any number. The shift works on a
-    // positive number: few processors have a vector instruction for others.
+    // positive number: few CPUs have a vector instruction for others.
     let biased = rounded.to_bits().wrapping_sub(ROUNDER.to_bits()).wrapping_add(2 * 1023);
     let half = biased >> 1;
     let result = power * f64::from_bits(half << 52) * f64::from_bits(biased.wrapping_sub(half) << 52);

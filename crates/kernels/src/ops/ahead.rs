@@ -1,14 +1,14 @@
-//! Memory that the processor loads while loops compute.
+//! Memory that the CPU loads while loops compute.
 
 use super::Vectors;
 
 /// Elements that loops compute at once. The compiler knows this number, which saves checks.
 pub(crate) const BLOCK: usize = 128;
 
-/// The size of a line of the processor's cache.
+/// The size of a line of the CPU's cache.
 const CACHE_LINE: usize = 64;
 
-/// Memory that will be read soon. The processor's own guesses end with each tile, and it waits if it has to load much at
+/// Memory that will be read soon. The CPU's own guesses end with each tile, and it waits if it has to load much at
 /// once. So loops have it load a share with each block of elements.
 #[derive(Debug)]
 pub(crate) struct Ahead<'a> {

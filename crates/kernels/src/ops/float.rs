@@ -50,7 +50,7 @@ fn constant<T: Pod>(memory: &[u8]) -> T {
 }
 
 /// Makes the [`Loop`] of a function on three elements. `$fixed` says whether the second and the third one are constants:
-/// these stay in registers of the processor, which otherwise loads more than it computes.
+/// these stay in registers of the CPU, which otherwise loads more than it computes.
 macro_rules! pair {
     ($Float:ident, $fixed:expr, |$a:ident, $b:ident, $c:ident| $body:expr) => {
         match $fixed {
@@ -275,7 +275,7 @@ macro_rules! float {
             #[inline(always)]
             fn log_add_exp(a: $Float, b: $Float) -> $Float {
                 if a == b {
-                    // This is also right for two infinities, whose difference is no number.
+                    // This is also right for two infinities, whose difference is not a number.
                     a + std::$Float::consts::LN_2
                 } else {
                     a.max(b) + (-(a - b).abs()).exp().ln_1p()

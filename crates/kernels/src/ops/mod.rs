@@ -1,4 +1,4 @@
-//! Loops over tiles: short runs of elements that stay in the processor's first cache. [`find`] names the loop for an
+//! Loops over tiles: short runs of elements that stay in the CPU's first cache. [`find`] names the loop for an
 //! operation and a type, and a program calls one loop after the other.
 //!
 //! Loops see elements as bytes, so that values of all types share their memory. They are plain scalar code, which the
@@ -32,7 +32,7 @@ pub(crate) use transpose::{columns, transpose};
 /// The vector instructions that loops may use.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Vectors {
-    /// The instructions that every processor of this kind has.
+    /// The instructions that every CPU of this kind has.
     Common,
     /// AVX2 and FMA.
     #[cfg(target_arch = "x86_64")]
@@ -40,7 +40,7 @@ pub(crate) enum Vectors {
 }
 
 impl Vectors {
-    /// The instructions of this processor. AVX-512 is not used: it would make a third copy of every loop.
+    /// The instructions of this CPU. AVX-512 is not used: it would make a third copy of every loop.
     pub(crate) fn detect() -> Vectors {
         #[cfg(target_arch = "x86_64")]
         if let Some(v3) = pulp::x86::V3::try_new() {
@@ -59,7 +59,7 @@ impl Vectors {
         }
     }
 
-    /// Has the processor load memory that will be read soon.
+    /// Has the CPU load memory that will be read soon.
     #[inline(always)]
     pub(crate) fn prefetch(self, memory: &[u8]) {
         #[cfg(target_arch = "x86_64")]

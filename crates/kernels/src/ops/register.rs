@@ -4,9 +4,9 @@
 const PAGE: usize = 4096;
 const APART: usize = PAGE / 4;
 
-/// Memory for the elements of a tile. It starts at a line of the processor's cache.
+/// Memory for the elements of a tile. It starts at a line of the CPU's cache.
 ///
-/// Until a store is done, processors take a load from the same place of another page for one of the same memory, and wait.
+/// Until a store is done, CPUs take a load from the same place of another page for one of the same memory, and wait.
 /// So registers that loops use together have different numbers, which put them far apart within their pages. None lies
 /// where large blocks of memory begin, shortly after the start of a page.
 #[derive(Debug, Default)]

@@ -7,7 +7,7 @@ use crate::{Chunk, DType, Element, KernelError, Kind, with_element};
 /// sums of the weights, as `float64`.
 ///
 /// # Errors
-/// If an element is no integer, or lies outside of the bins, or the weights have another shape or are complex.
+/// If an element is not an integer, or lies outside of the bins, or the weights have another shape or are complex.
 pub fn count_bins(places: &Chunk, weights: Option<&Chunk>, bins: usize) -> Result<Chunk, KernelError> {
     if !places.dtype().is_integer() && places.dtype() != DType::Bool {
         return Err(KernelError::NoReduction { reduction: "bincount", dtype: places.dtype() });

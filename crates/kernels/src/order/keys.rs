@@ -6,7 +6,7 @@ use bytemuck::cast_slice_mut;
 use crate::copy::Movable;
 use crate::{Complex32, Complex64, Element};
 
-/// An element whose place in the order is that of its key.
+/// An element whose index in the order is that of its key.
 pub(crate) trait Ordered: Element<Stored: Movable> {
     /// Equal elements have equal keys.
     type Key: Copy + Ord;

@@ -36,7 +36,7 @@ pub fn sort(chunk: &Chunk, axis: usize, is_descending: bool) -> Result<Chunk, Ke
     })
 }
 
-/// The places along an axis in the order of their elements, as `int64`. Equal elements keep their order, also in
+/// The indices along an axis in the order of their elements, as `int64`. Equal elements keep their order, also in
 /// descending order.
 ///
 /// # Errors
@@ -105,7 +105,7 @@ pub fn merge_sorted(parts: &[&Chunk]) -> Result<Chunk, KernelError> {
     })
 }
 
-/// The place for each value at which it would be inserted into a sorted chunk with one axis, as `int64`: before equal
+/// The index for each value at which it would be inserted into a sorted chunk with one axis, as `int64`: before equal
 /// elements, or behind them if `is_right`.
 ///
 /// # Errors
@@ -127,7 +127,7 @@ pub fn search_sorted(sorted: &Chunk, values: &Chunk, is_right: bool) -> Result<C
     })
 }
 
-/// The elements where a mask of the same shape is true, in the order of their places, with one axis.
+/// The elements where a mask of the same shape is true, in the order of their indices, with one axis.
 ///
 /// # Errors
 /// If the shapes differ, or the mask is not of `bool`.

@@ -53,7 +53,7 @@ struct Lane {
     /// The bits of the elements as integers of the same order.
     keys: Vec<i64>,
     has_nan: bool,
-    /// Keys before this place are not larger than those behind. The last one of them is at its place in the order, and
+    /// Keys before this index are not larger than those behind. The last one of them is at its index in the order, and
     /// so are those that were asked for.
     settled: usize,
 }
@@ -93,7 +93,7 @@ impl Lane {
         }
     }
 
-    /// The element with this place in the order.
+    /// The element with this index in the order.
     fn nth(&mut self, place: usize) -> f64 {
         if place >= self.settled {
             self.keys[self.settled..].select_nth_unstable(place - self.settled);

@@ -4,7 +4,7 @@
 /// The number of pairs that [`Run::fill_by_pairs`] makes in one loop.
 const PAIRS: usize = 64;
 
-/// Two random words for a place. Streams of the same seed are independent of each other.
+/// Two random words for an index. Streams of the same seed are independent of each other.
 #[inline(always)]
 pub(super) fn philox(place: u64, stream: u64, seed: u64) -> (u64, u64) {
     const LOW: u64 = 0xFFFF_FFFF;

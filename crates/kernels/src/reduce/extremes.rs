@@ -1,4 +1,4 @@
-//! The smallest and largest values, and their places.
+//! The smallest and largest values, and their indices.
 
 use bytemuck::{Pod, cast_slice};
 use smallvec::{SmallVec, smallvec};
@@ -7,13 +7,13 @@ use super::fold::{Span, States, column};
 use crate::ops::{Ahead, BLOCK, Vectors};
 use crate::{Chunk, Element, KernelError};
 
-/// The place of the extreme of no elements.
+/// The index of the extreme of no elements.
 pub(super) const NONE: i64 = -1;
 
 /// Values that are compared side by side.
 const LANES: usize = 32;
 
-/// Numbers that have an order, of which NaN is no part.
+/// Numbers that have an order, of which NaN is not a part.
 pub(super) trait Ranked: Element<Stored = Self> + Pod + PartialOrd {
     const LOWEST: Self;
     const HIGHEST: Self;
@@ -141,7 +141,7 @@ impl<T: Ranked, const IS_MAX: bool, const SKIPS_NAN: bool> States for Extremes<T
     }
 }
 
-/// The smallest or largest values with their places. Of equal values the one with the first place stays.
+/// The smallest or largest values with their indices. Of equal values the one with the first index stays.
 pub(super) struct Places<T, const IS_MAX: bool, const SKIPS_NAN: bool> {
     values: Vec<T>,
     places: Vec<i64>,
@@ -153,7 +153,7 @@ impl<T: Ranked, const IS_MAX: bool, const SKIPS_NAN: bool> Places<T, IS_MAX, SKI
     }
 }
 
-/// Keeps the better one of two values and its place. Has no branches, so that a loop over it uses vector instructions.
+/// Keeps the better one of two values and its index. Has no branches, so that a loop over it uses vector instructions.
 #[inline(always)]
 fn keep<T: Ranked, const IS_MAX: bool, const SKIPS_NAN: bool>(best: &mut T, best_place: &mut i64, next: T, place: i64) {
     let (is_nan, was_nan) = (next.is_nan(), best.is_nan());

@@ -12,7 +12,7 @@ use super::{Fold, Partial, Reduction};
 use crate::ops::{self, Ahead, Filler, Loop, Register, Vectors, columns};
 use crate::{Chunk, Complex64, DType, Element, KernelError, Kind};
 
-/// The rows and columns of a tile, and the places of their results.
+/// The rows and columns of a tile, and the indices of their results.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Span {
     pub(crate) rows: usize,
@@ -262,7 +262,7 @@ fn states(reduction: Reduction, wide: DType, len: usize, merges: bool) -> Result
     })
 }
 
-/// The states of extremes, or of their places.
+/// The states of extremes, or of their indices.
 fn ranked<const IS_MAX: bool>(wide: DType, skips_nan: bool, has_places: bool, len: usize) -> Box<dyn States> {
     fn of<T: Ranked, const IS_MAX: bool, const SKIPS_NAN: bool>(has_places: bool, len: usize) -> Box<dyn States> {
         match has_places {

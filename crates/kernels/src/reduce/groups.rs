@@ -9,9 +9,9 @@ use crate::{Chunk, Dims, KernelError, Region};
 /// The elements that are folded at once.
 const TILE: usize = 512;
 
-/// Folds the elements with the same label into one. `labels` has a label for each place along `axis`, from 0 to below
-/// `groups`; elements with a negative one are left out. The axis gets the length `groups`. `region` is the place of the
-/// values in their whole array.
+/// Folds the elements with the same label into one. `labels` has a label for each index along `axis`, from 0 to below
+/// `groups`; elements with a negative one are left out. The axis gets the length `groups`. `region` is the position of
+/// the values in their whole array.
 ///
 /// # Errors
 /// If the reduction does not take the values, or the labels do not fit the axis and the groups.
@@ -71,7 +71,7 @@ pub fn grouped(
     let counts = Chunk::new::<i64>(&one_axis, counts)?.broadcast(&grouped)?;
     let mut partial = folding.finish(&grouped, &counts)?;
     if let (Fold::ArgMin | Fold::ArgMax, Some(found)) = (reduction.fold, partial.0.get_mut(1)) {
-        // They are places among the sorted elements.
+        // They are indices among the sorted elements.
         let found_places = found.elements::<i64>().unwrap_or_default().iter().map(|place| {
             let place = usize::try_from(*place).ok().and_then(|place| places.get(place));
             place.map_or(super::extremes::NONE, |place| first.saturating_add(*place) as i64)
@@ -81,7 +81,7 @@ pub fn grouped(
     Ok(partial)
 }
 
-/// The places of all elements that have a group, one group after the other and in order within each, and where each
+/// The indices of all elements that have a group, one group after the other and in order within each, and where each
 /// group ends.
 fn sorted(labels: &[i64], groups: usize) -> Result<(Vec<usize>, Vec<usize>), KernelError> {
     let mut ends = vec![0; groups];

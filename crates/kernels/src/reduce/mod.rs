@@ -36,9 +36,9 @@ pub enum Fold {
     All,
     /// The number of elements that are not 0.
     CountNonzero,
-    /// The place of the smallest value, the first one if there are several.
+    /// The index of the smallest value, the first one if there are several.
     ArgMin,
-    /// The place of the largest value, the first one if there are several.
+    /// The index of the largest value, the first one if there are several.
     ArgMax,
     /// The mean.
     Mean,

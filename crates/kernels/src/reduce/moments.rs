@@ -12,7 +12,7 @@ use super::sums::numbers;
 use crate::ops::{Ahead, BLOCK, Vectors};
 use crate::{Chunk, Complex64, KernelError};
 
-/// Sums that run side by side, always as many, so that every processor adds in the same order.
+/// Sums that run side by side, always as many, so that every CPU adds in the same order.
 const LANES: usize = 16;
 
 /// The moments of numbers of `PARTS` parts, 2 for complex ones. Each part has its own, and either both are NaN or none.

@@ -21,7 +21,7 @@ const FOLDS: [Fold; 12] = [
     Fold::Std { correction: 0.0 },
 ];
 
-/// Folds a chunk, which lies in an array at these places.
+/// Folds a chunk, which lies in an array at these indices.
 fn partial(chunk: &Chunk, reduction: Reduction, axes: &[bool], region: &Region) -> Partial {
     let mut program = ProgramBuilder::new();
     let x = program.input(chunk.dtype()).unwrap();

@@ -7,7 +7,7 @@ use super::fold::{Span, States, column};
 use crate::ops::{Ahead, BLOCK, Vectors};
 use crate::{Chunk, Complex64, KernelError};
 
-/// Sums that run side by side, always as many, so that every processor adds in the same order.
+/// Sums that run side by side, always as many, so that every CPU adds in the same order.
 const LANES: usize = 32;
 
 /// Sums of numbers of `PARTS` parts, 2 for complex ones. The error of each addition to a state is kept, so the error of
@@ -258,7 +258,7 @@ pub(super) enum Counted {
     All,
 }
 
-/// Numbers of truth values.
+/// Numbers of booleans.
 pub(super) struct Counts {
     trues: Vec<i64>,
     counted: Counted,

@@ -191,7 +191,7 @@ impl<'a> Input<'a> {
 }
 
 impl Input<'_> {
-    /// Copies the rows of a tile, `len` bytes, and has the processor load those of the next tile. They may lie in other
+    /// Copies the rows of a tile, `len` bytes, and has the CPU load those of the next tile. They may lie in other
     /// pages of the memory, where it does not load ahead by itself.
     fn copy_rows(&mut self, vectors: Vectors, tile: &Tile<'_>, line: usize, len: usize) {
         let (memory, nbytes, run) = (self.memory(), self.nbytes, tile.run(line));
@@ -212,7 +212,7 @@ fn in_memory<'a>(shape: &[usize], chunk: &'a Chunk) -> Result<(Source<'a>, Line)
     let memory = with_element!(chunk.dtype(), T => cast_slice(chunk.buffer::<T>()?));
     let line =
         Line { start: chunk.offset() as i64, steps: chunk.strides().iter().map(|stride| *stride as i64).collect() };
-    // Nothing below has to check places again.
+    // Nothing below has to check indices again.
     let reach = shape.iter().zip(&line.steps).map(|(len, step)| i128::from(*step) * (*len as i128 - 1));
     let (before, behind) = reach.fold((0, 0), |(before, behind), reach| (before + reach.min(0), behind + reach.max(0)));
     let start = i128::from(line.start);

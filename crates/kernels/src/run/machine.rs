@@ -6,7 +6,7 @@ use super::tiles::Tile;
 use crate::ops::{Ahead, Register};
 use crate::{Element, with_element};
 
-/// The memory of the widest value of a tile. More makes values fall out of the processor's first cache, less makes the
+/// The memory of the widest value of a tile. More makes values fall out of the CPU's first cache, less makes the
 /// calls of the loops cost too much.
 const TILE_BYTES: usize = 4096;
 

@@ -19,10 +19,10 @@ use self::tiles::{Line, Space};
 use crate::chunk::dense_strides;
 use crate::{Chunk, Dims, KernelError, Program, random};
 
-/// The place of a block in its whole array, and that array's shape.
+/// The position of a block in its whole array, and that array's shape.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Region {
-    /// The first place of the block along each axis.
+    /// The first index of the block along each axis.
     pub starts: Dims,
     /// The shape of the whole array.
     pub shape: Dims,
@@ -33,11 +33,11 @@ pub struct Region {
 pub enum Operand {
     /// Elements in memory, in the shape of the run. Broadcast axes have the stride 0.
     Chunk(Chunk),
-    /// `int64` numbers: `start`, and `step` times the place along `axis` of the run.
+    /// `int64` numbers: `start`, and `step` times the index along `axis` of the run.
     Place {
         /// The axis.
         axis: usize,
-        /// The number at the first place.
+        /// The number at the first index.
         start: i64,
         /// The difference between neighbours.
         step: i64,

@@ -1,4 +1,4 @@
-//! Folds the outputs of a program along axes, while their tiles are still in the processor's cache.
+//! Folds the outputs of a program along axes, while their tiles are still in the CPU's cache.
 
 use std::cmp::Reverse;
 
@@ -11,7 +11,7 @@ use crate::{Chunk, Dims, KernelError, Reduction, Scalar};
 
 impl Kernel {
     /// Computes the program's outputs, and folds output `n` by `reductions[n]` along the axes for which `axes` is true.
-    /// `region` is the place of the operands in their whole arrays.
+    /// `region` is the position of the operands in their whole arrays.
     ///
     /// # Errors
     /// If the operands do not have the program's types or the shape, or a reduction does not take its output.
@@ -70,7 +70,7 @@ impl Kernel {
     }
 }
 
-/// The rows and columns of a tile, with the lines of their results and places.
+/// The rows and columns of a tile, with the lines of their results and indices.
 fn span(tile: &Tile<'_>, results: usize, places: usize) -> Span {
     let (result, place) = (tile.run(results), tile.run(places));
     let is_one_row =

@@ -1,5 +1,5 @@
 //! The order in which a run visits the elements of its shape: tile by tile, so that values between the operations stay in
-//! the processor's first cache.
+//! the CPU's first cache.
 //!
 //! A tile spans two axes, its rows and its columns; the columns are always along the last axis. Axes that lie dense in
 //! all operands are one axis here, so most runs have a single long row. Tiles come in panels of several rows, one panel
@@ -19,7 +19,7 @@ pub(super) struct Line {
 }
 
 impl Line {
-    /// The same number, 0, at all places of `axes` axes.
+    /// The same number, 0, at all indices of `axes` axes.
     pub(super) fn flat(axes: usize) -> Line {
         Line { start: 0, steps: SmallVec::from_elem(0, axes) }
     }
@@ -54,7 +54,7 @@ pub(super) struct Stored {
     pub(super) nbytes: usize,
 }
 
-/// Neighbours in memory that share a line of the processor's cache, in bytes.
+/// Neighbours in memory that share a line of the CPU's cache, in bytes.
 const CACHE_LINE: u64 = 64;
 
 /// Columns of a panel whose operands lie along its rows.
@@ -159,7 +159,7 @@ impl Space {
     }
 }
 
-/// Visits the tiles of one plane: all rows and columns at the same place of the other axes.
+/// Visits the tiles of one plane: all rows and columns at the same index of the other axes.
 fn plane(cut: &Cut, (rows, cols): (usize, usize), lines: &[Run], visit: &mut impl FnMut(&Tile<'_>)) {
     for panel in (0..rows).step_by(cut.panel_rows) {
         let end = rows.min(panel + cut.panel_rows);

@@ -6,7 +6,7 @@ use crate::copy::{in_order, to_vec};
 use crate::order::Ordered;
 use crate::{Chunk, Complex32, Complex64, DType, Dims, Element, KernelError, Kind, with_element};
 
-/// An operation that runs along an axis: each result takes in all elements up to its own place.
+/// An operation that runs along an axis: each result takes in all elements up to its own index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Scan {
     /// The sum.
@@ -167,7 +167,7 @@ fn run<T: Element>(
         return Err(KernelError::Argument(text));
     }
     let before = before.as_ref().map(in_order::<T>).transpose()?;
-    // The elements at one place of the axis lie together, `width` of them.
+    // The elements at one index of the axis lie together, `width` of them.
     let width = shape[axis + 1..].iter().product::<usize>();
     if elements.is_empty() {
         return Chunk::new::<T>(shape, elements);

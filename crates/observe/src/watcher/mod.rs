@@ -25,13 +25,13 @@ mod past;
 mod stream;
 mod vitals;
 
-/// The time between two looks.
+/// The time between two polls.
 const TICK: Duration = Duration::from_millis(500);
-/// The age at which figures are asked for again.
+/// The age at which metrics are asked for again.
 const FRESH: Duration = Duration::from_secs(1);
 /// The longest wait for the scheduler.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// The number of messages that a slow viewer may be behind. Then it begins anew.
+/// The number of messages that a slow viewer may be behind. Then it starts over.
 const MESSAGES_WAITING: usize = 16;
 /// The pause between two questions for the progress of functions, in nanoseconds for each known task. The scheduler
 /// looks at all of them, which should take no more than a hundredth of its time.
@@ -56,7 +56,7 @@ pub(crate) struct Message {
 
 impl Message {
     fn new(event: &'static str, data: &impl Serialize) -> Message {
-        // This does not fail, since all keys are texts or numbers.
+        // This does not fail, since all keys are strings or numbers.
         let json = serde_json::to_string(data).unwrap_or_default();
         Message { event, json: json.into() }
     }
@@ -138,7 +138,7 @@ impl Watcher {
         self.poll_cluster(&mut state).await;
         let ended = match timeout(REQUEST_TIMEOUT, self.read_stream(&mut state)).await {
             Ok(Ok(ended)) => ended,
-            // The next look begins another recording. The figures have the problem, too.
+            // The next poll begins another recording. The metrics have the problem, too.
             Ok(Err(_)) | Err(_) => {
                 state.stream.pause();
                 Ended::gap()
@@ -149,7 +149,7 @@ impl Watcher {
         let sample = sample(now, &ended, time);
         let from_ms = now.at_ms;
         let mut rows = stream.lanes.take(from_ms * 1_000);
-        // Viewers rely on the order of the ends, and the first look may bring the bars of hours.
+        // Viewers rely on the order of the ends, and the first poll may bring the bars of hours.
         rows.sort_by_key(|bar| bar.2.saturating_add_unsigned(bar.3));
         let bars = Bars { from_ms, rows, forgotten: ended.forgotten };
         let mut events = events::between(told, now);
@@ -171,7 +171,7 @@ impl Watcher {
         let _ = self.messages.send(Message::new("update", &update));
     }
 
-    /// Asks for everything but the tasks that have ended. If the scheduler does not answer, the old figures stay.
+    /// Asks for everything but the tasks that have ended. If the scheduler does not answer, the old metrics stay.
     async fn poll_cluster(&self, state: &mut Watched) {
         let status = self.source.status();
         let asked = match status.leader {
@@ -227,7 +227,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Reads the tasks that have ended since the last look.
+    /// Reads the tasks that have ended since the last poll.
     async fn read_stream(&self, state: &mut Watched) -> Result<Ended, SourceError> {
         if state.now.cluster.leader.is_none() {
             return Ok(Ended::gap());

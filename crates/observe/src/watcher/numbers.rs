@@ -1,6 +1,6 @@
 //! The numbers by which viewers know the workers.
 //!
-//! Each scheduler counts its workers anew. A viewer's bars would go to other workers if it knew them by these ids.
+//! Each scheduler renumbers its workers. A viewer's bars would go to other workers if it knew them by these ids.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The figures, events and bars of the last minutes, for viewers that come later.
+//! The metrics, events and bars of the last minutes, for viewers that come later.
 
 use crate::api::{Bars, EventView, Overview, Sample};
 

@@ -32,7 +32,7 @@ pub(super) struct Stream {
     pub(super) lanes: Lanes,
 }
 
-/// The tasks that have ended between two looks.
+/// The tasks that have ended between two polls.
 #[derive(Default)]
 pub(super) struct Ended {
     pub(super) count: u64,
@@ -71,7 +71,8 @@ impl Stream {
         loop {
             let page = source.stream(self.next).await?;
             if self.term.replace(page.term).is_some_and(|term| term != page.term) {
-                // Another scheduler counts anew, by another clock. Its records wait for a look that knows its workers.
+                // Another scheduler restarts its count, by another clock. Its records wait for a poll that knows its
+                // workers.
                 self.next = 0;
                 self.pause();
                 return Ok(Ended { is_after_gap: true, ..ended });

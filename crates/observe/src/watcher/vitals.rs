@@ -15,7 +15,7 @@ use crate::source::Source;
 
 /// The longest time for the answers of all workers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest time for which a look waits for them. The next one takes those that come later.
+/// The longest time for which a poll waits for them. The next one takes those that come later.
 const WAIT: Duration = Duration::from_millis(200);
 /// The pause between two questions, in microseconds for each pair of nodes in the last answers. 1,000 workers that all
 /// fetch from each other name a million pairs.
@@ -61,7 +61,7 @@ impl Vitals {
         self.latest.set(at, workers);
     }
 
-    /// Adds the accounts to the figures of the scheduler.
+    /// Adds the accounts to the metrics of the scheduler.
     pub(super) fn add_to(&self, now: &mut Overview, status: &NodeStatus) {
         let name = |node: NodeId| {
             let member = status.members.iter().find(|member| member.node == node);

@@ -1,4 +1,4 @@
-//! The data of a report: sums by function and by worker, and figures over time.
+//! The data of a report: sums by function and by worker, and metrics over time.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::events::task_failure;
 use crate::lanes::recorded_bars;
 use crate::vitals::RecordedVitals;
 
-/// The number of moments for which there are figures.
+/// The number of moments for which there are metrics.
 const SAMPLES: u64 = 300;
 
 /// The data of a stream that has ended at this time, in milliseconds since 1970.

@@ -60,11 +60,11 @@ impl LiveVitals {
         self.fastest = fastest.into_sorted().collect();
     }
 
-    /// Adds the accounts to the figures of the scheduler. `name` gives the name of a node.
+    /// Adds the accounts to the metrics of the scheduler. `name` gives the name of a node.
     pub fn add_to(&self, now: &mut Overview, name: impl Fn(NodeId) -> String) {
         for worker in now.workers.values_mut() {
             worker.vitals = self.workers.get(&worker.node).cloned();
-            // These figures are of the same moment as the memory of the process.
+            // These metrics are of the same moment as the memory of the process.
             if let Some((memory, on_disk)) = self.outputs.get(&worker.node) {
                 (worker.memory, worker.on_disk) = (*memory, *on_disk);
             }

@@ -1,6 +1,6 @@
 //! What the workers have told about themselves during the work of a report: memory, transfers and disks.
 //!
-//! Figures of a time that is shorter than a hundredth of the work so far become one. So a day has about 1,000.
+//! Metrics of a time that is shorter than a hundredth of the work so far become one. So a day has about 1,000.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

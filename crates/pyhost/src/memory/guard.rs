@@ -14,7 +14,7 @@ use crate::pool::PythonHost;
 use crate::process::Process;
 use crate::worker::PythonWorker;
 
-/// The shortest and the longest time between two looks.
+/// The shortest and the longest time between two polls.
 const PERIOD_MIN: Duration = Duration::from_millis(5);
 const PERIOD_MAX: Duration = Duration::from_millis(150);
 /// The fastest growth of a process, in bytes per microsecond.
@@ -82,7 +82,7 @@ impl Brake {
 }
 
 impl WorkerGuard {
-    /// Measures the worker's processes and acts. Returns the time until the next look.
+    /// Measures the worker's processes and acts. Returns the time until the next poll.
     fn check_memory(&mut self, host: &PythonHost) -> Option<Duration> {
         let memory = self.worker.memory.as_ref()?;
         let processes = host.of_node(self.worker.node);

@@ -35,7 +35,7 @@ const ALWAYS_ALLOWED_BYTES: u64 = 128 * 1024 * 1024;
 /// The memory of a worker that has a limit.
 pub(crate) struct WorkerMemory {
     worker: TaskProcessMemory,
-    /// The bytes of all processes at the last look.
+    /// The bytes of all processes at the last poll.
     nbytes: AtomicU64,
     /// The size of the last process after its first task, which a new one is expected to reach.
     usual_bytes: AtomicU64,
@@ -45,7 +45,7 @@ pub(crate) struct WorkerMemory {
 /// The memory of one process, in bytes.
 #[derive(Default)]
 pub(crate) struct ProcessMemory {
-    /// Its size at the last look.
+    /// Its size at the last poll.
     nbytes: AtomicU64,
     /// Its size after its first task; 0 before.
     first_bytes: AtomicU64,

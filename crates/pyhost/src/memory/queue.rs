@@ -12,7 +12,7 @@ use super::{STARTED_BELOW_PERCENT, WorkerMemory};
 use crate::error::HostError;
 use crate::process::Process;
 
-/// The longest time between two looks at the memory.
+/// The longest time between two polls of the memory.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The least size that a process is expected to reach, with the imports of a script.
 const PROCESS_BYTES_MIN: u64 = 64 * 1024 * 1024;

@@ -177,7 +177,7 @@ pub(super) fn write_replies(mut replies: mpsc::Receiver<Reply>, ends: &Ends, out
     while replies.blocking_recv_many(&mut taken, REPLIES_MAX) > 0 {
         // Locked before the ends are taken, or a later one could overtake them.
         let mut writer = outlet.lock();
-        // These go first, since a reply may tell of a later end of the same task.
+        // These go first, since a reply may report a later end of the same task.
         let ends = std::mem::take(&mut *ends.heard.lock());
         let written = ends
             .chunks(TOGETHER_MAX)

@@ -7,8 +7,8 @@ use serde_json::Value;
 use starling_client::Cluster;
 use starling_client::coordination::CoordinationError;
 
-/// A request. Values are texts that only Python understands. A request that waits is answered by nothing after `wait_ms`
-/// milliseconds; without these it waits for ever.
+/// A request. Values are strings that only Python understands. A request that waits is answered by nothing after
+/// `wait_ms` milliseconds; without these it waits for ever.
 #[derive(Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(super) enum SharedRequest {

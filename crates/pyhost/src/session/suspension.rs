@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
 
-/// The time between two looks at the clock.
+/// The interval between polls of the clock.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest gap that counts. The cluster drops a job after 15 s of silence.
 const GAP_MIN: Duration = Duration::from_secs(10);
@@ -14,9 +14,9 @@ const BLAMED_FOR: Duration = Duration::from_secs(600);
 static CLOCK: Mutex<Clock> = Mutex::new(Clock { looked_at: None, suspension: None });
 
 struct Clock {
-    /// The last look; `None` if nobody watches.
+    /// The last poll; `None` if nobody watches.
     looked_at: Option<SystemTime>,
-    /// The end and the length of the last gap between two looks.
+    /// The end and the length of the last gap between two polls.
     suspension: Option<(Instant, Duration)>,
 }
 

@@ -78,7 +78,7 @@ impl Reference {
         Ok(output)
     }
 
-    /// Has the slot's process drop a result that is no task's output.
+    /// Has the slot's process drop a result that is not a task's output.
     pub(crate) fn release(self, slot: &Slot) {
         release(&[self.id], &slot.outlet());
     }

@@ -145,7 +145,7 @@ async fn groupby_finishes_within(limit: u64) {
     worker.leaves_no_files().await;
 }
 
-/// Reads all rows in the order of their texts. Returns their number.
+/// Reads all rows in the order of their strings. Returns their number.
 async fn sorted(frames: &Frames) -> u64 {
     let frame = frames.sql("SELECT t FROM d ORDER BY t").await.unwrap();
     let mut batches = frame.execute_stream().await.unwrap();
@@ -162,7 +162,7 @@ async fn sorted(frames: &Frames) -> u64 {
     count
 }
 
-/// Writes rows of a number and a text. The texts have another order than the numbers.
+/// Writes rows of a number and a string. The strings have another order than the numbers.
 fn write_rows(folder: &Path, rows: u64) {
     fs::create_dir(folder).unwrap();
     let padding = "x".repeat(ROW_BYTES as usize - 32);

@@ -89,7 +89,10 @@ def _extreme_rows(translate: Translator, expr: Expr) -> Frame:
     keys = _sort_keys(expr, frame, expr._columns, operation_of(expr) == "NSmallest")
     columns = [known(key.value) for key in keys]
     require(all(column.kind in NUMBERS for column in columns), "nlargest or nsmallest of this dtype")
-    require(len(keys) == 1 or not any(it.may_be_missing for it in columns), "nlargest by several columns with missing values")
+    require(
+        len(keys) == 1 or not any(it.may_be_missing for it in columns),
+        "nlargest by several columns with missing values",
+    )
     # Of equal rows, pandas promises the first.
     return _limit(translate, expr, replace(_sort(expr, frame, keys), promised_keys=len(keys) + frame.promised_keys))
 

@@ -19,9 +19,9 @@ const SIGNAL: libc::c_int = libc::SIGURG;
 const WORDS_MAX: usize = 32 * 1024;
 /// The size of a word in bytes.
 const WORD: usize = 8;
-/// The longest wait for a thread. One that has no processor answers later.
+/// The longest wait for a thread. One that has no CPU answers later.
 const PATIENCE: Duration = Duration::from_millis(20);
-/// The time between two looks at whether the copy is there.
+/// The time between two checks of whether the copy is there.
 const POLL_INTERVAL: Duration = Duration::from_micros(50);
 
 /// The number of states that a request may have.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub enum Cell {
     /// No value.
     Null,
-    /// A truth value.
+    /// A boolean.
     Bool(bool),
     /// A signed number.
     Int(i64),

@@ -52,7 +52,7 @@ impl<R: Data> Sink<R> for FlattenSink<R> {
 enum FlattenError {
     /// The next sink takes no more elements.
     Stop(Stop),
-    /// The value is no list as serde sees it.
+    /// The value is not a list as serde sees it.
     Shape(String),
 }
 

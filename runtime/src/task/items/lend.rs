@@ -4,8 +4,8 @@
 //! there, so that a line's words are counted where they stand. `task!` writes such a closure as a function, since only
 //! a function's result may borrow from its argument, and gives it the captures by reference.
 //!
-//! This serves texts: a sink takes a `&str` where it takes a `String` ([`Sink::push_str`]). Other borrowed results are
-//! cloned when they become items.
+//! This serves strings: a sink takes a `&str` where it takes a `String` ([`Sink::push_str`]). Other borrowed results
+//! are cloned when they become items.
 
 use std::any::Any;
 use std::borrow::Borrow;
@@ -20,19 +20,19 @@ use super::{AnyKey, ItemFns, ItemType, Key, KeyFns, Through, TopK};
 use crate::executor::Cancellation;
 use crate::value::{Data, Encoded};
 
-/// A text as a `&U`, if `U` is `str`.
+/// A string as a `&U`, if `U` is `str`.
 pub(super) fn text_as<U: ?Sized + 'static>(text: &str) -> Option<&U> {
     let same: fn(&str) -> &str = |text| text;
     (&same as &dyn Any).downcast_ref::<fn(&str) -> &U>().map(|same| same(text))
 }
 
-/// A `&U` as a text, if `U` is `str`.
+/// A `&U` as a string, if `U` is `str`.
 fn as_text<U: ?Sized + 'static>(item: &U) -> Option<&str> {
     let same: fn(&str) -> &str = |text| text;
     (&same as &dyn Any).downcast_ref::<fn(&U) -> &str>().map(|same| same(item))
 }
 
-/// A text as a `&U`, or an error that names the expected type.
+/// A string as a `&U`, or an error that names the expected type.
 pub(super) fn text_for<U: ?Sized + 'static>(text: &str) -> Result<&U, Stop> {
     text_as(text).ok_or_else(|| mismatch::<str>(std::any::type_name::<U>()).into())
 }

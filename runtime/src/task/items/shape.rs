@@ -33,8 +33,8 @@ pub trait Apply<A, R>: 'static {
     /// The closure's result.
     fn apply(&self, item: A) -> R;
 
-    /// The closure's result for a text, which is not copied if the closure takes it by reference. Fails if items are no
-    /// texts.
+    /// The closure's result for a string, which is not copied if the closure takes it by reference. Fails if items are
+    /// no strings.
     fn apply_str(&self, text: &str) -> Result<R, Stop>;
 }
 
@@ -63,7 +63,7 @@ pub trait Look<A, R>: 'static {
     /// The closure's result.
     fn look(&self, item: &A) -> R;
 
-    /// The closure's result for a text. Fails if items are no texts.
+    /// The closure's result for a string. Fails if items are not strings.
     fn look_str(&self, text: &str) -> Result<R, Stop>;
 }
 
@@ -82,7 +82,7 @@ pub trait Step<S, A>: 'static {
     /// The state after the item.
     fn step(&self, state: S, item: A) -> S;
 
-    /// The state after a text. Fails if items are no texts.
+    /// The state after a string. Fails if items are not strings.
     fn step_str(&self, state: S, text: &str) -> Result<S, Stop>;
 }
 

@@ -40,7 +40,7 @@ pub trait Sink<A>: 'static {
     fn push(&mut self, item: A) -> Result<(), Stop>;
 
     /// Takes an item of type `String` that stays the caller's. A sink that needs only a `&str` does not copy it. Fails
-    /// if the sink's items are no texts.
+    /// if the sink's items are not strings.
     fn push_str(&mut self, text: &str) -> Result<(), Stop>
     where
         A: 'static,
@@ -140,7 +140,7 @@ pub(super) fn same_type<A: 'static, B: 'static>(value: A) -> Option<B> {
     (&mut slot as &mut dyn Any).downcast_mut::<Option<B>>().and_then(Option::take)
 }
 
-/// A text as an item, if `A` is `String`.
+/// A string as an item, if `A` is `String`.
 pub(super) fn owned_text<A: 'static>(text: &str) -> Result<A, Stop> {
     same_type(text.to_owned()).ok_or_else(|| mismatch::<String>(type_name::<A>()).into())
 }

@@ -1,6 +1,6 @@
 //! The order of several files.
 
-/// A text whose order among others is that of the name as people count: `2.npy` comes before `10.npy`.
+/// A string whose order among others is that of the name as people count: `2.npy` comes before `10.npy`.
 pub(super) fn sort_key(name: &str) -> String {
     let mut key = String::with_capacity(name.len() + 8);
     let mut rest = name;

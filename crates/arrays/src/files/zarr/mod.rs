@@ -175,8 +175,8 @@ fn root_of(path: &str) -> String {
     root.trim_end_matches('/').to_owned()
 }
 
-/// The outcome of opening an array. The error of a task reaches the client as a text, which does not tell a missing array
-/// from others.
+/// The outcome of opening an array. The error of a task reaches the client as a string, which does not tell a missing
+/// array from others.
 #[derive(Clone, Serialize, Deserialize)]
 enum Opened {
     /// The array, the shape of the parts that are read as a whole, and the attributes as JSON.

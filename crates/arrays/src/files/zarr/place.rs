@@ -18,7 +18,7 @@ use crate::formats::zarr::options::ZarrVersion;
 
 /// The groups that an array is in: the folders above it, from the one whose name ends in `.zarr` on.
 fn groups_above(target: &str) -> Vec<&str> {
-    // In a URL the host is no folder.
+    // In a URL the host is not a folder.
     let begin = if is_url(target) { target.match_indices('/').nth(2).map_or(target.len(), |(at, _)| at) } else { 0 };
     let folders = target.match_indices('/').filter(|(at, _)| *at > begin).map(|(at, _)| &target[..at]);
     folders.skip_while(|folder| !folder.ends_with(".zarr")).collect()

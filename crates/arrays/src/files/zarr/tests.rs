@@ -49,7 +49,7 @@ fn missing_chunks_are_filled_and_damaged_ones_are_errors() {
         let error = read(0, 3).unwrap_err().to_string();
         assert!(error.contains("a/0: the chunk is damaged"), "{error}");
     }
-    // A chunk of a removed array is no missing one.
+    // A chunk of a removed array is not a missing one.
     save_first_chunk(&root, "<i2", json!(0), &[0; 6]);
     assert!(read(0, 4).unwrap_err().to_string().contains("was replaced"));
     fs::remove_dir_all(&root).unwrap();
@@ -84,7 +84,7 @@ async fn a_missing_array_is_an_error_of_its_own() {
 async fn an_array_that_cannot_be_read_is_not_a_missing_one() {
     let cluster = Cluster::local(1).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
-    // The description is no file.
+    // The description is not a file.
     fs::create_dir_all(folder.path().join("zarr.json")).unwrap();
     let error = AnyArray::from_zarr(&cluster, folder.path().to_str().unwrap()).await.unwrap_err();
     assert!(matches!(&error, ArrayError::File { .. }) && error.to_string().contains("zarr.json"), "{error}");

@@ -146,7 +146,7 @@ enum Literal<'a> {
     Dict(Vec<(Literal<'a>, Literal<'a>)>),
 }
 
-/// Reads literals from a text.
+/// Reads literals from a string.
 struct Literals<'a> {
     rest: &'a str,
 }

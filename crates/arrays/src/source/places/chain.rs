@@ -12,7 +12,7 @@ impl Places {
         self.0.len() <= CHAINED_MAX && self.0.iter().all(|run| run.step == 1)
     }
 
-    /// The runs of `len` places from position `start` on.
+    /// The runs of `len` indices from position `start` on.
     fn cut(&self, start: usize, len: usize) -> SmallVec<[Steps; 2]> {
         let (mut skipped, mut left) = (start, len);
         let mut runs = SmallVec::new();
@@ -29,7 +29,7 @@ impl Places {
     }
 
     /// The chain that begins with this one and goes on with another, which begins within it; `None` if they differ
-    /// where both have places.
+    /// where both have indices.
     pub(super) fn continued(&self, other: &Places) -> Option<Places> {
         let first = other.0.first()?.start;
         let mut before = 0;

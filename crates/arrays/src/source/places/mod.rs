@@ -1,6 +1,6 @@
-//! The places that a task wants along one axis of an array, and the blocks in which they lie.
+//! The indices that a task wants along one axis of an array, and the blocks in which they lie.
 //!
-//! Places are kept as runs. A slice is one run however long it is, and a list of indices takes one run for each of
+//! Indices are kept as runs. A slice is one run however long it is, and a list of indices takes one run for each of
 //! them. Client and workers call the same functions, so that both know which blocks a task needs, and in which order.
 
 mod chain;
@@ -16,12 +16,12 @@ use crate::axis_map::AxisMap;
 use crate::grid::{Cuts, Span, Spans};
 use crate::view::{Steps, View, ViewAxis};
 
-/// Places along one axis, in the order in which their elements are wanted: runs, one behind the other. No run is empty,
-/// and a run of one place has the step 1.
+/// Indices along one axis, in the order in which their elements are wanted: runs, one behind the other. No run is
+/// empty, and a run of one index has the step 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Places(SmallVec<[Steps; 1]>);
 
-/// The wanted places along each axis of an array.
+/// The wanted indices along each axis of an array.
 pub(crate) type Area = SmallVec<[Places; 4]>;
 
 /// The wanted elements that lie in one block, along one axis.
@@ -29,30 +29,30 @@ pub(crate) type Area = SmallVec<[Places; 4]>;
 pub(crate) struct Part {
     /// The position of the block.
     pub(crate) block: usize,
-    /// The places in the block.
+    /// The indices in the block.
     pub(crate) from: Places,
-    /// The positions among the wanted places.
+    /// The positions among the wanted indices.
     pub(crate) to: Target,
 }
 
 /// The parts of one axis.
 pub(crate) type Parts = SmallVec<[Part; 2]>;
 
-/// The origin of the elements along one axis: an [`AxisMap`] in which a place is found quickly.
+/// The origin of the elements along one axis: an [`AxisMap`] in which an index is found quickly.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Origin {
-    /// Each element is at its own place.
+    /// Each element is at its own index.
     Same,
     /// Runs of elements, one behind the other.
     Runs(Arc<[OriginRun]>),
-    /// The place of each element.
+    /// The index of each element.
     List(Arc<[usize]>),
 }
 
 /// A run of an [`Origin`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OriginRun {
-    /// The place behind the last element of the run.
+    /// The index behind the last element of the run.
     pub(crate) end: usize,
     /// The origin of the first element, and the step to that of each further one; `None` if the elements are filled.
     pub(crate) from: Option<(usize, isize)>,
@@ -74,12 +74,12 @@ impl From<&AxisMap> for Origin {
     }
 }
 
-/// The place with this number in a run.
+/// The index with this number in a run.
 fn place(run: &Steps, number: usize) -> usize {
     run.start.wrapping_add_signed(run.step.wrapping_mul(number as isize))
 }
 
-/// The number of places of a run, from number `at` on, that lie in a span. The first one does.
+/// The number of indices of a run, from number `at` on, that lie in a span. The first one does.
 fn staying(run: &Steps, at: usize, span: Span) -> usize {
     let left = run.len - at;
     let here = place(run, at);
@@ -91,7 +91,7 @@ fn staying(run: &Steps, at: usize, span: Span) -> usize {
     left.min(further.saturating_add(1))
 }
 
-/// The positions of a piece among the wanted places. They are a list only if they do not follow each other.
+/// The positions of a piece among the wanted indices. They are a list only if they do not follow each other.
 fn target(positions: &Places) -> Target {
     match positions.single() {
         Some(run) if run.step == 1 => Target::From(run.start),
@@ -108,7 +108,7 @@ pub(super) fn with_repeated(count: usize) -> usize {
 }
 
 impl Places {
-    /// The places `start`, `start + step` and so on.
+    /// The indices `start`, `start + step` and so on.
     pub(crate) fn run(start: usize, step: isize, len: usize) -> Places {
         match len {
             0 => Places::default(),
@@ -117,12 +117,12 @@ impl Places {
         }
     }
 
-    /// The places of a span.
+    /// The indices of a span.
     pub(crate) fn of_span(span: Span) -> Places {
         Places::run(span.start, 1, span.len)
     }
 
-    /// The places of these runs, one run behind the other. Runs that continue each other become one.
+    /// The indices of these runs, one run behind the other. Runs that continue each other become one.
     pub(crate) fn of_runs(runs: impl IntoIterator<Item = Steps>) -> Places {
         let mut joined: SmallVec<[Steps; 1]> = SmallVec::new();
         for run in runs.into_iter().filter(|run| run.len > 0) {
@@ -134,7 +134,7 @@ impl Places {
                     *last = Steps { start: last.start, step, len: last.len + run.len };
                     continue;
                 }
-                // The second of two places belongs to the run behind it: 9, 0 and 1, 2, 3 are 9 and 0 to 3.
+                // The second of two indices belongs to the run behind it: 9, 0 and 1, 2, 3 are 9 and 0 to 3.
                 let second = place(last, 1);
                 if last.len == 2 && run.len > 1 && run.step == 1 && second.wrapping_add(1) == run.start {
                     *last = Steps { start: last.start, step: 1, len: 1 };
@@ -147,12 +147,12 @@ impl Places {
         Places(joined)
     }
 
-    /// The number of places.
+    /// The number of indices.
     pub(crate) fn len(&self) -> usize {
         self.0.iter().map(|run| run.len).sum()
     }
 
-    /// The only run, which is empty if there are no places; `None` if there are several.
+    /// The only run, which is empty if there are no indices; `None` if there are several.
     pub(crate) fn single(&self) -> Option<Steps> {
         match self.0.as_slice() {
             [] => Some(Steps { start: 0, step: 1, len: 0 }),
@@ -161,12 +161,12 @@ impl Places {
         }
     }
 
-    /// The places in their order.
+    /// The indices in their order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = usize> {
         self.0.iter().flat_map(|run| (0..run.len).map(move |number| place(run, number)))
     }
 
-    /// The smallest span that has all of the places.
+    /// The smallest span that has all of the indices.
     pub(crate) fn span(&self) -> Span {
         let spans = self.0.iter().map(|run| run.span());
         let both = |one: Span, other: Span| {
@@ -176,7 +176,7 @@ impl Places {
         spans.reduce(both).unwrap_or(Span { start: 0, len: 0 })
     }
 
-    /// The places behind these ones of a view.
+    /// The indices behind these ones of a view.
     fn behind(&self, axis: &ViewAxis) -> Places {
         let behind = |run: &Steps| Steps {
             start: axis.start.wrapping_add_signed((run.start as isize).wrapping_mul(axis.step)),
@@ -186,7 +186,7 @@ impl Places {
         Places(self.0.iter().map(behind).collect())
     }
 
-    /// The origins of the elements at these places, and the positions of those that have one, or `None` if all have.
+    /// The origins of the elements at these indices, and the positions of those that have one, or `None` if all have.
     pub(crate) fn through(&self, origin: &Origin) -> (Places, Option<Target>) {
         let runs = match origin {
             Origin::Same => return (self.clone(), None),
@@ -220,7 +220,7 @@ impl Places {
         (found, has_gaps.then(|| target(&positions)))
     }
 
-    /// The blocks that have some of the places, in their order, and what is wanted of each.
+    /// The blocks that have some of the indices, in their order, and what is wanted of each.
     pub(crate) fn parts(&self, cuts: &Cuts) -> Parts {
         let mut found: SmallVec<[(usize, Steps, Steps); 2]> = SmallVec::new();
         let mut position = 0;
@@ -258,7 +258,7 @@ impl Places {
         self.0.iter().enumerate().map(part).collect()
     }
 
-    /// The positions of these places among others; `None` unless each run lies in one of a few runs of those.
+    /// The positions of these indices among others; `None` unless each run lies in one of a few runs of those.
     fn among(&self, others: &Places) -> Option<Places> {
         if self == others {
             return Some(Places::run(0, 1, self.len()));
@@ -267,7 +267,7 @@ impl Places {
         if count > CHAINED_MAX {
             return None;
         }
-        // A place may occur several times. Runs that follow each other here are first looked for where they do there.
+        // An index may occur several times. Runs that follow each other here are first looked for where they do there.
         let mut next = 0;
         let runs = self.0.iter().map(|run| {
             let mut candidates = (0..count).map(|at| (next + at) % count);
@@ -279,7 +279,7 @@ impl Places {
         runs.collect::<Option<Vec<Steps>>>().map(Places::of_runs)
     }
 
-    /// Places that have all of both: a chain that has both as they are and repeats few places, or a single run in
+    /// Indices that have all of both: a chain that has both as they are and repeats few indices, or a single run in
     /// ascending order, which may have many others. `None` if there are neither.
     fn joined(&self, other: &Places) -> Option<Places> {
         let (Some(one), Some(two)) = (self.single(), other.single()) else {
@@ -305,7 +305,7 @@ impl Places {
     }
 }
 
-/// The positions of a run's places within another run, if that has them all.
+/// The positions of a run's indices within another run, if that has them all.
 fn within(run: &Steps, whole: &Steps) -> Option<Steps> {
     let number = |place: usize| {
         let distance = place.wrapping_sub(whole.start) as isize;
@@ -314,7 +314,7 @@ fn within(run: &Steps, whole: &Steps) -> Option<Steps> {
     };
     let (first, last) = (number(run.start)?, number(place(run, run.len - 1))?);
     let step = if run.len == 1 { 1 } else { (last as isize - first as isize) / (run.len as isize - 1) };
-    // If the step does not fit, the places between the ends are none of the others.
+    // If the step does not fit, the indices between the ends are none of the others.
     (run.len == 1 || step * whole.step == run.step).then_some(Steps { start: first, step, len: run.len })
 }
 
@@ -323,17 +323,17 @@ pub(crate) fn volume(area: &Area) -> usize {
     area.iter().fold(1, |volume: usize, places| volume.saturating_mul(places.len()))
 }
 
-/// The number of places along each axis.
+/// The number of indices along each axis.
 pub(crate) fn lens(area: &Area) -> Dims {
     area.iter().map(Places::len).collect()
 }
 
-/// The places of a box.
+/// The indices of a box.
 pub(crate) fn area_of(spans: &Spans) -> Area {
     spans.iter().map(|span| Places::of_span(*span)).collect()
 }
 
-/// The places behind an area of a view. [`View::apply`] gives their elements the shape of the area.
+/// The indices behind an area of a view. [`View::apply`] gives their elements the shape of the area.
 pub(crate) fn behind(view: &View, area: &Area) -> Area {
     let along = |axis: &ViewAxis| match axis.axis.and_then(|own| area.get(usize::from(own))) {
         Some(places) if axis.step != 0 => places.behind(axis),
@@ -343,7 +343,7 @@ pub(crate) fn behind(view: &View, area: &Area) -> Area {
     view.axes.iter().map(along).collect()
 }
 
-/// The positions of an area's places within another area; `None` if that does not have them all.
+/// The positions of an area's indices within another area; `None` if that does not have them all.
 pub(crate) fn among(area: &Area, others: &Area) -> Option<Area> {
     area.iter().zip(others).map(|(own, others)| own.among(others)).collect()
 }
@@ -356,7 +356,7 @@ pub(crate) fn joined(one: &Area, other: &Area) -> Option<Area> {
     (volume(&joined) <= apart - apart / 4).then_some(joined)
 }
 
-/// The elements at these places of a chunk.
+/// The elements at these indices of a chunk.
 ///
 /// # Errors
 /// If one of them does not exist.

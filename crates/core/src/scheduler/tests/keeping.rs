@@ -160,7 +160,7 @@ fn what_cannot_be_kept_is_refused() {
     env.expect(&["c0 < done: 0 moved"]);
     keep(&mut env, 0, data_set("a"), &[0, 1]);
     env.expect(&["c0 < done: 0 moveddata set a is kept already: forget it first"]);
-    // A repeated request is no mistake, as the first answer may have been lost with a connection.
+    // A repeated request is not a mistake, as the first answer may have been lost with a connection.
     keep(&mut env, 0, data_set("a"), &[0]);
     env.expect(&["c0 < done: 0 moved"]);
     assert!(log(&mut env).is_empty());

@@ -151,7 +151,8 @@ fn requirements_out_of_bounds_are_refused() {
     let long = "x".repeat(NAME_BYTES_MAX + 1);
     env.submit(vec![restricted(0, &[&long], false)]);
     env.expect(&[
-        "c0 < rejected: task 0.0 cannot be accepted: the name of a resource or worker is empty or longer than 256 bytes",
+        "c0 < rejected: task 0.0 cannot be accepted: the name of a resource or worker is empty or longer than \
+         256 bytes",
     ]);
     let many: Vec<String> = (0..65).map(|number| format!("worker {number}")).collect();
     env.submit(vec![restricted(0, &many.iter().map(String::as_str).collect::<Vec<_>>(), false)]);

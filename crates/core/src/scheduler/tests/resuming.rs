@@ -194,7 +194,7 @@ fn a_queued_task_that_is_running_already_is_not_run_twice() {
     env.join(2, 1);
     env.expect(&["w2 < worker 2", "w2 < compute 0#2", "w2 < compute 1#2", "c0 < worker 2"]);
     env.inventory(2, &[], &[(1, 1, false), (2, 1, true), (3, 0, false)]);
-    // Task 1 was assigned to worker 2 anew, and will be reported under the new attempt. Task 3 had another attempt
+    // Task 1 was assigned to worker 2 again, and will be reported under the new attempt. Task 3 had another attempt
     // since.
     env.expect(&["w2 < cancel 3#0"]);
     let on = |env: &Env, index| env.scheduler.processing_on(task(index)).map(|on| (on.0.0, on.1.0));

@@ -6,7 +6,7 @@ use datafusion::datasource::file_format::file_compression_type::FileCompressionT
 
 use super::*;
 
-/// The rows of a file as texts.
+/// The rows of a file as strings.
 async fn texts(bench: &Bench, table: &Arc<CsvTable>) -> Vec<Vec<String>> {
     let read = bench.read(table, 3).await.unwrap();
     let row = |row| read.columns().iter().map(|column| array_value_to_string(column, row).unwrap()).collect();

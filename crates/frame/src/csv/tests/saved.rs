@@ -60,7 +60,7 @@ fn utf_16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
     text.encode_utf16().flat_map(to_bytes).collect()
 }
 
-/// Encodes a text as Latin-1, which is a part of Windows-1252.
+/// Encodes a string as Latin-1, which is a part of Windows-1252.
 fn western(text: &str) -> Vec<u8> {
     text.chars().map(|letter| letter as u8).collect()
 }
@@ -69,7 +69,7 @@ fn fail(path: &str, error: &dyn std::error::Error) -> ! {
     panic!("{path}: {}", chain(error))
 }
 
-/// The rows of a file as texts.
+/// The rows of a file as strings.
 async fn answer(frames: &Frames, path: &str) -> Vec<Vec<String>> {
     frames.register("t", TableSource::new(path)).await.unwrap_or_else(|error| fail(path, &error));
     let query = "SELECT id, name, amount, day, seen, note FROM t ORDER BY id";
