@@ -151,7 +151,7 @@ impl Recorder {
             shared.wake.notify_one();
         }
         if let Some(ending) = ending {
-            tracing::warn!(file = %shared.path.display(), "the recording ends here; the scheduler continues: {ending}");
+            tracing::warn!(file = %shared.path.display(), "the recording stops; the scheduler continues: {ending}");
         }
     }
 }
@@ -167,7 +167,7 @@ impl RecorderShared {
         loop {
             let has_ended = self.take(&mut bytes);
             if let Err(error) = out.write_all(&bytes).and_then(|()| out.flush()) {
-                tracing::error!(file = %self.path.display(), %error, "the recording ends here; the scheduler continues");
+                tracing::error!(file = %self.path.display(), %error, "the recording stops; the scheduler continues");
                 self.fail();
                 return;
             }

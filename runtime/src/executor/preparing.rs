@@ -13,8 +13,7 @@ pub(super) enum Preparation {
     Ended,
 }
 
-/// Runs `prepare`, which needs a time limit of its own. The limit of this thread's task restarts its count from its
-/// end.
+/// Runs `prepare`, which needs a time limit of its own. The limit of this thread's task starts over at its end.
 pub fn preparing<R>(prepare: impl FnOnce() -> R) -> R {
     note(Preparation::Runs);
     let prepared = prepare();

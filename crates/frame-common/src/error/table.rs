@@ -6,7 +6,8 @@ use crate::table_format::TableFormat;
 
 /// The file extensions that are known.
 const EXTENSIONS: &str = ".csv, .tsv, .json, .jsonl, .ndjson, .parquet, .pq, .avro, .arrow or .feather, the text \
-                       formats also with .gz, .zst, .bz2 or .xz appended; or name the format (--format, TableSource::format)";
+                       formats also with .gz, .zst, .bz2 or .xz appended; or name the format \
+                       (--format, TableSource::format)";
 
 /// What to do about a file whose extension is not that of a table.
 fn about_extension(path: &str) -> String {

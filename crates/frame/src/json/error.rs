@@ -80,7 +80,8 @@ pub enum JsonTableError {
 
 /// The advice if the columns were inferred from a sample of the records.
 const INFER_MORE: &str = "infer the columns from more records (--option schema_infer_max_rec=1000000000, infer_rows \
-                    in a program, OPTIONS (schema_infer_max_rec 1000000000) in CREATE EXTERNAL TABLE), or give a schema";
+                    in a program, OPTIONS (schema_infer_max_rec 1000000000) in CREATE EXTERNAL TABLE), or give \
+                    a schema";
 const CHANGE: &str = "change the schema, or leave such rows out (on_bad_row skip)";
 
 impl JsonTableError {

@@ -34,7 +34,7 @@ pub trait Apply<A, R>: 'static {
     fn apply(&self, item: A) -> R;
 
     /// The closure's result for a string, which is not copied if the closure takes it by reference. Fails if items are
-    /// no strings.
+    /// not strings.
     fn apply_str(&self, text: &str) -> Result<R, Stop>;
 }
 
