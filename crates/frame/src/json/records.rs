@@ -285,11 +285,11 @@ impl RecordSplitter {
                 self.pass(self.at..self.at + end);
                 return Ok(true);
             }
-            ItemEnd::Incomplete if !self.at_end => {
+            ItemEnd::ToCome if !self.at_end => {
                 self.pass(self.at..self.buffer.len());
                 return Ok(false);
             }
-            ItemEnd::Incomplete => "the file ends in it",
+            ItemEnd::ToCome => "the file ends in it",
             ItemEnd::Lost(why) => why,
         };
         let message = format!("{}; the array's next item cannot be found, since {why}", broken.message);

@@ -26,7 +26,7 @@ use crate::sizes::auto_len;
 pub(crate) struct ZarrSource {
     /// The path or URL, without a slash at the end.
     root: String,
-    /// The array's description, as [`look`] gives it.
+    /// The array's description, as [`inspect_folder`] gives it.
     metadata: String,
     pub(crate) dtype: DType,
     pub(crate) shape: Dims,
