@@ -73,6 +73,9 @@ struct RecorderShared {
     backlog_bytes_max: usize,
 }
 
+// Unwind safety is part of the public API, and the locks of `parking_lot` lack it.
+impl std::panic::RefUnwindSafe for RecorderShared {}
+
 /// A running recording. Dropping it ends the recording and completes the file.
 #[derive(Debug)]
 pub struct Recording {
@@ -80,6 +83,10 @@ pub struct Recording {
     /// Disconnected when the writer has ended. The mutex is never locked: it lets threads share the node that has this.
     written: Mutex<Receiver<()>>,
 }
+
+// Unwind safety is part of the public API, and the locks of `parking_lot` lack it.
+impl std::panic::RefUnwindSafe for Recording {}
+impl std::panic::UnwindSafe for Recording {}
 
 impl Recording {
     /// Starts a recording of at most `limit_bytes` bytes in this file, and a thread that writes it.

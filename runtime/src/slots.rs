@@ -17,6 +17,10 @@ pub struct Slots {
     values: Mutex<HashMap<TypeId, ValueSlot>>,
 }
 
+// Unwind safety is part of the public API, and the locks of `parking_lot` lack it.
+impl std::panic::RefUnwindSafe for Slots {}
+impl std::panic::UnwindSafe for Slots {}
+
 impl Slots {
     /// The value of type `T`, made by `make` if there is none. `make` may ask for values of other types.
     pub fn get_or_init<T: Send + Sync + 'static>(&self, make: impl FnOnce() -> T) -> Arc<T> {

@@ -577,3 +577,10 @@ fn beyond_so_many_extra_threads_a_task_that_waits_keeps_its_slot() {
         ended += u32::from(threads.next().starts_with("executed"));
     }
 }
+
+#[test]
+fn the_handles_of_a_task_can_cross_catch_unwind() {
+    fn is_unwind_safe<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
+    is_unwind_safe::<starling_runtime::executor::Cancellation>();
+    is_unwind_safe::<starling_runtime::executor::TaskChild>();
+}

@@ -119,6 +119,10 @@ impl Disk for Folder {
 #[derive(Clone, Default)]
 pub struct Memory(Arc<Mutex<BTreeMap<String, Vec<u8>>>>);
 
+// Unwind safety is part of the public API, and the locks of `parking_lot` lack it.
+impl std::panic::RefUnwindSafe for Memory {}
+impl std::panic::UnwindSafe for Memory {}
+
 impl Memory {
     /// Makes an empty set of files.
     pub fn new() -> Memory {

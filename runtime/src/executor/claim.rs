@@ -23,6 +23,9 @@ pub(super) struct ExecutionClaim {
     commands: Mutex<Vec<Arc<CommandGroup>>>,
 }
 
+// Unwind safety is part of the public API, and the locks of `parking_lot` lack it.
+impl std::panic::RefUnwindSafe for ExecutionClaim {}
+
 /// The fate of an output that a thread has computed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExecutionEnd {

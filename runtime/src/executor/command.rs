@@ -22,6 +22,9 @@ use super::claim::Cancellation;
 #[derive(Debug)]
 pub(super) struct CommandGroup(Mutex<Option<Pid>>);
 
+// Unwind safety is part of the public API, and the locks of `parking_lot` lack it.
+impl std::panic::RefUnwindSafe for CommandGroup {}
+
 impl CommandGroup {
     fn lock(&self) -> MutexGuard<'_, Option<Pid>> {
         self.0.lock()

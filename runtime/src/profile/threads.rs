@@ -16,6 +16,10 @@ pub struct TaskThreads {
     threads: Mutex<Vec<Arc<TaskThread>>>,
 }
 
+// Unwind safety is part of the public API, and the locks of `parking_lot` lack it.
+impl std::panic::RefUnwindSafe for TaskThreads {}
+impl std::panic::UnwindSafe for TaskThreads {}
+
 /// A thread that runs tasks.
 pub(super) struct TaskThread {
     /// The system's number of the thread.
