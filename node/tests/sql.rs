@@ -173,7 +173,7 @@ fn a_wrong_use_says_what_to_do() {
     assert!(wrong(&["--table", "a=posts.csv,a=posts.csv"]).contains("--table names a twice"));
     assert!(wrong(&["--table", "a=none.csv"]).contains("table a: there is no file at none.csv"));
     fs::write(home.path("x.doc"), "x").unwrap();
-    assert!(wrong(&["--table", "a=x.doc"]).contains("x.doc does not say what it holds: it should end in .csv"));
+    assert!(wrong(&["--table", "a=x.doc"]).contains("x.doc has no known extension: it should end in .csv"));
     assert!(wrong(&["--output", "parquet"]).contains("give --output-file FILE.parquet"));
     assert!(wrong(&["--workers", "0"]).contains("give at least 1"));
     assert!(
@@ -269,7 +269,7 @@ struct Running {
 }
 
 /// The pause between two repetitions of an action.
-const AGAIN_AFTER: Duration = Duration::from_millis(300);
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 impl Running {
     fn start(mut command: Command, output: impl FnOnce(&mut Child) -> Box<dyn Read + Send>) -> Running {
@@ -310,13 +310,13 @@ impl Running {
         let mut done = Instant::now();
         while !seen.contains(text) {
             assert!(Instant::now() < deadline, "no {text:?} came, but:\n{seen}");
-            match self.said.recv_timeout(AGAIN_AFTER) {
+            match self.said.recv_timeout(RETRY_INTERVAL) {
                 Ok(bytes) => seen.push_str(&String::from_utf8_lossy(&bytes)),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => panic!("it ended without {text:?}:\n{seen}"),
             }
             // Output may arrive all the time, such as a query's progress.
-            if done.elapsed() >= AGAIN_AFTER {
+            if done.elapsed() >= RETRY_INTERVAL {
                 again();
                 done = Instant::now();
             }

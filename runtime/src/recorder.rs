@@ -11,10 +11,11 @@
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use starling_core::ids::Time;
 use starling_core::record::{Encoder, Ending, Header, MAGIC};
 use starling_core::scheduler::Event;
@@ -43,8 +44,8 @@ pub enum RecordError {
         /// The system's error.
         source: io::Error,
     },
-    /// The file exists and is no recording.
-    #[error("{path} exists and is no recording, so it is not replaced: give --record another file, or move it away")]
+    /// The file exists and is not a recording.
+    #[error("{path} exists and is not a recording, so it is not replaced: give --record another file, or move it away")]
     NotARecording {
         /// The file.
         path: PathBuf,
@@ -72,6 +73,9 @@ struct RecorderShared {
     backlog_bytes_max: usize,
 }
 
+// Unwind safety is part of the public API, and the locks of `parking_lot` lack it.
+impl std::panic::RefUnwindSafe for RecorderShared {}
+
 /// A running recording. Dropping it ends the recording and completes the file.
 #[derive(Debug)]
 pub struct Recording {
@@ -79,6 +83,10 @@ pub struct Recording {
     /// Disconnected when the writer has ended. The mutex is never locked: it lets threads share the node that has this.
     written: Mutex<Receiver<()>>,
 }
+
+// Unwind safety is part of the public API, and the locks of `parking_lot` lack it.
+impl std::panic::RefUnwindSafe for Recording {}
+impl std::panic::UnwindSafe for Recording {}
 
 impl Recording {
     /// Starts a recording of at most `limit_bytes` bytes in this file, and a thread that writes it.
@@ -117,7 +125,7 @@ impl Recording {
 
 impl Drop for Recording {
     fn drop(&mut self) {
-        let written = self.written.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let written = self.written.get_mut();
         let shared = &self.recorder.shared;
         let mut encoder = shared.lock();
         let last = encoder.last();
@@ -150,14 +158,14 @@ impl Recorder {
             shared.wake.notify_one();
         }
         if let Some(ending) = ending {
-            tracing::warn!(file = %shared.path.display(), "the recording ends here, and the scheduler goes on: {ending}");
+            tracing::warn!(file = %shared.path.display(), "the recording stops; the scheduler continues: {ending}");
         }
     }
 }
 
 impl RecorderShared {
     fn lock(&self) -> MutexGuard<'_, Encoder> {
-        self.encoder.lock().unwrap_or_else(PoisonError::into_inner)
+        self.encoder.lock()
     }
 
     /// Writes the gathered bytes until the recording ends. `_done` is dropped then, which tells [`Recording`] about it.
@@ -166,7 +174,7 @@ impl RecorderShared {
         loop {
             let has_ended = self.take(&mut bytes);
             if let Err(error) = out.write_all(&bytes).and_then(|()| out.flush()) {
-                tracing::error!(file = %self.path.display(), %error, "the recording ends here, and the scheduler goes on");
+                tracing::error!(file = %self.path.display(), %error, "the recording stops; the scheduler continues");
                 self.fail();
                 return;
             }
@@ -179,8 +187,8 @@ impl RecorderShared {
     /// Moves the gathered bytes to `bytes`, after a pause if there are few. Returns true if no more will follow.
     fn take(&self, bytes: &mut Vec<u8>) -> bool {
         let is_little = |encoder: &mut Encoder| encoder.pending_bytes() < WRITE_BYTES && !encoder.has_ended();
-        let waited = self.wake.wait_timeout_while(self.lock(), PAUSE, is_little);
-        let (mut encoder, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut encoder = self.lock();
+        self.wake.wait_while_for(&mut encoder, is_little, PAUSE);
         encoder.take(bytes);
         encoder.has_ended()
     }
@@ -240,7 +248,7 @@ fn create(path: &Path) -> Result<File, RecordError> {
             options.create_new(true);
         }
     }
-    // The names of tasks and the texts of errors are for the owner only.
+    // The names of tasks and the messages of errors are for the owner only.
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     let file = options.open(path).map_err(failed)?;
@@ -375,13 +383,13 @@ mod tests {
         let path = folder.path().join("thesis");
         std::fs::write(&path, "chapter one").unwrap();
         let error = Recording::start(&path, &header(), 1 << 30).unwrap_err();
-        assert!(error.to_string().contains("thesis exists and is no recording"), "{error}");
+        assert!(error.to_string().contains("thesis exists and is not a recording"), "{error}");
 
         let events = folder.path().join("events");
         drop(Recording::start(&events, &header(), 1 << 30).unwrap());
         std::fs::rename(&path, folder.path().join("events.1")).unwrap();
         let error = Recording::start(&events, &header(), 1 << 30).unwrap_err();
-        assert!(error.to_string().contains("events.1 exists and is no recording"), "{error}");
+        assert!(error.to_string().contains("events.1 exists and is not a recording"), "{error}");
         assert_eq!(read_file(&events), (vec![], Some(Ending::Stopped)));
         assert_eq!(std::fs::read(folder.path().join("events.1")).unwrap(), b"chapter one");
 
@@ -434,7 +442,7 @@ mod tests {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             // Disconnected once the test lets go.
             let _ = self.go_on.recv();
-            self.written.lock().unwrap().extend_from_slice(bytes);
+            self.written.lock().extend_from_slice(bytes);
             Ok(bytes.len())
         }
 
@@ -458,7 +466,7 @@ mod tests {
         assert!(recorder.shared.lock().pending_bytes() < backlog + 100);
         drop(let_go);
         drop(recording);
-        let (clients, ending) = read(&written.lock().unwrap());
+        let (clients, ending) = read(&written.lock());
         assert_eq!(ending, Some(Ending::FellBehind));
         assert!(clients.len() < 100_000 && clients.iter().copied().eq(0..clients.len() as u32));
     }

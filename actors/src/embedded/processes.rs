@@ -6,9 +6,10 @@
 
 use std::io::{BufRead, Write};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_client::{LocalOptions, ProcessesError};
 use starling_runtime::executor::current_task;
 use starling_runtime::mesh::{Multiaddr, parse_addr};
@@ -29,8 +30,8 @@ const WORKER_ENV: &str = "STARLING_LOCAL_WORKER";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest time in which the processes have to end by themselves.
 const END_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time between two looks at the processes.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The interval between polls of the processes.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn start(workers: usize) -> Result<Cluster, ProcessesError> {
     if std::env::var_os(WORKER_ENV).is_some() {
@@ -56,7 +57,7 @@ pub(super) async fn start(workers: usize) -> Result<Cluster, ProcessesError> {
     }
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
-        let there = timeout(LOOK_EVERY, cluster.wait_for_workers(workers)).await;
+        let there = timeout(POLL_INTERVAL, cluster.wait_for_workers(workers)).await;
         if let Ok(there) = there {
             there.map_err(ClusterError::from)?;
             return Ok(cluster);
@@ -107,7 +108,7 @@ impl WorkerOrder {
 }
 
 /// Runs a worker until the standard input is closed.
-async fn work() -> Result<(), String> {
+async fn work() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let (sender, order) = oneshot::channel();
     let (here, gone) = oneshot::channel::<()>();
     let listening = std::thread::Builder::new().name("starling-order".to_owned()).spawn(move || {
@@ -117,19 +118,19 @@ async fn work() -> Result<(), String> {
         let _ = std::io::copy(&mut input, &mut std::io::sink());
         drop(here);
     });
-    listening.map_err(|error| error.to_string())?;
+    listening?;
     let order = order.await.ok().flatten().ok_or("its standard input does not name a cluster")?;
     let LocalOptions { nthreads, memory, .. } = LocalOptions::new(order.workers);
     let config = NodeConfig {
         name: format!("worker-{}", order.number),
-        listen: vec![parse_addr(LOOPBACK).map_err(|error| error.to_string())?],
+        listen: vec![parse_addr(LOOPBACK)?],
         join: vec![order.join],
         secret: Some(order.secret),
         nthreads,
         memory: MemoryConfig { counts_process: true, ..memory },
         ..NodeConfig::new(NodeRole::Worker)
     };
-    let node = Node::start(config).await.map_err(|error| error.to_string())?;
+    let node = Node::start(config).await?;
     tokio::select! {
         _ = node.stopped() => {}
         _ = gone => {}
@@ -153,7 +154,7 @@ impl WorkerProcesses {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Child>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

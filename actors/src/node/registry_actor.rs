@@ -6,11 +6,12 @@
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use serde::{Deserialize, Serialize};
 use starling_core::ids::{NodeId, TaskId, Term};
 use starling_core::registry::{Delta, Digest, Holding, Registry};
@@ -100,11 +101,11 @@ impl Locations {
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Registry> {
-        self.registry.read().unwrap_or_else(PoisonError::into_inner)
+        self.registry.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Registry> {
-        self.registry.write().unwrap_or_else(PoisonError::into_inner)
+        self.registry.write()
     }
 
     /// The data that this node has heard of, for people.
@@ -206,7 +207,7 @@ impl RegistryActor {
         if left_out > 0 && !std::mem::replace(&mut self.has_warned, true) {
             tracing::warn!(
                 left_out,
-                "this node has more outputs than it tells others of: data sets and the largest ones go first"
+                "this node has more outputs than it announces: data sets and the largest ones are announced first"
             );
         }
         self.last_news = Instant::now();
@@ -248,7 +249,7 @@ impl RegistryActor {
             match opened {
                 Ok(link) => read_link(link, peer, inbox).await,
                 Err(error) => {
-                    tracing::debug!(peer = %peer.node, %error, "a link about the places of data could not be opened");
+                    tracing::debug!(peer = %peer.node, %error, "a link to the data registry could not be opened");
                     inbox.push(RegistryInput::LinkClosed { peer });
                 }
             }

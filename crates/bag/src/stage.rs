@@ -265,7 +265,7 @@ pub(super) fn unable(what: &str) -> FailureCause {
     FailureCause::Codec { message: format!("a closure of the plan cannot {what}") }
 }
 
-/// Turns a sink's stop into the task's result. A sink that has enough items is no failure.
+/// Turns a sink's stop into the task's result. A sink that has enough items is not a failure.
 pub(super) fn ended(outcome: Result<(), Stop>) -> Result<(), FailureCause> {
     match outcome {
         Ok(()) | Err(Stop::Enough) => Ok(()),
@@ -318,7 +318,7 @@ fn feed_csv(sink: &mut dyn RawSink, source: &CsvRange, given: &Given) -> Result<
             Ok(true) => {}
             Ok(false) => break,
             Err(malformed) if given.skips_bad_rows && malformed.is_misfit() => {
-                skipped.add(|| format!("byte {}: it has another number of fields", malformed.offset));
+                skipped.add(|| format!("byte {}: it has the wrong number of fields", malformed.offset));
                 continue;
             }
             Err(malformed) => {

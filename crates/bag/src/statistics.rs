@@ -71,7 +71,7 @@ impl Moments {
 
 /// A sink that computes the statistic, and the type of items that it takes.
 pub(crate) fn statistic_sink(statistic: Statistic) -> Result<(AnySink, ItemType), FailureCause> {
-    let not_a_number = || FailureCause::Codec { message: "the plan adds up items that are no numbers".into() };
+    let not_a_number = || FailureCause::Codec { message: "the plan adds up items that are not numbers".into() };
     Ok(match statistic {
         Statistic::Sum(kind) => with_number!(kind, N => {
             let add = |sum: &mut PartialSum, number: N| {
@@ -102,16 +102,16 @@ pub(crate) fn statistic_sink(statistic: Statistic) -> Result<(AnySink, ItemType)
 }
 
 fn folding<A: Data, S: Serialize + 'static>(state: S, add: fn(&mut S, A)) -> (AnySink, ItemType) {
-    (AnySink::new::<A>(Folding { state, add }), ItemType::of::<A>())
+    (AnySink::new::<A>(FoldSink { state, add }), ItemType::of::<A>())
 }
 
 /// A fold by a function of this crate. The output is the state.
-struct Folding<A, S> {
+struct FoldSink<A, S> {
     state: S,
     add: fn(&mut S, A),
 }
 
-impl<A: 'static, S: Serialize + 'static> Sink<A> for Folding<A, S> {
+impl<A: 'static, S: Serialize + 'static> Sink<A> for FoldSink<A, S> {
     fn push(&mut self, item: A) -> Result<(), Stop> {
         (self.add)(&mut self.state, item);
         Ok(())
@@ -149,7 +149,7 @@ fn deciding(decisive: bool) -> (AnySink, ItemType) {
     (AnySink::new::<bool>(Deciding { decisive, outcome: !decisive }), ItemType::of::<bool>())
 }
 
-/// Looks for one truth value and stops once it is found. The output is that value if it was found, else the other one.
+/// Looks for one boolean and stops once it is found. The output is that value if it was found, else the other one.
 struct Deciding {
     decisive: bool,
     outcome: bool,
@@ -241,6 +241,6 @@ mod tests {
     #[test]
     fn what_is_no_number_is_not_added_up() {
         let error = statistic_sink(Statistic::Sum(ScalarKind::String)).err().unwrap();
-        assert!(error.to_string().contains("no numbers"), "{error}");
+        assert!(error.to_string().contains("not numbers"), "{error}");
     }
 }

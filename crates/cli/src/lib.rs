@@ -123,7 +123,7 @@ enum NodeCommand {
     Secret(access::SecretCommand),
     /// Show the value of each option of a node, and where it comes from. Takes the options of a node.
     Config(Box<settings::SettingsOptions>),
-    /// Look for whatever keeps this machine and a cluster from working together. Fails if something is wrong.
+    /// Diagnose what keeps this machine and a cluster from working together. Fails if something is wrong.
     Doctor(doctor::DoctorOptions),
     /// Print the link to the dashboard of a running cluster, which shows it at work in a browser.
     #[cfg(feature = "dashboard")]
@@ -223,7 +223,7 @@ enum CliError {
     Secret(#[from] SecretError),
     #[error(transparent)]
     Ticket(#[from] TicketError),
-    #[error("--join has a ticket, which takes the place of {0}: leave out one of them")]
+    #[error("--join has a ticket, which replaces {0}: leave out one of them")]
     TwoCredentials(&'static str),
     #[error("{0} needs the cluster's secret, and this command has only a ticket")]
     NeedsSecret(&'static str),
@@ -238,9 +238,9 @@ enum CliError {
     #[error("these nodes have not confirmed: {members}; {remedy}")]
     Unconfirmed { members: String, remedy: &'static str },
     #[error("the async runtime could not be started: {0}")]
-    Runtime(std::io::Error),
+    Runtime(#[source] std::io::Error),
     #[error("the handlers for Ctrl-C and SIGTERM could not be installed: {0}")]
-    Signals(std::io::Error),
+    Signals(#[source] std::io::Error),
     #[error(transparent)]
     Node(#[from] NodeError),
     #[error(transparent)]
@@ -263,7 +263,7 @@ enum CliError {
     Unfinished { job: JobId, done: usize, of: usize },
     #[error("nobody leads this cluster: it makes no progress until more than half of its voters answer")]
     NoLeader,
-    #[error("something is wrong: the findings name the remedies")]
+    #[error("some checks have failed: each finding says what to do")]
     Unwell,
     #[error("interrupted: the task was cancelled")]
     Interrupted,
@@ -272,9 +272,13 @@ enum CliError {
     #[error("the profile cannot be written to {}: {source}", .path.display())]
     WriteProfile { path: PathBuf, source: std::io::Error },
     #[error("the output could not be written: {0}")]
-    Print(std::io::Error),
+    Print(#[source] std::io::Error),
     #[error("{}: {error}", .file.display())]
-    Record { file: PathBuf, error: ReadError },
+    Record {
+        file: PathBuf,
+        #[source]
+        error: ReadError,
+    },
     #[error("task {0} is not in this record: `node replay FILE` lists its jobs and failures")]
     NotRecorded(TaskId),
     #[error(transparent)]

@@ -20,7 +20,7 @@ use super::status::StatusView;
 use super::{CliError, eprint_line};
 
 /// The longest time that a stopping worker waits for the scheduler to move its outputs and let it go.
-const RETIRE_PATIENCE: Duration = Duration::from_secs(60);
+const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time between two checks for a leader.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -155,7 +155,7 @@ pub(super) async fn serve_until_stopped(
                 leave(node, role, &manager, hint).await;
             }
             End::Leaderless => {
-                eprint_line(format_args!("there was no scheduler for the time of --scheduler-timeout: leaving"));
+                eprint_line(format_args!("there was no scheduler within --scheduler-timeout: leaving"));
                 node.shutdown().await;
                 return Err(CliError::NoLeader);
             }
@@ -230,7 +230,7 @@ fn ready_line(node: &Node, listens: bool) -> String {
 }
 
 /// The message of a worker whose outputs are all on other workers.
-const LET_GO: &str = "the cluster has let this worker go";
+const LET_GO: &str = "the cluster has retired this worker";
 
 /// The command's outcome after the node has stopped by itself.
 fn exit_of(stopped: Stopped) -> Result<(), CliError> {
@@ -250,11 +250,11 @@ async fn leave(node: Node, role: NodeRole, manager: &ServiceManager, hint: &str)
         NodeRole::Scheduler | NodeRole::Service => eprint_line(format_args!("leaving; {hint}")),
         NodeRole::Auto | NodeRole::Joining | NodeRole::Worker => {
             eprint_line(format_args!("leaving, once other workers hold all of this worker's outputs; {hint}"));
-            if manager.extend(node.retire(RETIRE_PATIENCE)).await {
+            if manager.extend(node.retire(RETIRE_TIMEOUT)).await {
                 eprint_line(format_args!("{LET_GO}"));
             } else {
                 eprint_line(format_args!(
-                    "the scheduler did not let this worker go: outputs that only it holds are lost"
+                    "the scheduler did not retire this worker: outputs that only it holds are lost"
                 ));
             }
         }

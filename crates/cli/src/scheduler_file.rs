@@ -21,8 +21,8 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 /// The longest time for an answer from the file's addresses, before the file is read again. It grows with the
 /// wait, since questions that are given up only add to the load of a scheduler that many nodes join.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time between two looks at the file.
-const AGAIN_AFTER: Duration = Duration::from_millis(250);
+/// The interval between polls of the file.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The largest file that is read, in bytes.
 const FILE_BYTES_MAX: u64 = 16 << 10;
 
@@ -87,7 +87,7 @@ pub(super) async fn find_cluster(
             eprint_line(format_args!("waiting for the scheduler that writes {}: {problem}", path.display()));
             has_said = true;
         }
-        sleep(AGAIN_AFTER).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -99,7 +99,8 @@ fn read(path: &Path) -> Result<Vec<String>, String> {
     })?;
     let mut text = String::new();
     file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(|error| format!("it cannot be read: {error}"))?;
-    let content: Content = serde_json::from_str(&text).map_err(|error| format!("it is no scheduler file: {error}"))?;
+    let content: Content =
+        serde_json::from_str(&text).map_err(|error| format!("it is not a scheduler file: {error}"))?;
     if content.addresses.is_empty() { Err("it has no addresses".to_owned()) } else { Ok(content.addresses) }
 }
 

@@ -1,8 +1,9 @@
 //! The cluster as the dashboard shows it, for a program that shows it in its own way.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use starling_actors::{Cluster, NodeStatus};
 use starling_core::query::NbytesOf;
 use tokio::sync::{broadcast, watch};
@@ -13,7 +14,7 @@ use crate::source::{Asked, ClusterSource, Losses, Source};
 use crate::watcher::{Message, Watcher};
 
 /// The longest wait for the scheduler.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Looks at a cluster until it is dropped.
 pub struct Viewer {
@@ -48,7 +49,7 @@ impl Viewer {
 
     /// Replaces the status, which a client has to ask for.
     pub fn set_status(&self, status: NodeStatus) {
-        *self.status.write().unwrap_or_else(PoisonError::into_inner) = status;
+        *self.status.write() = status;
     }
 
     /// The state of the cluster, with what has happened since the viewer started.
@@ -58,7 +59,7 @@ impl Viewer {
 
     /// The sizes of the outputs by function, the largest first. Empty if the scheduler does not answer.
     pub async fn outputs(&self) -> Vec<NbytesOf> {
-        let mut outputs = match timeout(PATIENCE, self.watcher.source().outputs()).await {
+        let mut outputs = match timeout(REQUEST_TIMEOUT, self.watcher.source().outputs()).await {
             Ok(Ok(outputs)) => outputs,
             Ok(Err(_)) | Err(_) => Vec::new(),
         };

@@ -18,7 +18,7 @@ pub(crate) const SILENT: u16 = 1;
 /// The flag of a `Return` whose value has several parts, for different tasks.
 pub(crate) const PARTS: u16 = 2;
 
-/// The flag of a task's first frame in the tray, if the process may leave the task's output there.
+/// The flag of a task's first frame in the prefetch buffer, if the process may leave the task's output there.
 pub(crate) const QUIET: u16 = 4;
 
 /// The flag of a `Waits` for something else than tasks, such as a lock.
@@ -59,7 +59,7 @@ pub(crate) enum Kind {
     /// Brings a slot the socket for profiles. On that one, a question or its answer.
     Profile = 23,
     /// Brings a slot the memory with its next tasks.
-    Tray = 24,
+    Prefetch = 24,
     /// Several inputs.
     Inputs = 25,
     /// Brings a slot the pipe whose end kills it, with the processes that its tasks have started.
@@ -103,7 +103,7 @@ impl Kind {
         Kind::Waits,
         Kind::GoesOn,
         Kind::Profile,
-        Kind::Tray,
+        Kind::Prefetch,
         Kind::Inputs,
         Kind::Lifeline,
         Kind::Order,
@@ -118,7 +118,7 @@ impl Kind {
         Kind::ALL.into_iter().find(|kind| *kind as u8 == byte)
     }
 
-    /// True for the frames with which a slot tells of its task. All others come from clients.
+    /// True for the frames with which a slot reports its task. All others come from clients.
     pub(crate) fn is_of_slot(self) -> bool {
         matches!(self, Kind::Return | Kind::Raised | Kind::Waits | Kind::GoesOn)
     }
@@ -201,7 +201,7 @@ pub(crate) fn take(body: &mut Bytes, length: usize) -> Result<Bytes, HostError> 
 }
 
 fn too_short() -> HostError {
-    HostError::Protocol("a message that ends too early".to_owned())
+    HostError::Protocol("a truncated message".to_owned())
 }
 
 #[cfg(test)]
@@ -226,7 +226,7 @@ mod tests {
         bytes[4] = 99;
         assert_eq!(
             Header::decode(&bytes).unwrap_err().to_string(),
-            "the Python process sent what no Starling package sends: a message of kind 99"
+            "the Python process broke the protocol, and sent a message of kind 99"
         );
     }
 

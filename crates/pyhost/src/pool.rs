@@ -1,9 +1,10 @@
 //! The Python processes of this process's nodes.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_client::CurrentNode;
 use starling_core::ids::{Attempt, NodeId, TaskId};
 use starling_runtime::executor::preparing;
@@ -14,7 +15,7 @@ use crate::plugins::sync::catch_up;
 use crate::process::Process;
 use crate::slot::Slot;
 use crate::worker::PythonWorker;
-use crate::{ending, lock, memory};
+use crate::{ending, memory};
 
 /// The largest number of tasks, unless twice the number that run at the same time is larger. Each that waits for others
 /// keeps a thread of its process.
@@ -117,7 +118,7 @@ impl PythonHost {
     }
 
     fn processes(&self) -> MutexGuard<'_, Processes> {
-        lock(&self.processes)
+        self.processes.lock()
     }
 
     /// The number of processes that are kept for later tasks.
@@ -141,13 +142,13 @@ impl PythonHost {
     }
 
     /// Counts one more task, until the returned value is dropped.
-    pub(crate) fn enter(&self) -> Result<Place<'_>, HostError> {
+    pub(crate) fn enter(&self) -> Result<TaskPermit<'_>, HostError> {
         let mut processes = self.processes();
         if processes.busy >= self.tasks_max() {
             return Err(HostError::TooManyProcesses { count: processes.busy });
         }
         processes.busy += 1;
-        Ok(Place(self))
+        Ok(TaskPermit(self))
     }
 
     /// A process for a task of this node: the one that was used last, which has warm caches, or a new one. The wait for
@@ -336,7 +337,7 @@ impl PythonHost {
         // The guard may stop a process once more.
         while Instant::now() < deadline && processes.iter().any(|process| process.is_alive()) {
             processes.iter().for_each(|process| process.close());
-            std::thread::sleep(ending::LOOK_EVERY);
+            std::thread::sleep(ending::POLL_INTERVAL);
         }
         // If this fails, the process has ended.
         processes.iter().for_each(|process| drop(process.end()));
@@ -351,9 +352,9 @@ fn is_done(slot: &Slot) -> bool {
 }
 
 /// The place of a task among those of this process.
-pub(crate) struct Place<'a>(&'a PythonHost);
+pub(crate) struct TaskPermit<'a>(&'a PythonHost);
 
-impl Drop for Place<'_> {
+impl Drop for TaskPermit<'_> {
     fn drop(&mut self) {
         self.0.processes().busy -= 1;
     }

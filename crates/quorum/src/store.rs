@@ -12,9 +12,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
 use tokio::sync::watch;
@@ -339,7 +340,7 @@ impl QuorumStore {
                 Err(error) if is_full(&error) && self.broken().is_none() => {
                     let why = format!("{}: {error}", self.place);
                     if waits.is_none() {
-                        tracing::warn!(why, "the disk has no room; trying again until it has");
+                        tracing::warn!(why, "the disk is full; retrying until it has free space");
                     }
                     waits.get_or_insert_with(|| RoomWait::new(self, urgency, why));
                     // The channel also changes when the store breaks or ends.
@@ -348,7 +349,7 @@ impl QuorumStore {
                 }
                 done => {
                     if waits.is_some() && done.is_ok() {
-                        tracing::info!(place = self.place, "the disk has room again");
+                        tracing::info!(place = self.place, "the disk has free space again");
                     }
                     return done;
                 }
@@ -387,15 +388,15 @@ impl QuorumStore {
     }
 
     fn disk(&self) -> MutexGuard<'_, Box<dyn Disk>> {
-        self.disk.lock().unwrap_or_else(PoisonError::into_inner)
+        self.disk.lock()
     }
 
     fn status(&self) -> MutexGuard<'_, StoreStatus> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+        self.status.lock()
     }
 
     fn log(&self) -> MutexGuard<'_, CachedLog> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        self.log.lock()
     }
 }
 

@@ -3,13 +3,14 @@
 use std::any::{Any, type_name};
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use actix::{Actor, Addr, Context};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
 use starling_core::directory::{Answer, Ask, Holder};
 use starling_core::ids::NodeId;
@@ -30,7 +31,7 @@ use crate::wire::{ActorId, ActorInfo, MEMBERS_MAX, NAME_BYTES_MAX, ToHost};
 /// The time limit for a node's answer to a question.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time between two checks for hosted actors that have ended. actix does not report an actor's end.
-const SWEEP_EVERY: Duration = Duration::from_millis(100);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of nodes that are asked at the same time.
 const ASKED_AT_ONCE: usize = 32;
 
@@ -123,7 +124,7 @@ impl Actors {
     /// Decodes a value. Addresses inside it belong to these actors.
     ///
     /// # Errors
-    /// The bytes are no value of type `T`.
+    /// The bytes are not a value of type `T`.
     pub fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, postcard::Error> {
         scope(self, || postcard::from_bytes(bytes))
     }
@@ -149,8 +150,8 @@ impl Actors {
     pub async fn look_after(&self) {
         while !self.shared.mesh.is_closed() {
             // An idle node seldom wakes, but has to notice the end of the mesh.
-            drop(tokio::time::timeout(20 * SWEEP_EVERY, self.shared.table.filled()).await);
-            tokio::time::sleep(SWEEP_EVERY).await;
+            drop(tokio::time::timeout(20 * SWEEP_INTERVAL, self.shared.table.filled()).await);
+            tokio::time::sleep(SWEEP_INTERVAL).await;
             self.release(self.shared.table.sweep());
         }
         self.close();
@@ -399,7 +400,7 @@ impl Actors {
     }
 
     fn peers(&self) -> MutexGuard<'_, HashMap<NodeId, Weak<RemotePeer>>> {
-        self.shared.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.peers.lock()
     }
 
     pub(crate) fn peer(&self, node: NodeId) -> Arc<RemotePeer> {

@@ -134,7 +134,7 @@ class Task:
         self._value: Received | None = None
         self._callbacks: list[Callable[[], None]] | None = None
         self._fetches: deque[Fetch] | None = None
-        # True from a cancellation until the cluster tells of the end, which is known here by then.
+        # True from a cancellation until the cluster reports the end, which is known here by then.
         self._has_stale_end = False
 
     def __del__(self) -> None:
@@ -634,7 +634,7 @@ class Session:
 
     def read(self) -> None:
         """Reads until the connection ends."""
-        text = "the process that connects to the cluster has ended: make a new Client"
+        text = "the process that connects to the cluster has ended: create a new Client"
         # A thread that blocks in `recv` is also woken whenever the other side reads.
         readable = select.poll()
         try:
@@ -697,7 +697,7 @@ class Session:
         """Raises an error if the connection cannot be used."""
         if self._is_forked:
             raise errors.ClusterLost(
-                "this process was forked from the one that has the client: make a new Client here, or start the "
+                "this process was forked from the one that has the client: create a new Client here, or start the "
                 "process with multiprocessing's 'spawn' method"
             )
 

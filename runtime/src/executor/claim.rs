@@ -2,11 +2,12 @@
 //! task was cancelled.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 
 use futures::task::AtomicWaker;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::THREAD_CONTEXT;
 use super::command::CommandGroup;
@@ -21,6 +22,9 @@ pub(super) struct ExecutionClaim {
     /// The commands that the task has started, and that end with it.
     commands: Mutex<Vec<Arc<CommandGroup>>>,
 }
+
+// Unwind safety is part of the public API, and the locks of `parking_lot` lack it.
+impl std::panic::RefUnwindSafe for ExecutionClaim {}
 
 /// The fate of an output that a thread has computed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +81,7 @@ impl ExecutionClaim {
     }
 
     fn commands(&self) -> MutexGuard<'_, Vec<Arc<CommandGroup>>> {
-        self.commands.lock().unwrap_or_else(PoisonError::into_inner)
+        self.commands.lock()
     }
 
     /// Kills the commands that the task waits for.

@@ -52,7 +52,7 @@ typed! {
 
 /// Other blocks and shapes.
 impl AnyArray {
-    /// The same array in other blocks. Elements that are made anew, such as random ones or those of a file, are made in
+    /// The same array in other blocks. Elements that are generated, such as random ones or those of a file, are made in
     /// these blocks at once.
     ///
     /// ```no_run
@@ -83,7 +83,7 @@ impl AnyArray {
         self.then(&[], |node, _| reshaped(node, &wanted_shape(&node.shape(), shape.as_ref())?))
     }
 
-    /// All elements along one axis, in the order of their places, the last axis fastest.
+    /// All elements along one axis, in the order of their indices, the last axis fastest.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -101,7 +101,7 @@ impl AnyArray {
         self.ravel()
     }
 
-    /// The elements moved along an axis by `shift` places. Those that leave it at one end come in at the other.
+    /// The elements moved along an axis by `shift` indices. Those that leave it at one end come in at the other.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -128,7 +128,7 @@ impl AnyArray {
         self.then(&[], |node, _| pad::padded(node, widths.as_ref(), mode))
     }
 
-    /// Each element of an axis `count` times, one after the other. To repeat them in different numbers, name each place
+    /// Each element of an axis `count` times, one after the other. To repeat them in different numbers, name each index
     /// as often as it is wanted in [`take`](AnyArray::take).
     ///
     /// ```no_run
@@ -162,10 +162,10 @@ impl AnyArray {
         })
     }
 
-    /// All runs of `len` neighbouring elements of an axis, as a further last axis: window `n` begins at place `n`.
+    /// All runs of `len` neighbouring elements of an axis, as a further last axis: window `n` begins at index `n`.
     /// NumPy's `sliding_window_view`.
     ///
-    /// A plan has one step for each place of a window. For windows of thousands of elements,
+    /// A plan has one step for each index of a window. For windows of thousands of elements,
     /// [`map_overlap`](crate::Array::map_overlap) is cheaper.
     ///
     /// ```no_run
@@ -179,7 +179,9 @@ impl AnyArray {
             let axis = node.axis(axis)?;
             let places = node.grid.axes[axis].len();
             if len == 0 || len > places {
-                return Err(BuildError::Shape(format!("windows of {len} places do not fit axis {axis} of {places}")));
+                return Err(BuildError::Shape(format!(
+                    "windows of length {len} do not fit axis {axis} of length {places}"
+                )));
             }
             let shifted = (0..len).map(|start| {
                 let places = Steps { start, step: 1, len: places - len + 1 };
@@ -213,7 +215,7 @@ impl AnyArray {
 
 /// The shape that a list of lengths says, of which one may be -1.
 fn wanted_shape(from: &[usize], wanted: &[isize]) -> Result<Dims, BuildError> {
-    let unfit = || BuildError::Shape(format!("an array of shape {from:?} cannot get the shape {wanted:?}"));
+    let unfit = || BuildError::Shape(format!("an array of shape {from:?} cannot be reshaped to {wanted:?}"));
     let known = wanted.iter().filter(|len| **len != -1);
     let known = known.map(|len| usize::try_from(*len).map_err(|_| unfit())).collect::<Result<Dims, _>>()?;
     let others = known.iter().try_fold(1_usize, |count, len| count.checked_mul(*len)).ok_or_else(unfit)?;
@@ -224,6 +226,6 @@ fn wanted_shape(from: &[usize], wanted: &[isize]) -> Result<Dims, BuildError> {
     match wanted.len() - known.len() {
         0 => Ok(known),
         1 => wanted.iter().map(|len| if *len == -1 { free() } else { Ok(len.unsigned_abs()) }).collect(),
-        _ => Err(BuildError::Shape(format!("the shape {wanted:?} leaves more than one length open"))),
+        _ => Err(BuildError::Shape(format!("the shape {wanted:?} has more than one unknown dimension"))),
     }
 }

@@ -77,7 +77,7 @@ impl AnyArray {
         })
     }
 
-    /// The array at each place of an axis, without that axis. If the axis does not exist, this is one array with that
+    /// The array at each index of an axis, without that axis. If the axis does not exist, this is one array with that
     /// mistake.
     ///
     /// ```no_run
@@ -104,7 +104,7 @@ impl AnyArray {
     #[track_caller]
     pub fn split(&self, parts: usize, axis: isize) -> Vec<AnyArray> {
         if parts == 0 {
-            let problem = "an array cannot be split into no parts".to_owned();
+            let problem = "an array cannot be split into 0 parts".to_owned();
             return vec![self.then(&[], |_, _| Err(BuildError::Shape(problem)))];
         }
         let len = axis_len(self, axis).unwrap_or_default();
@@ -112,7 +112,7 @@ impl AnyArray {
         self.split_at((1..parts).map(end).collect::<Vec<_>>(), axis)
     }
 
-    /// The array in parts along an axis, which end before each of these places and at the end. The places ascend. A
+    /// The array in parts along an axis, which end before each of these indices and at the end. The indices ascend. A
     /// mistake gives one array that has it.
     ///
     /// ```no_run
@@ -127,7 +127,7 @@ impl AnyArray {
         let whole = self.then(&[], |node, _| {
             node.axis(axis)?;
             if !places.is_sorted() || places.last().is_some_and(|last| *last > len) {
-                return Err(BuildError::Shape(format!("axis {axis} of {len} places cannot be split at {places:?}")));
+                return Err(BuildError::Shape(format!("axis {axis} of length {len} cannot be split at {places:?}")));
             }
             Ok(rechunked(node, node.grid.clone()))
         });

@@ -22,7 +22,7 @@ use crate::node::NodeKind;
 use crate::run::{held, held_all};
 
 /// The number of times that a failed computation starts over.
-const AGAIN_MAX: u32 = 3;
+const RETRIES_MAX: u32 = 3;
 
 /// Counts how often a computation may still start over.
 ///
@@ -35,7 +35,7 @@ pub(crate) struct Retries {
 
 impl Retries {
     pub(crate) fn new() -> Retries {
-        Retries { left: AGAIN_MAX }
+        Retries { left: RETRIES_MAX }
     }
 
     /// Returns true if the computation should start over after `error`, and counts that.
@@ -145,7 +145,7 @@ impl AnyArray {
     /// The first mistake in the expression. [`ArrayError::Data`] if the cluster does not keep the array's own blocks.
     pub fn wait(&self) -> Result<Wait<Value>, ArrayError> {
         let NodeKind::Held(held) = &self.node()?.kind else {
-            let problem = "the cluster does not keep this array: persist it, and wait for the array that this returns";
+            let problem = "this array is not persisted: persist it, and wait for the array that this returns";
             return Err(ArrayError::Data(problem.to_owned()));
         };
         let blocks: Vec<Future<Value>> = held.blocks.iter().map(Future::untyped).collect();
@@ -154,7 +154,7 @@ impl AnyArray {
 }
 
 impl<T: Element> Array<T> {
-    /// Computes the array, and fetches all of its elements. Each block is put into its place as soon as it is here.
+    /// Computes the array, and fetches all of its elements. Each block is copied to its position as soon as it is here.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, ArrayError, Blocks};
@@ -192,7 +192,7 @@ impl<T: Element> Array<T> {
         let shape = self.shape();
         if shape.iter().any(|len| *len != 1) {
             return Err(ArrayError::Data(format!(
-                "an array of shape {shape:?} is no single value: reduce it over All axes, or compute it"
+                "an array of shape {shape:?} is not a scalar: reduce it over All axes, or compute it"
             )));
         }
         let chunk = chunk_of(self).await?;

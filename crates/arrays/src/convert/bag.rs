@@ -62,8 +62,7 @@ impl<T: Element + Data> Array<T> {
         self.check()?;
         if self.ndim() != 1 {
             let shape = self.shape();
-            let reason =
-                format!("the shape is {shape:?}, and a bag has one axis: reshape the array to one axis before");
+            let reason = format!("the shape is {shape:?}, and a bag has one axis: reshape the array to one axis first");
             return Err(ArrayError::Data(reason));
         }
         let held = held(self.untyped()).await?;
@@ -98,7 +97,7 @@ impl<T: Element> Array<T> {
         Ok(Array::of(joined(bag.cluster(), T::DTYPE, None, blocks).await?))
     }
 
-    /// A bag whose items are the array's blocks, in the order of their places, the last axis fastest. Each is a
+    /// A bag whose items are the array's blocks, in the order of their indices, the last axis fastest. Each is a
     /// partition of its own. Otherwise as [`to_bag`](Array::to_bag).
     ///
     /// ```no_run

@@ -57,7 +57,7 @@ impl<T: Element> Array<T> {
         self.places_along(-1) - self.places_along(-2)
     }
 
-    /// The place of each element along an axis.
+    /// The index of each element along an axis.
     #[track_caller]
     fn places_along(&self, axis: isize) -> Array<i64> {
         Array::of(self.untyped().then(&[], |node, _| {
@@ -111,6 +111,8 @@ pub fn meshgrid<T: Element>(arrays: &[&Array<T>], indexing: Indexing) -> Vec<Arr
 fn one_axis(shape: &[usize]) -> Result<usize, BuildError> {
     match shape {
         [len] => Ok(*len),
-        _ => Err(BuildError::Shape(format!("an array of shape {shape:?} is no line: give one with a single axis"))),
+        _ => Err(BuildError::Shape(format!(
+            "an array of shape {shape:?} is not one-dimensional: reshape it to one axis"
+        ))),
     }
 }

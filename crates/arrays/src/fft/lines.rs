@@ -218,10 +218,10 @@ fn of_lines<F: Part>(lines: &Chunk, transform: Transform, scale: f64) -> Result<
 }
 
 fn refused(error: realfft::FftError) -> KernelError {
-    KernelError::Argument(format!("a line cannot be transformed: {error}"))
+    KernelError::Argument(format!("the Fourier transform along an axis failed: {error}"))
 }
 
-/// The elements as complex numbers, in the order of their places.
+/// The elements as complex numbers, in the order of their indices.
 fn complex_numbers<F: Part>(chunk: &Chunk) -> Result<Vec<Complex<F>>, KernelError> {
     if let Some(elements) = chunk.elements::<F::Complex>() {
         return Ok(elements.to_vec());

@@ -121,11 +121,11 @@ impl AnyArray {
     #[cfg(not(feature = "linalg"))]
     #[track_caller]
     fn stretches(&self) -> AnyArray {
-        let problem = "this norm follows from singular values: build starling with the feature `linalg`";
+        let problem = "this norm needs singular values: build starling with the feature `linalg`";
         self.then(&[], |_, _| Err(BuildError::Shape(problem.to_owned())))
     }
 
-    /// The elements, integers and truth values as `float64`.
+    /// The elements, integers and booleans as `float64`.
     #[track_caller]
     fn inexact(&self) -> AnyArray {
         if self.dtype().is_inexact() { self.clone() } else { self.astype(DType::Float64) }

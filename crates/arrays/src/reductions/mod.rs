@@ -53,7 +53,7 @@ impl AnyArray {
             {
                 return Ok(viewed(input, View::whole(&input.shape())));
             }
-            let problem = "keepdims belongs right behind a reduction, as in x.mean(0).keepdims()";
+            let problem = "keepdims must directly follow a reduction, as in x.mean(0).keepdims()";
             Err(BuildError::Shape(problem.to_owned()))
         })
     }
@@ -67,7 +67,7 @@ fn reduced(node: &Arc<Node>, reduction: Reduction, axes: &[bool]) -> Result<Node
     match reduction.fold {
         Fold::ArgMin | Fold::ArgMax if folded != 1 && folded != axes.len() => {
             let name = reduction.name();
-            return Err(BuildError::Shape(format!("{name} gives one place: reduce one axis, or All")));
+            return Err(BuildError::Shape(format!("{name} returns one index: reduce one axis, or All")));
         }
         Fold::ArgMin | Fold::ArgMax | Fold::Min | Fold::Max => {
             let shape = node.shape();
@@ -140,10 +140,10 @@ reductions! { Real:
     min Min gives T;
     /// The largest element along `axes`; NaN if one is NaN.
     max Max gives T;
-    /// The place of the first smallest element along an axis, or in the order of all elements for [`All`](crate::All).
+    /// The index of the first smallest element along an axis, or in the order of all elements for [`All`](crate::All).
     /// NaN counts as the smallest.
     argmin ArgMin gives i64;
-    /// The place of the first largest element along an axis, or in the order of all elements for [`All`](crate::All).
+    /// The index of the first largest element along an axis, or in the order of all elements for [`All`](crate::All).
     /// NaN counts as the largest.
     argmax ArgMax gives i64;
 }

@@ -1,4 +1,4 @@
-//! Reductions of labelled places along an axis, such as the mean of each month over many years.
+//! Reductions of labelled elements along an axis, such as the mean of each month over many years.
 //!
 //! As other reductions, they end the stage that makes their elements: each task folds its own blocks into a table of all
 //! groups, and the tables meet in a tree.
@@ -21,10 +21,10 @@ const LABELS_TOGETHER: usize = 1 << 17;
 
 /// Reductions by group.
 impl AnyArray {
-    /// The reduction of the places of each group along `axis`, which gets the length `groups`. `labels` has the group
-    /// of each place, from 0 on. Places with a negative label are left out.
+    /// The reduction of the elements of each group along `axis`, which gets the length `groups`. `labels` has the group
+    /// of each index, from 0 on. Indices with a negative label are left out.
     ///
-    /// The mean of a group without places is NaN, and its sum 0. Its smallest and largest element are NaN as well, or
+    /// The mean of an empty group is NaN, and its sum 0. Its smallest and largest element are NaN as well, or
     /// fail the computation if the elements are integers.
     ///
     /// ```no_run
@@ -50,7 +50,7 @@ impl AnyArray {
         self.then(&[&given], |node, given| {
             if let Some((place, label)) = (0_usize..).zip(labels).find(|(_, label)| **label >= groups as i64) {
                 return Err(BuildError::Shape(format!(
-                    "label {label} at place {place} has no group: there are {groups}, numbered from 0"
+                    "label {label} at index {place} has no group: there are {groups}, numbered from 0"
                 )));
             }
             group_reduced(node, &only(given), groups, axis, reduction)
@@ -87,9 +87,9 @@ macro_rules! group_reductions {
 }
 
 group_reductions! { Number:
-    /// The sum of the places of each group along `axis`. See [`group_reduce`](AnyArray::group_reduce).
+    /// The sum of the elements of each group along `axis`. See [`group_reduce`](AnyArray::group_reduce).
     group_sum Sum gives T::Sum;
-    /// The mean of the places of each group along `axis`. See [`group_reduce`](AnyArray::group_reduce).
+    /// The mean of the elements of each group along `axis`. See [`group_reduce`](AnyArray::group_reduce).
     ///
     /// ```no_run
     /// # use starling_arrays::Array;
@@ -119,7 +119,7 @@ fn group_reduced(
     if shape.as_slice() != [cuts.len()] {
         let len = cuts.len();
         return Err(BuildError::Shape(format!(
-            "labels of shape {shape:?} do not fit axis {axis}: give one for each of its {len} places"
+            "labels of shape {shape:?} do not fit axis {axis}: give one for each of its {len} indices"
         )));
     }
     let labels = match labels.dtype {

@@ -14,7 +14,7 @@ use self::pid_file::PidFile;
 use super::config::ConfigFile;
 use super::connection::ConnectionOptions;
 use super::log::LogFormat;
-use super::parse::parse_addrs;
+use super::parse::{parse_addrs, parse_duration};
 use super::running::{Ended, TimeLimits};
 use super::serve::{self, NodeOptions, RoleOption};
 use super::ticket_text::take_from_args;
@@ -38,31 +38,31 @@ pub(super) struct LaunchOptions {
     #[arg(long, value_name = "NAME")]
     interface: Option<String>,
 
-    /// Leave the cluster in order after this time, such as 90s, 30min or 12h.
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    /// Leave the cluster gracefully after this time, such as 90s, 30min or 12h.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     lifetime: Option<Duration>,
 
-    /// Make --lifetime longer or shorter by up to this time, by chance, so that not all workers leave at once.
-    #[arg(long, value_name = "TIME", value_parser = parse_time, requires = "lifetime")]
+    /// Make --lifetime longer or shorter by up to this time, at random, so that not all workers leave at once.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "lifetime")]
     lifetime_stagger: Option<Duration>,
 
-    /// Start again after --lifetime.
+    /// Restart after --lifetime.
     #[arg(long, requires = "lifetime")]
     lifetime_restart: bool,
 
     /// The longest time to wait for a scheduler and to keep trying to join it, such as 60s. The default is not to wait.
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     death_timeout: Option<Duration>,
 
-    /// End when the cluster has had no scheduler for this time, such as 60s. The default is to wait for the next one.
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    /// Exit when the cluster has had no scheduler for this time, such as 60s. The default is to wait for the next one.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     scheduler_timeout: Option<Duration>,
 
-    /// Write the number of this process to a file, which is removed at the end.
+    /// Write the process id (PID) to a file, which is removed on exit.
     #[arg(long, value_name = "FILE")]
     pid_file: Option<PathBuf>,
 
-    /// The form of the log and of the node's messages on standard error. The default is the value of
+    /// The format of the log and of the node's messages on standard error. The default is the value of
     /// STARLING_LOG_FORMAT, or else text.
     #[arg(long, value_enum)]
     pub(super) log_format: Option<LogFormat>,
@@ -78,15 +78,15 @@ pub(super) enum LaunchError {
     #[error("there is no interface {name} with an address: this machine has {known}")]
     NoInterface { name: String, known: String },
     #[error("the network interfaces could not be listed: {0}; give an address by --listen")]
-    Interfaces(std::io::Error),
-    #[error("the process's number cannot be written to {}: {source}", .path.display())]
+    Interfaces(#[source] std::io::Error),
+    #[error("the process id cannot be written to {}: {source}", .path.display())]
     PidFile { path: PathBuf, source: std::io::Error },
     #[error("the node could not be started again after its lifetime: {0}")]
-    Restart(std::io::Error),
+    Restart(#[source] std::io::Error),
     #[error("this program was not called with --nworkers itself: start one process for each worker")]
     OtherArguments,
     #[error("a worker's process could not be started: {0}")]
-    StartWorker(std::io::Error),
+    StartWorker(#[source] std::io::Error),
     #[error("{failed} of {count} workers have failed: their own errors say why")]
     WorkersFailed { failed: usize, count: usize },
 }
@@ -118,14 +118,14 @@ pub(super) fn launch(
         if parse_addrs(&listen)?.iter().any(|addr| *addr != on_free_port(addr)) {
             return Err(LaunchError::SharedPort.into());
         }
-        let place = Place::of(given)?;
+        let place = NodePlacement::of(given)?;
         // The workers would not notice options that conflict with a ticket.
         place.connection.ticket_in_join(&place.file)?;
         let (own, ticket) = take_from_args(std::env::args_os().skip(1));
         let secret = ticket.map(|ticket| ticket.to_text()).or_else(in_environment);
         return workers::serve(place.args_of_workers(count, &own)?, secret.as_deref());
     }
-    if options.death_timeout.is_some() && Place::of(given)?.is_first()? {
+    if options.death_timeout.is_some() && NodePlacement::of(given)?.is_first()? {
         return Err(CliError::NoCluster);
     }
     let lifetime = options.lifetime.map(|lifetime| {
@@ -149,7 +149,7 @@ fn on_interface(name: &str, given: &ArgMatches, args: &[OsString]) -> Result<Nod
     if ["listen", "no_listen"].iter().any(|id| given.value_source(id) == Some(ValueSource::CommandLine)) {
         return Err(LaunchError::TwoPlaces.into());
     }
-    let addrs = interface::listen_addrs(name, Place::of(given)?.port()?)?;
+    let addrs = interface::listen_addrs(name, NodePlacement::of(given)?.port()?)?;
     let listen = addrs.into_iter().flat_map(|addr| ["--listen".into(), OsString::from(addr)]);
     // The arguments were read before, and addresses of the system are right.
     let (cli, _) = read_args(args.iter().cloned().chain(listen)).map_err(|_| LaunchError::TwoPlaces)?;
@@ -157,7 +157,7 @@ fn on_interface(name: &str, given: &ArgMatches, args: &[OsString]) -> Result<Nod
 }
 
 /// The options that say which node of a cluster this one is.
-struct Place {
+struct NodePlacement {
     connection: ConnectionOptions,
     file: ConfigFile,
     role: Option<RoleOption>,
@@ -169,8 +169,8 @@ struct Place {
     no_data_dir: bool,
 }
 
-impl Place {
-    fn of(given: &ArgMatches) -> Result<Place, CliError> {
+impl NodePlacement {
+    fn of(given: &ArgMatches) -> Result<NodePlacement, CliError> {
         // The options were read from the same arguments before.
         let Ok(connection) = ConnectionOptions::from_arg_matches(given) else { return Err(CliError::NoCluster) };
         let file = ConfigFile::load(connection.config.as_deref())?;
@@ -178,7 +178,7 @@ impl Place {
         let (threads, name) = (given.get_one::<u32>("threads").copied(), given.get_one::<String>("name").cloned());
         let says_where = given.get_flag("no_listen") || given.contains_id("interface") || given.contains_id("listen");
         let no_data_dir = given.get_flag("no_data_dir");
-        Ok(Place { connection, file, role, threads, name, says_where, no_data_dir })
+        Ok(NodePlacement { connection, file, role, threads, name, says_where, no_data_dir })
     }
 
     /// True if no option names a cluster.
@@ -237,48 +237,13 @@ fn on_free_port(addr: &Multiaddr) -> Multiaddr {
     addr.iter().map(|part| if let Protocol::Tcp(_) = part { Protocol::Tcp(0) } else { part }).collect()
 }
 
-/// The longest time that can be given.
-const TIME_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
-
-/// Parses a time such as `90`, `90s`, `30min` or `1.5 h`.
-pub(super) fn parse_time(text: &str) -> Result<Duration, String> {
-    let text = text.trim();
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
-    let factor = match unit.trim() {
-        "" | "s" | "sec" | "second" | "seconds" => 1.0,
-        "m" | "min" | "minute" | "minutes" => 60.0,
-        "h" | "hour" | "hours" => 3_600.0,
-        "d" | "day" | "days" => 86_400.0,
-        _ => return Err(format!("{text} is not a time: write it as 90s, 30min or 12h")),
-    };
-    let seconds = number.parse::<f64>().map_err(|_| format!("{text} is not a time: write it as 90s, 30min or 12h"))?;
-    match Duration::try_from_secs_f64(seconds * factor) {
-        Ok(Duration::ZERO) => Err("no time at all is too short".to_owned()),
-        Ok(time) if time <= TIME_MAX => Ok(time),
-        Ok(_) | Err(_) => Err(format!("{text} is too long")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::USAGE;
     use super::*;
 
-    fn place(args: &[&str]) -> Place {
-        Place::of(&read_args(["node", "--config", "/dev/null"].iter().chain(args)).unwrap().1).unwrap()
-    }
-
-    #[test]
-    fn times_are_read_with_their_units() {
-        let times = ["90", "90 s", "30min", "1.5h", "2 days"].map(|text| parse_time(text).unwrap().as_secs());
-        assert_eq!(times, [90, 90, 1_800, 5_400, 172_800]);
-    }
-
-    #[test]
-    fn what_is_no_time_is_refused() {
-        let refused =
-            ["", "h", "-1s", "1.2.3s", "3 weeks", "0", "99999999999999999999d"].map(|text| parse_time(text).is_err());
-        assert_eq!(refused, [true; 7]);
+    fn place(args: &[&str]) -> NodePlacement {
+        NodePlacement::of(&read_args(["node", "--config", "/dev/null"].iter().chain(args)).unwrap().1).unwrap()
     }
 
     #[test]
@@ -300,7 +265,7 @@ mod tests {
         std::fs::write(file.path(), text).unwrap();
         let own = ["--join", "a", "--nworkers", "2"];
         let args = ["node", "--config", file.path().to_str().unwrap()];
-        let place = Place::of(&read_args(args.iter().chain(&own)).unwrap().1).unwrap();
+        let place = NodePlacement::of(&read_args(args.iter().chain(&own)).unwrap().1).unwrap();
         let workers = place.args_of_workers(2, &own.map(OsString::from)).unwrap();
         [0, 1].map(|worker: usize| {
             let at = workers[worker].iter().position(|arg| arg == option)?;

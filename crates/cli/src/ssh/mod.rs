@@ -51,7 +51,7 @@ pub(super) struct SshOptions {
     #[arg(long, value_name = "ARG", allow_hyphen_values = true)]
     ssh_arg: Vec<String>,
 
-    /// Go on without workers that do not start. Otherwise one of them ends the whole cluster.
+    /// Continue without workers that do not start. Otherwise one of them ends the whole cluster.
     #[arg(long)]
     keep_going: bool,
 
@@ -71,7 +71,7 @@ pub(super) struct SshOptions {
 /// The reasons why `node ssh` has ended or not begun.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SshError {
-    #[error("{0:?} is no host for ssh: write HOST, USER@HOST or a name from ~/.ssh/config")]
+    #[error("{0:?} is not a host for ssh: write HOST, USER@HOST or a name from ~/.ssh/config")]
     Host(String),
     #[error("{0} would run a scheduler without workers: name more hosts, or the same one again")]
     NoWorkers(String),
@@ -80,14 +80,16 @@ pub(super) enum SshError {
     #[error("the options for workers are wrong: {0}")]
     WorkerOptions(String),
     #[error("ssh could not be started: {0}; install the client of OpenSSH")]
-    NoSsh(std::io::Error),
+    NoSsh(#[source] std::io::Error),
     #[error("this program could not be read for a copy: {0}; name one on the machines with --program PATH")]
-    OwnProgram(std::io::Error),
+    OwnProgram(#[source] std::io::Error),
     #[error(
-        "{host} has another system ({there}) than this program ({here}): build the program for it, and name it with --program \
-         PATH"
+        "{host} has a different platform ({there}) than this program ({here}): build the program for it, and name it \
+         with --program PATH"
     )]
     OtherSystem { host: String, there: String, here: String },
+    #[error("{host}: {source}")]
+    Io { host: String, source: std::io::Error },
     #[error("{host}: {reason}")]
     Failed { host: String, reason: String },
     #[error("the scheduler on {host} has ended: {reason}")]
@@ -212,7 +214,7 @@ struct SshCluster<'a> {
 }
 
 impl SshCluster<'_> {
-    /// Starts the nodes, and tells of those that end. Returns when the cluster cannot go on.
+    /// Starts the nodes, and reports those that end. Returns when the cluster cannot go on.
     async fn run(&mut self, scheduler: &str, mut workers: Vec<&str>) -> Result<(), CliError> {
         let without = self.provide(scheduler, &workers).await?;
         workers.retain(|host| !without.contains(*host));

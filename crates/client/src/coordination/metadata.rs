@@ -67,8 +67,8 @@ impl Metadata {
     ///
     /// # Errors
     /// [`CoordinationError::Json`] if the value has no JSON. [`Refused::NotAnObject`](super::Refused::NotAnObject) if
-    /// the path leads through a number, a text or an array. [`Refused::TooLarge`](super::Refused::TooLarge) if a text
-    /// or array has more than 64 KiB. Otherwise another [`CoordinationError`].
+    /// the path leads through a number, a string or an array. [`Refused::TooLarge`](super::Refused::TooLarge) if a
+    /// string or array has more than 64 KiB. Otherwise another [`CoordinationError`].
     pub async fn set(&self, path: impl IntoPath, value: &(impl Serialize + ?Sized)) -> Result<(), CoordinationError> {
         let path = path.into_path();
         let value = serde_json::to_value(value).map_err(|error| no_json(&error))?;
@@ -128,7 +128,7 @@ fn build(path: &[String], leaves: &[(Path, String)]) -> Result<Option<Value>, Co
             let below = at.entry(key.clone()).or_insert_with(|| Value::Object(Map::new()));
             let Value::Object(object) = below else {
                 return Err(CoordinationError::Json(format!(
-                    "the metadata has something below {key}, which is no object"
+                    "the metadata has something below {key}, which is not an object"
                 )));
             };
             at = object;

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::future::Future;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use object_store::path::Path;
+use parking_lot::Mutex;
 use starling_runtime::executor::stop_if_cancelled;
 
 use super::error::ReadError;
@@ -14,7 +14,7 @@ use crate::paths::{shown_url, without_user};
 use crate::stores::{AbortOnDrop, MakeError, Remote, environment, open, threads};
 
 /// The interval at which a thread that waits for a store checks if its task was cancelled.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The stores, by scheme, host and port.
 static STORES: Mutex<Option<HashMap<String, Remote>>> = Mutex::new(None);
@@ -53,7 +53,7 @@ pub(super) fn parts(url: &str) -> Result<(&str, &str, &str), ReadError> {
     let (scheme, rest) = url.split_once("://").ok_or_else(|| bad(url, "it has no scheme"))?;
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     if without_user(scheme, host) != host {
-        return Err(bad(url, "it names a user, whom errors would show; leave the user out"));
+        return Err(bad(url, "it contains a user name, which errors would reveal; leave the user out"));
     }
     if host.is_empty() || path.is_empty() {
         return Err(bad(url, format!("write it as {scheme}://HOST/PATH, or s3://BUCKET/PATH")));
@@ -76,7 +76,7 @@ pub(super) fn locate(url: &str) -> Result<Located, ReadError> {
     };
     let location = location.map_err(|error| bad(url, error.to_string()))?;
     let key = format!("{scheme}://{host}");
-    let mut stores = STORES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut stores = STORES.lock();
     let stores = stores.get_or_insert_default();
     let remote = match stores.get(&key) {
         Some(remote) => remote.clone(),
@@ -98,7 +98,7 @@ pub(super) fn locate(url: &str) -> Result<Located, ReadError> {
 pub fn set_environment(bucket: &str, environment: &[(&str, &str)]) {
     let environment: Vec<_> = environment.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     let made = open("s3", bucket, &environment).unwrap();
-    STORES.lock().unwrap().get_or_insert_default().insert(format!("s3://{bucket}"), made);
+    STORES.lock().get_or_insert_default().insert(format!("s3://{bucket}"), made);
 }
 
 /// Waits for an operation of a store, which runs on the stores' own threads. So the caller may be a thread of a runtime
@@ -113,7 +113,7 @@ pub(super) fn wait<T: Send + 'static>(work: impl Future<Output = T> + Send + 'st
         let _ = sender.send(work.await);
     }));
     loop {
-        match receiver.recv_timeout(LOOK_EVERY) {
+        match receiver.recv_timeout(POLL_INTERVAL) {
             Ok(output) => return Ok(output),
             Err(RecvTimeoutError::Timeout) => stop_if_cancelled(),
             Err(RecvTimeoutError::Disconnected) => {
@@ -140,7 +140,7 @@ mod tests {
         assert!(Arc::ptr_eq(&located.remote.store, &other.remote.store));
         for (url, expected) in [
             ("hdfs:///logs/a.txt", "write it as hdfs://HOST/PATH"),
-            ("hdfs://me@namenode/a.txt", "it names a user"),
+            ("hdfs://me@namenode/a.txt", "it contains a user name"),
             ("ftp://host/a.txt", "abfss:// and hdfs:// are known"),
         ] {
             let error = locate(url).map(drop).unwrap_err().to_string();

@@ -17,7 +17,7 @@ pub enum CsvTableError {
     /// The files are not where workers can read them.
     #[error(transparent)]
     Files(#[from] FilesError),
-    /// A text does not fit its column's type.
+    /// A string does not fit its column's type.
     #[error(
         "{path}, line {line}: {value:?} in column {column} is not of type {data_type}; {}give the column another type (option types), or \
          skip bad rows",
@@ -151,14 +151,14 @@ pub enum CsvTableError {
     Client(#[from] ClientError),
 }
 
-/// The advice for a text that is not a number: an option to read it as one, or as NULL.
+/// The advice for a string that is not a number: an option to read it as one, or as NULL.
 fn remedy(value: &str) -> &'static str {
     match value.bytes().any(|byte| byte.is_ascii_digit()) {
         true if value.contains([',', '.']) => {
-            "say what numbers have before decimals (option decimal) and between thousands (option thousands), "
+            "set the decimal separator (option decimal) and the thousands separator (option thousands), "
         }
         true => "",
-        false => "name that text in the option nulls if it stands for no value, ",
+        false => "name that string in the option nulls if it means NULL, ",
     }
 }
 

@@ -17,7 +17,7 @@ pub enum RowsError {
         columns: Vec<String>,
     },
     /// Two columns have the same name, so that rows could not tell them apart.
-    #[error("two columns are named {column:?}: give one of them another name, as by AS in the query")]
+    #[error("two columns are named {column:?}: rename one of them with AS in the query")]
     Ambiguous {
         /// The name.
         column: String,
@@ -40,7 +40,7 @@ pub enum RowsError {
         /// The type that was asked for.
         wanted: &'static str,
     },
-    /// A value is NULL, and the type that was asked for is no `Option`.
+    /// A value is NULL, and the type that was asked for is not an `Option`.
     #[error(
         "column {column:?} is NULL in row {row} of partition {partition}: ask for Option<{wanted}>, or leave such rows \
          out with WHERE {column:?} IS NOT NULL"

@@ -12,7 +12,7 @@ use super::{Fold, Partial, Reduction};
 use crate::ops::{self, Ahead, Filler, Loop, Register, Vectors, columns};
 use crate::{Chunk, Complex64, DType, Element, KernelError, Kind};
 
-/// The rows and columns of a tile, and the places of their results.
+/// The rows and columns of a tile, and the indices of their results.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Span {
     pub(crate) rows: usize,
@@ -71,7 +71,7 @@ pub(crate) const FOLDED_ROWS: usize = 64;
 const SHORT: usize = 16;
 
 /// A reduction on its way over a block.
-pub(crate) struct Folding {
+pub(crate) struct BlockReduction {
     parts: SmallVec<[Part; 2]>,
     /// Memory for what the loops of the parts make.
     scratch: [Register; 2],
@@ -86,12 +86,12 @@ struct Part {
     states: Box<dyn States>,
 }
 
-impl Folding {
+impl BlockReduction {
     /// Begins a reduction of elements of type `dtype` to `len` results.
     ///
     /// # Errors
     /// If the reduction does not take the type.
-    pub(crate) fn new(reduction: Reduction, dtype: DType, len: usize) -> Result<Folding, KernelError> {
+    pub(crate) fn new(reduction: Reduction, dtype: DType, len: usize) -> Result<BlockReduction, KernelError> {
         reduction.result(dtype)?;
         let wide = wide(reduction.fold, dtype);
         let skips_nan = reduction.skips_nan && dtype.is_inexact();
@@ -116,7 +116,7 @@ impl Folding {
             let made = loops.last().map(|(_, dtype)| *dtype);
             Part { loops, dtype: made.or((number == 0).then_some(dtype)), states }
         });
-        Ok(Folding { parts: parts.collect(), scratch: Default::default() })
+        Ok(BlockReduction { parts: parts.collect(), scratch: Default::default() })
     }
 
     /// Folds a tile, whose values lie row by row. If `folds_cols`, each row has one result, else each column. `is_last`
@@ -203,7 +203,7 @@ pub(super) fn merge(reduction: Reduction, partials: &[&Partial]) -> Result<Parti
             chunks = chunks.get(taken..).unwrap_or_default();
         }
     }
-    let folding = Folding {
+    let folding = BlockReduction {
         parts: states.into_iter().map(|states| Part { loops: SmallVec::new(), dtype: None, states }).collect(),
         scratch: Default::default(),
     };
@@ -262,7 +262,7 @@ fn states(reduction: Reduction, wide: DType, len: usize, merges: bool) -> Result
     })
 }
 
-/// The states of extremes, or of their places.
+/// The states of extremes, or of their indices.
 fn ranked<const IS_MAX: bool>(wide: DType, skips_nan: bool, has_places: bool, len: usize) -> Box<dyn States> {
     fn of<T: Ranked, const IS_MAX: bool, const SKIPS_NAN: bool>(has_places: bool, len: usize) -> Box<dyn States> {
         match has_places {

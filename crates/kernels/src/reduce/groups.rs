@@ -1,6 +1,6 @@
 //! Reductions of groups of elements along an axis.
 
-use super::fold::{FOLDED_ROWS, Folding, Span};
+use super::fold::{BlockReduction, FOLDED_ROWS, Span};
 use super::{Fold, Partial, Reduction};
 use crate::copy::take;
 use crate::ops::Ahead;
@@ -9,9 +9,9 @@ use crate::{Chunk, Dims, KernelError, Region};
 /// The elements that are folded at once.
 const TILE: usize = 512;
 
-/// Folds the elements with the same label into one. `labels` has a label for each place along `axis`, from 0 to below
-/// `groups`; elements with a negative one are left out. The axis gets the length `groups`. `region` is the place of the
-/// values in their whole array.
+/// Folds the elements with the same label into one. `labels` has a label for each index along `axis`, from 0 to below
+/// `groups`; elements with a negative one are left out. The axis gets the length `groups`. `region` is the position of
+/// the values in their whole array.
 ///
 /// # Errors
 /// If the reduction does not take the values, or the labels do not fit the axis and the groups.
@@ -27,14 +27,14 @@ pub fn grouped(
     let len = *shape.get(axis).ok_or(KernelError::Axis { axis, axes: shape.len() })?;
     let first = *region.starts.get(axis).ok_or(KernelError::Axis { axis, axes: region.starts.len() })?;
     if labels.len() != len {
-        return Err(KernelError::Argument(format!("{} labels do not belong to {len} elements", labels.len())));
+        return Err(KernelError::Argument(format!("{} labels do not match {len} elements", labels.len())));
     }
     let (places, ends) = sorted(labels, groups)?;
     let starts = || std::iter::once(0).chain(ends.iter().copied());
 
     let inner = shape[axis + 1..].iter().product::<usize>();
     let outer = shape[..axis].iter().product::<usize>();
-    let mut folding = Folding::new(reduction, values.dtype(), outer * groups * inner)?;
+    let mut folding = BlockReduction::new(reduction, values.dtype(), outer * groups * inner)?;
     let elements = take(values, axis, &places)?.to_bytes();
     let nbytes = values.dtype().nbytes();
     let mut ahead = Ahead::new(0);
@@ -71,7 +71,7 @@ pub fn grouped(
     let counts = Chunk::new::<i64>(&one_axis, counts)?.broadcast(&grouped)?;
     let mut partial = folding.finish(&grouped, &counts)?;
     if let (Fold::ArgMin | Fold::ArgMax, Some(found)) = (reduction.fold, partial.0.get_mut(1)) {
-        // They are places among the sorted elements.
+        // They are indices among the sorted elements.
         let found_places = found.elements::<i64>().unwrap_or_default().iter().map(|place| {
             let place = usize::try_from(*place).ok().and_then(|place| places.get(place));
             place.map_or(super::extremes::NONE, |place| first.saturating_add(*place) as i64)
@@ -81,7 +81,7 @@ pub fn grouped(
     Ok(partial)
 }
 
-/// The places of all elements that have a group, one group after the other and in order within each, and where each
+/// The indices of all elements that have a group, one group after the other and in order within each, and where each
 /// group ends.
 fn sorted(labels: &[i64], groups: usize) -> Result<(Vec<usize>, Vec<usize>), KernelError> {
     let mut ends = vec![0; groups];

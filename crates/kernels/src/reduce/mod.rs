@@ -17,7 +17,7 @@ use crate::{Chunk, DType, KernelError, Kind};
 
 pub use groups::grouped;
 
-pub(crate) use fold::{FOLDED_ROWS, Folding, Span};
+pub(crate) use fold::{BlockReduction, FOLDED_ROWS, Span};
 
 /// A way to make one value of many.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -36,9 +36,9 @@ pub enum Fold {
     All,
     /// The number of elements that are not 0.
     CountNonzero,
-    /// The place of the smallest value, the first one if there are several.
+    /// The index of the smallest value, the first one if there are several.
     ArgMin,
-    /// The place of the largest value, the first one if there are several.
+    /// The index of the largest value, the first one if there are several.
     ArgMax,
     /// The mean.
     Mean,

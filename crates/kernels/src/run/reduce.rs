@@ -1,4 +1,4 @@
-//! Folds the outputs of a program along axes, while their tiles are still in the processor's cache.
+//! Folds the outputs of a program along axes, while their tiles are still in the CPU's cache.
 
 use std::cmp::Reverse;
 
@@ -6,12 +6,12 @@ use super::load::Inputs;
 use super::machine::Machine;
 use super::tiles::{Line, Space, Tile};
 use super::{Kernel, Operand, Region};
-use crate::reduce::{Fold, Folding, Partial, Span};
+use crate::reduce::{BlockReduction, Fold, Partial, Span};
 use crate::{Chunk, Dims, KernelError, Reduction, Scalar};
 
 impl Kernel {
     /// Computes the program's outputs, and folds output `n` by `reductions[n]` along the axes for which `axes` is true.
-    /// `region` is the place of the operands in their whole arrays.
+    /// `region` is the position of the operands in their whole arrays.
     ///
     /// # Errors
     /// If the operands do not have the program's types or the shape, or a reduction does not take its output.
@@ -42,7 +42,8 @@ impl Kernel {
         let mut ahead = inputs.ahead(self.steps.passes());
         let cut = space.cut(machine.len(), &inputs.stored(), Some(results));
         let foldings = self.steps.outputs.iter().zip(reductions);
-        let foldings = foldings.map(|(output, reduction)| Ok((output, Folding::new(*reduction, output.dtype, len)?)));
+        let foldings =
+            foldings.map(|(output, reduction)| Ok((output, BlockReduction::new(*reduction, output.dtype, len)?)));
         let mut foldings = foldings.collect::<Result<Vec<_>, KernelError>>()?;
         space.walk(&cut, |tile| {
             machine.compute(&mut inputs, &mut ahead, tile);
@@ -69,7 +70,7 @@ impl Kernel {
     }
 }
 
-/// The rows and columns of a tile, with the lines of their results and places.
+/// The rows and columns of a tile, with the lines of their results and indices.
 fn span(tile: &Tile<'_>, results: usize, places: usize) -> Span {
     let (result, place) = (tile.run(results), tile.run(places));
     let is_one_row =

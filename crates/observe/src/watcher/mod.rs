@@ -25,13 +25,13 @@ mod past;
 mod stream;
 mod vitals;
 
-/// The time between two looks.
+/// The time between two polls.
 const TICK: Duration = Duration::from_millis(500);
-/// The age at which figures are asked for again.
+/// The age at which metrics are asked for again.
 const FRESH: Duration = Duration::from_secs(1);
 /// The longest wait for the scheduler.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// The number of messages that a slow viewer may be behind. Then it begins anew.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// The number of messages that a slow viewer may be behind. Then it starts over.
 const MESSAGES_WAITING: usize = 16;
 /// The pause between two questions for the progress of functions, in nanoseconds for each known task. The scheduler
 /// looks at all of them, which should take no more than a hundredth of its time.
@@ -56,7 +56,7 @@ pub(crate) struct Message {
 
 impl Message {
     fn new(event: &'static str, data: &impl Serialize) -> Message {
-        // This does not fail, since all keys are texts or numbers.
+        // This does not fail, since all keys are strings or numbers.
         let json = serde_json::to_string(data).unwrap_or_default();
         Message { event, json: json.into() }
     }
@@ -94,7 +94,7 @@ impl Watcher {
     pub(crate) async fn overview(&self) -> Overview {
         let mut state = self.state.lock().await;
         if state.looked_at.is_none_or(|at| at.elapsed() >= FRESH) {
-            self.look(&mut state).await;
+            self.poll_cluster(&mut state).await;
         }
         state.past.before(&state.now)
     }
@@ -103,7 +103,7 @@ impl Watcher {
     pub(crate) async fn follow(&self) -> (Message, broadcast::Receiver<Message>) {
         let mut state = self.state.lock().await;
         if self.messages.receiver_count() == 0 {
-            self.look(&mut state).await;
+            self.poll_cluster(&mut state).await;
             (state.told, state.told_at) = (state.now.clone(), None);
         }
         // Messages are sent under the lock, so none is missed and none comes twice.
@@ -135,10 +135,10 @@ impl Watcher {
     /// Looks at the cluster, and tells the viewers what has changed.
     async fn tick(&self) {
         let mut state = self.state.lock().await;
-        self.look(&mut state).await;
-        let ended = match timeout(PATIENCE, self.read_stream(&mut state)).await {
+        self.poll_cluster(&mut state).await;
+        let ended = match timeout(REQUEST_TIMEOUT, self.read_stream(&mut state)).await {
             Ok(Ok(ended)) => ended,
-            // The next look begins another recording. The figures have the problem, too.
+            // The next poll begins another recording. The metrics have the problem, too.
             Ok(Err(_)) | Err(_) => {
                 state.stream.pause();
                 Ended::gap()
@@ -149,7 +149,7 @@ impl Watcher {
         let sample = sample(now, &ended, time);
         let from_ms = now.at_ms;
         let mut rows = stream.lanes.take(from_ms * 1_000);
-        // Viewers rely on the order of the ends, and the first look may bring the bars of hours.
+        // Viewers rely on the order of the ends, and the first poll may bring the bars of hours.
         rows.sort_by_key(|bar| bar.2.saturating_add_unsigned(bar.3));
         let bars = Bars { from_ms, rows, forgotten: ended.forgotten };
         let mut events = events::between(told, now);
@@ -171,18 +171,18 @@ impl Watcher {
         let _ = self.messages.send(Message::new("update", &update));
     }
 
-    /// Asks for everything but the tasks that have ended. If the scheduler does not answer, the old figures stay.
-    async fn look(&self, state: &mut Watched) {
+    /// Asks for everything but the tasks that have ended. If the scheduler does not answer, the old metrics stay.
+    async fn poll_cluster(&self, state: &mut Watched) {
         let status = self.source.status();
         let asked = match status.leader {
-            Some(_) => timeout(PATIENCE, self.ask(state)).await,
+            Some(_) => timeout(REQUEST_TIMEOUT, self.ask(state)).await,
             // A question would wait for a leader.
             None => Ok(Ok(())),
         };
         let problem = match asked {
             Ok(Ok(())) => None,
-            Ok(Err(error)) => Some(format!("the scheduler does not answer, so the figures are old: {error}")),
-            Err(_) => Some("the scheduler does not answer in time, so the figures are old".to_owned()),
+            Ok(Err(error)) => Some(format!("the scheduler does not answer, so the metrics are stale: {error}")),
+            Err(_) => Some("the scheduler does not answer in time, so the metrics are stale".to_owned()),
         };
         if status.leader.is_some() {
             state.vitals.refresh(&self.source).await;
@@ -227,7 +227,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Reads the tasks that have ended since the last look.
+    /// Reads the tasks that have ended since the last poll.
     async fn read_stream(&self, state: &mut Watched) -> Result<Ended, SourceError> {
         if state.now.cluster.leader.is_none() {
             return Ok(Ended::gap());

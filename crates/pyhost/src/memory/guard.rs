@@ -14,7 +14,7 @@ use crate::pool::PythonHost;
 use crate::process::Process;
 use crate::worker::PythonWorker;
 
-/// The shortest and the longest time between two looks.
+/// The shortest and the longest time between two polls.
 const PERIOD_MIN: Duration = Duration::from_millis(5);
 const PERIOD_MAX: Duration = Duration::from_millis(150);
 /// The fastest growth of a process, in bytes per microsecond.
@@ -32,7 +32,7 @@ pub(crate) fn guard(host: &PythonHost) {
             let worker = &process.worker;
             guards.entry(worker.node).or_insert_with(|| WorkerGuard { worker: Arc::clone(worker), brake: Brake::Off });
         }
-        let period = guards.values_mut().filter_map(|guard| guard.look(host)).min();
+        let period = guards.values_mut().filter_map(|guard| guard.check_memory(host)).min();
         host.drop_retired();
         std::thread::sleep(period.unwrap_or(PERIOD_MAX));
     }
@@ -82,8 +82,8 @@ impl Brake {
 }
 
 impl WorkerGuard {
-    /// Measures the worker's processes and acts. Returns the time until the next look.
-    fn look(&mut self, host: &PythonHost) -> Option<Duration> {
+    /// Measures the worker's processes and acts. Returns the time until the next poll.
+    fn check_memory(&mut self, host: &PythonHost) -> Option<Duration> {
         let memory = self.worker.memory.as_ref()?;
         let processes = host.of_node(self.worker.node);
         for process in &processes {
@@ -143,7 +143,7 @@ fn kill_one(memory: &WorkerMemory, processes: &[Arc<Process>], used: WorkerUse, 
         nbytes,
         worker = used.total,
         limit,
-        "a Python process is killed for its memory"
+        "a Python process is killed for using too much memory"
     );
     victim.memory.over_limit.get_or_init(|| OverLimit { nbytes, total: used.total, limit, is_crowded_out });
     victim.results.set_over_limit();

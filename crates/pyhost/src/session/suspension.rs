@@ -1,12 +1,11 @@
 //! Notices that this program was suspended, as by the lid of a laptop. The cluster then takes it for lost.
 
-use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::lock;
+use parking_lot::Mutex;
 
-/// The time between two looks at the clock.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The interval between polls of the clock.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest gap that counts. The cluster drops a job after 15 s of silence.
 const GAP_MIN: Duration = Duration::from_secs(10);
 /// The time for which a suspension is the likely cause of a loss.
@@ -15,24 +14,24 @@ const BLAMED_FOR: Duration = Duration::from_secs(600);
 static CLOCK: Mutex<Clock> = Mutex::new(Clock { looked_at: None, suspension: None });
 
 struct Clock {
-    /// The last look; `None` if nobody watches.
+    /// The last poll; `None` if nobody watches.
     looked_at: Option<SystemTime>,
-    /// The end and the length of the last gap between two looks.
+    /// The end and the length of the last gap between two polls.
     suspension: Option<(Instant, Duration)>,
 }
 
 /// Looks at the clock for ever.
 pub(crate) async fn watch_for_suspensions() {
-    lock(&CLOCK).looked_at = Some(SystemTime::now());
+    CLOCK.lock().looked_at = Some(SystemTime::now());
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         last_suspension();
     }
 }
 
 /// The length of a recent suspension.
 pub(super) fn last_suspension() -> Option<Duration> {
-    let Clock { looked_at, suspension } = &mut *lock(&CLOCK);
+    let Clock { looked_at, suspension } = &mut *CLOCK.lock();
     // The monotonic clock stands still while the machine sleeps.
     let now = SystemTime::now();
     let gap = now.duration_since(std::mem::replace(looked_at.as_mut()?, now)).unwrap_or_default();

@@ -7,20 +7,22 @@ use std::io;
 use std::mem;
 use std::ops::Range;
 use std::ptr;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 const SIGNAL: libc::c_int = libc::SIGURG;
 /// The largest part of a stack that is copied, in words: 256 KiB.
 const WORDS_MAX: usize = 32 * 1024;
 /// The size of a word in bytes.
 const WORD: usize = 8;
-/// The longest wait for a thread. One that has no processor answers later.
+/// The longest wait for a thread. One that has no CPU answers later.
 const PATIENCE: Duration = Duration::from_millis(20);
-/// The time between two looks at whether the copy is there.
-const LOOK_EVERY: Duration = Duration::from_micros(50);
+/// The time between two checks of whether the copy is there.
+const POLL_INTERVAL: Duration = Duration::from_micros(50);
 
 /// The number of states that a request may have.
 const STATES: u64 = 4;
@@ -97,7 +99,7 @@ fn try_install() -> Result<(), String> {
 /// time. The thread must not end meanwhile, and `stack` must lie on its stack.
 pub(super) fn copy(thread: i32, stack: Range<usize>) -> Option<StackCopy> {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _only = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _only = ONE_AT_A_TIME.lock();
     let number = (REQUEST.state.load(Ordering::Relaxed) / STATES + 1) * STATES;
     REQUEST.thread.store(thread.into(), Ordering::Relaxed);
     REQUEST.start.store(stack.start, Ordering::Relaxed);
@@ -113,7 +115,7 @@ pub(super) fn copy(thread: i32, stack: Range<usize>) -> Option<StackCopy> {
         if (!is_sent || Instant::now() >= deadline) && withdraw() {
             return None;
         }
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
     let [instruction, stack_pointer, base] = REQUEST.registers.each_ref().map(|value| value.load(Ordering::Relaxed));
     let len = REQUEST.len.load(Ordering::Relaxed);

@@ -4,9 +4,9 @@ use std::error::Error;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use starling_bag::ReadError;
 use starling_files::blobs;
 use starling_files::plain::is_url;
@@ -61,7 +61,7 @@ impl Store {
 
     /// The path or URL of the file that was used last.
     pub(crate) fn last(&self) -> String {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last.lock().clone()
     }
 
     /// True if a file did not exist that was to be read.
@@ -73,7 +73,7 @@ impl Store {
     fn place(&self, key: &StoreKey) -> String {
         stop_if_cancelled();
         let place = format!("{}/{key}", self.root);
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&place);
+        self.last.lock().clone_from(&place);
         place
     }
 
@@ -156,7 +156,7 @@ impl WritableStorageTraits for Store {
         let place = self.place(key);
         // The folder goes when the writing ends, and must not come back.
         if !is_url(&self.root) && !Path::new(&self.root).is_dir() {
-            return Err(StorageError::Other("the array is not written any more".to_owned()));
+            return Err(StorageError::Other("the write of the array has ended".to_owned()));
         }
         blobs::write(&place, value).map_err(failed)
     }
