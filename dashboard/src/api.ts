@@ -242,5 +242,5 @@ export async function get<T>(path: string): Promise<T> {
 /** Exchanges a token for a cookie. */
 export async function signIn(token: string): Promise<void> {
   const response = await fetch("api/session", { method: "POST", headers: { authorization: `Bearer ${token}` } });
-  if (!response.ok) throw new ApiError(response.status, "This token is wrong, or belongs to another cluster.");
+  if (!response.ok) throw new ApiError(response.status, "This token is wrong, has expired, or belongs to another cluster.");
 }

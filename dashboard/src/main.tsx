@@ -1,11 +1,11 @@
 import { render } from "preact";
 import type { ComponentType } from "preact";
-import { useEffect, useReducer, useState } from "preact/hooks";
+import { useEffect, useReducer } from "preact/hooks";
 
 import type { Overview } from "./api";
 import { signIn } from "./api";
 import { time } from "./format";
-import { connect, model, start, subscribe } from "./model";
+import { connect, model, reportSignInError, start, subscribe } from "./model";
 import { EventsPage } from "./pages/events";
 import { JobPage } from "./pages/job";
 import { MemoryPage } from "./pages/memory";
@@ -153,13 +153,12 @@ function Lost({ data }: { data: Overview }) {
 }
 
 function SignIn() {
-  const [problem, setProblem] = useState("");
   const submit = (event: SubmitEvent) => {
     event.preventDefault();
     const text = String(new FormData(event.target as HTMLFormElement).get("token")).trim();
     // A whole link is as good as the token in it.
     const token = /token=([0-9a-f]+)/.exec(text)?.[1] ?? text;
-    signIn(token).then(resume, (error: Error) => setProblem(error.message));
+    signIn(token).then(resume, reportSignInError);
   };
   return (
     <main class="sign-in">
@@ -172,7 +171,7 @@ function SignIn() {
         <input id="token" name="token" type="password" autocomplete="off" required />
         <button type="submit">Open</button>
       </form>
-      {problem && <p role="alert">{problem}</p>}
+      {model.signInError && <p role="alert">{model.signInError}</p>}
     </main>
   );
 }
@@ -184,10 +183,11 @@ function resume() {
 
 /** Signs in with the token in the address, and takes it out of there. False if there is none. */
 function openLink(): boolean {
-  const token = /^#token=([0-9a-f]+)$/.exec(location.hash)?.[1];
+  const token = /^#token=(.+)$/.exec(location.hash)?.[1];
   if (!token) return false;
   history.replaceState(null, "", location.pathname);
-  signIn(token).then(start, start);
+  // The page may open in spite of a wrong token: on the node's own machine, or with the cookie of an earlier visit.
+  signIn(token).catch(reportSignInError).then(start);
   return true;
 }
 

@@ -19,6 +19,8 @@ export interface Model {
   knownFrom: number;
   /** The reason that the node gave when it refused to answer. */
   problem?: string;
+  /** Why the last token, from a link or the form, was not accepted. */
+  signInError?: string;
   /** What a report has beyond the state of the cluster. */
   report?: Recorded;
   /** The number of messages so far. Canvases draw again when it has changed. */
@@ -138,6 +140,11 @@ export function start() {
   connect();
 }
 
+export function reportSignInError(error: Error) {
+  model.signInError = error.message;
+  changed();
+}
+
 export function connect() {
   const stream = new EventSource("api/v1/stream");
   const set = (connection: Connection) => {
@@ -147,6 +154,7 @@ export function connect() {
     }
   };
   stream.addEventListener("overview", (event) => {
+    model.signInError = undefined;
     begin(JSON.parse(event.data) as Overview, "live");
   });
   stream.addEventListener("update", (event) => {

@@ -216,6 +216,26 @@ test("a wrong token is told", async (context) => {
   assert.match(await page.getByRole("alert").textContent(), /wrong/);
 });
 
+for (const token of ["4567", "0123)."]) {
+  test(`a link with the wrong token ${token} says so, and the right link then opens the page`, async (context) => {
+    const { page } = await newPage(context);
+    const node = await start("empty", { token: "0123" });
+    context.after(() => node.close());
+    await page.goto(`http://127.0.0.1:${node.port}/#token=${token}`);
+    assert.match(await page.getByRole("alert").textContent(), /token is wrong/);
+    assert.doesNotMatch(page.url(), /token/);
+    await page.goto(`http://127.0.0.1:${node.port}/#token=0123`);
+    await page.locator(".status.live").waitFor();
+  });
+}
+
+test("a wrong token in a link that is pasted into the address of the open page says so", async (context) => {
+  const { page, node } = await open(context, "empty", { token: "0123" });
+  await page.getByRole("heading", { name: "asks for a token" }).waitFor();
+  await page.goto(`http://127.0.0.1:${node.port}/#token=4567`);
+  assert.match(await page.getByRole("alert").textContent(), /token is wrong/);
+});
+
 test("the reason of a refusal is told", async (context) => {
   const { page } = await open(context, "empty");
   await page.route("**/api/**", (route) => route.fulfill({ status: 403, json: { error: "this is another name" } }));
