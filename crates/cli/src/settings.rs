@@ -76,7 +76,7 @@ pub(super) fn settings(options: &SettingsOptions, given: &ArgMatches) -> Result<
     };
     let mut settings = node_settings(given, &file, &in_file)?;
     settings.push(secret(given, &file));
-    settings.extend(["STARLING_LOG", "STARLING_LOG_FORMAT"].into_iter().filter_map(|name| {
+    settings.extend(["STARLING_LOG", "STARLING_LOG_FORMAT", "OTEL_SDK_DISABLED"].into_iter().filter_map(|name| {
         let value = std::env::var(name).ok()?;
         Some(Setting { option: name.to_owned(), from: ENVIRONMENT.to_owned(), value })
     }));
