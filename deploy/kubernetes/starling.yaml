@@ -37,7 +37,7 @@ metadata:
 spec:
   replicas: 3
   serviceName: starling
-  # Nodes of two releases refuse each other, so all pods have to end before the new ones start (docs/deployment.md).
+  # Nodes of distant releases refuse each other, so an upgrade restarts all pods together (docs/deployment.md).
   updateStrategy: {type: OnDelete}
   selector:
     matchLabels: {app.kubernetes.io/name: starling, app.kubernetes.io/component: scheduler}
@@ -145,8 +145,9 @@ spec:
       containers:
         - name: node
           image: starling:0.1.0
-          # The process needs some room above --memory-limit.
-          args: [--role, worker, --memory-limit, 6GiB, --config, /etc/starling/node.toml]
+          # The process needs some room above --memory-limit. Keep --threads equal to the CPU request: without it, a
+          # pod with no CPU limit takes a thread for each core of the host.
+          args: [--role, worker, --threads, "2", --memory-limit, 6GiB, --config, /etc/starling/node.toml]
           ports: [{name: node, containerPort: 8786}]
           readinessProbe:
             tcpSocket: {port: node}
