@@ -11,6 +11,8 @@ pub mod inbox;
 pub mod memory;
 pub mod mesh;
 pub mod message;
+#[doc(hidden)]
+pub mod os;
 pub mod parts;
 pub mod processes;
 pub mod profile;

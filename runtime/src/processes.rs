@@ -1,6 +1,6 @@
 //! Measures this process together with those that it has started, such as the processes of Python tasks.
 //!
-//! The figures come from `/proc`. A system without it gives zeros.
+//! The figures come from `/proc`. Other systems report whole resident sets, in which shared pages count repeatedly.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,6 +8,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use crate::memory::{kib_after, resident_bytes};
+use crate::os::{is_portable, usage};
 
 /// The unit in which Linux tells processor time, in milliseconds.
 const TICK_MS: u64 = 10;
@@ -46,7 +47,11 @@ impl ProcessMeter {
     /// Begins to measure processor time. Processes that this one has started before count in the first measurement with
     /// all of their time.
     pub fn start() -> ProcessMeter {
-        let cpu_time = own_number().and_then(ProcessStat::of).map_or(Duration::ZERO, |stat| stat.cpu_time);
+        let cpu_time = if is_portable() {
+            usage::of_tree(std::process::id()).map_or(Duration::ZERO, |tree| tree.cpu_time)
+        } else {
+            own_number().and_then(ProcessStat::of).map_or(Duration::ZERO, |stat| stat.cpu_time)
+        };
         ProcessMeter { measured_at: Instant::now(), cpu_time, cpu_percent: 0.0, list: ProcessList::default() }
     }
 
@@ -54,6 +59,11 @@ impl ProcessMeter {
     /// last one gives that one's processor time again. The first call, and each one after a pause of 10 seconds, reads
     /// a file for each process of the machine.
     pub fn measure(&mut self) -> ProcessUse {
+        if is_portable() {
+            let Some(tree) = usage::of_tree(std::process::id()) else { return ProcessUse::default() };
+            self.add(Instant::now(), tree.cpu_time);
+            return ProcessUse { memory_bytes: tree.memory_bytes, cpu_percent: self.cpu_percent };
+        }
         let mut memory_bytes = resident_bytes().unwrap_or(0);
         if let Some((processes, cpu_time)) = self.list.look() {
             self.add(Instant::now(), cpu_time);
@@ -160,6 +170,9 @@ fn own_number() -> Option<u32> {
 /// The resident bytes of a process and of those that it has started. Pages that they share after a fork count once.
 /// Shared memory counts where outputs are kept, and not here.
 pub fn tree_bytes(process: u32) -> u64 {
+    if is_portable() {
+        return usage::of_tree(process).map_or(0, |tree| tree.memory_bytes);
+    }
     let mut tree = vec![process];
     let mut at = 0;
     while let Some(&parent) = tree.get(at).filter(|_| at < TREE_MAX) {

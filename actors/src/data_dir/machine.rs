@@ -17,7 +17,8 @@ const FILE: &str = "machine";
 /// The host's name. `None` if there is none, or if it was made up for a container, because the next container has
 /// another one.
 pub(crate) fn name() -> Option<String> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
+    // Only on Linux: a Mac changes its name with the network, and its node would lose its directory.
+    let name = starling_runtime::os::read_kernel_file("/proc/sys/kernel/hostname")?;
     let name = name.trim();
     (!name.is_empty() && !is_made_up(name)).then(|| name.to_owned())
 }

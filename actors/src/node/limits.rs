@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use starling_runtime::os;
 
 /// The number of files that must stay available after an optional file is opened. Connections and logs need some, too.
 const FILES_LEFT_MIN: u64 = 64;
@@ -14,7 +15,8 @@ const FILES_LEFT_MIN: u64 = 64;
 /// `select`.
 pub fn raise_open_files() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| {
-        if soft < hard { setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map(|()| Some((soft, hard))) } else { Ok(None) }
+        let max = os::open_files_max(hard);
+        if soft < max { setrlimit(Resource::RLIMIT_NOFILE, max, hard).map(|()| Some((soft, max))) } else { Ok(None) }
     });
     match raised {
         Ok(Some((from, to))) => tracing::debug!(from, to, "raised the limit of open files"),
@@ -26,10 +28,9 @@ pub fn raise_open_files() {
 /// Fails if the process is close to its limit of open files. The error tells an operator how to raise the limit.
 pub(crate) fn has_files_left() -> Result<(), String> {
     // Some systems do not have these figures.
-    let (Ok(open), Ok((limit, _))) = (std::fs::read_dir("/proc/self/fd"), getrlimit(Resource::RLIMIT_NOFILE)) else {
+    let (Some(open), Ok((limit, _))) = (os::open_files(), getrlimit(Resource::RLIMIT_NOFILE)) else {
         return Ok(());
     };
-    let open = open.count() as u64;
     if open + FILES_LEFT_MIN <= limit { Ok(()) } else { Err(of_files(open, limit)) }
 }
 
@@ -45,7 +46,7 @@ pub(crate) fn explain(error: &io::Error) -> String {
     match error.raw_os_error().map(Errno::from_raw) {
         Some(Errno::EMFILE) => {
             let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
-            of_files(std::fs::read_dir("/proc/self/fd").map_or(limit, |open| open.count() as u64), limit)
+            of_files(os::open_files().unwrap_or(limit), limit)
         }
         Some(Errno::ENFILE) => "the machine's limit of open files is reached: raise fs.file-max".to_owned(),
         Some(Errno::EAGAIN) => of_threads(),
@@ -76,14 +77,14 @@ fn of_threads() -> String {
 
 /// The number of threads of this process.
 fn threads() -> Option<u64> {
-    let status = read_to_string("/proc/self/status").ok()?;
+    let status = os::read_kernel_file("/proc/self/status")?;
     status.lines().find_map(|line| line.strip_prefix("Threads:"))?.trim().parse().ok()
 }
 
 /// The process's control group, or one of its parents, whose number of threads is at the limit: the number, the limit,
 /// and the file that sets it.
 fn full_group() -> Option<(u64, u64, PathBuf)> {
-    let groups = read_to_string("/proc/self/cgroup").ok()?;
+    let groups = os::read_kernel_file("/proc/self/cgroup")?;
     groups.lines().find_map(|line| {
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
         let root = match controllers {

@@ -218,7 +218,7 @@ impl Node {
                     name: config.name.clone(),
                     nthreads: config.nthreads.clamp(1, NTHREADS_MAX),
                     memory_limit: config.memory.limit,
-                    host: host_name(),
+                    host: starling_runtime::os::host_name(),
                     resources: config.resources.clone(),
                 },
                 mesh: mesh.clone(),
@@ -267,11 +267,6 @@ impl Node {
         };
         Ok(Node { running: Box::new(parts) })
     }
-}
-
-/// The name of this machine, to which tasks may be restricted. Empty if it is not known.
-fn host_name() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 
 /// Joins the first address that answers. If none does, the mesh dials the node's former peers, and the first that

@@ -343,8 +343,7 @@ impl NodeOptions {
 }
 
 fn host_name() -> Option<String> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
-    Some(name.trim().to_owned()).filter(|name| !name.is_empty())
+    Some(starling_runtime::os::host_name()).filter(|name| !name.is_empty())
 }
 
 #[cfg(test)]

@@ -20,6 +20,9 @@ const LOOK_EVERY_IDLE: Duration = Duration::from_millis(500);
 /// Has the heap get small pages until it is large. The huge pages that it has by now stay, so call this early. Unlike a
 /// setting of the whole process, it does not reach the programs that tasks start.
 pub(super) fn use_until_heap_is_large() {
+    if starling_runtime::os::is_portable() {
+        return;
+    }
     // Reading the whole file at once would take another huge page.
     let Ok(smaps) = File::open("/proc/self/smaps").map(BufReader::new) else { return };
     let pages = SmallPages(asked_for_huge(smaps));

@@ -5,8 +5,7 @@ use std::fs;
 /// The names of this machine in lower case: the one that it has, the short one, and those with the domains that its
 /// resolver adds.
 pub(crate) fn own_names() -> Vec<String> {
-    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    names_of(&read("/proc/sys/kernel/hostname"), &read("/etc/resolv.conf"))
+    names_of(&starling_runtime::os::host_name(), &fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
 }
 
 fn names_of(host: &str, resolver: &str) -> Vec<String> {

@@ -7,14 +7,16 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Mutex;
+use std::time::Duration;
 
-use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
+use rustix::process::{Pid, test_kill_process};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use starling_client::coordination::CoordinationError;
 use starling_client::{Cluster, CurrentNode};
 use starling_core::coordination::TEXT_BYTES_MAX;
 use starling_link::NodeLog;
+use starling_runtime::os;
 use tokio::net::UnixDatagram;
 
 use crate::lock;
@@ -25,6 +27,8 @@ const BATCH_BYTES_MAX: usize = 256 * 1024;
 /// The largest size of the messages in one event of a topic, which leaves room for the JSON around them.
 const EVENT_BYTES_MAX: usize = TEXT_BYTES_MAX - 64;
 const LOG_LINES_MAX: usize = 1_000;
+/// The interval at which a silent process is polled, where its socket does not report its end.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -69,16 +73,30 @@ impl WorkerLog {
 }
 
 /// A socket for a process of this node, which is read until the process closes it.
-pub(crate) fn open(node: &CurrentNode) -> io::Result<OwnedFd> {
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let (own, its) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?;
-    tokio::spawn(serve(UnixDatagram::from_std(own.into())?, node.clone()));
+pub(crate) fn open(node: &CurrentNode, process: u32) -> io::Result<OwnedFd> {
+    let (own, its) = os::sockets::packet_pair()?;
+    tokio::spawn(serve(UnixDatagram::from_std(own.into())?, node.clone(), process));
     Ok(its)
 }
 
-async fn serve(socket: UnixDatagram, node: CurrentNode) {
+/// Waits for a packet, and returns its length; 0 after the last one.
+async fn receive(socket: &UnixDatagram, packet: &mut [u8], process: u32) -> io::Result<usize> {
+    if !os::is_portable() {
+        return socket.recv(packet).await;
+    }
+    loop {
+        let was_alive = Pid::from_raw(process as i32).is_some_and(|id| test_kill_process(id).is_ok());
+        match tokio::time::timeout(EXIT_POLL_INTERVAL, socket.recv(packet)).await {
+            Ok(received) => return received,
+            Err(_) if was_alive => {}
+            Err(_) => return Ok(0),
+        }
+    }
+}
+
+async fn serve(socket: UnixDatagram, node: CurrentNode, process: u32) {
     let (worker, mut packet) = (PythonWorker::of(&node), vec![0; 2 * TEXT_BYTES_MAX]);
-    while let Ok(mut length @ 1..) = socket.recv(&mut packet).await {
+    while let Ok(mut length @ 1..) = receive(&socket, &mut packet, process).await {
         let (mut events, mut flush, mut nbytes) = (BTreeMap::<String, Vec<String>>::new(), None, 0);
         while length > 0 {
             match serde_json::from_slice(&packet[..length]) {

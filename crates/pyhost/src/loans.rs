@@ -13,11 +13,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use starling_runtime::os::sockets::send_with_descriptor;
 use starling_runtime::value::shared::{self, Segment, SegmentPool, SharedWriter};
 
 use crate::frame::Kind;
 use crate::lock;
-use crate::socket::send_with_descriptor;
 
 /// The shared library of `allocator/`. It is empty if it could not be built for this system.
 const ALLOCATOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/allocator.so"));

@@ -15,13 +15,14 @@ use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 use rustix::io::ioctl_fionbio;
+use starling_runtime::os::atomic_pipe_bytes;
 use starling_runtime::value::shared::SharedWriter;
 
 /// The size of the memory in bytes.
 const MEMORY_BYTES: u32 = 256 * 1024;
 /// The size of a ticket in bytes.
 const TICKET_BYTES: usize = 8;
-/// The largest number of tickets that are written at once. A pipe takes 4,096 bytes as a whole or not at all.
+/// The largest number of tickets that are read at once.
 const TICKETS_MAX: usize = 4096 / TICKET_BYTES;
 
 /// The number of bytes that are looked through for answers at a time, unless one message has more.
@@ -78,7 +79,9 @@ impl Tray {
     /// Adds a message, which the process gets with the next [`hand_over`](Tray::hand_over). `None` if there is no room.
     pub(crate) fn put(&mut self, message: &[u8]) -> Option<Ticket> {
         let length = u32::try_from(message.len()).ok().filter(|length| (1..=MEMORY_BYTES).contains(length))?;
-        let start = self.place_for(length).filter(|_| self.gathered_tickets.len() < TICKETS_MAX)?;
+        // The pipe has to take the gathered tickets whole or not at all.
+        let has_room = self.gathered_tickets.len() < atomic_pipe_bytes() / TICKET_BYTES;
+        let start = self.place_for(length).filter(|_| has_room)?;
         let ticket = Ticket { start, end: start + length };
         self.used = Some(Ticket { start: self.used.map_or(start, |used| used.start), end: ticket.end });
         self.gathered.extend_from_slice(message);

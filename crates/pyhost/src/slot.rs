@@ -9,7 +9,6 @@
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::Stdio;
 use std::sync::{Arc, Mutex};
@@ -19,6 +18,7 @@ use serde_json::json;
 use starling_client::{Cluster, CurrentNode};
 use starling_core::ids::{Attempt, TaskId};
 use starling_runtime::executor::{TakesAhead, block_on, is_cancelled, pass_on, preparing, take_all_back};
+use starling_runtime::os;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
@@ -69,6 +69,9 @@ pub(crate) struct Slot {
     state: TaskState,
     /// The files for a process that has not been greeted yet.
     files: Vec<(Kind, OwnedFd)>,
+    /// In the portable form, these files from the greeting until the end of the first task. macOS may discard a socket
+    /// in flight that no process has open.
+    files_in_flight: Vec<(Kind, OwnedFd)>,
     /// The node, during a call that is no task of its executor.
     outside: Option<CurrentNode>,
 }
@@ -86,7 +89,10 @@ enum Incoming {
 impl Slot {
     /// Starts a process for tasks of this worker. It is ready after [`Slot::greet`].
     pub(crate) fn spawn(interpreter: &Interpreter, worker: &Arc<PythonWorker>) -> Result<Slot, HostError> {
-        let (own, its) = UnixStream::pair()?;
+        // macOS sets close-on-exec only after it has opened a pipe or socket. Another slot must not inherit these.
+        static SPAWNING: Mutex<()> = Mutex::new(());
+        let _spawning = os::is_portable().then(|| lock(&SPAWNING));
+        let (own, its) = os::sockets::stream_pair()?;
         own.set_read_timeout(Some(LOOK_EVERY))?;
         let (written, closed) = (own.try_clone()?, own.try_clone()?);
         let (profiles, its_profiles) = ProfileSocket::pair()?;
@@ -116,7 +122,18 @@ impl Slot {
 
     fn new(process: Arc<Process>, outlet: Outlet, incoming: Incoming) -> Slot {
         let (early, files) = (VecDeque::new(), Vec::new());
-        Slot { process, outlet, incoming, ahead: None, early, task: 0, state: TaskState::None, files, outside: None }
+        Slot {
+            process,
+            outlet,
+            incoming,
+            ahead: None,
+            early,
+            task: 0,
+            state: TaskState::None,
+            files,
+            files_in_flight: Vec::new(),
+            outside: None,
+        }
     }
 
     /// Greets a new process, which gets its other files, and waits for its answer.
@@ -126,12 +143,12 @@ impl Slot {
             return Ok(());
         }
         // Only a worker watches its memory, and frees spare segments.
-        if node.worker_info().is_some() {
+        if node.worker_info().is_some() && !os::is_portable() {
             let segment_bytes_max =
                 self.process.worker.memory.as_ref().map_or(u64::MAX, WorkerMemory::segment_bytes_max);
             files.extend(self.process.loans.start(Arc::clone(node.store().segments()), segment_bytes_max)?);
         }
-        files.push((Kind::Events, crate::events::open(node)?));
+        files.push((Kind::Events, crate::events::open(node, self.process.id)?));
         let mut hello = crate::worker::describe_own(node);
         hello["protocol"] = json!(PROTOCOL);
         hello["node"] = json!(node.node().hex());
@@ -141,6 +158,9 @@ impl Slot {
             writer.frame(Kind::Hello, 0, hello.to_string().as_bytes(), None)?;
             files.iter().try_for_each(|(kind, file)| writer.frame_with(*kind, file))
         });
+        if os::is_portable() {
+            self.files_in_flight = files;
+        }
         match self.next() {
             Ok(frame) if frame.kind == Kind::Hello => {
                 let python = version_in(&frame.body)?;
@@ -305,6 +325,7 @@ impl Slot {
             self.look_ahead(task)?;
         }
         let outcome = self.outcome(task, host)?;
+        self.files_in_flight.clear();
         self.ahead.iter().for_each(|ahead| ahead.free_ended());
         self.enter(TaskState::None);
         if let Incoming::Routed { router, .. } = &self.incoming {

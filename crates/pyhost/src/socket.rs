@@ -1,19 +1,16 @@
 //! Reading and writing frames on a Unix socket.
 
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Write};
-use std::mem::MaybeUninit;
+use std::io::{self, ErrorKind, Write};
 use std::net::Shutdown;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use rustix::io::Errno;
-use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, recv,
-    recvmsg, send, sendmsg,
-};
+use rustix::net::{RecvFlags, recv};
+use starling_runtime::os::sockets::{receive, send_with_descriptor, try_send};
 use starling_runtime::value::Buffer;
 
 use crate::error::HostError;
@@ -120,17 +117,9 @@ impl FrameReader {
     /// Reads what there is, and returns the number of bytes.
     fn read(&mut self) -> io::Result<usize> {
         self.poll()?;
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(16))];
-        let mut control = RecvAncillaryBuffer::new(&mut space);
-        let mut into = [IoSliceMut::new(&mut self.chunk)];
-        let received = recvmsg(self.socket.as_fd(), &mut into, &mut control, RecvFlags::CMSG_CLOEXEC)?;
-        for message in control.drain() {
-            if let RecvAncillaryMessage::ScmRights(descriptors) = message {
-                self.descriptors.extend(descriptors);
-            }
-        }
-        self.received.extend_from_slice(&self.chunk[..received.bytes]);
-        Ok(received.bytes)
+        let nbytes = receive(&self.socket, &mut self.chunk, &mut self.descriptors)?;
+        self.received.extend_from_slice(&self.chunk[..nbytes]);
+        Ok(nbytes)
     }
 }
 
@@ -223,7 +212,7 @@ impl FrameWriter {
 
     /// Writes as much of what was gathered as the socket takes at once. True if nothing is left.
     pub(crate) fn try_flush(&mut self) -> bool {
-        let sent = send(&self.socket, &self.gathered, SendFlags::DONTWAIT | SendFlags::NOSIGNAL).unwrap_or(0);
+        let sent = try_send(&self.socket, &self.gathered);
         self.gathered.drain(..sent);
         self.is_flushed()
     }
@@ -244,23 +233,6 @@ impl FrameWriter {
         self.socket.write_all(&gathered[..start])?;
         send_with_descriptor(&self.socket, &gathered[start..], descriptor)
     }
-}
-
-/// Writes bytes, the first of which brings a copy of the descriptor.
-pub(crate) fn send_with_descriptor(mut socket: &UnixStream, bytes: &[u8], descriptor: &OwnedFd) -> io::Result<()> {
-    let descriptors = [descriptor.as_fd()];
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut control = SendAncillaryBuffer::new(&mut space);
-    control.push(SendAncillaryMessage::ScmRights(&descriptors));
-    let sent = loop {
-        match sendmsg(socket.as_fd(), &[IoSlice::new(bytes)], &mut control, SendFlags::NOSIGNAL) {
-            Err(Errno::INTR) => {}
-            // The limit of open files also holds for the descriptors that a user has on their way.
-            Err(Errno::TOOMANYREFS) => std::thread::sleep(std::time::Duration::from_millis(1)),
-            sent => break sent?,
-        }
-    };
-    socket.write_all(&bytes[sent..])
 }
 
 #[cfg(test)]

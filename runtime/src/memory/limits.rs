@@ -10,6 +10,8 @@ use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::os;
+
 /// The cause of a memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LimitedBy {
@@ -83,15 +85,18 @@ pub(crate) fn kib_after(text: &str, name: &str) -> Option<u64> {
 }
 
 pub(super) fn machine_bytes(root: &Path) -> Option<u64> {
-    let text = fs::read_to_string(root.join("proc/meminfo")).ok()?;
+    if os::is_portable() {
+        return os::usage::machine_bytes();
+    }
+    let text = os::read_kernel_file(root.join("proc/meminfo"))?;
     kib_after(&text, "MemTotal:").filter(|bytes| *bytes > 0)
 }
 
 /// The bytes that `ulimit` leaves to this process. Limits of address space and data also count memory that threads and
 /// the allocator have reserved and never used; it is subtracted.
 pub(super) fn own_bytes(root: &Path) -> Option<u64> {
-    let limits = fs::read_to_string(root.join("proc/self/limits")).ok()?;
-    let status = fs::read_to_string(root.join("proc/self/status")).unwrap_or_default();
+    let limits = os::read_kernel_file(root.join("proc/self/limits"))?;
+    let status = os::read_kernel_file(root.join("proc/self/status")).unwrap_or_default();
     let soft = |name: &str| {
         let line = limits.lines().find_map(|line| line.strip_prefix(name))?;
         line.split_whitespace().next()?.parse::<u64>().ok()
@@ -127,7 +132,7 @@ fn limiting_folder(root: &Path) -> Option<PathBuf> {
 /// The limits in bytes of the process's control groups and of their parents, and the folders of these groups. Within a
 /// tree the innermost group comes first.
 fn limited_groups(root: &Path) -> Vec<(u64, PathBuf)> {
-    let read = |path| fs::read_to_string(root.join(path)).ok();
+    let read = |path| os::read_kernel_file(root.join(path));
     let (Some(mounts), Some(groups)) = (read("proc/self/mountinfo"), read("proc/self/cgroup")) else {
         return Vec::new();
     };

@@ -16,6 +16,7 @@ pub(crate) use self::limits::limiting_group;
 pub use self::limits::{Limit, LimitedBy, SystemLimits};
 #[doc(hidden)]
 pub use self::task_processes::{TaskProcessMemory, WorkerUse};
+use crate::os;
 use crate::store::{Store, Thresholds};
 use crate::value::shared;
 
@@ -172,8 +173,11 @@ pub async fn watch(store: Arc<Store>, counts_process: bool, report: impl Fn(Work
 /// The number of resident bytes that only this process uses. Copies of files, such as the program, do not count, since
 /// the system drops them when it needs the memory. `None` where the system does not say.
 pub(crate) fn resident_bytes() -> Option<u64> {
+    if os::is_portable() {
+        return os::usage::own_bytes();
+    }
     // `statm` has the same figures in pages, but not the size of a page.
-    resident_in(&std::fs::read_to_string("/proc/self/status").ok()?, shared::mapped_bytes())
+    resident_in(&os::read_kernel_file("/proc/self/status")?, shared::mapped_bytes())
 }
 
 /// The resident bytes by the text of `/proc/self/status`. `mapped` bytes are in shared memory, which is in use before

@@ -71,6 +71,7 @@ impl Blocks {
 
     /// Writes a block that follows the header with its lengths. Buffers from `shared_bytes_min` bytes on go in shared
     /// memory if the peer is on this host.
+    #[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
     pub(crate) async fn write_value(&mut self, value: &Encoded, shared_bytes_min: u64) -> io::Result<()> {
         match self.io_mut() {
             BulkIo::Mesh(_) | BulkIo::Direct(_) => self.write_block(value).await,

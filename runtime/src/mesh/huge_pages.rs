@@ -13,7 +13,7 @@ pub(super) fn ask_for(buffer: &mut Vec<u8>) {
     let unused = buffer.spare_capacity_mut();
     let first = unused.as_ptr().align_offset(HUGE_PAGE_BYTES);
     let nbytes = unused.len().saturating_sub(first) / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES;
-    if nbytes > 0 {
+    if nbytes > 0 && !crate::os::is_portable() {
         let pages = &mut unused[first..first + nbytes];
         // SAFETY: the vector owns these bytes, and the advice changes none of them.
         unsafe { libc::madvise(pages.as_mut_ptr().cast(), nbytes, libc::MADV_HUGEPAGE) };

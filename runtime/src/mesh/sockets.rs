@@ -36,7 +36,9 @@ fn watch(socket: &SockRef<'_>) -> io::Result<()> {
         TcpKeepalive::new().with_time(PROBE_AFTER_IDLE).with_interval(PROBE_INTERVAL).with_retries(PROBES_MAX);
     socket.set_tcp_keepalive(&keepalive)?;
     #[cfg(any(target_os = "linux", target_os = "android"))]
-    socket.set_tcp_user_timeout(Some(SILENT_MAX))?;
+    if !crate::os::is_portable() {
+        socket.set_tcp_user_timeout(Some(SILENT_MAX))?;
+    }
     Ok(())
 }
 

@@ -47,6 +47,8 @@ pub const STACKS_MAX: usize = 10_000;
 const EVERY: Duration = Duration::from_millis(10);
 /// The frame of a task that waits, for example for a disk or for other tasks.
 const WAITS: &str = "(waits)";
+/// The reason why profiles have no stacks on other systems.
+const NO_SAMPLER: &str = "stacks are sampled on x86-64 Linux only";
 
 /// A kind of task whose code runs in other processes. The crate that has such tasks submits this to `inventory`.
 pub struct ForeignTasks {

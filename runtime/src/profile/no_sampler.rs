@@ -6,7 +6,7 @@ pub(super) struct StackSampler;
 
 impl StackSampler {
     pub(super) fn start() -> Result<StackSampler, String> {
-        Err("stacks are sampled on x86-64 Linux only".to_owned())
+        Err(super::NO_SAMPLER.to_owned())
     }
 
     pub(super) fn calls(&mut self, _thread: i32, _stack: Range<usize>) -> Vec<u64> {

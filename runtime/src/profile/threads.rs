@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use starling_core::ids::KindId;
 
+use crate::os;
+
 /// The threads of an executor.
 #[derive(Default)]
 pub struct TaskThreads {
@@ -100,10 +102,10 @@ impl TaskThread {
         }
     }
 
-    /// True if the thread runs or is ready to. False if it waits for anything.
+    /// True if the thread runs or is ready to. False if it waits for anything, which only `/proc` reports.
     pub(super) fn computes(&self) -> bool {
-        let stat = fs::read_to_string(format!("/proc/self/task/{}/stat", self.id)).unwrap_or_default();
-        is_running(&stat)
+        let stat = os::read_kernel_file(format!("/proc/self/task/{}/stat", self.id)).unwrap_or_default();
+        os::is_portable() || is_running(&stat)
     }
 }
 

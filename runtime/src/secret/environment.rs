@@ -4,7 +4,6 @@
 //! must not learn it.
 
 use std::env;
-use std::fs;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::SECRET_ENV;
@@ -38,7 +37,7 @@ pub fn take_from_environment() {
 
 /// True if the process is known to have no other thread.
 fn is_only_thread() -> bool {
-    fs::read_dir("/proc/self/task").is_ok_and(|threads| threads.count() == 1)
+    num_threads::is_single_threaded() == Some(true)
 }
 
 #[cfg(test)]

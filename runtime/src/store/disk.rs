@@ -264,7 +264,7 @@ impl Drop for SpillFile {
 /// True if the system says that files here are in memory.
 fn is_in_memory(directory: &Path) -> bool {
     let Ok(directory) = directory.canonicalize() else { return false };
-    fs::read_to_string("/proc/self/mounts").is_ok_and(|mounts| is_in_memory_by(&mounts, &directory))
+    crate::os::read_kernel_file("/proc/self/mounts").is_some_and(|mounts| is_in_memory_by(&mounts, &directory))
 }
 
 /// Looks a directory up in `mounts`, which has a line for each mount: device, directory, type, options.

@@ -22,7 +22,7 @@ impl Buffer {
     /// # Errors
     /// Those of `write`, and if there is no memory.
     pub fn written<E: From<io::Error>>(write: impl FnOnce(&mut dyn Write) -> Result<(), E>) -> Result<Buffer, E> {
-        let mut writer = BufferWriter::default();
+        let mut writer = BufferWriter { is_private: crate::os::is_portable(), ..BufferWriter::default() };
         write(&mut writer)?;
         Ok(writer.finish()?)
     }

@@ -200,7 +200,7 @@ impl Place {
         if self.is_first()? {
             return Err(CliError::NoCluster);
         }
-        let host = || rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let host = starling_runtime::os::host_name;
         let name = self.name.clone().or_else(|| self.file.name.clone()).unwrap_or_else(host);
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get) as u32;
         let share = self.threads.or(self.file.threads).is_none().then(|| (cores / count).max(1));

@@ -70,7 +70,8 @@ impl Reservation {
         }
         let reserved = RESERVED_BYTES.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
         let reservation = Reservation(bytes);
-        if reserved.saturating_mul(COPIES) > process_max.saturating_sub(heap_bytes().unwrap_or_default()) {
+        let heap_bytes = starling_runtime::os::heap_bytes().unwrap_or_default() as usize;
+        if reserved.saturating_mul(COPIES) > process_max.saturating_sub(heap_bytes) {
             return Err(too_large(what, bytes, rows, &format!("this {place} has too little memory left")));
         }
         Ok(Some(reservation))
@@ -97,11 +98,4 @@ fn too_large(what: &str, bytes: usize, rows: usize, limit: &str) -> DataFusionEr
              SET datafusion.execution.batch_size"
         ),
     })
-}
-
-/// The resident memory of this process that no file backs; `None` outside of Linux.
-fn heap_bytes() -> Option<usize> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let kib: usize = status.split_once("RssAnon:")?.1.split_ascii_whitespace().next()?.parse().ok()?;
-    Some(kib << 10)
 }

@@ -53,7 +53,7 @@ pub(crate) type HostMark = [u8; 32];
 
 /// The mark of this process; `None` if the system does not tell enough.
 static OWN_MARK: LazyLock<Option<HostMark>> = LazyLock::new(|| {
-    let boot = fs::read("/proc/sys/kernel/random/boot_id").ok()?;
+    let boot = crate::os::read_kernel_file("/proc/sys/kernel/random/boot_id")?;
     // Abstract names belong to a network namespace, and most containers have one of their own.
     let network = fs::metadata("/proc/self/ns/net").ok()?;
     let mut mark = Sha256::new_with_prefix(boot);

@@ -14,6 +14,9 @@ pub(super) struct StackSampler(StackWalker);
 impl StackSampler {
     /// Prepares this process for samples. The error is the reason why it cannot have any.
     pub(super) fn start() -> Result<StackSampler, String> {
+        if crate::os::is_portable() {
+            return Err(super::NO_SAMPLER.to_owned());
+        }
         capture::install()?;
         Ok(StackSampler(StackWalker::new()))
     }

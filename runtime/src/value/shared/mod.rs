@@ -2,15 +2,9 @@
 //! its file.
 //!
 //! Nothing is left behind when a process is killed, since the system frees the memory with the last file or mapping of
-//! it. The module `mapping` has the system calls, and `pool` the memory that is used again.
+//! it. The module `pool` has the memory that is used again. Systems other than Linux have no seals: there the memory is
+//! a temporary file, and readers copy it.
 
-#[cfg(target_os = "linux")]
-mod huge_pages;
-#[cfg(target_os = "linux")]
-mod mapping;
-#[cfg(not(target_os = "linux"))]
-#[path = "no_mapping.rs"]
-mod mapping;
 mod pool;
 
 use std::collections::BTreeMap;
@@ -23,6 +17,7 @@ use bytes::Bytes;
 use memmap2::Mmap;
 
 pub use self::pool::{Segment, SegmentPool};
+use crate::os::{self, shared_file};
 
 /// The boundary in bytes at which buffers begin. Arrow wants its columns there.
 pub(crate) const ALIGNMENT: u64 = 64;
@@ -30,7 +25,7 @@ pub(crate) const ALIGNMENT: u64 = 64;
 /// The largest number of memories that are mapped at a time, since each needs an open file. Beyond it, bytes are
 /// copied.
 static MAPPED_MAX: LazyLock<usize> = LazyLock::new(|| {
-    let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
+    let limits = os::read_kernel_file("/proc/self/limits").unwrap_or_default();
     open_files_max(&limits).map_or(MAPPED_LIMIT, |files| MAPPED_LIMIT.min(files / 4))
 });
 
@@ -76,12 +71,17 @@ pub struct SharedPlace {
 impl SharedPlace {
     /// Seals the memory if it is a segment, so that any process may get its file.
     pub fn seal(&self) -> io::Result<()> {
-        mapping::seal(&self.file).or_else(|error| if mapping::is_sealed(&self.file) { Ok(()) } else { Err(error) })
+        shared_file::seal(&self.file)
+            .or_else(|error| if shared_file::is_sealed(&self.file) { Ok(()) } else { Err(error) })
     }
 
     /// The file for a process of this worker to read. A segment can be used again once that has let go of it.
     pub fn file_for_task(&self) -> io::Result<File> {
-        if mapping::is_sealed(&self.file) { self.file.try_clone() } else { mapping::reopen_locked(&self.file, false) }
+        if shared_file::is_sealed(&self.file) {
+            self.file.try_clone()
+        } else {
+            shared_file::reopen_locked(&self.file, false)
+        }
     }
 }
 
@@ -137,7 +137,7 @@ fn read_in_place(file: Arc<File>, nbytes: u64, segment: Option<Segment>) -> io::
     if mapped().len() >= *MAPPED_MAX {
         return copy(&file, nbytes);
     }
-    let map = if segment.is_some() { mapping::map_segment } else { mapping::map };
+    let map = if segment.is_some() { shared_file::map_segment } else { shared_file::map };
     let memory = match map(&file) {
         Err(error) if error.kind() != io::ErrorKind::InvalidData => return copy(&file, nbytes),
         mapped => mapped?,
@@ -194,17 +194,12 @@ pub struct SharedWriter {
 impl SharedWriter {
     /// Creates an empty memory.
     pub fn create() -> io::Result<SharedWriter> {
-        Ok(SharedWriter { file: mapping::create()?, nbytes: 0 })
+        SharedWriter::for_at_least(0)
     }
 
     /// Creates an empty memory to which the caller appends at least `nbytes` bytes. A large one is faster this way.
     pub fn for_at_least(nbytes: usize) -> io::Result<SharedWriter> {
-        let writer = SharedWriter::create()?;
-        #[cfg(target_os = "linux")]
-        huge_pages::allocate(&writer.file, nbytes);
-        #[cfg(not(target_os = "linux"))]
-        let _ = nbytes;
-        Ok(writer)
+        Ok(SharedWriter { file: shared_file::create(nbytes)?, nbytes: 0 })
     }
 
     /// Appends `bytes`. After an error the memory is as it was.
@@ -229,13 +224,13 @@ impl SharedWriter {
 
     /// Ends the writing. From now on nobody can change the memory, this process included.
     pub fn seal(self) -> io::Result<File> {
-        mapping::seal(&self.file)?;
+        shared_file::seal(&self.file)?;
         Ok(self.file)
     }
 
     /// The bytes written, in place, or copied if the system does not seal the memory.
     pub fn finish(self) -> io::Result<Bytes> {
-        match mapping::seal(&self.file) {
+        match shared_file::seal(&self.file) {
             Ok(()) => open(self.file, u64::MAX),
             Err(error) => {
                 tracing::debug!(%error, "a buffer is not shared with other processes");

@@ -19,7 +19,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::{MAPPED_MAX, mapping};
+use super::MAPPED_MAX;
+use crate::os::shared_file;
 
 /// The time after which a spare segment is freed.
 const SPARE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -37,9 +38,9 @@ const WAIT_BYTES_PER_US: u64 = 16_000;
 /// True if a mapping alone keeps a lock, as it does in Linux. A sandbox may differ, or lack `/proc`.
 static IS_SUPPORTED: LazyLock<bool> = LazyLock::new(|| {
     let probe = || {
-        let file = mapping::create()?;
-        mapping::extend(&file, 0, 1)?;
-        let _mapping = mapping::map_segment(&mapping::reopen_locked(&file, false)?)?;
+        let file = shared_file::create(0)?;
+        shared_file::extend(&file, 0, 1)?;
+        let _mapping = shared_file::map_segment(&shared_file::reopen_locked(&file, false)?)?;
         io::Result::Ok(is_locked(&file))
     };
     probe().unwrap_or(false)
@@ -106,7 +107,7 @@ impl SegmentPool {
         }
         let (file, present) = match self.take_spare(nbytes) {
             Some(spare) => (spare.file, spare.nbytes),
-            None => (Arc::new(mapping::create()?), 0),
+            None => (Arc::new(shared_file::create(0)?), 0),
         };
         let nbytes = nbytes.max(present);
         self.evict_after(|state| {
@@ -114,7 +115,7 @@ impl SegmentPool {
             state.peak_bytes = state.peak_bytes.max(state.used_bytes);
         });
         if present < nbytes {
-            mapping::extend(&file, present, nbytes).inspect_err(|_| self.state().used_bytes -= nbytes)?;
+            shared_file::extend(&file, present, nbytes).inspect_err(|_| self.state().used_bytes -= nbytes)?;
         }
         IN_USE.fetch_add(1, Ordering::Relaxed);
         Ok(Segment { file, nbytes, pool: Arc::downgrade(self) })
@@ -191,7 +192,7 @@ impl Segment {
 
     /// The file for a process of the worker that is to write to it.
     pub fn lend(&self) -> io::Result<File> {
-        mapping::reopen_locked(&self.file, true)
+        shared_file::reopen_locked(&self.file, true)
     }
 
     /// True while a process has a descriptor or a mapping of it.
@@ -209,7 +210,7 @@ impl Drop for Segment {
     fn drop(&mut self) {
         IN_USE.fetch_sub(1, Ordering::Relaxed);
         let Some(pool) = self.pool.upgrade() else { return };
-        let is_free = Arc::strong_count(&self.file) == 1 && !mapping::is_sealed(&self.file) && !self.is_lent();
+        let is_free = Arc::strong_count(&self.file) == 1 && !shared_file::is_sealed(&self.file) && !self.is_lent();
         pool.evict_after(|state| {
             state.used_bytes -= self.nbytes;
             if is_free && self.nbytes <= state.room {
@@ -254,7 +255,7 @@ mod tests {
     fn a_segment_that_a_process_has_mapped_is_not_written_again() {
         let pool = SegmentPool::new(u64::MAX);
         let bytes = marked(&pool, 1);
-        let kept = mapping::map_segment(&place_of(&bytes).unwrap().file_for_task().unwrap()).unwrap();
+        let kept = shared_file::map_segment(&place_of(&bytes).unwrap().file_for_task().unwrap()).unwrap();
         drop(bytes);
         assert_eq!((marked(&pool, 2)[0], kept[0]), (2, 1));
     }

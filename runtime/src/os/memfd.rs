@@ -1,4 +1,4 @@
-//! The system calls of shared memory.
+//! The system calls of shared memory on Linux.
 //!
 //! A mapped file is sound to read only if nobody can change or shorten it, and the system's seals guarantee
 //! that. For a segment, its pool does.

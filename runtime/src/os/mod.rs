@@ -1,0 +1,69 @@
+//! What only Linux has, and the portable forms that other systems take instead.
+//!
+//! With `STARLING_PORTABLE=1`, Linux takes the portable forms too, so that tests reach them. Code elsewhere that is
+//! only an optimization for Linux asks [`is_portable`] or [`read_kernel_file`] first. `docs/platforms.md` lists the
+//! differences, and Python's side is `python/starling/_os.py`.
+
+/// Returns this from the function, unless the process takes the portable forms. Only Linux compiles it.
+macro_rules! return_on_linux {
+    ($result:expr) => {
+        #[cfg(target_os = "linux")]
+        if !$crate::os::is_portable() {
+            return $result;
+        }
+    };
+}
+
+#[cfg(target_os = "linux")]
+mod huge_pages;
+#[cfg(target_os = "linux")]
+mod memfd;
+pub(crate) mod shared_file;
+pub mod sockets;
+pub(crate) mod usage;
+
+use std::fs;
+use std::path::Path;
+use std::sync::LazyLock;
+
+use crate::memory::kib_after;
+
+/// True if this process does without what only Linux has.
+pub fn is_portable() -> bool {
+    static IS_REQUESTED: LazyLock<bool> =
+        LazyLock::new(|| std::env::var_os("STARLING_PORTABLE").is_some_and(|value| !value.is_empty() && value != "0"));
+    !cfg!(target_os = "linux") || *IS_REQUESTED
+}
+
+/// The text of a file in `/proc` or `/sys`. The portable forms have none.
+pub fn read_kernel_file(path: impl AsRef<Path>) -> Option<String> {
+    if is_portable() { None } else { fs::read_to_string(path).ok() }
+}
+
+/// The name of this machine, which may be empty.
+pub fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+/// The resident bytes of this process that no file backs. The portable form counts all resident bytes.
+pub fn heap_bytes() -> Option<u64> {
+    if is_portable() { usage::own_bytes() } else { kib_after(&read_kernel_file("/proc/self/status")?, "RssAnon:") }
+}
+
+/// The number of file descriptors that this process has open.
+pub fn open_files() -> Option<u64> {
+    let folder = if is_portable() { "/dev/fd" } else { "/proc/self/fd" };
+    Some(fs::read_dir(folder).ok()?.count() as u64)
+}
+
+/// The highest soft limit of open files that a process with this hard limit can set.
+pub fn open_files_max(hard_limit: u64) -> u64 {
+    /// macOS reports no hard limit, but may refuse more than this.
+    const OPEN_MAX: u64 = 10_240;
+    if is_portable() { hard_limit.min(OPEN_MAX) } else { hard_limit }
+}
+
+/// `PIPE_BUF`: a pipe takes up to so many bytes whole or not at all.
+pub fn atomic_pipe_bytes() -> usize {
+    if is_portable() { 512 } else { 4096 }
+}

@@ -1,0 +1,53 @@
+//! Files that carry large values between the processes of one host.
+//!
+//! On Linux they are sealed memory, and `memfd` describes each call. The portable form is a temporary file without a
+//! name, since the POSIX shared memory of macOS can neither grow nor be written by `write`. Such a file has no seals,
+//! so a node never maps it: it copies the bytes and closes the file.
+#![cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+
+use memmap2::Mmap;
+
+#[cfg(target_os = "linux")]
+use super::{huge_pages, memfd};
+
+/// Creates an empty file, to which the caller writes at least `nbytes` bytes.
+pub(crate) fn create(nbytes: usize) -> io::Result<File> {
+    return_on_linux!(memfd::create().inspect(|file| huge_pages::allocate(file, nbytes)));
+    tempfile::tempfile().map_err(|error| {
+        let folder = std::env::temp_dir();
+        io::Error::new(error.kind(), format!("cannot create a file in {} (TMPDIR): {error}", folder.display()))
+    })
+}
+
+pub(crate) fn seal(file: &File) -> io::Result<()> {
+    return_on_linux!(memfd::seal(file));
+    Ok(())
+}
+
+pub(crate) fn is_sealed(file: &File) -> bool {
+    return_on_linux!(memfd::is_sealed(file));
+    false
+}
+
+pub(crate) fn map(file: &File) -> io::Result<Mmap> {
+    return_on_linux!(memfd::map(file));
+    Err(ErrorKind::Unsupported.into())
+}
+
+pub(crate) fn extend(file: &File, present: u64, nbytes: u64) -> io::Result<()> {
+    return_on_linux!(memfd::extend(file, present, nbytes));
+    Err(ErrorKind::Unsupported.into())
+}
+
+pub(crate) fn reopen_locked(file: &File, is_writable: bool) -> io::Result<File> {
+    return_on_linux!(memfd::reopen_locked(file, is_writable));
+    Err(ErrorKind::Unsupported.into())
+}
+
+pub(crate) fn map_segment(file: &File) -> io::Result<Mmap> {
+    return_on_linux!(memfd::map_segment(file));
+    Err(ErrorKind::Unsupported.into())
+}
