@@ -9,12 +9,12 @@ from __future__ import annotations
 import functools
 import inspect
 import operator
-import os
 import sys
 import uuid
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
+from starling import _os
 from starling._client import dask_config, graph_fusion, graph_order, native_hooks
 from starling._client.session import Question, Session, Task, has_token, with_suffix
 from starling._client.task_options import _options, _timeout_ms
@@ -301,7 +301,7 @@ def _find_groups(
     @functools.cache
     def count_threads() -> int:
         present: int = sum(worker["nthreads"] for worker in Question(client._session, "workers", {}).answer(flags=None))
-        return max(present, len(os.sched_getaffinity(0)) if type(client.cluster) is LocalCluster else _THREADS_ASSUMED)
+        return max(present, _os.cpu_count() if type(client.cluster) is LocalCluster else _THREADS_ASSUMED)
 
     return graph_fusion.find_groups(inputs, fusible, told, count_threads)
 

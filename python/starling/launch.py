@@ -11,11 +11,9 @@ import os
 import re
 import socket
 import sys
-import time
 from collections.abc import Sequence
-from pathlib import Path
 
-from starling import errors
+from starling import _os, errors
 from starling._client.companion import program
 from starling.cluster import parse_bytes
 from starling.local_cluster import LOCAL_DIRECTORY
@@ -65,7 +63,7 @@ def _node_arguments(options: argparse.Namespace) -> list[str]:
     if options.resources:
         values["--resources"] = ",".join(options.resources.replace(",", " ").split())
     if options.job_lifetime and not values["--lifetime"]:
-        values["--lifetime"] = f"{max(1, options.job_lifetime - _process_age(options.job_pid)):.1f}"
+        values["--lifetime"] = f"{max(1, options.job_lifetime - _os.process_age(options.job_pid)):.1f}"
     return [f"{name}={value}" for name, value in values.items() if value is not None]
 
 
@@ -80,16 +78,6 @@ def _listen_address(host: str, port: int) -> str:
     if ":" in host:
         return f"/ip6/{host.strip('[]')}/tcp/{port}"
     return f"/ip4/{socket.gethostbyname(host)}/tcp/{port}"
-
-
-def _process_age(pid: int | None) -> float:
-    """The seconds since a process started; 0 if it cannot be seen, as from a container."""
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except OSError:
-        return 0
-    # This is `starttime` of proc(5).
-    return time.clock_gettime(time.CLOCK_BOOTTIME) - int(fields[19]) / os.sysconf("SC_CLK_TCK")
 
 
 if __name__ == "__main__":

@@ -14,6 +14,7 @@ import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from starling import _os
 from starling._client import connecting, dask_config
 from starling._client.companion import Companion
 from starling._client.event_loop import awaitable
@@ -169,7 +170,7 @@ class LocalCluster(Cluster):
         return _PREFIX, self._first_workers
 
     def _default_maximum(self) -> int:
-        return max(len(os.sched_getaffinity(0)) // (self._threads_per_worker or 1), self._first_workers, 1)
+        return max(_os.cpu_count() // (self._threads_per_worker or 1), self._first_workers, 1)
 
     def _start_job(self, name: str) -> None:
         self._companion.session.ask("start_worker", name=name)

@@ -11,7 +11,16 @@ import pytest
 from nodes import Nodes
 from sql_session import Session
 
-from starling import Client
+from starling import Client, _os
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "linux_only: tests something that has no portable form")
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if _os.IS_PORTABLE and item.get_closest_marker("linux_only"):
+        pytest.skip("this has no portable form")
 
 
 @pytest.fixture(scope="session", autouse=True)

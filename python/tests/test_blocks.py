@@ -86,6 +86,7 @@ def use_temporaries(count: int) -> int:
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has the settings")
+@pytest.mark.linux_only
 def test_freed_memory_is_used_again_and_given_back_when_idle() -> None:
     def work() -> tuple[int, int, int]:
         use_temporaries(12)

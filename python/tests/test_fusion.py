@@ -110,7 +110,7 @@ def test_branches_fuse_only_if_no_thread_idles_and_no_data_moves(threads: int, s
 def test_a_wide_reduction_has_no_tasks_for_its_leaves(
     client: Client, calls: list[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0})
+    monkeypatch.setattr("starling._os.cpu_count", lambda: 1)
     assert da.arange(128, chunks=2).sum(split_every=4).compute(scheduler=client) == 127 * 64
     assert len(calls) <= 16 + 4 + 2
 

@@ -43,6 +43,7 @@ def has_huge_pages(pid: int) -> bool:
 
 
 @pytest.mark.skipif(not os.path.isdir("/sys/kernel/mm/transparent_hugepage"), reason="the system has no huge pages")
+@pytest.mark.linux_only
 def test_a_cluster_gets_huge_pages_once_it_has_much_data() -> None:
     with Client(n_workers=1, threads_per_worker=1) as client:
         pid = client.submit(os.getppid).result()
@@ -155,5 +156,6 @@ def test_a_result_larger_than_memory_says_what_to_do(tmp_path: Path) -> None:
     (tmp_path / "holes").unlink()
 
 
+@pytest.mark.linux_only
 def test_a_task_is_killed_before_its_node_if_memory_runs_out(client: Client) -> None:
     assert client.submit(Path("/proc/self/oom_score_adj").read_text).result() == "1000\n"

@@ -63,6 +63,7 @@ def memory_of(block: Any) -> str:
     raise LookupError("the array is nowhere")
 
 
+@pytest.mark.linux_only
 def test_workers_of_one_host_read_an_array_in_place(nodes: Nodes) -> None:
     names = ["first", "second"]
     for name in names:

@@ -36,7 +36,7 @@ def imports_of(file: Path) -> set[str]:
 
 @pytest.mark.parametrize(
     ("folder", "forbidden"),
-    [("_protocol", r"starling\.(?!_protocol\b|errors\b)"), ("_client", r"starling\._?worker\b")],
+    [("_protocol", r"starling\.(?!_os\b|_protocol\b|errors\b)"), ("_client", r"starling\._?worker\b")],
 )
 def test_imports_between_the_folders_go_one_way(folder: str, forbidden: str) -> None:
     files = list((PACKAGE / "starling" / folder).rglob("*.py"))

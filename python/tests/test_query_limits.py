@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 from collections.abc import Iterator
 from typing import Any
 
@@ -67,7 +66,6 @@ def test_large_values_that_fit_are_computed(client: Client) -> None:
     assert answer(client, "SELECT octet_length(repeat('x', 20000000))") == 20_000_000
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="other systems do not enforce the limit")
 @pytest.mark.parametrize(
     ("query", "expected"),
     [
@@ -80,6 +78,7 @@ def test_large_values_that_fit_are_computed(client: Client) -> None:
     ],
     ids=["doubling in the client", "many columns", "deep on a small stack"],
 )
+@pytest.mark.linux_only
 def test_a_process_survives_under_ulimit(program: str, query: str, expected: str) -> None:
     command = ["sh", "-c", 'ulimit -d 2097152 && exec "$@"', "sh", program, "sql", query]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)

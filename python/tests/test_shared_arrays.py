@@ -18,6 +18,8 @@ from waiting import until
 
 from starling import Client, ProcessEnded, wait
 
+pytestmark = pytest.mark.linux_only
+
 LENGTH = 300_001
 
 

@@ -61,6 +61,7 @@ def test_an_array_comes_back_writable(size: int) -> None:
     assert array.flags.writeable
 
 
+@pytest.mark.linux_only
 def test_shared_memory_cannot_be_changed() -> None:
     _, descriptor = wire.encode([bytes(1 << 20)])
     with pytest.raises(PermissionError):

@@ -15,7 +15,7 @@ import threading
 from collections.abc import Sequence
 from typing import Any
 
-from starling import errors
+from starling import _os, errors
 from starling._client.addresses import is_ticket
 from starling._client.session import Session
 from starling._protocol import wire
@@ -61,7 +61,7 @@ class Companion:
     def __init__(
         self, arguments: Sequence[str], timeout: float | None, environment: dict[str, str], ticket: str | None = None
     ) -> None:
-        own, its = socket.socketpair()
+        own, its = _os.stream_pair()
         command = [program(), "client", "--fd", str(its.fileno()), *arguments]
         # Other users can read the arguments, and the tasks of a local cluster inherit the environment.
         command += ["--join-from-stdin"] if ticket else []

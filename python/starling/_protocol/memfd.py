@@ -1,47 +1,34 @@
-"""Files in memory, which other processes can map.
-
-Python has these calls and numbers only if the C library of its build had them, and conda's builds use an old one.
-"""
+"""Files that other processes can map: their huge pages, and their mappings."""
 
 from __future__ import annotations
 
 import ctypes
-import fcntl
 import functools
 import mmap
 import os
 from typing import Final
 
-_MFD_CLOEXEC: Final = 1
-_MFD_ALLOW_SEALING: Final = 2
-_F_ADD_SEALS: Final = 1033
-_ALL_SEALS: Final = 0b1111
-"""Nobody may write, grow, shrink or seal further."""
+from starling import _os
+
 _MAP_FIXED: Final = 0x10
 _MADV_COLLAPSE: Final = 25
 _HUGE_PAGE_BYTES: Final = 2 * 1024 * 1024
 _SETTINGS: Final = "/sys/kernel/mm/transparent_hugepage"
 _SKIPPED_AFTER_FAILURE: Final = 64
 """The number of files that get small pages after a failure. A search of fragmented memory takes time."""
-_libc: Final = ctypes.CDLL(None, use_errno=True)
+_libc: Final = _os.libc
 _libc.mmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_int64)
 _libc.mmap.restype = ctypes.c_void_p
 _libc.madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
 
 _to_skip = 0
 
-
-def create() -> int:
-    """The descriptor of a new, empty file."""
-    descriptor: int = _libc.memfd_create(b"starling", _MFD_CLOEXEC | _MFD_ALLOW_SEALING)
-    if descriptor < 0:
-        raise _last_error()
-    return descriptor
+create: Final = _os.create_shared_file
 
 
 def allocate_huge_pages(descriptor: int, nbytes: int) -> None:
     """Gives an empty file the huge pages that so many bytes fill completely, if the system has them. They take a third
-    of the time of small ones to write, map and free. The node's side is `runtime/src/value/shared/huge_pages.rs`."""
+    of the time of small ones to write, map and free. The node's side is `runtime/src/os/huge_pages.rs`."""
     global _to_skip
     nbytes -= nbytes % _HUGE_PAGE_BYTES
     if not nbytes or not _has_huge_pages():
@@ -55,7 +42,7 @@ def allocate_huge_pages(descriptor: int, nbytes: int) -> None:
             os.pwrite(descriptor, b"\0", last)
         memory = map_privately(descriptor, nbytes, 0)
         if _libc.madvise(_address_of(memory), nbytes, _MADV_COLLAPSE) < 0:
-            raise _last_error()
+            raise _os.last_error()
     except BlockingIOError:
         # A page was busy for a moment.
         pass
@@ -67,8 +54,8 @@ def allocate_huge_pages(descriptor: int, nbytes: int) -> None:
 def _has_huge_pages() -> bool:
     """True if the system has huge pages of the usual size, and its administrator has not turned them off."""
     try:
-        with open(f"{_SETTINGS}/enabled") as choice, open(f"{_SETTINGS}/hpage_pmd_size") as size:
-            return "[never]" not in choice.read() and int(size.read()) == _HUGE_PAGE_BYTES
+        choice, size = (_os.read_kernel_file(f"{_SETTINGS}/{name}") for name in ("enabled", "hpage_pmd_size"))
+        return "[never]" not in choice and int(size) == _HUGE_PAGE_BYTES
     except (OSError, ValueError):
         return False
 
@@ -83,19 +70,9 @@ def map_privately(descriptor: int, size: int, offset: int) -> memoryview:
     gap = (offset - first) % slack if slack else 0
     # The file takes the place of the empty pages, and is unmapped with the object.
     if _libc.mmap(first + gap, size, access, mmap.MAP_PRIVATE | _MAP_FIXED, descriptor, offset) != first + gap:
-        raise _last_error()
+        raise _os.last_error()
     return reserved[gap : gap + size]
 
 
 def _address_of(memory: memoryview) -> int:
     return ctypes.addressof(ctypes.c_char.from_buffer(memory))
-
-
-def _last_error() -> OSError:
-    code = ctypes.get_errno()
-    return OSError(code, os.strerror(code))
-
-
-def seal(descriptor: int) -> None:
-    """Lets nobody change the file any more."""
-    fcntl.fcntl(descriptor, _F_ADD_SEALS, _ALL_SEALS)

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import os
+import tempfile
 from collections.abc import Iterator
 from typing import Final
+
+from starling._os import IS_PORTABLE, read_kernel_file
 
 ADVICE: Final = "split the work into more and smaller parts, or have tasks write large results to files"
 _GROUPS: Final = "/sys/fs/cgroup"
@@ -15,10 +18,17 @@ _CHECKED_MIN: Final = 64 * 1024 * 1024
 
 def check_room(nbytes: int) -> None:
     """Raises `MemoryError` if there is no room for a copy of this size. Writing it to shared memory would not fail: the
-    system would kill a process instead."""
-    if nbytes >= _CHECKED_MIN and nbytes > (free := min(_free(), default=nbytes)):
+    system would kill a process instead. The portable form would fill a disk."""
+    if nbytes < _CHECKED_MIN:
+        return
+    if IS_PORTABLE:
+        disk = os.statvfs(tempfile.gettempdir())
+        free, where = disk.f_bavail * disk.f_frsize, f"in {tempfile.gettempdir()} (TMPDIR)"
+    else:
+        free, where = min(_free(), default=nbytes), "of memory"
+    if nbytes > free:
         raise MemoryError(
-            f"a value of {nbytes >> 20:,} MiB cannot be sent, since {free >> 20:,} MiB of memory are free: {ADVICE}"
+            f"a value of {nbytes >> 20:,} MiB cannot be sent, since {free >> 20:,} MiB {where} are free: {ADVICE}"
         )
 
 
@@ -28,7 +38,8 @@ def _free() -> Iterator[int]:
         machine = _figures("/proc/meminfo")
         swap = machine["SwapFree:"] * 1024
         yield machine["MemAvailable:"] * 1024 + swap
-        for _, controllers, group in (line.split(":", 2) for line in _read("/proc/self/cgroup").splitlines()):
+        for line in read_kernel_file("/proc/self/cgroup").splitlines():
+            _, controllers, group = line.split(":", 2)
             if not controllers:
                 yield from (free + swap for free in _free_in(_GROUPS, group, "memory.max", "anon", "shmem"))
             elif "memory" in controllers.split(","):
@@ -43,20 +54,9 @@ def _free_in(top: str, group: str, limit: str, *used: str) -> Iterator[int]:
         # Without a limit, the file is missing or says `max`.
         with contextlib.suppress(OSError, KeyError, ValueError):
             figures = _figures(f"{folder}/memory.stat")
-            yield max(0, int(_read(f"{folder}/{limit}")) - sum(figures[name] for name in used))
+            yield max(0, int(read_kernel_file(f"{folder}/{limit}")) - sum(figures[name] for name in used))
         folder = os.path.dirname(folder)
 
 
 def _figures(path: str) -> dict[str, int]:
-    return {name: int(figure) for name, figure, *_ in map(str.split, _read(path).splitlines())}
-
-
-def _read(path: str) -> str:
-    with open(path) as file:
-        return file.read()
-
-
-def be_killed_first() -> None:
-    """Has the system kill this process, and not its node, when the machine runs out of memory."""
-    with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w") as score:
-        score.write("1000")
+    return {name: int(figure) for name, figure, *_ in map(str.split, read_kernel_file(path).splitlines())}

@@ -21,6 +21,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
+from starling import _os
 from starling._protocol import memfd, oom
 
 PROTOCOL: Final = 4
@@ -105,7 +106,6 @@ _ATOMIC_BYTES_MAX: Final = 2048
 """A Unix socket takes up to so many bytes whole or not at all, even with the smallest buffer."""
 _DESCRIPTORS_SPACE: Final = socket.CMSG_SPACE(16 * 4)
 _WITHOUT_WAITING: Final = int(socket.MSG_DONTWAIT)
-_CLOSE_ON_EXEC: Final = int(getattr(socket, "MSG_CMSG_CLOEXEC", 0))
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 _Share: TypeAlias = Callable[[Sequence[Buffer]], tuple[Sequence[int], int]]
@@ -178,7 +178,7 @@ class Connection:
         """As :meth:`put` and :meth:`wake`, for a frame with its header. Waits while too much is queued."""
         if self.has_waited:
             self.has_waited = False
-            if descriptor < 0 and self._try_to_write(frame):
+            if descriptor < 0 and _os.CAN_SEND_WITHOUT_WAITING and self._try_to_write(frame):
                 return
         self._queued_bytes += len(frame) if descriptor < 0 else len(frame) + _DESCRIPTOR_BYTES
         self._queue.append((frame, descriptor))
@@ -272,8 +272,7 @@ class Connection:
         try:
             return self._socket.sendmsg([data], [rights])
         except OSError as error:
-            # The limit of open files also holds for the descriptors that a user has on their way.
-            if error.errno == errno.ETOOMANYREFS:
+            if error.errno in _os.NO_ROOM_FOR_DESCRIPTOR:
                 return None
             raise
 
@@ -281,7 +280,9 @@ class Connection:
         """Waits for frames. `None` at the end of the connection."""
         while True:
             try:
-                count, ancillary, _, _ = self._socket.recvmsg_into((self._chunk,), _DESCRIPTORS_SPACE, _CLOSE_ON_EXEC)
+                count, ancillary, _, _ = self._socket.recvmsg_into(
+                    (self._chunk,), _DESCRIPTORS_SPACE, _os.RECEIVE_FLAGS
+                )
             except OSError as error:
                 if error.errno in (errno.ECONNRESET, errno.EBADF, errno.ENOTCONN):
                     return None
@@ -290,6 +291,7 @@ class Connection:
                 if level == socket.SOL_SOCKET and kind == socket.SCM_RIGHTS:
                     received = array.array("i")
                     received.frombytes(content[: len(content) - len(content) % received.itemsize])
+                    _os.close_on_exec(received)
                     self._descriptors.extend(received)
             if not count:
                 return None
@@ -380,7 +382,7 @@ def share(pieces: Sequence[Buffer]) -> tuple[Sequence[int], int]:
     try:
         memfd.allocate_huge_pages(descriptor, nbytes(pieces))
         write_aligned(descriptor, pieces)
-        memfd.seal(descriptor)
+        _os.seal(descriptor)
     except BaseException:
         os.close(descriptor)
         raise
@@ -438,7 +440,7 @@ def _too_long(length: int) -> ValueError:
 def _write_all(descriptor: int, pieces: list[Buffer]) -> None:
     rest = [memoryview(piece) for piece in pieces if len(piece)]
     while rest:
-        written = os.writev(descriptor, rest)
+        written = _os.write_some(descriptor, rest)
         while rest and written >= len(rest[0]):
             written -= len(rest.pop(0))
         if written:
@@ -532,7 +534,7 @@ def _attach(descriptor: int, places: Sequence[tuple[int, int]]) -> list[memoryvi
     if size == 0 or len(_mappings) >= _MAPPINGS_MAX:
         memory, at = memoryview(bytearray(size)), 0
         while at < size:
-            at += os.preadv(descriptor, [memory[at:]], start + at)
+            at += os.preadv(descriptor, [memory[at : at + _os.IO_BYTES_MAX]], start + at)
     else:
         memory = memfd.map_privately(descriptor, size, start)
         _mappings.add(memory.obj)

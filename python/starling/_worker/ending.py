@@ -7,11 +7,13 @@ import contextlib
 import gc
 import io
 import os
-import select
+import socket
 import threading
 import time
 from collections.abc import Callable
 from typing import Final
+
+from starling import _os
 
 _FINALIZE_SECONDS: Final = 1.0
 """The time for which the interpreter may wait for threads that tasks have left behind."""
@@ -20,14 +22,12 @@ _BUFFERED: Final = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
 _cleaning = threading.Lock()
 
 
-def watch(descriptor: int, is_waiting_for_tasks: Callable[[], bool]) -> None:
+def watch(connection: socket.socket, is_waiting_for_tasks: Callable[[], bool]) -> None:
     """Ends this process when the node has closed the connection, unless the main thread can do so itself. That may be
     before the process's lifeline has come."""
 
     def end_with_node() -> None:
-        closed = select.poll()
-        closed.register(descriptor, select.POLLRDHUP)
-        closed.poll()
+        _os.wait_for_shutdown(connection)
         while is_waiting_for_tasks():
             time.sleep(0.01)
         if _cleaning.acquire(blocking=False):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import itertools
 import json
 import logging
@@ -14,6 +15,7 @@ import time
 from collections.abc import Iterable
 from typing import Any, Final
 
+from starling import _os
 from starling._protocol import event_format
 
 _TIMEOUT_MS: Final = 10_000
@@ -83,16 +85,22 @@ class EventSocket:
 
     def _write(self, message: dict[str, Any]) -> bool:
         packet = json.dumps(message).encode()
+        waited_ms = 0
         while self._socket is not None:
             try:
-                self._socket.send(packet, socket.MSG_NOSIGNAL)
+                self._socket.send(packet, _os.SEND_FLAGS)
                 return True
             except BlockingIOError:
                 if not self._wait(self._socket, select.POLLOUT):
                     break
-            except OSError:
-                # The node has ended.
-                break
+            except OSError as error:
+                # With any other error, the node has ended.
+                if error.errno != errno.ENOBUFS or self._is_stalled:
+                    break
+                # So macOS reports a full socket, for which `poll` does not wait there.
+                time.sleep(0.001)
+                waited_ms += 1
+                self._is_stalled = waited_ms >= _TIMEOUT_MS
         return False
 
     def _wait(self, connection: socket.socket, event: int) -> bool:

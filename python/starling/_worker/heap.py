@@ -11,6 +11,8 @@ import os
 import sys
 from typing import Final
 
+from starling._os import IS_PORTABLE, libc
+
 IDLE_SECONDS: Final = 0.25
 """The time without a task after which the memory goes back."""
 _KEPT_BYTES: Final = 64 * 1024 * 1024
@@ -20,8 +22,7 @@ _LIMIT_PER_PROCESS_MIN: Final = 10**9
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 
-_libc: Final = ctypes.CDLL(None)
-_IS_GLIBC: Final = hasattr(_libc, "gnu_get_libc_version")
+_IS_GLIBC: Final = not IS_PORTABLE and hasattr(libc, "gnu_get_libc_version")
 
 
 def keep_freed_memory(memory_limit: int | None, processes: int) -> None:
@@ -31,8 +32,8 @@ def keep_freed_memory(memory_limit: int | None, processes: int) -> None:
     )
     has_room = memory_limit is None or memory_limit >= processes * _LIMIT_PER_PROCESS_MIN
     if _IS_GLIBC and has_room and not is_tuned:
-        _libc.mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)
-        _libc.mallopt(_M_MMAP_THRESHOLD, _KEPT_BYTES // 2)
+        libc.mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)
+        libc.mallopt(_M_MMAP_THRESHOLD, _KEPT_BYTES // 2)
 
 
 def release_freed_memory() -> None:
@@ -41,4 +42,4 @@ def release_freed_memory() -> None:
     if (arrow_pool := getattr(sys.modules.get("pyarrow"), "default_memory_pool", None)) is not None:
         arrow_pool().release_unused()
     if _IS_GLIBC:
-        _libc.malloc_trim(ctypes.c_size_t(0))
+        libc.malloc_trim(ctypes.c_size_t(0))

@@ -7,7 +7,7 @@ import os
 import socket
 import sys
 
-from starling._protocol import oom
+from starling import _os
 from starling._protocol.wire import Connection
 from starling._worker import ending, environment, slot
 
@@ -30,8 +30,8 @@ def main() -> None:
         os.close(nothing)
     else:
         os.close(given)
-    ending.watch(own.fileno(), slot.is_waiting_for_tasks)
-    oom.be_killed_first()
+    ending.watch(own, slot.is_waiting_for_tasks)
+    _os.be_killed_first()
     environment.prepare()
     slot.serve(Connection(own))
     ending.finish()
