@@ -23,7 +23,10 @@ _libc.madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
 
 _to_skip = 0
 
-create: Final = _os.create_shared_file
+
+def create() -> int:
+    """The descriptor of a new, empty file."""
+    return _os.create_shared_file()
 
 
 def allocate_huge_pages(descriptor: int, nbytes: int) -> None:

@@ -5,8 +5,9 @@ The node's side is `Lifeline` in `crates/pyhost/src/process.rs`.
 
 from __future__ import annotations
 
-from typing import Final
-
 from starling import _os
 
-hold: Final = _os.kill_group_on_close
+
+def hold(pipe: int) -> None:
+    """Ties this process and its children to the node's end of the pipe."""
+    _os.kill_group_on_close(pipe)
