@@ -175,11 +175,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
     }
 
     /// Writes a byte that is a message of its own. No other bytes may wait.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
     pub(crate) async fn write_byte(&mut self, byte: u8) -> io::Result<()> {
         within(self.stall, self.io.write_all(&[byte])).await
     }
 
     /// Reads what [`write_byte`](BlockStream::write_byte) wrote.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
     pub(crate) async fn read_byte(&mut self) -> io::Result<u8> {
         let mut byte = [0];
         within(self.stall, self.io.read_exact(&mut byte)).await?;

@@ -65,6 +65,7 @@ pub struct SharedPlace {
     /// The number of bytes before these.
     pub offset: u64,
     /// The size of the whole memory in bytes.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
     pub(crate) memory_nbytes: u64,
 }
 
