@@ -61,18 +61,20 @@ fn of_threads() -> String {
         return format!("the limit of threads is reached: {threads} of {limit} run; raise {}", file.display());
     }
     let running = threads();
-    match getrlimit(Resource::RLIMIT_NPROC) {
-        Ok((limit, _)) if running.is_some_and(|running| running + 64 >= limit) => {
-            format!(
-                "the limit of threads is reached: the user may have {limit}; raise it with `ulimit -u` or LimitNPROC of the service"
-            )
-        }
-        _ => format!(
-            "a thread could not be started: {} run, and the user's or the machine's limit of threads (`ulimit -u`, \
-             kernel.threads-max) or of memory is reached",
-            running.map_or("many".to_owned(), |running| running.to_string())
-        ),
+    // Only Linux counts threads toward this limit.
+    #[cfg(target_os = "linux")]
+    if let Ok((limit, _)) = getrlimit(Resource::RLIMIT_NPROC)
+        && running.is_some_and(|running| running + 64 >= limit)
+    {
+        return format!(
+            "the limit of threads is reached: the user may have {limit}; raise it with `ulimit -u` or LimitNPROC of the service"
+        );
     }
+    format!(
+        "a thread could not be started: {} run, and the user's or the machine's limit of threads (`ulimit -u`, \
+         kernel.threads-max) or of memory is reached",
+        running.map_or("many".to_owned(), |running| running.to_string())
+    )
 }
 
 /// The number of threads of this process.
