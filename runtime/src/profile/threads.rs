@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use parking_lot::{Mutex, MutexGuard};
 use starling_core::ids::KindId;
 
+use crate::os;
+
 /// The threads of an executor.
 #[derive(Default)]
 pub struct TaskThreads {
@@ -101,10 +103,10 @@ impl TaskThread {
         }
     }
 
-    /// True if the thread runs or is ready to. False if it waits for anything.
+    /// True if the thread runs or is ready to. False if it waits for anything, which only `/proc` reports.
     pub(super) fn computes(&self) -> bool {
-        let stat = fs::read_to_string(format!("/proc/self/task/{}/stat", self.id)).unwrap_or_default();
-        is_running(&stat)
+        let stat = os::read_kernel_file(format!("/proc/self/task/{}/stat", self.id)).unwrap_or_default();
+        os::is_portable() || is_running(&stat)
     }
 }
 

@@ -3,10 +3,8 @@
 //! Processes inherit the environment. So a node takes the secret out of its own one before it runs tasks, whose programs
 //! must not learn it.
 
-use std::env;
-use std::fs;
-
 use parking_lot::{Mutex, MutexGuard};
+use std::env;
 
 use super::SECRET_ENV;
 
@@ -39,7 +37,7 @@ pub fn take_from_environment() {
 
 /// True if the process is known to have no other thread.
 fn is_only_thread() -> bool {
-    fs::read_dir("/proc/self/task").is_ok_and(|threads| threads.count() == 1)
+    num_threads::is_single_threaded() == Some(true)
 }
 
 #[cfg(test)]
