@@ -52,6 +52,7 @@ nav:
       - Overview: index.md
       - getting-started-python.md
       - getting-started.md
+      - platforms.md
       - troubleshooting.md
       - glossary.md
       - changelog.md

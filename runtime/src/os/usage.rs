@@ -45,9 +45,8 @@ struct ProcessTable {
 
 /// `None` on a system that `sysinfo` does not support.
 fn with_table<T>(read: impl FnOnce(&mut ProcessTable) -> T) -> Option<T> {
-    static TABLE: LazyLock<Option<Mutex<ProcessTable>>> = LazyLock::new(|| {
-        Some(Mutex::new(ProcessTable { system: System::new().ok()?, listed_at: None }))
-    });
+    static TABLE: LazyLock<Option<Mutex<ProcessTable>>> =
+        LazyLock::new(|| Some(Mutex::new(ProcessTable { system: System::new().ok()?, listed_at: None })));
     Some(read(&mut *TABLE.as_ref()?.lock().ok()?))
 }
 
