@@ -77,6 +77,9 @@ impl SchedulerSpans {
         match event {
             Event::WorkerJoined { worker, info } => drop(self.workers.insert(*worker, info.name.clone())),
             Event::WorkerLost { worker } => self.lose(now, *worker),
+            Event::FromWorker { worker, message } if *message == FromWorker::LOST_WITHOUT_BLAME => {
+                self.lose(now, *worker)
+            }
             Event::FromClient { message, .. } => match message {
                 FromClient::OpenJob { name, .. } => self.opening = Some(name.clone()),
                 // The earlier scheduler has added the job's span.
