@@ -14,6 +14,7 @@ from nodes import Nodes
 from waiting import PATIENCE, until
 
 from starling import Client, get_client, get_worker, wait
+from starling._client import addresses as address_forms
 
 
 def own_address() -> str:
@@ -95,3 +96,11 @@ def test_the_clients_of_tasks_have_keys_of_their_own(client: Client) -> None:
         return one.gather(futures), futures[0].key
 
     assert client.submit(nested, client.scheduler.address).result(PATIENCE) == ([0, 1, 0, 1], "x")
+
+
+def test_a_name_goes_before_the_prefix_of_an_id() -> None:
+    ids = {"a": "bc6b", "b": "9f1e"}
+    workers = [{"name": name, "host": "vm", "id": it, "address": f"tcp://vm:1/{it}"} for name, it in ids.items()]
+    assert address_forms.select(workers, "b") == workers[1:]
+    assert address_forms.select(workers, "bc") == workers[:1]
+    assert address_forms.select(workers, "vm") == workers

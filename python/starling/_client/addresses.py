@@ -130,4 +130,9 @@ def is_named(worker: Mapping[str, Any], name: str) -> bool:
 def select(workers: list[dict[str, Any]], names: str | Iterable[str] | None) -> list[dict[str, Any]]:
     """The workers that have one of these names, or without names all."""
     wanted = [names] if isinstance(names, str) else list(names or ())
-    return [worker for worker in workers if not wanted or any(is_named(worker, name) for name in wanted)]
+    ids: set[str] = set()
+    for name in wanted:
+        # A name such as "0" may also be a prefix of another worker's id.
+        exact = [worker for worker in workers if name in (worker["name"], worker["host"])]
+        ids.update(worker["id"] for worker in exact or workers if is_named(worker, name))
+    return [worker for worker in workers if not wanted or worker["id"] in ids]

@@ -39,7 +39,7 @@ def start(session: Session, call: PickledCall, workers: Iterable[str] | None, **
     able = [worker["address"] for worker in present if versions.runs_here(worker)]
     tasks: dict[str, Task] = {}
     for name in able if workers is None else [workers] if isinstance(workers, str) else workers:
-        named = [it for it in present if addresses.is_named(it, name)]
+        named = addresses.select(present, [name])
         if address := next((it["address"] for it in named if versions.runs_here(it)), None):
             tasks[name] = session.run_on("run", call, {"workers": [address], **options})
         elif named:

@@ -12,6 +12,7 @@ use crate::wire::WorkerInfo;
 
 use super::job_queues::JobQueues;
 use super::pool::PoolSlot;
+use super::rules::Rules;
 
 /// The id of a distinct set of requirements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,6 +27,8 @@ impl ClassId {
 #[derive(Debug)]
 pub(super) struct Class {
     pub(super) requirements: Arc<Requirements>,
+    /// The required workers that may be prefixes of ids: no worker had such a name when the class was created.
+    id_prefixes: Vec<String>,
     /// The number of records of this class.
     tasks: u64,
     /// The workers that the requirements name and that have the resources, in ascending order.
@@ -65,7 +68,7 @@ impl Class {
         let needs = &self.requirements.resources;
         let has_all = needs.iter().all(|(name, needed)| info.resources.get(name).is_some_and(|has| has >= needed));
         if has_all {
-            let list = if is_named(&self.requirements, info) { &mut self.named } else { &mut self.others };
+            let list = if self.is_named(info) { &mut self.named } else { &mut self.others };
             if let Err(place) = list.binary_search(&slot) {
                 list.insert(place, slot);
             }
@@ -79,20 +82,19 @@ impl Class {
             }
         }
     }
+
+    /// True if the requirements name this worker, by its name, its host or a prefix of its node's id.
+    fn is_named(&self, info: &WorkerInfo) -> bool {
+        self.requirements.workers.iter().any(|name| has_name(info, name))
+            || !self.id_prefixes.is_empty() && {
+                let id = info.node.hex();
+                self.id_prefixes.iter().any(|prefix| id.starts_with(prefix))
+            }
+    }
 }
 
-/// True if the requirements name this worker, by its name, its host or the beginning of its node's id.
-pub(super) fn is_named(requirements: &Requirements, info: &WorkerInfo) -> bool {
-    if requirements.workers.is_empty() {
-        return false;
-    }
-    let id = info.node.hex();
-    let names = |name: &String| {
-        *name == info.name
-            || (!info.host.is_empty() && *name == info.host)
-            || (!name.is_empty() && id.starts_with(name.as_str()))
-    };
-    requirements.workers.iter().any(names)
+fn has_name(info: &WorkerInfo, name: &str) -> bool {
+    name == info.name || (!info.host.is_empty() && name == info.host)
 }
 
 /// Checks the bounds of requirements. The error describes the violated bound for people.
@@ -151,6 +153,7 @@ impl Classes {
     pub(super) fn enter<'a>(
         &mut self,
         requirements: &Option<Arc<Requirements>>,
+        rules: Rules,
         workers: impl Iterator<Item = (PoolSlot, &'a WorkerInfo)>,
     ) -> ClassId {
         let Some(requirements) = requirements.as_ref().filter(|requirements| !is_empty(requirements)) else {
@@ -158,7 +161,7 @@ impl Classes {
         };
         let id = match self.index.get(requirements) {
             Some(id) => *id,
-            None => self.add(requirements, workers),
+            None => self.add(requirements, rules, &workers.collect::<Vec<_>>()),
         };
         if let Some(class) = self.get_mut(id) {
             class.tasks += 1;
@@ -166,19 +169,18 @@ impl Classes {
         id
     }
 
-    fn add<'a>(
-        &mut self,
-        requirements: &Arc<Requirements>,
-        workers: impl Iterator<Item = (PoolSlot, &'a WorkerInfo)>,
-    ) -> ClassId {
+    fn add(&mut self, requirements: &Arc<Requirements>, rules: Rules, workers: &[(PoolSlot, &WorkerInfo)]) -> ClassId {
+        let is_taken = |name: &str| rules.prefers_names && workers.iter().any(|(_, info)| has_name(info, name));
+        let id_prefixes = requirements.workers.iter().filter(|name| !name.is_empty() && !is_taken(name));
         let mut class = Class {
             requirements: Arc::clone(requirements),
+            id_prefixes: id_prefixes.cloned().collect(),
             tasks: 0,
             named: Vec::new(),
             others: Vec::new(),
             queue: JobQueues::default(),
         };
-        workers.for_each(|(slot, info)| class.add_worker(slot, info));
+        workers.iter().for_each(|(slot, info)| class.add_worker(*slot, info));
         let id = self.free.pop().unwrap_or_else(|| {
             self.classes.push(None);
             ClassId(self.classes.len() as u32)

@@ -21,6 +21,8 @@ pub(super) struct Rules {
     pub(super) admits_by_share: bool,
     /// True if the cancellation of a job keeps the cancellations of its client's other tasks in the backlog.
     pub(super) keeps_cancellations: bool,
+    /// True if the name of one worker is not taken for a prefix of another one's id.
+    pub(super) prefers_names: bool,
 }
 
 impl Rules {
@@ -34,6 +36,7 @@ impl Rules {
             shares_threads: version >= 9,
             admits_by_share: version >= 10,
             keeps_cancellations: version >= 10,
+            prefers_names: version >= 10,
         }
     }
 }

@@ -293,7 +293,7 @@ impl Scheduler {
             unfinished += 1;
         }
         let workers = self.board.pool.iter().map(|(slot, worker)| (slot, &worker.info));
-        let class = self.board.classes.enter(&spec.options.requirements, workers);
+        let class = self.board.classes.enter(&spec.options.requirements, self.board.rules, workers);
         let is_root = spec.inputs.is_empty() && self.board.classes.is_open_to(class, self.board.pool.len());
         let state = match (is_root, self.board.pool.is_empty()) {
             (false, _) => StateData::Waiting { unfinished },

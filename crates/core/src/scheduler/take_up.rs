@@ -201,7 +201,7 @@ impl Scheduler {
             unfinished += 1;
         }
         let workers = self.board.pool.iter().map(|(slot, worker)| (slot, &worker.info));
-        let class = self.board.classes.enter(&spec.options.requirements, workers);
+        let class = self.board.classes.enter(&spec.options.requirements, self.board.rules, workers);
         self.board.live += 1;
         let state = match failure {
             // The client knows of the failure.

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use super::env::{Env, spec};
-use crate::scheduler::TaskState;
+use crate::ids::{NodeId, WorkerId};
+use crate::scheduler::{Event, TaskState};
 use crate::spec::{Amount, NAME_BYTES_MAX, Requirements, TaskSpec};
-use crate::wire::{FromWorker, WorkerStatus};
+use crate::wire::{FromWorker, WorkerInfo, WorkerStatus};
 
 fn needing(index: u32, inputs: &[u32], resource: &str, amount: u64) -> TaskSpec {
     let resources = [(resource.to_owned(), Amount::whole(amount))].into();
@@ -64,6 +65,16 @@ fn a_task_goes_only_to_the_workers_that_it_names() {
         env.lose(2);
         assert_eq!(env.state(0), TaskState::NoWorker, "{name}");
     }
+}
+
+#[test]
+fn the_name_of_a_worker_is_not_a_prefix_of_another_ones_id() {
+    let mut env = Env::new(&[1]);
+    let info = WorkerInfo { node: NodeId([0xff; 32]), name: "0".to_owned(), nthreads: 1, ..WorkerInfo::default() };
+    env.quietly(|env| env.event(Event::WorkerJoined { worker: WorkerId(2), info }));
+    env.submit((0..4).map(|index| restricted(index, &["0"], false)).collect());
+    let lines = env.take();
+    assert!(lines.contains(&"w2 < compute 0#1".to_owned()) && !lines.iter().any(|line| line.starts_with("w1 <")));
 }
 
 #[test]
