@@ -21,8 +21,8 @@ use super::render::render_sink;
 use super::source::Skipped;
 use super::statistics::statistic_sink;
 use crate::combine::tasks::firsts;
-use crate::csv_files::{ColumnMask, CsvError, fault, open_records};
-use starling_files::csv_parse::Given;
+use crate::csv_files::{CsvError, fault};
+use starling_files::csv_parse::{CsvLayout, Given, RowReader};
 
 /// Runs a program over one partition. `inputs` hold its items if the source says so. If the program splits items by
 /// key, the output is `Parts` of `Buckets`, so that other tasks can take one part each.
@@ -305,10 +305,10 @@ fn feed_numbers(sink: &mut dyn RawSink, numbers: Range<u64>) -> Result<(), Stop>
 
 fn feed_csv(sink: &mut dyn RawSink, source: &CsvRange, given: &Given) -> Result<(), FailureCause> {
     let CsvRange { file, layout, range, total, numbers, names } = source;
-    let layout = layout.as_deref();
-    let columns = ColumnMask::some(*total as usize, numbers);
+    let layout = layout.clone().unwrap_or_else(|| Arc::new(CsvLayout::plain(*total)));
     let header = ByteRecord::from(names.as_slice());
-    let mut records = open_records(file, layout, given, range.start, range.end, Some(columns)).map_err(csv_cause)?;
+    let input = Box::new(file.open(range.start, range.end).map_err(csv_cause)?);
+    let mut records = RowReader::new(input, &layout, given, range.start, numbers.iter().map(|number| *number as usize));
     let mut skipped = Skipped::default();
     let nothing = ByteRecord::new();
     let cancellation = Cancellation::current();

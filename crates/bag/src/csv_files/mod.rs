@@ -6,13 +6,12 @@
 //! quote that is never closed and a record with another number of fields are errors that name the line. A stray quote
 //! hides where records end. So the file is read in one range, with a warning.
 //!
-//! The beginning of each file shows its dialect (`starling_files::csv_parse`). Files in UTF-8 with commas that have the
-//! columns of all files are read by `records`. Files in other encodings, or with escapes or comments, are one range.
+//! The beginning of each file shows its dialect (`starling_files::csv_parse`). Files that are not in UTF-8, or have
+//! escapes or comments, are one range.
 
 mod columns;
 mod files;
 mod options;
-mod records;
 mod scan;
 mod split;
 mod tasks;
@@ -29,15 +28,14 @@ pub(crate) use columns::WantedColumns;
 pub(crate) use files::KnownFiles;
 pub use files::{CsvFiles, Scanned};
 pub use options::{CsvFileOptions, CsvOptions, OnBadRow};
-pub(crate) use records::ColumnMask;
 #[doc(hidden)]
 pub use scan::{BlockScan, BlocksScanner};
 #[doc(hidden)]
 pub use split::trusted_ends;
 pub use split::{Range, Split};
+pub(crate) use tasks::fault;
 #[doc(hidden)]
 pub use tasks::scan as scan_task;
-pub(crate) use tasks::{fault, open_records};
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub use testing::{KnownPosts, known_posts, written};

@@ -1,15 +1,13 @@
 //! Tasks that find CSV files, scan their blocks and read their headers.
 
-use std::fs::File;
-use std::io::{Read, Take};
+use std::io::Read;
 
 use starling_macros::task;
 
-use super::records::{AnyRecords, ColumnMask, PlainRecords};
 use super::scan::{BlockScan, BlocksScanner};
 use starling_files::csv_parse::{
-    BYTE_ORDER_MARK, Beginning, CsvError, CsvLayout, Dialect, Encoding, Given, InspectedFile, Malformed, Marks,
-    RecordFault, RowReader, could_be_western, unique,
+    Beginning, CsvError, Dialect, Encoding, Given, InspectedFile, Malformed, Marks, RecordFault, could_be_western,
+    unique,
 };
 use starling_files::stamp::{FileStamp, for_each_piece};
 
@@ -92,44 +90,17 @@ fn look_at(file: &FileStamp, given: &Given) -> Result<InspectedFile, CsvError> {
 /// The column names of a header record that ends at `end`.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::csv::tasks")]
 pub(super) fn header(file: &FileStamp, end: u64) -> Result<Vec<String>, CsvError> {
-    let mut records = open_records(file, None, &Given::default(), 0, end, None)?;
-    if !records.advance().map_err(|malformed| fault(file, malformed))? {
-        return Err(CsvError::Empty { path: file.path.clone() });
+    let path = file.path.clone();
+    let mut text = Vec::new();
+    file.open(0, end)?.read_to_end(&mut text).map_err(|source| CsvError::Io { path: path.clone(), source })?;
+    let mut records = Dialect::default().records(text.as_slice()).into_records();
+    match (records.next(), records.next()) {
+        (None, _) => Err(CsvError::Empty { path }),
+        // Pass one takes only a newline for the end of the header.
+        (_, Some(_)) => Err(CsvError::BareReturn { path, line: 1 }),
+        (Some(Err(_)), None) => Err(CsvError::NotUtf8 { path, line: 1 }),
+        (Some(Ok(names)), None) => Ok(unique(names.iter().map(str::to_owned).collect())),
     }
-    records
-        .fields()
-        .iter()
-        .map(|name| String::from_utf8(name.to_vec()))
-        .collect::<Result<Vec<String>, _>>()
-        .map(unique)
-        .map_err(|_| CsvError::NotUtf8 { path: file.path.clone(), line: 1 })
-}
-
-/// Opens the exact range `start..end` and reads its records. At the start of the file the lines above the first record
-/// are skipped. `layout` is `None` for a file in UTF-8 with commas. `given` holds the user's options.
-pub(crate) fn open_records(
-    file: &FileStamp,
-    layout: Option<&CsvLayout>,
-    given: &Given,
-    mut start: u64,
-    end: u64,
-    columns: Option<ColumnMask>,
-) -> Result<AnyRecords<Take<File>>, CsvError> {
-    if let Some(layout) = layout {
-        let numbers = columns.iter().flat_map(ColumnMask::numbers);
-        let rows = RowReader::new(Box::new(file.open(start, end)?), layout, given, start, numbers);
-        return Ok(AnyRecords::Other(Box::new(rows)));
-    }
-    if start == 0 {
-        let mut first = Vec::new();
-        file.open(0, end.min(3))?
-            .read_to_end(&mut first)
-            .map_err(|source| CsvError::Io { path: file.path.clone(), source })?;
-        if first == BYTE_ORDER_MARK {
-            start = 3;
-        }
-    }
-    Ok(AnyRecords::Plain(Box::new(PlainRecords::new(file.open(start, end)?, start, columns))))
 }
 
 /// The error for a record of `file`. If the file has changed while it was read, that is the error.

@@ -1,15 +1,15 @@
 //! However a file is cut, its records must be those of a file read in one piece, or an error if that gives one.
 
 use std::fs;
+use std::io::Cursor;
 
 use proptest::prelude::*;
 
 use super::FileStamp;
-use super::records::{ColumnMask, PlainRecords};
 use super::scan::BlockScan;
-use super::split::{OddQuotes, Split, record_ends, split, trusted_ends};
+use super::split::{Split, split, trusted_ends};
 use super::testing::{KnownPosts, known_posts, written};
-use starling_files::csv_parse::{Malformed, Marks, RecordFault};
+use starling_files::csv_parse::{CsvLayout, Given, Malformed, Marks, RecordFault, RowReader};
 
 fn scan_blocks(bytes: &[u8], block_bytes: usize, read_bytes: usize) -> Vec<BlockScan> {
     bytes
@@ -28,12 +28,19 @@ type Rows = Vec<Vec<Vec<u8>>>;
 
 #[derive(Debug)]
 enum Broken {
-    Odd,
+    Quotes,
     Malformed,
 }
 
-fn rows_of(bytes: &[u8], offset: u64, columns: Option<ColumnMask>) -> Result<Rows, Malformed> {
-    let mut records = PlainRecords::new(bytes, offset, columns);
+/// The `wanted` fields of the records in `bytes`, a range at `offset` in a file of `total` columns.
+fn rows_of(
+    bytes: &[u8],
+    offset: u64,
+    total: usize,
+    wanted: impl IntoIterator<Item = usize>,
+) -> Result<Rows, Malformed> {
+    let (input, layout) = (Box::new(Cursor::new(bytes.to_vec())), CsvLayout::plain(total as u32));
+    let mut records = RowReader::new(input, &layout, &Given::default(), offset, wanted.into_iter());
     let mut rows = Rows::new();
     while records.advance()? {
         rows.push(records.fields().iter().map(<[u8]>::to_vec).collect());
@@ -43,13 +50,13 @@ fn rows_of(bytes: &[u8], offset: u64, columns: Option<ColumnMask>) -> Result<Row
 
 fn read_in_blocks(bytes: &[u8], block_bytes: usize, read_bytes: usize) -> Result<(Split, Rows), Broken> {
     let scans = scan_blocks(bytes, block_bytes, read_bytes);
-    let ends = record_ends(block_bytes as u64, &scans).map_err(|OddQuotes| Broken::Odd)?;
+    let ends = trusted_ends("a.csv", Marks::default(), block_bytes as u64, &scans).map_err(|_| Broken::Quotes)?;
     let cut = split(bytes.len() as u64, ends);
-    let mut rows = rows_of(&bytes[..cut.header_end as usize], 0, None).map_err(|_| Broken::Malformed)?;
+    let mut rows = oracle(&bytes[..cut.header_end as usize]);
     let total = rows.first().map_or(0, Vec::len);
     for range in &cut.ranges {
         let bytes = &bytes[range.start as usize..range.end as usize];
-        rows.extend(rows_of(bytes, range.start, Some(ColumnMask::all(total))).map_err(|_| Broken::Malformed)?);
+        rows.extend(rows_of(bytes, range.start, total, 0..total).map_err(|_| Broken::Malformed)?);
     }
     Ok((cut, rows))
 }
@@ -129,41 +136,34 @@ fn a_record_longer_than_the_read_buffer_is_read() {
 #[test]
 fn only_wanted_columns_are_given_and_empty_fields_stay() {
     let bytes = b"1,,c\r\n2,\"b\"\"\",c\n\n3,b,\n";
-    let only = |numbers: &[u32]| rows_of(bytes, 0, Some(ColumnMask::some(3, numbers))).unwrap();
+    let only = |wanted: &[usize]| rows_of(bytes, 9, 3, wanted.iter().copied()).unwrap();
     assert_eq!(only(&[1]), [[b"".to_vec()], [b"b\"".to_vec()], [b"b".to_vec()]]);
     assert_eq!(only(&[0, 2]), [[b"1", b"c".as_slice()], [b"2", b"c"], [b"3", b""]]);
-    let mut records = PlainRecords::new(&bytes[..], 0, Some(ColumnMask::some(3, &[])));
-    let mut count = 0;
-    while records.advance().unwrap() {
-        count += 1;
-    }
-    assert_eq!(count, 3);
+    assert_eq!(only(&[]).len(), 3);
 }
 
 #[test]
 fn a_field_that_begins_like_a_byte_order_mark_is_kept() {
     let bytes = "\u{feff}a,b\n".as_bytes();
-    assert_eq!(rows_of(bytes, 9, Some(ColumnMask::all(2))).unwrap()[0][0], "\u{feff}a".as_bytes());
+    assert_eq!(rows_of(bytes, 9, 2, 0..2).unwrap()[0][0], "\u{feff}a".as_bytes());
 }
 
 fn fault(bytes: &[u8]) -> (u64, RecordFault) {
-    let malformed = rows_of(bytes, 100, Some(ColumnMask::all(2))).unwrap_err();
+    let malformed = rows_of(bytes, 100, 2, 0..2).unwrap_err();
     (malformed.offset, malformed.fault)
 }
 
 #[test]
-fn what_rfc_4180_does_not_allow_is_an_error_at_its_place() {
-    assert!(matches!(fault(b"1,a\n2,a\"b\n"), (107, RecordFault::StrayQuote)));
-    assert!(matches!(fault(b"1,\"a\"b\n"), (105, RecordFault::StrayQuote)));
+fn a_malformed_record_is_an_error_at_its_offset() {
     assert!(matches!(fault(b"1,a\n2,\"b\n"), (106, RecordFault::Unclosed)));
-    assert!(matches!(fault(b"1,a\rb\n"), (103, RecordFault::BareReturn)));
+    assert!(matches!(fault(b"1,a\rb\n"), (104, RecordFault::FieldCount { expected: 2, found: 1 })));
     assert!(matches!(fault(b"1,a\n2,b,c\n"), (104, RecordFault::FieldCount { expected: 2, found: 3 })));
 }
 
 #[test]
 fn an_odd_number_of_quotes_is_an_error_of_the_split() {
     let bytes = b"a,b\n1,\"x\n2,y\n";
-    assert!(matches!(read_in_blocks(bytes, 4, 4), Err(Broken::Odd)));
+    assert!(matches!(read_in_blocks(bytes, 4, 4), Err(Broken::Quotes)));
 }
 
 #[test]

@@ -61,8 +61,7 @@ pub(super) fn feed(
     };
     let (numbers, header): (Vec<usize>, Vec<&str>) =
         selected.into_iter().map(|(number, name)| (number as usize, name)).unzip();
-    let count = columns.len() as u32;
-    let layout = CsvLayout { dialect, columns: count, unnamed, places: (0..count).map(Some).collect(), commas };
+    let layout = CsvLayout { dialect, unnamed, commas, ..CsvLayout::plain(columns.len() as u32) };
     let input = Box::new(io::Cursor::new(first).chain(input));
     let mut rows = RowReader::new(input, &layout, given, 0, numbers.iter().copied());
     let nothing = ByteRecord::new();

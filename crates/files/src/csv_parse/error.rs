@@ -75,7 +75,7 @@ pub enum CsvError {
         /// The physical line, from 1.
         line: u64,
     },
-    /// A quote stands where none may be.
+    /// A quote stands where none may be. No reader reports this: such a quote is text.
     #[error("{path}, line {line}: a stray quote; put the field in quotes and write each quote in it twice")]
     StrayQuote {
         /// The file.
@@ -93,7 +93,7 @@ pub enum CsvError {
         /// The physical line, from 1.
         line: u64,
     },
-    /// A carriage return stands without a newline.
+    /// The header ends in a carriage return alone, but later lines end in newlines.
     #[error("{path}, line {line}: a carriage return without a newline; end lines with newlines, or quote the field")]
     BareReturn {
         /// The file.
@@ -147,16 +147,14 @@ impl CsvError {
         }
         let line = line_at(malformed.offset);
         match malformed.fault {
-            RecordFault::StrayQuote => CsvError::StrayQuote { path, line },
             RecordFault::Unclosed => CsvError::Unclosed { path, line },
-            RecordFault::BareReturn => CsvError::BareReturn { path, line },
             RecordFault::FieldCount { expected, found } => CsvError::FieldCount { path, line, expected, found },
             RecordFault::Io(source) => CsvError::Io { path, source },
         }
     }
 }
 
-/// A record that violates RFC 4180 or cannot be read.
+/// A record that does not end, does not fit the header, or cannot be read.
 #[derive(Debug)]
 pub struct Malformed {
     /// The place of the fault in the file.
@@ -175,12 +173,8 @@ impl Malformed {
 /// The fault of a record.
 #[derive(Debug)]
 pub enum RecordFault {
-    /// A quote inside an unquoted field, or text after a closing quote.
-    StrayQuote,
     /// A quoted field goes on past the end.
     Unclosed,
-    /// A carriage return outside quotes, without a newline after it.
-    BareReturn,
     /// The record has another number of fields than the header.
     FieldCount {
         /// The number of fields in the header.

@@ -11,6 +11,7 @@ mod fields;
 mod marks;
 mod mask;
 mod names;
+mod records;
 mod rows;
 mod values;
 
@@ -24,5 +25,6 @@ pub use marks::{BYTE_ORDER_MARK, Marks};
 pub use mask::{WINDOW, mask};
 pub use names::trimmed;
 pub use names::{find_column, find_columns, numbered, unique};
+pub use records::{NextRecord, RecordBuffer};
 pub use rows::{CsvLayout, RowReader};
 pub use values::{Commas, commas, respelled, with_point, without_thousands};

@@ -7,13 +7,12 @@ use serde::{Deserialize, Serialize};
 use starling_runtime::executor::stop_if_cancelled;
 
 use super::dialect::{Dialect, Given};
+use super::encoding::Encoding;
 use super::error::{Malformed, RecordFault};
-use super::fields::{FieldSpan, Form, FoundRecord, Splitter, fields_but_trailing, is_blank};
-use super::marks::BYTE_ORDER_MARK;
+use super::fields::{Form, fields_but_trailing, is_blank};
+use super::records::{NextRecord, RecordBuffer};
 use super::values::plain_number;
-
-/// The number of bytes that are read at once.
-const READ_BYTES: usize = 256 << 10;
+use crate::scratch;
 
 /// The dialect of a file, and the relation of its columns to those of the whole table.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -30,9 +29,17 @@ pub struct CsvLayout {
     pub commas: Vec<u32>,
 }
 
+impl CsvLayout {
+    /// The layout of a file in UTF-8 with commas that has all `columns` columns of the table, in their order.
+    pub fn plain(columns: u32) -> CsvLayout {
+        let places = (0..columns).map(Some).collect();
+        CsvLayout { dialect: Dialect::default(), columns, unnamed: 0, places, commas: Vec::new() }
+    }
+}
+
 /// A wanted column of the table.
 struct WantedField {
-    /// The column's number in the file, and the place of its span; `None` if the file lacks it.
+    /// The column's index in the file, and that of its span; `None` if the file lacks it.
     found: Option<(usize, usize)>,
     has_commas: bool,
 }
@@ -43,34 +50,15 @@ pub struct RowReader {
     input: Box<dyn Read + Send>,
     layout: CsvLayout,
     given: Given,
-    splitter: Splitter,
-    spans: Vec<FieldSpan>,
+    records: RecordBuffer,
     wanted: Vec<WantedField>,
-    buffer: Vec<u8>,
-    /// `buffer[start..end]` holds the bytes that are read and not yet consumed.
-    start: usize,
-    end: usize,
-    at_end: bool,
-    /// The place of `buffer[start]` in the file.
+    /// The offset in the file of the byte with the index `counted` in the text of `records`.
     offset: u64,
-    /// The place of the current record in the file, and in the buffer.
-    record_offset: u64,
-    record_start: usize,
+    counted: usize,
     /// The number of fields in the current record.
     record_fields: usize,
-    /// The next thing to skip before the first record.
-    head: Preamble,
     fields: ByteRecord,
-    scratch: Vec<u8>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Preamble {
-    Mark,
-    /// This many bytes of a title.
-    Title(usize),
-    Header,
-    Passed,
+    unescaped: Vec<u8>,
 }
 
 impl RowReader {
@@ -96,69 +84,51 @@ impl RowReader {
         let dialect = &layout.dialect;
         RowReader {
             input: dialect.encoding.text(input),
-            splitter: Splitter::new(dialect.marks, dialect.escape, dialect.comment, &columns),
-            spans: vec![FieldSpan::default(); columns.len()],
+            records: RecordBuffer::new(dialect, given.has_header, &columns, start, scratch::take()),
             wanted,
-            buffer: Vec::new(),
-            start: 0,
-            end: 0,
-            at_end: false,
-            offset: if start == 0 { dialect.mark } else { start },
-            record_offset: 0,
-            record_start: 0,
+            // A transcoder removes the byte-order mark.
+            offset: if start == 0 && dialect.encoding != Encoding::Utf8 { dialect.mark } else { start },
+            counted: 0,
             record_fields: 0,
-            head: if start == 0 { Preamble::Mark } else { Preamble::Passed },
             fields: ByteRecord::new(),
-            scratch: Vec::new(),
+            unescaped: Vec::new(),
             layout: layout.clone(),
             given: given.clone(),
         }
     }
 
-    /// The place in the file where the current record starts.
+    /// The offset in the file at which the current record starts.
     pub fn record_offset(&self) -> u64 {
-        self.record_offset
+        self.offset
     }
 
     /// Moves to the next record. Returns false at the end.
     pub fn advance(&mut self) -> Result<bool, Malformed> {
         loop {
-            if !self.pass_head()? {
-                self.fill()?;
-                continue;
-            }
-            let bytes = &self.buffer[self.start..self.end];
-            match self.splitter.record(bytes, self.at_end, &mut self.spans) {
-                FoundRecord::Record { start, end, fields } => {
-                    let expected = self.layout.columns as usize;
-                    let least = if self.given.truncated_rows {
-                        0
-                    } else {
-                        expected.saturating_sub(self.layout.unnamed as usize)
-                    };
-                    let record = &bytes[start..end];
-                    let found = fields_but_trailing(record, fields, expected, self.layout.dialect.marks.delimiter);
-                    let is_blank = found != expected && is_blank(record);
-                    self.record_start = self.start;
+            match self.records.advance::<false>() {
+                NextRecord::Record { bytes, fields } => {
+                    self.count_up_to(bytes.start);
                     self.record_fields = fields;
-                    self.record_offset = self.offset + self.layout.dialect.encoding.len_of(&bytes[..start]);
-                    self.consume(end);
-                    if is_blank {
+                    let expected = self.layout.columns as usize;
+                    if fields == expected {
+                        return Ok(true);
+                    }
+                    let record = &self.records.text()[bytes];
+                    let found = fields_but_trailing(record, fields, expected, self.layout.dialect.marks.delimiter);
+                    if found != expected && is_blank(record) {
                         continue;
                     }
-                    if !(least..=expected).contains(&found) {
-                        return Err(self.fault(self.record_offset, RecordFault::FieldCount { expected, found }));
+                    let may_lack = if self.given.truncated_rows { expected } else { self.layout.unnamed as usize };
+                    if !(expected.saturating_sub(may_lack)..=expected).contains(&found) {
+                        return Err(self.fault(RecordFault::FieldCount { expected, found }));
                     }
                     return Ok(true);
                 }
-                FoundRecord::Nothing(_) => return Ok(false),
-                FoundRecord::More(nbytes) => {
-                    self.consume(nbytes);
-                    self.fill()?;
-                }
-                FoundRecord::Unclosed(at) => {
-                    let offset = self.offset + self.layout.dialect.encoding.len_of(&bytes[..at]);
-                    return Err(self.fault(offset, RecordFault::Unclosed));
+                NextRecord::More => self.fill()?,
+                NextRecord::Done => return Ok(false),
+                NextRecord::Unclosed(at) => {
+                    self.count_up_to(at);
+                    return Err(self.fault(RecordFault::Unclosed));
                 }
             }
         }
@@ -167,19 +137,19 @@ impl RowReader {
     /// The wanted fields of the current record. Missing columns and strings that stand for no value are empty.
     pub fn fields(&mut self) -> &ByteRecord {
         self.fields.clear();
-        let bytes = &self.buffer[self.record_start..];
+        let (spans, bytes) = self.records.fields();
         for wanted in &self.wanted {
             // A missing field would still have the span of an earlier record.
             let found = wanted.found.filter(|(column, _)| *column < self.record_fields);
-            let Some(span) = found.and_then(|(_, place)| self.spans.get(place)) else {
+            let Some(span) = found.and_then(|(_, index)| spans.get(index)) else {
                 self.fields.push_field(b"");
                 continue;
             };
             let mut field = &bytes[span.start..span.end];
             if span.form != Form::Plain {
-                self.scratch.clear();
-                self.splitter.unescape(field, span.form, &mut self.scratch);
-                field = &self.scratch;
+                self.unescaped.clear();
+                self.records.splitter().unescape(field, span.form, &mut self.unescaped);
+                field = &self.unescaped;
             }
             let mut number = Vec::new();
             if wanted.has_commas && plain_number(field, self.given.decimal, self.given.thousands, &mut number) {
@@ -193,78 +163,37 @@ impl RowReader {
         &self.fields
     }
 
-    fn fault(&self, offset: u64, fault: RecordFault) -> Malformed {
-        Malformed { offset, fault }
+    fn fault(&self, fault: RecordFault) -> Malformed {
+        Malformed { offset: self.offset, fault }
     }
 
-    fn consume(&mut self, nbytes: usize) {
-        let end = self.start + nbytes;
-        self.offset += self.layout.dialect.encoding.len_of(&self.buffer[self.start..end]);
-        self.start = end;
-    }
-
-    /// Skips everything before the first record. Returns false if that needs more bytes.
-    fn pass_head(&mut self) -> Result<bool, Malformed> {
-        let bytes = &self.buffer[self.start..self.end];
-        match self.head {
-            Preamble::Passed => return Ok(true),
-            Preamble::Mark => {
-                if bytes.len() < BYTE_ORDER_MARK.len() && !self.at_end {
-                    return Ok(false);
-                }
-                if bytes.starts_with(BYTE_ORDER_MARK) {
-                    // The mark's length is part of `offset` already.
-                    self.start += BYTE_ORDER_MARK.len();
-                }
-                self.head = Preamble::Title(usize::try_from(self.layout.dialect.head).unwrap_or(usize::MAX));
-            }
-            Preamble::Title(left) => {
-                let nbytes = left.min(bytes.len());
-                self.consume(nbytes);
-                if nbytes < left && !self.at_end {
-                    self.head = Preamble::Title(left - nbytes);
-                    return Ok(false);
-                }
-                self.head = if self.given.has_header { Preamble::Header } else { Preamble::Passed };
-            }
-            Preamble::Header => match self.splitter.record(bytes, self.at_end, &mut self.spans) {
-                FoundRecord::Record { end, .. } | FoundRecord::Nothing(end) => {
-                    self.consume(end);
-                    self.head = Preamble::Passed;
-                }
-                FoundRecord::More(nbytes) => {
-                    self.consume(nbytes);
-                    return Ok(false);
-                }
-                FoundRecord::Unclosed(at) => {
-                    let offset = self.offset + self.layout.dialect.encoding.len_of(&bytes[..at]);
-                    return Err(self.fault(offset, RecordFault::Unclosed));
-                }
-            },
-        }
-        self.pass_head()
+    /// Moves `offset` to the byte with this index in the text of `records`.
+    fn count_up_to(&mut self, index: usize) {
+        self.offset += self.layout.dialect.encoding.len_of(&self.records.text()[self.counted..index]);
+        self.counted = index;
     }
 
     /// Reads more into the buffer.
     fn fill(&mut self) -> Result<(), Malformed> {
         stop_if_cancelled();
-        self.buffer.copy_within(self.start..self.end, 0);
-        self.end -= self.start;
-        self.start = 0;
-        if self.buffer.len() - self.end < READ_BYTES / 2 {
-            // The buffer doubles for a long record, so that scanning the record again stays linear.
-            self.buffer.resize((self.buffer.len() * 2).max(READ_BYTES), 0);
-        }
-        let nread = loop {
-            match self.input.read(&mut self.buffer[self.end..]) {
-                Ok(nread) => break nread,
+        self.count_up_to(self.records.consumed().len());
+        self.counted = 0;
+        loop {
+            match self.input.read(self.records.room()) {
+                Ok(nbytes) => {
+                    self.records.filled(nbytes);
+                    return Ok(());
+                }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(self.fault(self.offset, RecordFault::Io(error))),
+                Err(error) => return Err(self.fault(RecordFault::Io(error))),
             }
-        };
-        self.end += nread;
-        self.at_end = nread == 0;
-        Ok(())
+        }
+    }
+}
+
+impl Drop for RowReader {
+    fn drop(&mut self) {
+        scratch::give(self.records.take_buffer());
     }
 }
 
@@ -303,6 +232,22 @@ mod tests {
         assert_eq!(read(text.as_bytes(), &places).unwrap(), expected);
         let utf_16: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(read(&utf_16, &places).unwrap(), expected);
+    }
+
+    #[test]
+    fn offsets_count_the_bytes_of_the_file_across_refills() {
+        let text = format!("\u{feff}a,b\r\n{}3\r\n", "ż,\"x\r\ny\"\r\n".repeat(50_000));
+        let utf_16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for (bytes, last_record) in [(text.as_bytes(), 3), (&utf_16, 6)] {
+            let (dialect, _) = Dialect::look("a.csv", bytes, true, &Given::default()).unwrap();
+            let layout = CsvLayout { dialect, ..CsvLayout::plain(2) };
+            let mut rows =
+                RowReader::new(Box::new(io::Cursor::new(bytes.to_vec())), &layout, &Given::default(), 0, 0..2);
+            for _ in 0..50_000 {
+                assert!(rows.advance().unwrap());
+            }
+            assert_eq!(rows.advance().unwrap_err().offset, (bytes.len() - last_record) as u64);
+        }
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::CsvTableError;
 
 use super::seen::{Decimals, Numerals};
 pub use starling_bag::csv_files::OnBadRow;
-use starling_files::csv_parse::{Dialect, ENCODING_NAMES, Encoding, Given, Marks};
+use starling_files::csv_parse::{ENCODING_NAMES, Encoding, Given, Marks};
 
 /// Options for reading CSV files. By default the files have a header line, and their syntax is inferred.
 #[derive(Clone, Debug)]
@@ -175,17 +175,6 @@ impl Format {
             _ => Decimals::Point,
         };
         Numerals { decimals, thousands: self.thousands }
-    }
-
-    /// The options for a file with this inferred syntax.
-    pub(super) fn of_file(&self, dialect: &Dialect) -> Format {
-        Format {
-            delimiter: dialect.marks.delimiter,
-            quote: dialect.marks.quote,
-            escape: dialect.escape,
-            comment: dialect.comment,
-            ..self.clone()
-        }
     }
 
     pub(super) fn marks(&self) -> Marks {

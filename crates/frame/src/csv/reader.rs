@@ -3,6 +3,7 @@
 //! The caller fills [`BatchReader::room`] and asks for the next batch. Only the wanted fields go from that buffer into
 //! columns. This module does no input, timing or waiting.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, new_null_array};
@@ -16,11 +17,8 @@ use super::fault::{RowFault, RowFaultKind};
 use super::options::{Format, OnBadRow};
 use super::strict::{StrictFields, is_blank_line};
 use starling_files::csv_parse::{
-    BYTE_ORDER_MARK, FieldSpan, Form, FoundRecord, Splitter, fields_but_trailing, is_blank, respelled,
+    Dialect, Form, Marks, NextRecord, RecordBuffer, fields_but_trailing, is_blank, respelled,
 };
-
-/// The number of bytes to read at a time. They stay in the CPU's cache until they are parsed.
-const READ_BYTES: usize = 256 * 1024;
 
 /// A batch ends when the strings of a column have this many bytes. The offsets of a column allow far more.
 const TEXT_BYTES_MAX: usize = 64 << 20;
@@ -63,7 +61,7 @@ fn push_respelled(column: &mut dyn TextColumn, text: &[u8], null_values: &[Vec<u
 
 /// Reads the rows of one range.
 pub(super) struct BatchReader {
-    splitter: Splitter,
+    records: RecordBuffer,
     null_values: Vec<Vec<u8>>,
     /// `None` if odd records and values are repaired where possible.
     strict: Option<Box<StrictFields>>,
@@ -71,52 +69,30 @@ pub(super) struct BatchReader {
     truncated_rows: bool,
     /// The number of columns in the file.
     expected: usize,
-    delimiter: u8,
-    quote: u8,
+    marks: Marks,
     schema: SchemaRef,
     origins: Vec<ColumnOrigin>,
-    /// The columns that come from the file, in the order of `origins` and `spans`.
+    /// The columns that come from the file, in the order of `origins` and of the spans of `records`.
     columns: Vec<Box<dyn TextColumn>>,
     /// For each of `columns` the index of its output column.
     outputs: Vec<usize>,
-    spans: Vec<FieldSpan>,
     /// The offset in the file of each row in the current batch.
     row_offsets: Vec<u64>,
     batch_size: usize,
     /// The number of rows that are still wanted.
     limit: usize,
     scratch: Vec<u8>,
-
-    buffer: Vec<u8>,
-    /// The bytes `buffer[start..end]` are filled but not parsed yet.
-    start: usize,
-    end: usize,
-    /// The offset in the file of `buffer[0]`.
+    /// The offset in the file of the text in `records`.
     offset: u64,
-    at_end: bool,
-    /// The number of newlines before `buffer[0]`, if they are counted.
+    /// The number of newlines before that text, if they are counted.
     lines: Option<u64>,
-    /// The next thing to skip before the first row.
-    head: HeadState,
-    title_bytes: usize,
-    has_header: bool,
     bad_rows: usize,
-}
-
-/// The next thing to skip before the first row.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum HeadState {
-    /// A byte-order mark, if there is one.
-    Mark,
-    /// This many bytes of titles and empty lines.
-    Title(usize),
-    Header,
-    Passed,
 }
 
 /// The range to read, and the options for it.
 pub(super) struct BatchReaderConfig<'a> {
     pub(super) format: &'a Format,
+    pub(super) dialect: &'a Dialect,
     /// The number of columns in the file.
     pub(super) columns: usize,
     /// The schema of the output. `origins` has the source of each column.
@@ -126,8 +102,6 @@ pub(super) struct BatchReaderConfig<'a> {
     pub(super) limit: usize,
     /// The offset at which the range begins. At 0 a byte-order mark, titles and the header are skipped.
     pub(super) offset: u64,
-    /// The number of bytes above the header.
-    pub(super) head: u64,
     /// The indices of the columns whose numbers have a comma before their decimals.
     pub(super) commas: &'a [usize],
     /// If set, lines are counted, since the file cannot be read again for an error.
@@ -136,7 +110,7 @@ pub(super) struct BatchReaderConfig<'a> {
 
 impl BatchReader {
     pub(super) fn new(reading: BatchReaderConfig<'_>, buffer: Vec<u8>) -> Result<BatchReader, ArrowError> {
-        let BatchReaderConfig { format, schema, origins, batch_size, offset, .. } = reading;
+        let BatchReaderConfig { format, dialect, schema, origins, batch_size, offset, .. } = reading;
         // A small limit needs little room.
         let rows = batch_size.min(reading.limit).min(8192);
         let (mut columns, mut outputs, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
@@ -153,14 +127,12 @@ impl BatchReader {
         let strict = format.is_strict.then(|| Box::new(StrictFields::new(&format.null_values, types)));
         Ok(BatchReader {
             strict,
-            splitter: Splitter::new(format.marks(), format.escape, format.comment, &wanted),
+            records: RecordBuffer::new(dialect, format.has_header, &wanted, offset, buffer),
             null_values: format.null_values.iter().map(|text| text.clone().into_bytes()).collect(),
             skip_bad_rows: format.on_bad_row == OnBadRow::Skip,
             truncated_rows: format.truncated_rows,
             expected: reading.columns,
-            delimiter: format.delimiter,
-            quote: format.quote,
-            spans: vec![FieldSpan::default(); wanted.len()],
+            marks: dialect.marks,
             schema,
             origins,
             columns,
@@ -169,39 +141,25 @@ impl BatchReader {
             batch_size: batch_size.max(1),
             limit: reading.limit,
             scratch: Vec::new(),
-            buffer,
-            start: 0,
-            end: 0,
             offset,
-            at_end: false,
             lines: reading.counts_lines.then_some(0),
-            head: if offset == 0 { HeadState::Mark } else { HeadState::Passed },
-            title_bytes: usize::try_from(reading.head).unwrap_or(usize::MAX),
-            has_header: format.has_header,
             bad_rows: 0,
         })
     }
 
     /// The buffer for the next bytes.
     pub(super) fn room(&mut self) -> &mut [u8] {
+        let consumed = self.records.consumed();
         if let Some(lines) = &mut self.lines {
-            *lines += memchr_iter(b'\n', &self.buffer[..self.start]).count() as u64;
+            *lines += memchr_iter(b'\n', consumed).count() as u64;
         }
-        self.buffer.copy_within(self.start..self.end, 0);
-        self.offset += self.start as u64;
-        self.end -= self.start;
-        self.start = 0;
-        if self.buffer.len() - self.end < READ_BYTES / 2 {
-            // The record is long. Doubling the buffer keeps the total work linear.
-            self.buffer.resize((self.buffer.len() * 2).max(READ_BYTES), 0);
-        }
-        &mut self.buffer[self.end..]
+        self.offset += consumed.len() as u64;
+        self.records.room()
     }
 
     /// Says that `nbytes` bytes were put into the buffer; 0 means that there are no more.
     pub(super) fn filled(&mut self, nbytes: usize) {
-        self.end += nbytes;
-        self.at_end |= nbytes == 0;
+        self.records.filled(nbytes);
     }
 
     /// The number of rows that were skipped since the last call.
@@ -210,9 +168,8 @@ impl BatchReader {
     }
 
     /// Returns the buffer for reuse.
-    pub(super) fn into_buffer(self) -> Vec<u8> {
-        // A buffer that grew for a very long record is released.
-        if self.buffer.len() <= 4 * READ_BYTES { self.buffer } else { Vec::new() }
+    pub(super) fn into_buffer(mut self) -> Vec<u8> {
+        self.records.take_buffer()
     }
 
     /// The next batch, as far as the buffer has the bytes for it.
@@ -234,123 +191,61 @@ impl BatchReader {
             {
                 return if rows == 0 { Ok(BatchProgress::Done) } else { Ok(BatchProgress::Batch(self.finish()?)) };
             }
-            if self.head != HeadState::Passed {
-                if !self.pass_head()? {
-                    return Ok(BatchProgress::More);
-                }
+            let (bytes, mut fields) = match self.records.advance::<IS_ONE_COLUMN>() {
+                NextRecord::Record { bytes, fields } => (bytes, fields),
+                NextRecord::More => return Ok(BatchProgress::More),
+                NextRecord::Done if rows == 0 => return Ok(BatchProgress::Done),
+                NextRecord::Done => return Ok(BatchProgress::Batch(self.finish()?)),
+                NextRecord::Unclosed(at) => return Err(self.fault(at, RowFaultKind::Unclosed)),
+            };
+            if IS_STRICT && fields == 1 && is_blank_line(&self.records.text()[bytes.clone()]) {
                 continue;
             }
-            let bytes = &self.buffer[self.start..self.end];
-            let found = if IS_ONE_COLUMN {
-                self.splitter.record_or_empty_line(bytes, self.at_end, &mut self.spans)
-            } else {
-                self.splitter.record(bytes, self.at_end, &mut self.spans)
-            };
-            match found {
-                FoundRecord::Record { start, end, mut fields } => {
-                    let record = self.start + start;
-                    if IS_STRICT && fields == 1 && is_blank_line(&bytes[start..end]) {
-                        self.start += end;
-                        continue;
-                    }
-                    if !IS_STRICT && fields != self.expected {
-                        let bytes = &self.buffer[record..self.start + end];
-                        fields = fields_but_trailing(bytes, fields, self.expected, self.delimiter);
-                        if fields != self.expected && is_blank(bytes) {
-                            self.start += end;
-                            continue;
-                        }
-                    }
-                    let appended = if IS_STRICT { self.append_strictly(fields) } else { self.append(fields) };
-                    match appended {
-                        Ok(()) => self.row_offsets.push(self.offset + record as u64),
-                        Err(kind) => {
-                            for column in &mut self.columns {
-                                column.truncate(rows);
-                            }
-                            if !self.skip_bad_rows {
-                                let late_quote = [self.delimiter, b' ', self.quote];
-                                let has_late_quote =
-                                    memmem::find(&self.buffer[record..self.start + end], &late_quote).is_some();
-                                let kind = match kind {
-                                    RowFaultKind::FieldCount { .. } if has_late_quote => RowFaultKind::LateQuote,
-                                    kind => kind,
-                                };
-                                return Err(self.fault(record, kind));
-                            }
-                            self.bad_rows += 1;
-                        }
-                    }
-                    self.start += end;
+            if !IS_STRICT && fields != self.expected {
+                let record = &self.records.text()[bytes.clone()];
+                fields = fields_but_trailing(record, fields, self.expected, self.marks.delimiter);
+                if fields != self.expected && is_blank(record) {
+                    continue;
                 }
-                FoundRecord::Nothing(nbytes) => {
-                    self.start += nbytes;
-                    return if rows == 0 { Ok(BatchProgress::Done) } else { Ok(BatchProgress::Batch(self.finish()?)) };
-                }
-                FoundRecord::More(nbytes) => {
-                    self.start += nbytes;
-                    return Ok(BatchProgress::More);
-                }
-                FoundRecord::Unclosed(at) => return Err(self.fault(self.start + at, RowFaultKind::Unclosed)),
+            }
+            let appended = if IS_STRICT { self.append_strictly(fields) } else { self.append(fields) };
+            match appended {
+                Ok(()) => self.row_offsets.push(self.offset + bytes.start as u64),
+                Err(kind) => self.reject_row(bytes, kind)?,
             }
         }
     }
 
-    /// Skips what comes before the first row; false if that needs more bytes.
-    fn pass_head(&mut self) -> Result<bool, RowFault> {
-        let bytes = &self.buffer[self.start..self.end];
-        match self.head {
-            HeadState::Mark => {
-                if bytes.len() < BYTE_ORDER_MARK.len() && !self.at_end {
-                    return Ok(false);
-                }
-                if bytes.starts_with(BYTE_ORDER_MARK) {
-                    self.start += BYTE_ORDER_MARK.len();
-                }
-                self.head = HeadState::Title(self.title_bytes);
-            }
-            HeadState::Title(left) => {
-                let nbytes = left.min(bytes.len());
-                self.start += nbytes;
-                if nbytes < left && !self.at_end {
-                    self.head = HeadState::Title(left - nbytes);
-                    return Ok(false);
-                }
-                self.head = if self.has_header { HeadState::Header } else { HeadState::Passed };
-            }
-            HeadState::Header => {
-                match self.splitter.record(bytes, self.at_end, &mut self.spans).with_line_end(bytes, self.at_end) {
-                    FoundRecord::Record { end, .. } => {
-                        self.start += end;
-                        self.head = HeadState::Passed;
-                    }
-                    FoundRecord::Nothing(nbytes) => {
-                        self.start += nbytes;
-                        self.head = HeadState::Passed;
-                    }
-                    FoundRecord::More(nbytes) => {
-                        self.start += nbytes;
-                        return Ok(false);
-                    }
-                    FoundRecord::Unclosed(at) => return Err(self.fault(self.start + at, RowFaultKind::Unclosed)),
-                }
-            }
-            HeadState::Passed => {}
+    /// Removes the appended fields of the record at `bytes`. Fails, unless bad rows are skipped.
+    #[cold]
+    fn reject_row(&mut self, bytes: Range<usize>, kind: RowFaultKind) -> Result<(), RowFault> {
+        for column in &mut self.columns {
+            column.truncate(self.row_offsets.len());
         }
-        Ok(true)
+        if self.skip_bad_rows {
+            self.bad_rows += 1;
+            return Ok(());
+        }
+        let late_quote = [self.marks.delimiter, b' ', self.marks.quote];
+        let has_late_quote = memmem::find(&self.records.text()[bytes.clone()], &late_quote).is_some();
+        let kind = match kind {
+            RowFaultKind::FieldCount { .. } if has_late_quote => RowFaultKind::LateQuote,
+            kind => kind,
+        };
+        Err(self.fault(bytes.start, kind))
     }
 
-    /// Appends the row that `spans` describes.
+    /// Appends the current record.
     #[inline(always)]
     fn append(&mut self, fields: usize) -> Result<(), RowFaultKind> {
         let short = fields < self.expected;
         if fields != self.expected && !(short && self.truncated_rows) {
             return Err(RowFaultKind::FieldCount { expected: self.expected, found: fields });
         }
-        let bytes = &self.buffer[self.start..self.end];
-        for (place, column) in self.columns.iter_mut().enumerate() {
-            let span = self.spans[place];
-            if short && matches!(self.origins[self.outputs[place]], ColumnOrigin::File(number) if number >= fields) {
+        let (spans, bytes) = self.records.fields();
+        let splitter = self.records.splitter();
+        for (index, (column, span)) in self.columns.iter_mut().zip(spans).enumerate() {
+            if short && matches!(self.origins[self.outputs[index]], ColumnOrigin::File(number) if number >= fields) {
                 column.push_null();
                 continue;
             }
@@ -362,10 +257,10 @@ impl BatchReader {
                 }
                 column.push(field)
             } else if self.null_values.is_empty() {
-                column.push_escaped(&self.splitter, field, span.form, &mut self.scratch)
+                column.push_escaped(splitter, field, span.form, &mut self.scratch)
             } else {
                 self.scratch.clear();
-                self.splitter.unescape(field, span.form, &mut self.scratch);
+                splitter.unescape(field, span.form, &mut self.scratch);
                 if is_named(&self.null_values, &self.scratch) {
                     column.push_null();
                     continue;
@@ -374,13 +269,13 @@ impl BatchReader {
             };
             if pushed.is_err() {
                 self.scratch.clear();
-                self.splitter.unescape(field, span.form, &mut self.scratch);
+                splitter.unescape(field, span.form, &mut self.scratch);
                 if push_respelled(column.as_mut(), &self.scratch, &self.null_values) {
                     continue;
                 }
                 self.scratch.truncate(SHOWN_BYTES_MAX);
                 let text = String::from_utf8_lossy(&self.scratch).into_owned();
-                return Err(RowFaultKind::Value { column: self.outputs[place], text });
+                return Err(RowFaultKind::Value { column: self.outputs[index], text });
             }
         }
         Ok(())
@@ -392,12 +287,13 @@ impl BatchReader {
         let Some(strict) = self.strict.as_mut().filter(|_| fields == self.expected) else {
             return Err(RowFaultKind::FieldCount { expected: self.expected, found: fields });
         };
-        let bytes = &self.buffer[self.start..self.end];
-        for (index, (column, span)) in self.columns.iter_mut().zip(&self.spans).enumerate() {
+        let (spans, bytes) = self.records.fields();
+        let splitter = self.records.splitter();
+        for (index, (column, span)) in self.columns.iter_mut().zip(spans).enumerate() {
             let mut text = &bytes[span.start..span.end];
             if span.form == Form::Escaped {
                 self.scratch.clear();
-                self.splitter.unescape(text, span.form, &mut self.scratch);
+                splitter.unescape(text, span.form, &mut self.scratch);
                 text = &self.scratch;
             }
             if span.form == Form::Tailed || strict.push(index, column.as_mut(), text).is_err() {
@@ -451,15 +347,16 @@ impl BatchReader {
         RowFault { offset, line: self.lines_before(offset), kind }
     }
 
-    fn fault(&self, place: usize, kind: RowFaultKind) -> RowFault {
-        let offset = self.offset + place as u64;
+    fn fault(&self, index: usize, kind: RowFaultKind) -> RowFault {
+        let offset = self.offset + index as u64;
         RowFault { offset, line: self.lines_before(offset), kind }
     }
 
     /// The number of lines before this offset in the file, if lines are counted. It is exact only while the offset is
     /// in the buffer.
     fn lines_before(&self, offset: u64) -> u64 {
-        let in_buffer = usize::try_from(offset.saturating_sub(self.offset)).unwrap_or(usize::MAX).min(self.end);
-        self.lines.unwrap_or(0) + memchr_iter(b'\n', &self.buffer[..in_buffer]).count() as u64
+        let text = self.records.text();
+        let in_buffer = usize::try_from(offset.saturating_sub(self.offset)).unwrap_or(usize::MAX).min(text.len());
+        self.lines.unwrap_or(0) + memchr_iter(b'\n', &text[..in_buffer]).count() as u64
     }
 }

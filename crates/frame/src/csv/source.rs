@@ -139,16 +139,15 @@ impl PartitionReader {
             FilePlace::Local(stamp) => open_local(stamp, file, part)?,
             FilePlace::Remote(object) => open_remote(&self.context, object, file, part).await?,
         };
-        let format = table.format.of_file(&file.dialect);
         let reading = BatchReaderConfig {
-            format: &format,
+            format: &table.format,
+            dialect: &file.dialect,
             columns: file.columns,
             schema: Arc::clone(&self.scan.schema),
             origins: table.origins(file, &self.scan.columns)?,
             batch_size: self.scan.batch_size,
             limit: self.scan.limit,
             offset: if is_whole { 0 } else { part.start },
-            head: file.dialect.head,
             commas: &file.commas,
             counts_lines: is_whole,
         };

@@ -11,7 +11,7 @@ use super::super::reader::{BatchProgress, BatchReader, BatchReaderConfig, Column
 use super::*;
 use starling_bag::csv_files::{BlockScan, KnownPosts, known_posts, written};
 use starling_bag::stackexchange::{GenerateOptions, generate};
-use starling_files::csv_parse::Marks;
+use starling_files::csv_parse::{Dialect, Marks};
 
 type Rows = Vec<Vec<Option<String>>>;
 
@@ -24,13 +24,13 @@ fn read(format: &Format, bytes: &[u8], offset: u64, columns: usize, piece: usize
     let fields: Vec<Field> = (0..columns).map(|n| Field::new(format!("c{n}"), DataType::Utf8, true)).collect();
     let reading = BatchReaderConfig {
         format,
+        dialect: &Dialect { escape: format.escape, comment: format.comment, ..Dialect::default() },
         columns,
         schema: Arc::new(Schema::new(fields)),
         origins: (0..columns).map(ColumnOrigin::File).collect(),
         batch_size: 3,
         limit: usize::MAX,
         offset,
-        head: 0,
         commas: &[],
         counts_lines: false,
     };

@@ -1,0 +1,187 @@
+//! Splits the text of a file, or of a range of it, into records. Bags and tables both read through this.
+//!
+//! The caller fills [`RecordBuffer::room`] whenever [`RecordBuffer::advance`] asks for more. This module does no input,
+//! and neither counts nor converts fields.
+
+use std::ops::Range;
+
+use super::dialect::Dialect;
+use super::fields::{FieldSpan, FoundRecord, Splitter};
+use super::marks::BYTE_ORDER_MARK;
+use crate::scratch::READ_BYTES;
+
+/// The text that is read but not yet split, and the fields of the current record. All indices refer to
+/// [`text`](RecordBuffer::text).
+pub struct RecordBuffer {
+    splitter: Splitter,
+    spans: Vec<FieldSpan>,
+    buffer: Vec<u8>,
+    /// The index from which `spans` count.
+    spans_start: usize,
+    /// `buffer[start..end]` is filled and not yet split.
+    start: usize,
+    end: usize,
+    at_end: bool,
+    preamble: Preamble,
+    title_bytes: usize,
+    has_header: bool,
+}
+
+/// The result of asking for a record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NextRecord {
+    /// A record with this many fields. `bytes` includes its line end, or a part of that.
+    Record { bytes: Range<usize>, fields: usize },
+    /// The buffer needs more text, or the call `filled(0)` at the end.
+    More,
+    /// The text has ended.
+    Done,
+    /// The quote at this index is never closed.
+    Unclosed(usize),
+}
+
+/// The next thing to skip before the first record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Preamble {
+    /// A byte-order mark, if there is one.
+    Mark,
+    /// This many bytes of titles and empty lines.
+    Title(usize),
+    Header,
+    Passed,
+}
+
+impl RecordBuffer {
+    /// Finds the columns with the distinct indices `wanted`, in text that begins at the byte `offset` of its file. A
+    /// record begins there, or at 0 the lines above the first one. `buffer` only saves an allocation.
+    pub fn new(dialect: &Dialect, has_header: bool, wanted: &[usize], offset: u64, buffer: Vec<u8>) -> RecordBuffer {
+        RecordBuffer {
+            splitter: Splitter::new(dialect.marks, dialect.escape, dialect.comment, wanted),
+            spans: vec![FieldSpan::default(); wanted.len()],
+            buffer,
+            spans_start: 0,
+            start: 0,
+            end: 0,
+            at_end: false,
+            preamble: if offset == 0 { Preamble::Mark } else { Preamble::Passed },
+            title_bytes: usize::try_from(dialect.head).unwrap_or(usize::MAX),
+            has_header,
+        }
+    }
+
+    /// Moves to the next record. With `KEEPS_EMPTY_LINES`, an empty line is a record of one empty field.
+    #[inline(always)]
+    pub fn advance<const KEEPS_EMPTY_LINES: bool>(&mut self) -> NextRecord {
+        if self.preamble != Preamble::Passed
+            && let Some(stop) = self.skip_preamble()
+        {
+            return stop;
+        }
+        let bytes = &self.buffer[self.start..self.end];
+        let found = if KEEPS_EMPTY_LINES {
+            self.splitter.record_or_empty_line(bytes, self.at_end, &mut self.spans)
+        } else {
+            self.splitter.record(bytes, self.at_end, &mut self.spans)
+        };
+        self.consume(found)
+    }
+
+    #[inline(always)]
+    fn consume(&mut self, found: FoundRecord) -> NextRecord {
+        let base = self.start;
+        self.spans_start = base;
+        let (nbytes, next) = match found {
+            FoundRecord::Record { start, end, fields } => {
+                (end, NextRecord::Record { bytes: base + start..base + end, fields })
+            }
+            FoundRecord::Nothing(nbytes) => (nbytes, NextRecord::Done),
+            FoundRecord::More(nbytes) => (nbytes, NextRecord::More),
+            FoundRecord::Unclosed(at) => (0, NextRecord::Unclosed(base + at)),
+        };
+        self.start += nbytes;
+        next
+    }
+
+    /// Skips everything before the first record, or returns the reason why it cannot.
+    #[cold]
+    fn skip_preamble(&mut self) -> Option<NextRecord> {
+        loop {
+            let bytes = &self.buffer[self.start..self.end];
+            match self.preamble {
+                Preamble::Mark if bytes.len() < BYTE_ORDER_MARK.len() && !self.at_end => return Some(NextRecord::More),
+                Preamble::Mark => {
+                    if bytes.starts_with(BYTE_ORDER_MARK) {
+                        self.start += BYTE_ORDER_MARK.len();
+                    }
+                    self.preamble = Preamble::Title(self.title_bytes);
+                }
+                Preamble::Title(left) => {
+                    let nbytes = left.min(bytes.len());
+                    self.start += nbytes;
+                    if nbytes < left && !self.at_end {
+                        self.preamble = Preamble::Title(left - nbytes);
+                        return Some(NextRecord::More);
+                    }
+                    self.preamble = if self.has_header { Preamble::Header } else { Preamble::Passed };
+                }
+                Preamble::Header => {
+                    let found = self.splitter.record(bytes, self.at_end, &mut self.spans);
+                    match self.consume(found.with_line_end(bytes, self.at_end)) {
+                        NextRecord::Record { .. } | NextRecord::Done => self.preamble = Preamble::Passed,
+                        stop => return Some(stop),
+                    }
+                }
+                Preamble::Passed => return None,
+            }
+        }
+    }
+
+    /// The spans of the current record's wanted fields, and the bytes to which they refer. A field that the record
+    /// lacks has the span of an earlier record.
+    #[inline(always)]
+    pub fn fields(&self) -> (&[FieldSpan], &[u8]) {
+        (&self.spans, &self.buffer[self.spans_start..self.end])
+    }
+
+    /// The splitter, which also unescapes fields.
+    #[inline(always)]
+    pub fn splitter(&self) -> &Splitter {
+        &self.splitter
+    }
+
+    /// All text in the buffer.
+    #[inline(always)]
+    pub fn text(&self) -> &[u8] {
+        &self.buffer[..self.end]
+    }
+
+    /// The beginning of the text that is split already, and that [`room`](RecordBuffer::room) drops.
+    pub fn consumed(&self) -> &[u8] {
+        &self.buffer[..self.start]
+    }
+
+    /// Drops the consumed text, and returns the room for more.
+    pub fn room(&mut self) -> &mut [u8] {
+        self.buffer.copy_within(self.start..self.end, 0);
+        self.end -= self.start;
+        (self.start, self.spans_start) = (0, 0);
+        if self.buffer.len() - self.end < READ_BYTES / 2 {
+            // The buffer doubles for a long record, so that scanning the record again stays linear.
+            self.buffer.resize((self.buffer.len() * 2).max(READ_BYTES), 0);
+        }
+        &mut self.buffer[self.end..]
+    }
+
+    /// Says that `nbytes` bytes were put into the room; 0 means that there are no more.
+    pub fn filled(&mut self, nbytes: usize) {
+        self.end += nbytes;
+        self.at_end |= nbytes == 0;
+    }
+
+    /// Takes the memory for reuse, unless it has grown for a very long record. The text is lost.
+    pub fn take_buffer(&mut self) -> Vec<u8> {
+        (self.start, self.spans_start, self.end) = (0, 0, 0);
+        let buffer = std::mem::take(&mut self.buffer);
+        if buffer.len() <= 4 * READ_BYTES { buffer } else { Vec::new() }
+    }
+}
