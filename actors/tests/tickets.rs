@@ -4,7 +4,9 @@
 
 use std::time::Duration;
 
-use starling_actors::{AccessError, Cluster, ConnectOptions, Node, NodeConfig, NodeRole, RotateOptions, Stopped};
+use starling_actors::{
+    AccessError, Cluster, ConnectOptions, DataDir, Node, NodeConfig, NodeRole, RotateOptions, Stopped,
+};
 use starling_core::wire::{FromClient, KeptName, ToClient};
 use starling_link::{Hello, LinkRefusal, MessageReceiver, Welcome, encode_one, frame_with};
 use starling_macros::task;
@@ -159,4 +161,24 @@ async fn a_job_outlasts_a_rotation_and_ends_with_its_ticket() {
     access.revoke_ticket(submitting.id()).await.unwrap();
     let error = within(pending.result()).await.unwrap_err().to_string();
     assert!(error.contains("the ticket was revoked"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_service_stops_if_its_ticket_was_revoked_while_it_was_cut_off() {
+    let folder = tempfile::tempdir().unwrap();
+    let plain = NodeConfig { secret: Some(ClusterSecret::generate()), ..config(NodeRole::Scheduler) };
+    let storing = NodeConfig { data_dir: Some(DataDir::At(folder.path().to_owned())), ..plain.clone() };
+    let scheduler = Node::start(plain).await.unwrap();
+    let (listen, working) = (scheduler.listen_addrs(), ticket(&scheduler, TicketRole::Worker));
+    let service = Node::start(config(NodeRole::Service).with_ticket(&working)).await.unwrap();
+    scheduler.shutdown().await;
+
+    // The service does not know the address of this scheduler.
+    let elsewhere = Node::start(storing.clone()).await.unwrap();
+    elsewhere.access_control().revoke_ticket(working.id()).await.unwrap();
+    elsewhere.shutdown().await;
+    let _scheduler = Node::start(NodeConfig { listen, ..storing }).await.unwrap();
+
+    let stopped = within(service.stopped()).await.to_string();
+    assert!(stopped.contains("the ticket was revoked"), "{stopped}");
 }

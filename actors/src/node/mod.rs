@@ -6,6 +6,7 @@
 mod actor_host;
 mod coordination_actor;
 mod directory_actor;
+mod dismissal;
 mod handle;
 mod join_retries;
 mod leader_term;

@@ -22,6 +22,7 @@ use tokio::time::timeout;
 use super::actor_host::ActorHost;
 use super::coordination_actor::CoordinationActor;
 use super::directory_actor::DirectoryActor;
+use super::dismissal::watch_dismissal;
 use super::join_retries::JoinRetries;
 use super::leadership::{LeaderInboxes, Leadership};
 use super::link_acceptor::LinkAcceptor;
@@ -41,7 +42,7 @@ use crate::node_config::{MeshOptions, NTHREADS_MAX, NodeConfig, NodeRole, Stoppe
 use starling_client::NodeClient;
 use starling_client::NodeError;
 use starling_link::background::spawn;
-use starling_link::{DirectoryLink, Leaders, LinkRefusal, join_any, remote_actors};
+use starling_link::{DirectoryLink, Leaders, join_any, remote_actors};
 
 /// The name of the file with the revoked tickets, in the data directory.
 const ACCESS_FILE: &str = "access";
@@ -244,7 +245,9 @@ impl Node {
         if config.role != NodeRole::Scheduler {
             directory_link.known().await;
         }
-        tasks.push(spawn(watch_dismissal(stop.clone(), mesh.clone())));
+        // A worker joins again by itself.
+        let join_again = if config.role.runs_tasks() { Vec::new() } else { config.join.clone() };
+        tasks.push(spawn(watch_dismissal(stop.clone(), mesh.clone(), join_again)));
         tasks.push(spawn(watch_faults(host.fault(), stop, mesh.clone())));
         let (name, role) = (config.name, config.role);
         let parts = NodeParts {
@@ -400,13 +403,6 @@ fn spawn_worker(
     let pins = inbox.clone();
     node_client.on_pin_change(move |change| pins.push(worker_actor::WorkerInput::Pin(change)));
     Ok(inbox)
-}
-
-/// Stops the node when its ticket has expired or is revoked.
-async fn watch_dismissal(stop: watch::Sender<Option<Stopped>>, mesh: Mesh) {
-    let refusal = mesh.dismissed().await;
-    mesh.shutdown().await;
-    stop.send_replace(Some(Stopped::Refused(LinkRefusal::NotAllowed(refusal.to_string()))));
 }
 
 /// Closes the mesh when an actor has panicked, so that peers see closed links instead of silence.

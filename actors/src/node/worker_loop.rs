@@ -6,11 +6,12 @@ use std::time::Duration;
 use starling_core::ids::Term;
 use starling_core::wire::{PROTOCOL_VERSION, WorkerInfo};
 use starling_runtime::inbox::Inbox;
-use starling_runtime::mesh::{Access, Link, Mesh, MeshError, Multiaddr, Refusal};
+use starling_runtime::mesh::{Link, Mesh, MeshError, Multiaddr, Refusal};
 use starling_runtime::task::Tasks;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
+use super::dismissal::has_ticket_ended;
 use super::worker_actor;
 use crate::node_config::Stopped;
 use starling_client::{NodeClient, NodeError, RegistrationListener};
@@ -26,9 +27,6 @@ const LOOK_FOR_OVERLOADED: Duration = Duration::from_secs(10);
 const AGAIN_MIN: Duration = Duration::from_millis(50);
 /// The longest pause between two tries.
 const AGAIN_MAX: Duration = Duration::from_secs(2);
-
-/// The time for which a worker waits for its renewed ticket, or for a scheduler that has the rotated secret.
-const RENEWAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The length below which a link counts as short. A pause follows it, which doubles with each such link. It ends when
 /// another scheduler takes over, since that one soon has the outputs of absent workers computed again.
@@ -176,23 +174,13 @@ impl WorkerLoop {
             let is_connected = self.leaders.known().is_some_and(|(_, leader)| self.mesh.peers().contains(&leader));
             if !is_connected && let Err(error) = join_any(&self.mesh, &self.join).await {
                 if let MeshError::Refused { refusal, .. } = error
-                    && self.has_ticket_ended(refusal, since)
+                    && has_ticket_ended(&self.mesh, refusal, since)
                 {
                     return refusal;
                 }
                 tracing::debug!(%error, "could not join again");
             }
         }
-    }
-
-    /// True if this refusal is final for a worker with a ticket that has been without a scheduler `since` then.
-    fn has_ticket_ended(&self, refusal: Refusal, since: Instant) -> bool {
-        self.mesh.access() < Access::Full
-            && match refusal {
-                Refusal::TicketExpired | Refusal::TicketRevoked => true,
-                Refusal::Rotated => since.elapsed() > RENEWAL_TIMEOUT,
-                _ => false,
-            }
     }
 
     /// Serves the scheduler's link until it is closed, or until another scheduler has taken over.

@@ -1,0 +1,56 @@
+//! Stops a node whose ticket has ended.
+
+use std::time::Duration;
+
+use starling_link::{LinkRefusal, member_may_lead};
+use starling_runtime::mesh::{Access, Mesh, MeshError, Multiaddr, Refusal};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::node_config::Stopped;
+
+/// The time for which a node waits for its renewed ticket, or for a scheduler that has the rotated secret.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The time between two joins of a node that is cut off.
+const JOIN_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Stops the node when a peer says that its ticket has ended. A node that is cut off then hears nothing, so it also
+/// stops when it is refused at one of the addresses in `join`.
+pub(super) async fn watch_dismissal(stop: watch::Sender<Option<Stopped>>, mesh: Mesh, join: Vec<Multiaddr>) {
+    let refusal = tokio::select! {
+        refusal = mesh.dismissed() => refusal,
+        refusal = join_until_refused(&mesh, &join), if !join.is_empty() && mesh.access() < Access::Full => refusal,
+    };
+    mesh.shutdown().await;
+    stop.send_replace(Some(Stopped::Refused(LinkRefusal::NotAllowed(refusal.to_string()))));
+}
+
+/// Joins again while no member may lead, and returns the first refusal that is final.
+async fn join_until_refused(mesh: &Mesh, join: &[Multiaddr]) -> Refusal {
+    let mut since = Instant::now();
+    loop {
+        sleep(JOIN_INTERVAL).await;
+        if mesh.members().iter().any(|member| member_may_lead(mesh, member.node)) {
+            since = Instant::now();
+            continue;
+        }
+        for addr in join {
+            match mesh.join(addr).await {
+                Ok(_) => break,
+                Err(MeshError::Refused { refusal, .. }) if has_ticket_ended(mesh, refusal, since) => return refusal,
+                Err(error) => tracing::debug!(%addr, %error, "could not join again"),
+            }
+        }
+    }
+}
+
+/// True if this refusal is final for a node with a ticket that has been without a scheduler `since` then.
+pub(super) fn has_ticket_ended(mesh: &Mesh, refusal: Refusal, since: Instant) -> bool {
+    mesh.access() < Access::Full
+        && match refusal {
+            Refusal::TicketExpired | Refusal::TicketRevoked => true,
+            Refusal::Rotated => since.elapsed() > RENEWAL_TIMEOUT,
+            _ => false,
+        }
+}
