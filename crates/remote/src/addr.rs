@@ -290,8 +290,9 @@ impl<A: Actor> RemoteAddr<A> {
             let location = self.inner.location();
             (location.node, location.actor)
         };
+        let mut watched = self.clone();
         loop {
-            match self.inner.current_route() {
+            match watched.inner.current_route() {
                 Ok(ActorRoute::Local(hosted)) => {
                     let Some(is_gone) = hosted.upgrade().map(|hosted| hosted.is_gone.subscribe()) else {
                         return Ok(Ended::Stopped);
@@ -319,11 +320,12 @@ impl<A: Actor> RemoteAddr<A> {
                 return Ok(Ended::NodeLost);
             }
             sleep(RETRY_AFTER).await;
-            let mut location = self.inner.location();
+            let location = self.inner.location();
             if location.node != node || location.actor != actor {
                 return Ok(Ended::Stopped);
             }
-            location.route = ActorRoute::Unknown;
+            // This address keeps the broken route, so that its next use reports the messages that were lost on it.
+            watched = RemoteAddr::new(actors, None, node, actor);
         }
     }
 

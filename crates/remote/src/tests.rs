@@ -7,13 +7,16 @@ use actix::{Actor, Context, Handler, Message};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::TaskId;
-use starling_runtime::mesh::{BlockStore, MemberInfo, Mesh, MeshConfig, MeshEvent, MeshLimits, Role};
+use starling_runtime::mesh::{BlockStore, Link, MemberInfo, Mesh, MeshConfig, MeshEvent, MeshLimits, Role};
 use starling_runtime::value::Encoded;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate as starling_remote;
 use crate::RemoteMessage;
 use crate::actors::Actors;
+use crate::addr::RemoteAddr;
+use crate::error::RemoteError;
 use crate::message::MessageDef;
 use crate::wire::{NoReply, ToHost, WINDOW};
 
@@ -50,8 +53,7 @@ impl BlockStore for NoBlocks {
     }
 }
 
-/// Starts a node that only hosts actors.
-async fn node(join: Option<&Mesh>) -> (Mesh, Actors) {
+async fn start_mesh() -> (Mesh, mpsc::Receiver<MeshEvent>) {
     let config = MeshConfig {
         keypair: None,
         listen: vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()],
@@ -59,7 +61,20 @@ async fn node(join: Option<&Mesh>) -> (Mesh, Actors) {
         member: MemberInfo { name: "node".to_owned(), role: Role::Service, room: 0, keeps: false },
         limits: MeshLimits::default(),
     };
-    let (mesh, mut events) = Mesh::start(config, Arc::new(NoBlocks)).await.unwrap();
+    Mesh::start(config, Arc::new(NoBlocks)).await.unwrap()
+}
+
+async fn next_link(events: &mut mpsc::Receiver<MeshEvent>) -> Link {
+    loop {
+        if let MeshEvent::Link { link, .. } = timeout(PATIENCE, events.recv()).await.unwrap().unwrap() {
+            return link;
+        }
+    }
+}
+
+/// Starts a node that only hosts actors.
+async fn node(join: Option<&Mesh>) -> (Mesh, Actors) {
+    let (mesh, mut events) = start_mesh().await;
     let actors = Actors::new(mesh.clone(), Bytes::from_static(b"actors"));
     tokio::spawn({
         let actors = actors.clone();
@@ -131,4 +146,22 @@ async fn a_peer_that_ignores_the_window_or_sends_what_is_no_message_is_cut() {
         timeout(PATIENCE, closed).await.expect("the link is closed");
     }
     assert_eq!(addr.send(Say(7)).await, Ok(7));
+}
+
+#[actix::test]
+async fn a_message_that_is_lost_with_its_link_is_reported_although_the_actor_is_watched() {
+    let (host, mut events) = start_mesh().await;
+    let (_mesh, actors) = node(Some(&host)).await;
+    let addr = RemoteAddr::<Echo>::new(&actors, None, host.node(), 1);
+    addr.tell(Say(1)).await.unwrap();
+    let reconnecting = async {
+        drop(next_link(&mut events).await);
+        next_link(&mut events).await
+    };
+    let _link = tokio::select! {
+        link = reconnecting => link,
+        ended = addr.ended() => panic!("only the link has broken: {ended:?}"),
+    };
+    let outcome = addr.tell(Say(2)).await;
+    assert!(matches!(outcome, Err(RemoteError::Undelivered { messages: 1, .. })), "{outcome:?}");
 }
