@@ -76,7 +76,8 @@ pub(super) fn secret(
     if let Some(path) = made {
         eprint_line(format_args!(
             "made a secret for this cluster in {}; copy it to every other machine:\n\n    \
-             ssh USER@MACHINE 'install -D -m 600 /dev/stdin ~/.config/starling/secret' < {}\n",
+             ssh USER@MACHINE 'umask 077; mkdir -p ~/.config/starling && cd ~/.config/starling && rm -f secret && cat > secret' \
+             < {}\n",
             path.display(),
             path.display()
         ));

@@ -139,6 +139,15 @@ fn the_first_scheduler_makes_a_secret_with_which_a_worker_joins_and_both_leave_c
     assert!(copy.contains(secret.to_str().unwrap()), "{copy}");
     assert_eq!(std::fs::metadata(&secret).unwrap().permissions().mode() & 0o777, 0o600);
 
+    // The printed command works, with a shell that has another home directory as the other machine.
+    let other_home = tempfile::tempdir().unwrap();
+    let mut shell = std::process::Command::new("sh");
+    shell.arg("-c").arg(copy.replace("ssh USER@MACHINE", "sh -c")).env("HOME", other_home.path());
+    assert!(shell.status().unwrap().success(), "{copy}");
+    let copied = other_home.path().join(".config/starling/secret");
+    assert_eq!(std::fs::read(&copied).unwrap(), std::fs::read(&secret).unwrap());
+    assert_eq!(std::fs::metadata(&copied).unwrap().permissions().mode() & 0o777, 0o600);
+
     let addr = scheduler.line_with("listening on ").replace("listening on ", "");
     let mut worker = Running::start(node(home.path(), &["--join", &addr, "--listen", LOOPBACK]));
     worker.line_with("is ready");
