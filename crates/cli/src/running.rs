@@ -1,6 +1,7 @@
 //! Runs a node until it stops or is told to, and says so to people, to the service manager and in the scheduler file.
 
-use std::path::PathBuf;
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -218,15 +219,22 @@ async fn start(
 fn ready_line(node: &Node, listens: bool) -> String {
     let id = node.id();
     let join = || for_others(&node.listen_addrs()).first().map_or("ADDRESS".to_owned(), ToString::to_string);
+    let command = command_name(&std::env::args_os().next().unwrap_or_default());
     match node.role() {
         NodeRole::Scheduler => {
-            format!("scheduler {id}{IS_READY}; on the other machines run: node --join {}", join())
+            format!("scheduler {id}{IS_READY}; on the other machines run: {command} --join {}", join())
         }
-        NodeRole::Auto => format!("node {id}{IS_READY}; on the other machines run: node --join {}", join()),
+        NodeRole::Auto => format!("node {id}{IS_READY}; on the other machines run: {command} --join {}", join()),
         NodeRole::Service => format!("service {id}{IS_READY}"),
         NodeRole::Joining | NodeRole::Worker if listens => format!("worker {id}{IS_READY}"),
         NodeRole::Joining | NodeRole::Worker => format!("worker {id}{IS_READY}; it opens no port"),
     }
+}
+
+/// The command that starts a node, by the path of this program. Packages install it as `starling`, and their users'
+/// `node` may be Node.js.
+fn command_name(program: &OsStr) -> &'static str {
+    if Path::new(program).ends_with("starling") { "starling" } else { "node" }
 }
 
 /// The message of a worker whose outputs are all on other workers.
@@ -335,6 +343,13 @@ mod tests {
     use starling_runtime::mesh::parse_addr;
 
     use super::*;
+
+    #[test]
+    fn the_command_to_join_has_the_name_that_a_package_installs() {
+        assert_eq!(command_name(OsStr::new(".venv/bin/starling")), "starling");
+        assert_eq!(command_name(OsStr::new("starling")), "starling");
+        assert_eq!(command_name(OsStr::new("starling/target/release/node")), "node");
+    }
 
     #[test]
     fn only_a_second_ctrl_c_hastens_a_node() {
