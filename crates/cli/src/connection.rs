@@ -21,7 +21,7 @@ pub(super) struct ConnectionOptions {
     #[arg(long, value_name = "ADDRESS")]
     pub(super) join: Vec<String>,
 
-    /// A file on a shared disk, in place of --join: a node with --role scheduler writes its addresses there, and
+    /// A file on a shared disk, instead of --join: a node with --role scheduler writes its addresses there, and
     /// everybody else joins by it, and waits up to a minute for it.
     #[arg(long, value_name = "FILE")]
     pub(super) scheduler_file: Option<PathBuf>,

@@ -101,7 +101,7 @@ impl WriteExt for DataFrame {
 #[derive(Debug, thiserror::Error)]
 enum PlaceError {
     #[error(
-        "{place} holds {format} files already ({count}, such as {first}), and whoever reads it would read them with \
+        "{place} holds {format} files already ({count}, such as {first}), and a query of it would read them with \
          the new ones. Replace them: OPTIONS ({OPTION} replace) in COPY, existing_files(ExistingFiles::Replace) \
          before write_{format}; or write to another directory; or add to them with INSERT INTO"
     )]

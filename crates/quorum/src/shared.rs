@@ -154,7 +154,7 @@ impl QuorumShared {
                 true => "nothing new is stored until there is disk space",
                 false => "this node neither votes nor leads until there is disk space",
             };
-            return Some(format!("{what}, and it tries again by itself: {full}"));
+            return Some(format!("{what}, and it retries automatically: {full}"));
         }
         let stopped = self.metrics.borrow().running_state.clone().err();
         let why = stopped.map(|error| error.to_string());

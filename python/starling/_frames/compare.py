@@ -16,7 +16,7 @@ def difference(native: Any, expected: Any) -> str | None:
     if not isinstance(expected, (pd.DataFrame, pd.Series, pd.Index)):
         return difference(pd.Series([native]), pd.Series([expected]))
     if type(native) is not type(expected):
-        return f"a {type(native).__name__} in place of a {type(expected).__name__}"
+        return f"a {type(native).__name__} instead of a {type(expected).__name__}"
     left, right = _sorted_rows(native), _sorted_rows(expected)
     tolerance = max((_TOLERANCES.get(str(dtype), 0.0) for dtype in right.dtypes), default=0.0)
     try:

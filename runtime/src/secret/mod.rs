@@ -137,7 +137,7 @@ pub enum SecretError {
     },
     /// No place holds a secret.
     #[error(
-        "no cluster secret was found (looked at --secret-file, {SECRET_ENV}, the configuration, {} and {MACHINE_PATH}): copy \
+        "no cluster secret was found (checked --secret-file, {SECRET_ENV}, the configuration, {} and {MACHINE_PATH}): copy \
          it from the scheduler's machine with `mkdir -p ~/.config/starling && scp user@scheduler:~/.config/starling/secret \
          ~/.config/starling/secret`, or run every node with --insecure",
         .path.as_ref().map_or("no default path, as HOME is not set".to_owned(), |path| path.display().to_string())

@@ -41,7 +41,7 @@ impl FileSource {
                 .zip(shape)
                 .all(|(span, len)| span.start.checked_add(span.len).is_some_and(|end| end <= *len));
         if !is_inside {
-            return Err(refused(self.path(), format!("the shape is {shape:?}, so {spans:?} lie outside of the array")));
+            return Err(refused(self.path(), format!("the shape is {shape:?}, so {spans:?} are out of bounds")));
         }
         if spans.iter().any(|span| span.len == 0) {
             let lens: Dims = spans.iter().map(|span| span.len).collect();

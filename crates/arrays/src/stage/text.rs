@@ -45,7 +45,7 @@ impl Stage {
                     text.inputs += 1;
                     format!("in{}", text.inputs - 1)
                 }
-                SourceKind::Place { axis } => format!("place({axis})"),
+                SourceKind::Place { axis } => format!("index({axis})"),
                 SourceKind::Random { .. } => "random".to_owned(),
                 SourceKind::Fused(fused) => text.results(fused).pop().unwrap_or_default(),
                 SourceKind::Arranged { input, .. } => format!("arranged({})", text.name(input)),

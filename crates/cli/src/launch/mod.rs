@@ -34,7 +34,7 @@ pub(super) struct LaunchOptions {
     #[arg(conflicts_with_all = ["data_dir", "attached"])]
     nworkers: Option<u32>,
 
-    /// Listen on the addresses of this network interface, such as eth0 or ib0, in place of --listen.
+    /// Listen on the addresses of this network interface, such as eth0 or ib0, instead of --listen.
     #[arg(long, value_name = "NAME")]
     interface: Option<String>,
 

@@ -131,7 +131,7 @@ pub(super) fn ssh(options: &SshOptions) -> Result<(), CliError> {
             outcome = cluster.run(scheduler, workers) => outcome,
             () = interrupts.next() => Ok(()),
         };
-        eprint_line(format_args!("ending the workers, then the scheduler"));
+        eprint_line(format_args!("stopping the workers, then the scheduler"));
         tokio::select! {
             () = cluster.end() => {}
             () = interrupts.next() => {}

@@ -263,7 +263,7 @@ impl Scheduler {
             effects,
         );
         if let Some(from) = copy.from.filter(|_| must_go) {
-            self.stop_retiring(from, &format!("nobody could take the output of task {task}"), effects);
+            self.stop_retiring(from, &format!("no worker could take the output of task {task}"), effects);
         }
     }
 

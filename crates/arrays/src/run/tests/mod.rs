@@ -357,7 +357,7 @@ fn reductions_of_the_same_elements_take_one_pass() {
     let steps = explained(&plan, 2);
     let tasks: Vec<(&str, usize)> = steps.iter().map(|step| (step.kind.as_str(), step.tasks)).collect();
     assert_eq!(tasks, [("reduce", 100), ("merge", 2), ("finish", 1), ("finish", 1)]);
-    assert_eq!(steps[0].operations, "r0 = place(0) + place(0); sum(r0), max(r0) over 0");
+    assert_eq!(steps[0].operations, "r0 = index(0) + index(0); sum(r0), max(r0) over 0");
     assert_eq!(run(&plan, &[&sum, &largest]), [vec![9900; 30], vec![198; 30]]);
 }
 
