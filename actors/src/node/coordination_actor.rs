@@ -26,7 +26,7 @@ use starling_link::background::spawn_on;
 use starling_link::{LinkRefusal, Outbox, Welcome, encode_one};
 
 /// The time between two requests for the agreed state.
-const AGAIN_AFTER: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The inputs of [`CoordinationActor`].
 pub(crate) enum CoordinationInput {
@@ -162,7 +162,7 @@ impl CoordinationActor {
                     Err(ProposeError::Closed) => return,
                     Err(error) => tracing::debug!(%error, "the agreed state is not known yet"),
                 }
-                sleep(AGAIN_AFTER).await;
+                sleep(RETRY_INTERVAL).await;
             }
         });
     }

@@ -33,7 +33,7 @@ const RECOVERY: Duration = Duration::from_secs(2);
 /// between two tries to register.
 const RECOVERY_AFTER_RESTART: Duration = Duration::from_secs(6);
 /// The time until a failed write to the ledger is tried again.
-const AGAIN_AFTER: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The inboxes of the actors that work while their node leads.
 #[derive(Clone)]
@@ -84,7 +84,7 @@ impl Leadership {
                     Ok(()) => office = Some(term),
                     Err(error) => {
                         tracing::warn!(%error, "could not start as leader; trying again");
-                        sleep(AGAIN_AFTER).await;
+                        sleep(RETRY_INTERVAL).await;
                         continue;
                     }
                 }
