@@ -141,7 +141,7 @@ fn the_first_scheduler_makes_a_secret_with_which_a_worker_joins_and_both_leave_c
 
     // The printed command works, with a shell that has another home directory as the other machine.
     let other_home = tempfile::tempdir().unwrap();
-    let mut shell = std::process::Command::new("sh");
+    let mut shell = Command::new("sh");
     shell.arg("-c").arg(copy.replace("ssh USER@MACHINE", "sh -c")).env("HOME", other_home.path());
     assert!(shell.status().unwrap().success(), "{copy}");
     let copied = other_home.path().join(".config/starling/secret");
