@@ -25,12 +25,12 @@ interface Page {
 }
 
 const PAGES: Page[] = [
-  { path: "", title: "Overview", question: "Is it healthy, and how far is it?", show: OverviewPage },
+  { path: "", title: "Overview", question: "Is it healthy, and how far along is the work?", show: OverviewPage },
   { path: "tasks", title: "Tasks", question: "What is each worker doing?", show: TasksPage },
   { path: "memory", title: "Memory", question: "Where does memory go?", show: MemoryPage },
   { path: "waiting", title: "Waiting", question: "Why is it slow or stuck?", show: WaitingPage },
   { path: "profile", title: "Profile", question: "What do the tasks spend their time on?", show: ProfilePage },
-  { path: "nodes", title: "Nodes", question: "Which machines are there, and who leads?", show: MeshPage },
+  { path: "nodes", title: "Nodes", question: "Which machines are there, and which is the leader?", show: MeshPage },
   { path: "events", title: "Events", question: "What has happened?", show: EventsPage },
 ];
 /** The pages of a performance report. */
@@ -117,11 +117,11 @@ function Status() {
 
 function NoData() {
   const { connection, problem } = model;
-  if (connection !== "lost") return <p class="quiet">Asking the cluster …</p>;
-  if (!problem) return <p class="quiet">The node does not answer. Trying again …</p>;
+  if (connection !== "lost") return <p class="quiet">Loading …</p>;
+  if (!problem) return <p class="quiet">The node does not answer. Retrying …</p>;
   return (
     <p class="notice error" role="alert">
-      The node refuses to answer: {problem}.
+      The node refused the request: {problem}.
     </p>
   );
 }
@@ -135,7 +135,7 @@ function Lost({ data }: { data: Overview }) {
   return (
     <div class="notice warning" role="alert">
       <p>
-        {data.cluster.served_by} does not answer since {time(data.at_ms)}. The figures are from then. This page goes on by itself once the node is
+        {data.cluster.served_by} has not answered since {time(data.at_ms)}. The metrics are from then. This page reconnects once the node is
         back.
       </p>
       {hosts.length > 0 && (
@@ -164,7 +164,7 @@ function SignIn() {
     <main class="sign-in">
       <h1>This cluster asks for a token</h1>
       <p>
-        Run <code>node dashboard</code> on a machine of the cluster. It prints a link that opens this page.
+        Run <code>starling dashboard</code> (or <code>node dashboard</code>) on a machine of the cluster. It prints a link that opens this page.
       </p>
       <form onSubmit={submit}>
         <label for="token">Link or token</label>

@@ -284,14 +284,14 @@ export class Timeline {
       const name = shortName(data.functions[bar[4]]?.name ?? "");
       const begin = time(data.bars.from_ms + bar[2] / 1_000);
       const failed = bar[7] > 0 ? `, ${bar[5] === 1 ? "failed" : `${count(bar[7])} failed`}` : "";
-      const what = bar[5] === 1 ? `${name}, ${duration(bar[6])}` : `${things(bar[5], "task")}, mostly ${name}, ${duration(bar[6])} in all`;
+      const what = bar[5] === 1 ? `${name}, ${duration(bar[6])}` : `${things(bar[5], "task")}, mostly ${name}, ${duration(bar[6])} in total`;
       return `${what}${failed}, ${place}, from ${begin}`;
     }
     const gaps = this.gapsOf(group.id, data);
     const msOf = (us: number) => data.bars.from_ms + us / 1_000;
     const ms = this.timeAt(x);
     if (gaps.some(([from, to]) => ms > from && ms < to)) {
-      return `not recorded ${place}: the leader keeps its last few thousand tasks while nobody looks, and this page forgets the oldest, too`;
+      return `not recorded ${place}: the leader keeps its last few thousand tasks while no dashboard is open, and this page also drops the oldest`;
     }
     const before = bars.findLast((bar) => bar[2] + bar[3] < at);
     const after = bars.find((bar) => bar[2] > at);
@@ -305,7 +305,7 @@ export class Timeline {
   private reason(ms: number): string {
     const sample = this.data?.history.findLast((sample) => sample.at_ms <= ms + 500);
     if (ms > this.now()) return "tasks that still run appear when they end";
-    if (!sample) return "there are no figures of that time";
+    if (!sample) return "there are no metrics for that time";
     if (sample.unfinished === 0) return "there was nothing to do";
     if (sample.unfinished <= sample.busy) return "there were fewer tasks than threads";
     return "the tasks that were left waited for inputs, for data from other workers, or for memory";
@@ -431,8 +431,8 @@ function describeMove(group: Group, ms: number): string {
   const move = lanes.get(group.id)?.moves.find(({ from, to }) => ms >= from && ms <= to);
   if (!move) return "";
   const parts = [
-    move.fetch_rate > 0 && `fetched ${bytes(move.fetch_rate)} each second from other nodes`,
-    move.spill_rate > 0 && `wrote ${bytes(move.spill_rate)} of outputs each second to its disk`,
+    move.fetch_rate > 0 && `fetched ${bytes(move.fetch_rate)} per second from other nodes`,
+    move.spill_rate > 0 && `spilled ${bytes(move.spill_rate)} per second to disk`,
   ];
   return `${group.name} ${parts.filter(Boolean).join(" and ")}, about ${time(ms)}`;
 }

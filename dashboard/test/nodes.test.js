@@ -81,7 +81,7 @@ test("a job is watched from its beginning to its end", async (context) => {
     return done > 0 && (await page.getByText(`100 % done: ${done} of ${done} task`).count()) === 1;
   });
   client.child.stdout.resume();
-  await page.getByText("This job is over").waitFor();
+  await page.getByText("This job has ended").waitFor();
   assert.deepEqual(errors, []);
 });
 

@@ -97,7 +97,7 @@ test("the strip of a worker tells what it fetches", async (context) => {
   const { node, page } = await stillTasks(context);
   await node.play(10_000);
   await caughtUp({ node, page });
-  assert.match(await hintAt(page, 0.8, STRIP_Y), /^node-0001 fetched [\d.]+ MiB each second/);
+  assert.match(await hintAt(page, 0.8, STRIP_Y), /^node-0001 fetched [\d.]+ MiB per second/);
 });
 
 test("keys, the wheel and dragging move through time", async (context) => {

@@ -9,13 +9,13 @@ const LOGS_MS = 5_000;
 
 export function EventsPage({ data }: { data: Overview }) {
   if (model.connection === "report") {
-    return <Card title="Events">{data.events.length === 0 ? <p class="quiet">No task failed, and no worker came, left or wrote outputs to disk.</p> : <Table events={similar(data.events)} />}</Card>;
+    return <Card title="Events">{data.events.length === 0 ? <p class="quiet">No task failed, and no worker joined, left or spilled to disk.</p> : <Table events={similar(data.events)} />}</Card>;
   }
   return (
     <>
-      <Card title="Events" note={`while somebody looked at ${data.cluster.served_by}`}>
+      <Card title="Events" note={`while a dashboard of ${data.cluster.served_by} was open`}>
         {data.events.length === 0 ? (
-          <p class="quiet">Nothing has happened. Nodes that come and go, failures and new leaders will be here.</p>
+          <p class="quiet">Nothing has happened. Nodes that join or leave, failures and new leaders appear here.</p>
         ) : (
           <Table events={similar(data.events)} />
         )}

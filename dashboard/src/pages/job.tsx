@@ -15,7 +15,7 @@ export function JobPage({ data, rest: id }: { data: Overview; rest: string }) {
       <>
         <h1>Job {id}</h1>
         <p class="notice">
-          This job is over, or never was. <a href="#/">All jobs</a>
+          This job has ended, or never existed. <a href="#/">All jobs</a>
         </p>
       </>
     );
@@ -23,7 +23,7 @@ export function JobPage({ data, rest: id }: { data: Overview; rest: string }) {
   const finished = done(job.counts, job);
   const total = finished + unfinished(job.counts) + job.counts.erred;
   const left = remaining(id, job);
-  const owner = job.is_detached ? "It goes on without a client." : job.has_client ? "Its client is connected." : "Its client is gone.";
+  const owner = job.is_detached ? "It is detached, and runs without a client." : job.has_client ? "Its client is connected." : "Its client has disconnected.";
   return (
     <>
       <h1>

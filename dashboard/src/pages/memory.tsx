@@ -30,7 +30,7 @@ export function MemoryPage({ data }: { data: Overview }) {
       {held.length > 0 && (
         <p class="notice warning">
           Most memory of {held.length > 3 ? things(held.length, "worker") : held.map(([, worker]) => worker.name).join(", ")} is not outputs, but what tasks and their
-          libraries hold. Outputs that go to disk do not free it. Give each task less data, or the worker fewer threads.
+          libraries hold. Spilling to disk does not free it. Give each task less data, or the worker fewer threads.
         </p>
       )}
       <Card title="All workers">
@@ -45,7 +45,7 @@ export function MemoryPage({ data }: { data: Overview }) {
           ]}
         />
       </Card>
-      <Card title="By worker" note={isReport ? "each at its fullest" : "the fullest first"}>
+      <Card title="By worker" note={isReport ? "each at its peak" : "highest usage first"}>
         {workers.length === 0 ? <p class="quiet">There is no worker.</p> : <MemoryLegend />}
         <Rows
           all={workers}
@@ -88,13 +88,13 @@ function MemoryLegend() {
         <i class="outputs" /> outputs in memory
       </span>
       <span>
-        <i class="rest" /> rest, with Python
+        <i class="rest" /> unmanaged, including Python
       </span>
       <span>
         <i class="disk" /> outputs on disk
       </span>
       <span>
-        <i class="mark" /> the marks: outputs go to disk, no task begins, the limit
+        <i class="mark" /> thresholds: spill, pause, limit
       </span>
     </p>
   );
@@ -111,8 +111,8 @@ function MemoryRow({ worker, scale }: { worker: Worker; scale: { memory: number;
   ];
   const share = (nbytes: number) => `${(100 * nbytes) / (scale.memory + scale.disk)}%`;
   const marks = [
-    { at: own?.spill_at ?? 0, text: "above this, outputs go to disk" },
-    { at: own?.pause_at ?? 0, text: "above this, no task begins" },
+    { at: own?.spill_at ?? 0, text: "above this, outputs spill to disk" },
+    { at: own?.pause_at ?? 0, text: "above this, the worker pauses" },
     { at: worker.memory_limit, text: "the memory limit" },
   ].filter(({ at }) => at > 0 && at <= scale.memory);
   const text = `${bytes(process)} ${worker.memory_limit ? `of ${bytes(worker.memory_limit)}` : "without a limit"}`;
@@ -134,7 +134,7 @@ function MemoryRow({ worker, scale }: { worker: Worker; scale: { memory: number;
       <span class="quiet">
         {text}
         {worker.on_disk > 0 && `, ${bytes(worker.on_disk)} on disk${free}`}
-        {!own && ", does not tell about its process"}
+        {!own && ", reports no process metrics"}
         {worker.is_paused && <b class="badge down">paused</b>}
       </span>
     </li>

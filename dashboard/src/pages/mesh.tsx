@@ -30,7 +30,7 @@ export function MeshPage({ data }: { data: Overview }) {
   return (
     <>
       <p class={`notice ${cluster.leader ? "good" : "error"}`}>
-        {cluster.leader ? `${cluster.leader} leads, in term ${cluster.term}.` : "Nobody leads. Tasks wait until more than half of the voters are up."}
+        {cluster.leader ? `${cluster.leader} leads, in term ${cluster.term}.` : "There is no leader. Tasks wait until more than half of the voters are up."}
         {voters.length > 0 && ` ${up} of ${things(voters.length, "voter")} ${up === 1 ? "is" : "are"} up.`}
       </p>
       {cluster.losses.length > 0 && (

@@ -23,7 +23,7 @@ export function concerns(data: Overview): Concern[] {
   const workers = Object.values(data.workers);
   const jobs = Object.entries(data.jobs);
   if (!cluster.leader) {
-    const text = "Nobody leads the cluster. Tasks wait until more than half of the voters are up. The figures below are the last ones of a leader.";
+    const text = "The cluster has no leader. Tasks wait until more than half of the voters are up. The metrics below are the last that a leader reported.";
     all.push({ level: "error", text, link: "#/nodes" });
   }
   for (const text of cluster.problems) all.push({ level: "error", text });
@@ -31,11 +31,11 @@ export function concerns(data: Overview): Concern[] {
     all.push({ level: "warning", text: `${node.name}, one of the voters, is down.`, link: "#/nodes" });
   }
   if (workers.length === 0 && cluster.leader) {
-    all.push({ level: "warning", text: "There is no worker, so nothing runs. Start one with: node --join ADDRESS" });
+    all.push({ level: "warning", text: "There is no worker, so nothing runs. Start one with: starling --join ADDRESS (or node --join ADDRESS)" });
   }
   const paused = workers.filter((worker) => worker.is_paused);
   if (paused.length > 0) {
-    all.push({ level: "warning", text: `${named(paused)} ${paused.length === 1 ? "pauses" : "pause"}, because memory is short.`, link: "#/memory" });
+    all.push({ level: "warning", text: `${named(paused)} ${paused.length === 1 ? "is" : "are"} paused, because memory is low.`, link: "#/memory" });
   }
   const free = (worker: Worker) => worker.vitals?.disk_free ?? Infinity;
   const full = workers.filter((worker) => free(worker) < DISK_SHORT);
@@ -78,7 +78,7 @@ export function OverviewPage({ data }: { data: Overview }) {
         <ul class="notices">
           {all.slice(0, 8).map(({ level, text, link }) => (
             <li key={text} class={`notice ${level}`}>
-              {text} {link && <a href={link}>Look closer</a>}
+              {text} {link && <a href={link}>Details</a>}
             </li>
           ))}
           {all.length > 8 && <li class="quiet">and {all.length - 8} more</li>}
@@ -100,11 +100,11 @@ export function OverviewPage({ data }: { data: Overview }) {
           </dd>
         </div>
         <div>
-          <dt>Tasks each second</dt>
+          <dt>Tasks per second</dt>
           <dd>{count(last?.rate ?? 0)}</dd>
         </div>
         <div>
-          <dt>Tasks to do</dt>
+          <dt>Tasks remaining</dt>
           <dd>{count(jobs.reduce((sum, [, job]) => sum + unfinished(job.counts), 0))}</dd>
         </div>
         <div>
@@ -114,14 +114,14 @@ export function OverviewPage({ data }: { data: Overview }) {
           </dd>
         </div>
         <div>
-          <dt>Processor cores busy</dt>
+          <dt>CPU cores busy</dt>
           <dd>{cores < 10 ? precise(cores) : count(cores)}</dd>
         </div>
       </dl>
       <Card title="Jobs">
         {jobs.length === 0 ? (
           <p class="quiet">
-            There is no job. A program submits tasks with <code>Cluster::connect</code>, and a shell with <code>node submit</code>.
+            There is no job. A program submits tasks with <code>Cluster::connect</code>, and a shell with <code>starling submit</code> (or <code>node submit</code>).
           </p>
         ) : (
           <>
@@ -131,14 +131,14 @@ export function OverviewPage({ data }: { data: Overview }) {
                 <JobRow key={id} id={id} job={job} threads={threads} />
               ))}
             </ul>
-            {jobs.length > 50 && <p class="quiet">and {count(jobs.length - 50)} more, which have fewer tasks to do</p>}
+            {jobs.length > 50 && <p class="quiet">and {count(jobs.length - 50)} more, which have fewer tasks remaining</p>}
           </>
         )}
       </Card>
       <Queries all={jobs.flatMap(([id, job]) => queriesOf(id, job))} />
       <div class="columns">
-        <Card title="Speed">
-          <Chart history={data.history} unit="count" lines={[{ label: "tasks each second", value: (sample) => sample.rate, colour: "--accent", isFilled: true }]} />
+        <Card title="Throughput">
+          <Chart history={data.history} unit="count" lines={[{ label: "tasks per second", value: (sample) => sample.rate, colour: "--accent", isFilled: true }]} />
         </Card>
         <Card title="Threads">
           <Chart
@@ -146,7 +146,7 @@ export function OverviewPage({ data }: { data: Overview }) {
             unit="count"
             lines={[
               { label: "busy", value: (sample) => sample.busy, colour: "--accent", isFilled: true },
-              { label: "in all", value: (sample) => sample.threads, colour: "--quiet" },
+              { label: "total", value: (sample) => sample.threads, colour: "--quiet" },
             ]}
           />
         </Card>
@@ -183,7 +183,7 @@ function JobRow({ id, job, threads }: { id: string; job: Job; threads: number })
         <span class="quiet">
           {todo === 0 ? (job.counts.erred > 0 ? `ended, ${count(job.counts.erred)} failed` : "done") : `${percent(finished, total)}: ${count(finished)} of ${count(total)}`}
           {todo > 0 && left !== undefined && `, about ${duration(left)} left`}
-          {job.is_detached ? ", detached" : job.has_client ? "" : ", its client is gone"}
+          {job.is_detached ? ", detached" : job.has_client ? "" : ", its client has disconnected"}
         </span>
       </div>
       <Progress counts={job.counts} done={finished} />
@@ -210,7 +210,7 @@ function Queries({ all }: { all: Query[] }) {
   const isRunning = (query: Query) => Number(unfinished(query.counts) > 0);
   all.sort((one, other) => isRunning(other) - isRunning(one));
   return (
-    <Card title="SQL queries" note="those that run with their stages">
+    <Card title="SQL queries" note="running queries show their stages">
       <ul class="jobs queries">
         {all.slice(0, QUERIES_SHOWN).map((query) => (
           <QueryRow key={`${query.job} ${query.text}`} query={query} />

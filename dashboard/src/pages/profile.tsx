@@ -35,7 +35,7 @@ export function ProfilePage({ data }: { data: Overview }) {
     <>
       <Card title="Sample running tasks">
         <form class="ask" onSubmit={submit}>
-          <label for="node">Look at</label>
+          <label for="node">Sample</label>
           <select id="node" name="node">
             <option value="">all workers</option>
             {options}
@@ -48,14 +48,14 @@ export function ProfilePage({ data }: { data: Overview }) {
               </option>
             ))}
           </select>
-          <button type="submit" disabled={seconds > 0}>{seconds > 0 ? "Looking …" : "Start"}</button>
+          <button type="submit" disabled={seconds > 0}>{seconds > 0 ? "Sampling …" : "Start"}</button>
         </form>
         {problem && (
           <p class="notice error" role="alert">
             {problem}
           </p>
         )}
-        {!root && !problem && <p class="quiet">Workers look about a hundred times a second where their tasks are in the code. Start while the slow tasks run.</p>}
+        {!root && !problem && <p class="quiet">Workers sample the call stacks of their tasks about a hundred times per second. Start while the slow tasks run.</p>}
       </Card>
       {root && (root.samples > 0 ? <Result key={root} root={root} /> : <p class="notice">No task ran in this time.</p>)}
     </>
@@ -70,10 +70,10 @@ function Result({ root }: { root: Frame }) {
   const own = busiest(root);
   return (
     <>
-      <Card title="By call" note={things(root.samples, "sample")}>
+      <Card title="Flame graph" note={things(root.samples, "sample")}>
         <Flames root={root} />
       </Card>
-      <Card title="Busiest functions" note="without what they call">
+      <Card title="Busiest functions" note="self time, without callees">
         <div class="scroll">
           <table>
             <thead>

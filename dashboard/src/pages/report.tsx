@@ -18,8 +18,8 @@ export function ReportPage({ data }: { data: Overview }) {
   const figures = [
     ["Duration", duration(wall)],
     ["Tasks", count(sum((one) => one.finished))],
-    ["Failed tries", count(sum((one) => one.failed))],
-    ["Run time in all", duration(sum((one) => one.run_us))],
+    ["Failed attempts", count(sum((one) => one.failed))],
+    ["Total run time", duration(sum((one) => one.run_us))],
     ["Threads busy", percent(sum((one) => one.run_us), wall * threads)],
     ["Size of outputs", bytes(sum((one) => one.nbytes))],
   ];
@@ -36,8 +36,8 @@ export function ReportPage({ data }: { data: Overview }) {
         ))}
       </dl>
       <div class="columns">
-        <Card title="Speed">
-          <Chart history={data.history} unit="count" isPast lines={[{ label: "tasks each second", value: (sample) => sample.rate, colour: "--accent", isFilled: true }]} />
+        <Card title="Throughput">
+          <Chart history={data.history} unit="count" isPast lines={[{ label: "tasks per second", value: (sample) => sample.rate, colour: "--accent", isFilled: true }]} />
         </Card>
         <Card title="Threads">
           <Chart
@@ -46,7 +46,7 @@ export function ReportPage({ data }: { data: Overview }) {
             isPast
             lines={[
               { label: "busy", value: (sample) => sample.busy, colour: "--accent", isFilled: true },
-              { label: "in all", value: (sample) => sample.threads, colour: "--quiet" },
+              { label: "total", value: (sample) => sample.threads, colour: "--quiet" },
             ]}
           />
         </Card>

@@ -67,12 +67,12 @@ export function TasksPage({ data }: { data: Overview }) {
           <i class="fetching" /> it fetches inputs from other nodes
         </span>
         <span>
-          <i class="disk" /> it writes outputs to disk
+          <i class="disk" /> it spills outputs to disk
         </span>
       </p>
       <p class="hint" ref={hint} />
       {data.bars.forgotten > 0 && <p class="quiet">{count(data.bars.forgotten)} tasks are missing here, because too many ended at once. They count in the table.</p>}
-      <Card title="By function" note={isReport ? undefined : "tasks that ended while somebody looked, and the last few thousand before"}>
+      <Card title="By function" note={isReport ? undefined : "tasks that ended while a dashboard was open, and the last few thousand before"}>
         {functions.length === 0 ? (
           <p class="quiet">{isReport ? "No task ended." : "No task has ended yet."}</p>
         ) : (
@@ -118,4 +118,4 @@ export function TasksPage({ data }: { data: Overview }) {
 }
 
 const HINT =
-  "Each row is a thread, each colour a function. Point at a bar or a gap to read about it. Drag to move, and turn the wheel with Ctrl to zoom.";
+  "Each row is a thread, each colour a function. Point at a bar or a gap to read about it. Drag to move, and scroll with Ctrl to zoom.";

@@ -141,7 +141,7 @@ function Slow({ data }: { data: Overview }) {
         ))}
         {abandoned.slice(0, 5).map((worker) => (
           <li key={`${worker.node} given up`}>
-            {things(worker.threads_abandoned, "thread")} of {worker.name} still {worker.threads_abandoned === 1 ? "runs a task that was" : "run tasks that were"} given up after
+            {things(worker.threads_abandoned, "thread")} of {worker.name} still {worker.threads_abandoned === 1 ? "runs a task that was" : "run tasks that were"} abandoned after
             a timeout.
           </li>
         ))}
@@ -158,7 +158,7 @@ function Transfers({ data }: { data: Overview }) {
   if (present.length === 0) return null;
   const total = present.reduce((sum, transfer) => sum + transfer.rate, 0);
   return (
-    <Card title="Transfers between nodes" note={`${bytes(total)} each second`}>
+    <Card title="Transfers between nodes" note={`${bytes(total)} per second`}>
       <p>Tasks whose inputs are on other workers wait for these.</p>
       <div class="scroll">
         <table>
@@ -166,7 +166,7 @@ function Transfers({ data }: { data: Overview }) {
             <tr>
               <th>From</th>
               <th>To</th>
-              <th class="number">Each second</th>
+              <th class="number">Per second</th>
               <th class="number">{model.connection === "report" ? "During the work" : "Since the start"}</th>
             </tr>
           </thead>
