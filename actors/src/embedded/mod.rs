@@ -6,7 +6,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use starling_client::embed::{Embed, EmbeddedNodes, PATIENCE};
+use starling_client::embed::{Embed, EmbeddedNodes, RECONNECT_TIMEOUT};
 use starling_client::{Cluster, ClusterError, LocalOptions, ProcessesError};
 use starling_runtime::mesh::parse_addr;
 use starling_runtime::secret::ClusterSecret;
@@ -88,7 +88,7 @@ async fn start(
         nodes.push(Node::start(config).await?);
     }
     let nodes = Box::new(LocalNodes { nodes, processes });
-    let cluster = Cluster::connect_to(&join, secret, "local".into(), Some(nodes), PATIENCE).await?;
+    let cluster = Cluster::connect_to(&join, secret, "local".into(), Some(nodes), RECONNECT_TIMEOUT).await?;
     cluster.wait_for_workers(options.workers).await?;
     Ok(cluster)
 }

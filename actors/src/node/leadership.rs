@@ -126,7 +126,7 @@ impl Leadership {
         let header =
             Header { config: self.config.clone(), term, first_job, has_ledger: true, started_unix_ms: unix_ms() };
         let recording = self.record.as_ref().and_then(|record| start_recording(record, &header));
-        let (expected, patience) = if is_first { (Vec::new(), RECOVERY) } else { self.expected_workers() };
+        let (expected, recovery_timeout) = if is_first { (Vec::new(), RECOVERY) } else { self.expected_workers() };
         tracing::info!(term = term.number(), kept = ledger.kept.len(), workers = expected.len(), "this node leads");
         self.leaders.hear(term, self.mesh.node());
         let leader_term = LeaderTerm { id: term, of_quorum, quorum: quorum.clone() };
@@ -145,7 +145,7 @@ impl Leadership {
                 kept: kept(&ledger),
                 labels: ledger.labels.values().cloned().collect(),
                 expected,
-                patience,
+                recovery_timeout,
             },
         )));
         self.inboxes.coordination.push(coordination_actor::CoordinationInput::BeginTerm(leader_term));
@@ -160,11 +160,11 @@ impl Leadership {
         let is_lone = self.quorum_member.quorum.view().borrow().voters.len() == 1;
         let mut former = self.quorum_member.take_former_peers();
         former.retain(|peer| is_lone && runs_worker(peer));
-        let patience = if former.is_empty() { RECOVERY } else { RECOVERY_AFTER_RESTART };
+        let recovery_timeout = if former.is_empty() { RECOVERY } else { RECOVERY_AFTER_RESTART };
         let members = self.mesh.members();
         let workers: BTreeSet<NodeId> =
             members.iter().filter(|member| runs_worker(member)).chain(&former).map(|member| member.node).collect();
-        (workers.into_iter().collect(), patience)
+        (workers.into_iter().collect(), recovery_timeout)
     }
 
     /// The nodes that may hold names of actors, according to the mesh. A lone scheduler leads again before the mesh has

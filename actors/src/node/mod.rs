@@ -284,9 +284,9 @@ impl Node {
 
     /// Asks the scheduler to let this worker go, and waits until it has. The worker's tasks are finished, outputs that
     /// only it holds are moved to others, and then the node stops by itself, as [`stopped`](Node::stopped) reports.
-    /// Returns whether that has happened. Gives up after `patience`, or when there has been no scheduler for 10
+    /// Returns whether that has happened. Gives up after `time_limit`, or when there has been no scheduler for 10
     /// seconds. Returns `false` at once on a node without a worker.
-    pub async fn retire(&self, patience: Duration) -> bool {
+    pub async fn retire(&self, time_limit: Duration) -> bool {
         let NodeParts { leaving: Some(leaving), stopped, .. } = self.parts() else { return false };
         let mut is_registered = leaving.is_registered.clone();
         let mut stopped = stopped.clone();
@@ -312,7 +312,7 @@ impl Node {
                 () = is_lost_for_good => false,
             }
         };
-        timeout(patience, let_go).await.unwrap_or(false)
+        timeout(time_limit, let_go).await.unwrap_or(false)
     }
 
     /// Tells the other nodes that this one leaves, and stops it.

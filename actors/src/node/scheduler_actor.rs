@@ -71,7 +71,7 @@ pub(crate) struct SchedulerTerm {
     /// The nodes whose workers will probably register.
     pub(crate) expected: Vec<NodeId>,
     /// The longest time that the scheduler waits for them.
-    pub(crate) patience: Duration,
+    pub(crate) recovery_timeout: Duration,
 }
 
 pub(crate) struct SchedulerActor {
@@ -163,11 +163,11 @@ impl SchedulerActor {
 
     fn begin_term(&mut self, begin: SchedulerTerm) {
         self.end_term();
-        let SchedulerTerm { term, header, recording, kept, labels, expected, patience } = begin;
+        let SchedulerTerm { term, header, recording, kept, labels, expected, recovery_timeout } = begin;
         // Ids of an earlier scheduler must not name workers of this one.
         self.next_worker = self.next_worker.max(WorkerId::first_of(term.id).0);
         self.started = Instant::now();
-        let recovery = Some((expected.into_iter().collect(), Instant::now() + patience));
+        let recovery = Some((expected.into_iter().collect(), Instant::now() + recovery_timeout));
         self.leading = Some(LeadingScheduler {
             machine: header.scheduler(),
             recorder: recording.as_ref().map(Recording::recorder),

@@ -58,8 +58,8 @@ pub(crate) struct RegisteredLink {
 
 impl WorkerLoop {
     /// Registers at the scheduler. `None` if no scheduler is found in time.
-    pub(crate) async fn register(&self, patience: Duration) -> Result<Option<RegisteredLink>, NodeError> {
-        match self.open_link(patience).await? {
+    pub(crate) async fn register(&self, search_timeout: Duration) -> Result<Option<RegisteredLink>, NodeError> {
+        match self.open_link(search_timeout).await? {
             Some((link, Welcome::Worker { worker, term })) => {
                 tracing::info!(
                     worker = worker.number(),
@@ -80,8 +80,8 @@ impl WorkerLoop {
 
     /// Opens the worker's link, and returns it with the answer. A scheduler of the previous protocol refuses other built-in
     /// tasks. The worker then asks for that scheduler's list, as a client does, and tries again.
-    async fn open_link(&self, patience: Duration) -> Result<Option<(Link, Welcome)>, MeshError> {
-        let open = async |hello| self.leaders.open(&self.mesh, &hello, patience).await;
+    async fn open_link(&self, search_timeout: Duration) -> Result<Option<(Link, Welcome)>, MeshError> {
+        let open = async |hello| self.leaders.open(&self.mesh, &hello, search_timeout).await;
         let mut kinds = Tasks::linked().infos();
         loop {
             let answer = open(Hello::Worker { info: self.info.clone(), kinds: kinds.clone() }).await?;
@@ -147,12 +147,12 @@ impl WorkerLoop {
     /// Registers at the next scheduler that is found.
     async fn register_again(&self) -> Result<RegisteredLink, LinkRefusal> {
         let since = Instant::now();
-        let mut patience = LOOK_FOR;
+        let mut search_timeout = LOOK_FOR;
         loop {
             let known = self.leaders.known().map(|(term, _)| term).unwrap_or_default();
-            let outcome = self.register(patience).await;
+            let outcome = self.register(search_timeout).await;
             let has_timed_out = matches!(outcome, Err(NodeError::Mesh(MeshError::Timeout { .. })));
-            patience = if has_timed_out { LOOK_FOR_OVERLOADED } else { LOOK_FOR };
+            search_timeout = if has_timed_out { LOOK_FOR_OVERLOADED } else { LOOK_FOR };
             match outcome {
                 Ok(Some(registered)) => return Ok(registered),
                 Err(NodeError::Refused(refusal @ LinkRefusal::TasksDiffer { .. })) => return Err(refusal),

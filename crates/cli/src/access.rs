@@ -163,7 +163,7 @@ fn with_cluster<T>(
     // Each member is asked over a connection of its own.
     raise_open_files();
     block_on(async {
-        let (addrs, connect) = match resolve_connection(connection, scheduler_file::PATIENCE).await {
+        let (addrs, connect) = match resolve_connection(connection, scheduler_file::WAIT_TIMEOUT).await {
             Err(CliError::NoCluster) => {
                 let secret = secret(connection, &connection.config_file()?, false)?;
                 (vec![format!("127.0.0.1:{DEFAULT_PORT}")], ConnectOptions { secret, ..ConnectOptions::default() })

@@ -60,15 +60,15 @@ pub(super) async fn connect(options: &ConnectionOptions) -> Result<Cluster, CliE
 
 /// Connects as [`connect`] does, and gives the client's job a name.
 pub(super) async fn connect_as(options: &ConnectionOptions, name: Option<String>) -> Result<Cluster, CliError> {
-    let (addrs, options) = resolve_connection(options, scheduler_file::PATIENCE).await?;
+    let (addrs, options) = resolve_connection(options, scheduler_file::WAIT_TIMEOUT).await?;
     Ok(Cluster::connect_any(&parse_addrs(&addrs)?, ConnectOptions { name, ..options }).await?)
 }
 
 /// The addresses of the cluster, at least one, and the options to connect with, from the command line and the
-/// configuration file. If a scheduler file names the cluster, waits for it as long as `patience` allows.
+/// configuration file. If a scheduler file names the cluster, waits for it as long as `file_timeout` allows.
 pub(super) async fn resolve_connection(
     options: &ConnectionOptions,
-    patience: Duration,
+    file_timeout: Duration,
 ) -> Result<(Vec<String>, ConnectOptions), CliError> {
     let file = options.config_file()?;
     let entry = options.entry(&file)?.ok_or(CliError::NoCluster)?;
@@ -76,7 +76,7 @@ pub(super) async fn resolve_connection(
     let connect = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
     let addrs = match entry {
         Entry::Addresses(addrs) => addrs,
-        Entry::SchedulerFile(path) => scheduler_file::find_cluster(path, &connect, patience).await?,
+        Entry::SchedulerFile(path) => scheduler_file::find_cluster(path, &connect, file_timeout).await?,
     };
     Ok((addrs, connect))
 }

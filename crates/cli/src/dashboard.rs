@@ -130,7 +130,7 @@ impl DashboardPlan {
 /// Prints the link to the leader's dashboard, with the token that lets others look.
 pub(super) fn link(options: &LinkOptions) -> Result<(), CliError> {
     block_on(async {
-        let (addrs, connect) = resolve_connection(&options.connection, scheduler_file::PATIENCE).await?;
+        let (addrs, connect) = resolve_connection(&options.connection, scheduler_file::WAIT_TIMEOUT).await?;
         let status = ask_first(&addrs, &connect).await?;
         let leader = status.members.iter().find(|member| Some(member.node) == status.leader);
         let ip = leader.ok_or(CliError::NoLeader).map(reachable_ip)?;

@@ -199,8 +199,8 @@ async fn start(
     if let Some(SchedulerFileUse::Join(path)) = scheduler_file {
         let secret = config.secret.clone();
         let connect = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
-        let patience = death_timeout.unwrap_or(scheduler_file::PATIENCE);
-        config.join = parse_addrs(&find_cluster(path, &connect, patience).await?)?;
+        let file_timeout = death_timeout.unwrap_or(scheduler_file::WAIT_TIMEOUT);
+        config.join = parse_addrs(&find_cluster(path, &connect, file_timeout).await?)?;
     }
     let Some(timeout) = death_timeout else { return Ok(Node::start_with(config, mesh).await?) };
     let node = Node::start_with(config, mesh.death_timeout(timeout.saturating_sub(begun.elapsed()))).await?;

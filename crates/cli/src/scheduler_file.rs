@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{CliError, eprint_line};
 
 /// The longest time that nodes and commands wait for the file.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest time for an answer from the file's addresses, before the file is read again. It grows with the
 /// wait, since questions that are given up only add to the load of a scheduler that many nodes join.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -66,15 +66,15 @@ impl Drop for WrittenFile {
 pub(super) async fn find_cluster(
     path: &Path,
     connect: &ConnectOptions,
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<Vec<String>, CliError> {
     let begun = Instant::now();
-    let deadline = begun + patience;
+    let deadline = begun + time_limit;
     let mut has_said = false;
     loop {
         let within = begun.elapsed().min(deadline.saturating_duration_since(Instant::now()));
         let problem = match read(path) {
-            Ok(addrs) => match answering(addrs, connect, within.clamp(ANSWER_TIMEOUT, PATIENCE)).await {
+            Ok(addrs) => match answering(addrs, connect, within.clamp(ANSWER_TIMEOUT, WAIT_TIMEOUT)).await {
                 Ok(addrs) => return Ok(addrs),
                 Err(problem) => problem,
             },
@@ -214,7 +214,7 @@ mod tests {
             (node, written)
         };
         let connect = insecure();
-        let (found, (node, _written)) = tokio::join!(find_cluster(&path, &connect, PATIENCE), begin);
+        let (found, (node, _written)) = tokio::join!(find_cluster(&path, &connect, WAIT_TIMEOUT), begin);
         assert_eq!(found.unwrap(), [node.listen_addrs()[0].to_string()]);
     }
 

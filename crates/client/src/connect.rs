@@ -29,7 +29,7 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest time that a client looks for the scheduler of a mesh that it has just joined.
 const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default of [`ConnectOptions::patience`](crate::ConnectOptions::patience).
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The client's relation to its mesh.
 pub(crate) enum MeshHold {
@@ -45,7 +45,7 @@ pub(crate) async fn connect(
     hold: MeshHold,
     addrs: &[Multiaddr],
     name: String,
-    patience: Duration,
+    search_timeout: Duration,
 ) -> Result<Arc<JobClient>, ClusterError> {
     let mut error = None;
     for addr in addrs {
@@ -64,7 +64,7 @@ pub(crate) async fn connect(
     let (leaders, actors) = (Leaders::new(), remote_actors(mesh)?);
     let info = NodeInfo { name: name.clone(), ..NodeInfo::default() };
     actors.set_directory(Arc::new(DirectoryLink::new(mesh, &leaders, info, None)));
-    open(mesh, &leaders, &actors, hold, at, name, patience).await
+    open(mesh, &leaders, &actors, hold, at, name, search_timeout).await
 }
 
 /// Opens a job at the scheduler of a mesh that was joined at `at`, which is empty on a node.
@@ -75,7 +75,7 @@ pub(super) async fn open(
     hold: MeshHold,
     at: String,
     name: String,
-    patience: Duration,
+    search_timeout: Duration,
 ) -> Result<Arc<JobClient>, ClusterError> {
     let hello = Hello::Client { name: name.clone() };
     let (connected, kinds) = match leaders.open(mesh, &hello, SCHEDULER_TIMEOUT).await {
@@ -98,7 +98,8 @@ pub(super) async fn open(
     let kinds = kinds.into_iter().map(|kind| kind.kind).collect();
     let client = JobClient::new(job, mesh.clone(), actors.clone(), kinds, matches!(hold, MeshHold::Own { .. }));
     client.handle(early);
-    let route = LeaderRoute { mesh: mesh.clone(), leaders: leaders.clone(), patience, runtime: Handle::current() };
+    let route =
+        LeaderRoute { mesh: mesh.clone(), leaders: leaders.clone(), search_timeout, runtime: Handle::current() };
     let job_link = JobLink { client: Arc::downgrade(&client), route: route.clone(), job, name, for_tasks };
     let mut tasks = vec![spawn(lose_on_panic(Arc::downgrade(&client), job_link.keep(connected).boxed()))];
     let nodes = match hold {

@@ -12,7 +12,7 @@ use starling_runtime::store::MemoryConfig;
 use crate::cluster::Cluster;
 use crate::cluster_error::ClusterError;
 #[doc(hidden)]
-pub use crate::connect::PATIENCE;
+pub use crate::connect::RECONNECT_TIMEOUT;
 #[doc(hidden)]
 pub use crate::job::EmbeddedNodes;
 

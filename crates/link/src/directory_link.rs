@@ -29,7 +29,7 @@ const GRACE: Duration = Duration::from_secs(4);
 /// The longest time of one search for the leader.
 const LOOK_FOR: Duration = Duration::from_secs(1);
 /// The pause between two searches.
-const AGAIN_AFTER: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest wait for the holder of a name, over as many links as it takes.
 const FIND_TIMEOUT: Duration = Duration::from_secs(3);
 /// The further wait on a link to a new directory, which keeps lookups until it has started the actors of the ledger.
@@ -166,7 +166,7 @@ impl DirectoryLink {
                     self.serve(link, term, &actors).await;
                     suspend_at = Some(Instant::now() + GRACE);
                 }
-                None => sleep(AGAIN_AFTER).await,
+                None => sleep(RETRY_INTERVAL).await,
             }
         }
     }
@@ -254,7 +254,7 @@ impl Directory for DirectoryLink {
         }
         self.start(actors);
         let shared = self.shared.clone();
-        let patience = match question {
+        let time_limit = match question {
             Ask::Find(_) => FIND_TIMEOUT,
             Ask::Spawn(_) => SPAWN_TIMEOUT,
             Ask::Claim { .. } | Ask::Stop(_) | Ask::List => ASK_TIMEOUT,
@@ -267,13 +267,13 @@ impl Directory for DirectoryLink {
                     }
                 }
             });
-            let mut answer = timeout(patience, &mut asking).await;
+            let mut answer = timeout(time_limit, &mut asking).await;
             let is_linked = shared.outbox.borrow().is_some();
             let linked_at = shared.linked_at.borrow().filter(|_| is_linked);
             if let (Err(_), Ask::Find(_), Some(linked_at)) = (&answer, &question, linked_at) {
                 answer = timeout_at(linked_at + RESTORE_TIMEOUT + FIND_TIMEOUT, asking).await;
             }
-            answer.map_err(|_| format!("the cluster's leader has not answered within {patience:?}"))
+            answer.map_err(|_| format!("the cluster's leader has not answered within {time_limit:?}"))
         })
     }
 
@@ -325,7 +325,7 @@ impl DirectoryLinkShared {
         let forget = ForgetAsk { shared: self, ask };
         self.asks().insert(ask, answer);
         if outbox.send([FromNode::Ask { ask, question: question.clone() }]).is_err() {
-            sleep(AGAIN_AFTER).await;
+            sleep(RETRY_INTERVAL).await;
             return None;
         }
         // If the link has ended just before the question was recorded, nothing else ends the wait.

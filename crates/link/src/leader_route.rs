@@ -17,7 +17,7 @@ use crate::{Hello, Leaders, Welcome, encode_one, why_nobody_leads};
 /// The longest time of one try to find the leader.
 const TRY: Duration = Duration::from_secs(1);
 /// The pause between two tries.
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Everything that a client needs to find the leader.
 #[derive(Clone)]
@@ -27,7 +27,7 @@ pub struct LeaderRoute {
     /// The leader as far as it is known.
     pub leaders: Leaders,
     /// The longest time of a search.
-    pub patience: Duration,
+    pub search_timeout: Duration,
     /// Runs the links.
     pub runtime: Handle,
 }
@@ -35,7 +35,7 @@ pub struct LeaderRoute {
 impl LeaderRoute {
     /// Begins a search for the leader.
     pub fn search(&self) -> LeaderSearch<'_> {
-        let deadline = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.search_timeout;
         LeaderSearch { route: self, deadline, why: "no other scheduler was found".to_owned(), is_forbidden: false }
     }
 }
@@ -94,7 +94,7 @@ impl LeaderSearch<'_> {
         if Instant::now() >= self.deadline {
             return Err(why_nobody_leads(mesh).await.unwrap_or_else(|| self.why.clone()));
         }
-        sleep(AGAIN_AFTER).await;
+        sleep(RETRY_INTERVAL).await;
         Ok(())
     }
 }
@@ -138,15 +138,15 @@ mod tests {
     use crate::no_outputs::NoOutputs;
 
     #[tokio::test]
-    async fn a_search_ends_with_patience_and_says_what_stood_in_the_way_last() {
+    async fn a_search_ends_at_its_timeout_and_says_what_stood_in_the_way_last() {
         let member = MemberInfo { name: "client".into(), role: Role::Client, room: 0, keeps: false };
         let config =
             MeshConfig { keypair: None, listen: Vec::new(), secret: None, member, limits: MeshLimits::default() };
         let (mesh, _events) = Mesh::start(config, Arc::new(NoOutputs)).await.unwrap();
-        let route = |patience| LeaderRoute {
+        let route = |search_timeout| LeaderRoute {
             mesh: mesh.clone(),
             leaders: Leaders::new(),
-            patience,
+            search_timeout,
             runtime: Handle::current(),
         };
         let (hasty, patient) = (route(Duration::ZERO), route(Duration::from_secs(3_600)));

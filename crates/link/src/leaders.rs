@@ -22,7 +22,7 @@ const TRY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time after which the next node is asked, too.
 const NEXT_AFTER: Duration = Duration::from_millis(250);
 /// The time after which all nodes are asked again.
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of members for which these three times hold. They grow with a larger mesh, whose questions would otherwise keep
 /// the voters from their election.
 const SMALL_MESH: usize = 8;
@@ -138,14 +138,14 @@ impl Leaders {
         &self,
         mesh: &Mesh,
         hello: &Hello,
-        patience: Duration,
+        search_timeout: Duration,
     ) -> Result<Option<(Link, Welcome)>, MeshError> {
         mesh.access().require(hello.terms().opener, hello.terms().what)?;
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + search_timeout;
         let slowdown = (mesh.members().len() / SMALL_MESH).clamp(1, SLOWDOWN_MAX) as u32;
-        let limit = (slowdown * TRY_TIMEOUT).max(patience).min(HELLO_TIMEOUT);
+        let limit = (slowdown * TRY_TIMEOUT).max(search_timeout).min(HELLO_TIMEOUT);
         // While a node may still answer, another one may have become the leader.
-        let last_round = Instant::now() + patience.max(limit);
+        let last_round = Instant::now() + search_timeout.max(limit);
         let mut failure = None;
         let mut any_answered = false;
         let mut asking = FuturesUnordered::new();
@@ -155,7 +155,7 @@ impl Leaders {
         let mut news = self.known.subscribe();
         loop {
             let next = self.next_to_ask(mesh, &asked);
-            let pause = slowdown * if next.is_some() { NEXT_AFTER } else { AGAIN_AFTER };
+            let pause = slowdown * if next.is_some() { NEXT_AFTER } else { RETRY_INTERVAL };
             match next {
                 Some(node) => {
                     asked.push(node);

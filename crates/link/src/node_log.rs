@@ -22,7 +22,7 @@ const TEXT_BYTES_MAX: usize = 1_000;
 /// The largest number of nodes that are asked at the same time.
 const ASKED_MAX: usize = 64;
 /// The longest wait for one node.
-const PATIENCE: Duration = Duration::from_secs(3);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The last lines of this process, oldest first.
 static KEPT: Mutex<VecDeque<LogLine>> = Mutex::new(VecDeque::new());
@@ -80,7 +80,7 @@ impl NodeLog {
 
 /// The answer, if it comes in time. The time begins with the question's turn.
 async fn in_time(question: impl Future<Output = Option<NodeLog>>) -> Option<NodeLog> {
-    timeout(PATIENCE, question).await.ok()?
+    timeout(ANSWER_TIMEOUT, question).await.ok()?
 }
 
 async fn ask(mesh: &Mesh, node: NodeId, lines_max: u32) -> Option<NodeLog> {

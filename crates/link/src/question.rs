@@ -73,14 +73,14 @@ pub async fn ask<T: DeserializeOwned>(mesh: &Mesh, node: NodeId, hello: &Hello) 
     ask_within(ANSWER_TIMEOUT, mesh, node, hello).await
 }
 
-/// As [`ask`], for an answer that may take as long as `patience`.
+/// As [`ask`], for an answer that may take as long as `time_limit`.
 pub async fn ask_within<T: DeserializeOwned>(
-    patience: Duration,
+    time_limit: Duration,
     mesh: &Mesh,
     node: NodeId,
     hello: &Hello,
 ) -> Result<T, MeshError> {
-    let frame = asking(patience, mesh, node, hello).await?;
+    let frame = asking(time_limit, mesh, node, hello).await?;
     postcard::from_bytes(&frame).map_err(|error| MeshError::Protocol { node, why: error.to_string() })
 }
 
@@ -101,27 +101,27 @@ pub async fn protocol_of(mesh: &Mesh, node: NodeId) -> Result<u32, MeshError> {
 
 #[inline(never)]
 fn asking<'a>(
-    patience: Duration,
+    time_limit: Duration,
     mesh: &'a Mesh,
     node: NodeId,
     hello: &'a Hello,
 ) -> BoxFuture<'a, Result<Bytes, MeshError>> {
-    Box::pin(answer_of(patience, mesh, node, hello))
+    Box::pin(answer_of(time_limit, mesh, node, hello))
 }
 
 /// The encoded answer of a node.
-async fn answer_of(patience: Duration, mesh: &Mesh, node: NodeId, hello: &Hello) -> Result<Bytes, MeshError> {
+async fn answer_of(time_limit: Duration, mesh: &Mesh, node: NodeId, hello: &Hello) -> Result<Bytes, MeshError> {
     let mut link = hello.open(mesh, node).await?;
-    first_frame(&mut link, patience).await
+    first_frame(&mut link, time_limit).await
 }
 
 /// The answer to the first message of a link. A node that gives none is overloaded or gone, and may be asked again.
-pub(crate) async fn first_frame(link: &mut Link, patience: Duration) -> Result<Bytes, MeshError> {
+pub(crate) async fn first_frame(link: &mut Link, time_limit: Duration) -> Result<Bytes, MeshError> {
     let node = link.peer;
-    match timeout(patience, link.rx.recv()).await {
+    match timeout(time_limit, link.rx.recv()).await {
         Ok(Some(frame)) => Ok(frame),
         Ok(None) => Err(MeshError::Broken { node, source: std::io::Error::other("it did not answer") }),
-        Err(_) => Err(timed_out(node, patience)),
+        Err(_) => Err(timed_out(node, time_limit)),
     }
 }
 

@@ -346,13 +346,13 @@ impl QuorumDriver {
     fn pre_vote(&mut self, metrics: &Metrics, voters: BTreeSet<NodeId>) {
         let shared = Arc::clone(&self.shared);
         let configs = configs(metrics).to_vec();
-        let patience = shared.config.pace.step * 2;
+        let time_limit = shared.config.pace.step * 2;
         self.work.spawn(async move {
             let node = shared.config.node;
             let last = shared.store.last();
             let ask = |to: NodeId| {
                 let shared = &shared;
-                async move { (to, timeout(patience, shared.rpc.ask(to, QuorumRequest::PreVote(last))).await) }
+                async move { (to, timeout(time_limit, shared.rpc.ask(to, QuorumRequest::PreVote(last))).await) }
             };
             let mut answers: FuturesUnordered<_> =
                 voters.iter().filter(|voter| **voter != node).map(|to| ask(*to)).collect();

@@ -63,8 +63,8 @@ pub(crate) fn next_change(
     (!leaving.is_empty()).then_some(MembershipChange::RemoveMembers(leaving))
 }
 
-/// Makes the change, or gives up after `patience`. The driver then decides again.
-pub(crate) async fn apply_change(raft: &Raft, change: MembershipChange, patience: Duration) {
+/// Makes the change, or gives up after `time_limit`. The driver then decides again.
+pub(crate) async fn apply_change(raft: &Raft, change: MembershipChange, time_limit: Duration) {
     let changes = match change {
         MembershipChange::ReplaceVoters(voters) => ChangeMembers::ReplaceAllVoters(voters),
         MembershipChange::AddLearners(nodes) => {
@@ -72,7 +72,7 @@ pub(crate) async fn apply_change(raft: &Raft, change: MembershipChange, patience
         }
         MembershipChange::RemoveMembers(nodes) => ChangeMembers::RemoveNodes(nodes),
     };
-    match timeout(patience, raft.change_membership(changes, true)).await {
+    match timeout(time_limit, raft.change_membership(changes, true)).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => tracing::info!(%error, "the quorum's members did not change"),
         Err(_) => tracing::info!("the quorum's members did not change: no quorum"),

@@ -59,9 +59,9 @@ impl QuorumRpc {
         let cluster = self.store.promise().cluster;
         let cluster = cluster.ok_or_else(|| CallError::Failed("this node belongs to no cluster yet".to_owned()))?;
         let request = wire::encode_request(cluster, ask).ok_or(CallError::TooLarge)?;
-        let patience = self.request_timeout + Duration::from_secs(request.len() as u64 / BYTES_PER_SECOND_MIN);
-        let answer = timeout(patience, self.transport.call(to, request)).await;
-        let answer = answer.map_err(|_| CallError::TimedOut(patience))?;
+        let time_limit = self.request_timeout + Duration::from_secs(request.len() as u64 / BYTES_PER_SECOND_MIN);
+        let answer = timeout(time_limit, self.transport.call(to, request)).await;
+        let answer = answer.map_err(|_| CallError::TimedOut(time_limit))?;
         let answer = answer.map_err(|error| CallError::Failed(error.to_string()))?;
         match wire::decode_answer(&answer) {
             Some(QuorumAnswer::Refused(refusal)) => {

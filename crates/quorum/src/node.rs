@@ -252,12 +252,12 @@ impl Quorum {
         if self.still_leads().is_none() {
             return Err(shared.why_not_leading());
         }
-        let patience = shared.config.pace.lease * 4 + Duration::from_secs(bytes as u64 / (1024 * 1024));
+        let time_limit = shared.config.pace.lease * 4 + Duration::from_secs(bytes as u64 / (1024 * 1024));
         // An entry that is not proposed in time must not be added later.
-        if timeout(patience, shared.store.wait_for_room()).await.is_err() {
+        if timeout(time_limit, shared.store.wait_for_room()).await.is_err() {
             return Err(shared.store.disk_full().map_or(ProposeError::NoQuorum, ProposeError::Full));
         }
-        match timeout(patience, shared.raft.client_write(entry)).await {
+        match timeout(time_limit, shared.raft.client_write(entry)).await {
             Err(_) => Err(shared.store.disk_full().map_or(ProposeError::NoQuorum, ProposeError::Full)),
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to)))) => {

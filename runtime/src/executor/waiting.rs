@@ -47,7 +47,7 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
 async fn releasing_slot<F: Future>(future: F, shared: &Arc<ExecutorShared>, number: usize) -> F::Output {
     let mut future = pin!(future);
     let mut slot = TaskSlot { shared, number, is_given_up: false };
-    let mut patience = pin!(tokio::time::sleep(SLOT_RELEASED_AFTER));
+    let mut release_timer = pin!(tokio::time::sleep(SLOT_RELEASED_AFTER));
     // Tells a wake-up of the future from the end of the sleep.
     let inner_waker = Arc::new(InnerWaker { is_woken: AtomicBool::new(true), outer: AtomicWaker::new() });
     let waker = Waker::from(Arc::clone(&inner_waker));
@@ -58,9 +58,9 @@ async fn releasing_slot<F: Future>(future: F, shared: &Arc<ExecutorShared>, numb
             if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
                 return Poll::Ready(output);
             }
-            patience.as_mut().reset(tokio::time::Instant::now() + SLOT_RELEASED_AFTER);
+            release_timer.as_mut().reset(tokio::time::Instant::now() + SLOT_RELEASED_AFTER);
         }
-        if !slot.is_given_up && patience.as_mut().poll(context).is_ready() {
+        if !slot.is_given_up && release_timer.as_mut().poll(context).is_ready() {
             slot.give_up();
         }
         Poll::Pending

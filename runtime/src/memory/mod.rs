@@ -32,7 +32,7 @@ const STATUS_PERIOD: Duration = Duration::from_secs(1);
 
 /// The longest time that a pause lasts without any improvement. After that, either spilling cannot free what fills the
 /// memory, or the allocator keeps it (as glibc's does), and the worker would wait for ever.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The divisor of the limit by which memory has to fall below the pause threshold to end a pause. After a pause that
 /// was given up, memory has to grow by as much before the next one begins.
@@ -112,7 +112,7 @@ impl Pressure {
             Pause::On { lowest, freed, .. } if used < lowest - lowest / 100 || sample.freed > freed => {
                 Pause::On { better_at: sample.at, lowest: lowest.min(used), freed: sample.freed }
             }
-            Pause::On { better_at, .. } if sample.at.saturating_duration_since(better_at) >= PATIENCE => {
+            Pause::On { better_at, .. } if sample.at.saturating_duration_since(better_at) >= PAUSE_TIMEOUT => {
                 tracing::warn!(
                     used,
                     limit,

@@ -132,8 +132,8 @@ async fn through(
         }
     };
     // The relay may first have to ask the target to dial it.
-    let patience = shared.limits.handshake_timeout + OPENING_TIMEOUT;
-    let answer = tokio::time::timeout(patience, exchange).await;
+    let timeout = shared.limits.handshake_timeout + OPENING_TIMEOUT;
+    let answer = tokio::time::timeout(timeout, exchange).await;
     match answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(broken)? {
         Some(peer) => Ok(Opened { stream, conn, peer }),
         None => Err(MeshError::NoRoute { node: target, why: format!("node {relay} cannot reach it either") }),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use starling_actors::{Cluster, Node, NodeConfig, NodeRole};
-use starling_client::embed::{EmbeddedNodes, PATIENCE};
+use starling_client::embed::{EmbeddedNodes, RECONNECT_TIMEOUT};
 use starling_runtime::mesh::{Mesh, Multiaddr, link_in_memory};
 use starling_runtime::secret::ClusterSecret;
 use tokio::sync::{Mutex, watch};
@@ -68,7 +68,7 @@ impl HostedCluster {
     /// Connects the client with which the nodes end.
     pub(super) async fn connect(self: &Arc<Self>) -> Result<Cluster, CliError> {
         let nodes = Box::new(Embedded(Arc::clone(self)));
-        Ok(Cluster::connect_to(&self.addrs, self.mesh.secret(), "local".into(), Some(nodes), PATIENCE).await?)
+        Ok(Cluster::connect_to(&self.addrs, self.mesh.secret(), "local".into(), Some(nodes), RECONNECT_TIMEOUT).await?)
     }
 
     /// Starts a worker, and waits until it has registered.

@@ -136,7 +136,7 @@ pub(super) fn data(options: &DataOptions) -> Result<(), CliError> {
         if let Some(pattern) = &options.pattern {
             return files(options, pattern, false).await;
         }
-        let (addrs, connect) = resolve_connection(&options.connection, scheduler_file::PATIENCE).await?;
+        let (addrs, connect) = resolve_connection(&options.connection, scheduler_file::WAIT_TIMEOUT).await?;
         // Wrong addresses are found before a connection is made.
         parse_addrs(&addrs)?;
         let report = sets::ask_first(&addrs, &connect).await?;

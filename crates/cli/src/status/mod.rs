@@ -90,8 +90,8 @@ pub(super) fn status(options: &StatusOptions) -> Result<(), CliError> {
         let seconds = options.timeout.unwrap_or(TIMEOUT_SECONDS);
         let limit = Duration::from_secs(seconds);
         let begun = Instant::now();
-        let patience = options.wait.map_or(scheduler_file::PATIENCE, |_| limit);
-        let (addrs, connect) = resolve_connection(&options.connection, patience).await?;
+        let file_timeout = options.wait.map_or(scheduler_file::WAIT_TIMEOUT, |_| limit);
+        let (addrs, connect) = resolve_connection(&options.connection, file_timeout).await?;
         // Wrong addresses are found before a connection is made.
         parse_addrs(&addrs)?;
         let view = match options.wait {

@@ -54,7 +54,7 @@ pub(super) struct Seen {
 /// Runs `node top`.
 pub(super) fn top(options: &TopOptions) -> Result<(), CliError> {
     block_on(async {
-        let (addrs, connect) = resolve_connection(&options.connection, scheduler_file::PATIENCE).await?;
+        let (addrs, connect) = resolve_connection(&options.connection, scheduler_file::WAIT_TIMEOUT).await?;
         let cluster = Cluster::connect_any(&parse_addrs(&addrs)?, connect.clone()).await?;
         let shown = watch_cluster(cluster.clone(), addrs, &connect, options.lines).await;
         cluster.shutdown().await;

@@ -63,19 +63,19 @@ pub(super) enum NoReport {
 pub(super) type Answer = (Member, Result<AccessReport, NoReport>);
 type IsExpected<'a> = &'a (dyn Fn(&AccessReport) -> bool + Sync);
 
-/// Asks each member until its report is the expected one, and at least once. No round begins later than `patience`
+/// Asks each member until its report is the expected one, and at least once. No round begins later than `time_limit`
 /// after the first has ended. Members that leave in order meanwhile are left out.
 pub(super) async fn survey(
     mesh: &Mesh,
     mut members: Vec<Member>,
-    patience: Duration,
+    time_limit: Duration,
     is_expected: IsExpected<'_>,
 ) -> Vec<Answer> {
     let (mut answers, mut deadline) = (Vec::new(), None);
     while !members.is_empty() {
         let asked: Vec<_> = members.drain(..).map(|member| ask(mesh, member, is_expected)).collect();
         let round: Vec<Answer> = stream::iter(asked).buffer_unordered(ASKED_AT_ONCE).collect().await;
-        let has_time = Instant::now() < *deadline.get_or_insert_with(|| Instant::now() + patience);
+        let has_time = Instant::now() < *deadline.get_or_insert_with(|| Instant::now() + time_limit);
         for (member, answer) in round {
             match answer {
                 Err(_) if mesh.has_left(member.node) => {}

@@ -18,7 +18,7 @@ use starling_runtime::task::{
 
 use crate::access::AccessControl;
 use crate::cluster_error::ClusterError;
-use crate::connect::{MeshHold, PATIENCE, connect};
+use crate::connect::{MeshHold, RECONNECT_TIMEOUT, connect};
 use crate::job::{ClientHandle, EmbeddedNodes, EndListener, JobClient};
 use crate::visit::{Visit, visit};
 use starling_link::NoOutputs;
@@ -165,7 +165,7 @@ impl Cluster {
         }
         let secret = options.secret()?;
         let name = options.name.unwrap_or_else(|| format!("client-{}", std::process::id()));
-        Cluster::connect_to(addrs, secret, name, None, options.patience.unwrap_or(PATIENCE)).await
+        Cluster::connect_to(addrs, secret, name, None, options.patience.unwrap_or(RECONNECT_TIMEOUT)).await
     }
 
     /// Connects by a mesh that the client owns. The mesh and the nodes of an embedded cluster end with the client.
@@ -175,12 +175,12 @@ impl Cluster {
         secret: Option<ClusterSecret>,
         name: String,
         nodes: Option<Box<dyn EmbeddedNodes>>,
-        patience: Duration,
+        search_timeout: Duration,
     ) -> Result<Cluster, ClusterError> {
         let member = MemberInfo { name: name.clone(), role: Role::Client, room: 0, keeps: false };
         let config = MeshConfig { keypair: None, listen: Vec::new(), secret, member, limits: MeshLimits::default() };
         let (mesh, events) = Mesh::start(config, Arc::new(NoOutputs)).await?;
-        match connect(&mesh, MeshHold::Own { events, nodes }, addrs, name.clone(), patience).await {
+        match connect(&mesh, MeshHold::Own { events, nodes }, addrs, name.clone(), search_timeout).await {
             Ok(client) => Ok(Cluster { client: client.into(), name: name.into(), priority: 0 }),
             Err(error) => {
                 mesh.shutdown().await;

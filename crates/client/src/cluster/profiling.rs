@@ -57,8 +57,8 @@ impl Cluster {
         }
         let (mesh, hello) = (self.client.mesh(), Hello::Profile { ms });
         // Another client may have asked for the longest profile a moment ago.
-        let patience = DURATION_MAX + NAMING_MAX;
-        let asked = nodes.iter().map(|node| question::ask_within::<ProfileTable>(patience, mesh, *node, &hello));
+        let time_limit = DURATION_MAX + NAMING_MAX;
+        let asked = nodes.iter().map(|node| question::ask_within::<ProfileTable>(time_limit, mesh, *node, &hello));
         let (mut profile, mut answers, mut problem) = (Profile::default(), 0, None);
         for answer in join_all(asked).await {
             match answer {

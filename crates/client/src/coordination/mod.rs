@@ -53,7 +53,7 @@ pub enum CoordinationError {
     /// The request was refused. Nothing has changed, except that [`Refused::Expired`] leaves this open.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// No scheduler was found within the client's patience. The request may have been carried out or not.
+    /// No scheduler was found before the client's timeout. The request may have been carried out or not.
     #[error("no scheduler could be reached: {0}; it is not known whether this was done")]
     SchedulerLost(String),
     /// The value cannot be encoded, or the stored value has another type.

@@ -44,7 +44,7 @@ pub(super) enum NextToSend {
 }
 
 impl JobState {
-    /// True if the scheduler has too many tasks to accept to be sent more.
+    /// True if too many submitted tasks are unacknowledged.
     pub(super) fn is_far_ahead(&self) -> bool {
         self.sent.saturating_sub(self.accepted) >= SENT_MAX
     }

@@ -13,7 +13,7 @@ pub const ARGS_BYTES_MAX: usize = 1024 * 1024;
 /// The longest name of an actor, in bytes.
 pub const NAME_BYTES_MAX: usize = 256;
 
-/// The description of an actor that the cluster makes, and makes anew.
+/// The description of an actor that the cluster creates and restarts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActorSpec {
     /// The actor's name.

@@ -102,8 +102,8 @@ pub fn set_environment(bucket: &str, environment: &[(&str, &str)]) {
 }
 
 /// Waits for an operation of a store, which runs on the stores' own threads. So the caller may be a thread of a runtime
-/// or not. If the task is cancelled, the wait ends and so does the operation, since a busy server may ask for minutes
-/// of patience.
+/// or not. If the task is cancelled, the wait ends and so does the operation, since a busy server may ask for a retry
+/// minutes later.
 pub(super) fn wait<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> Result<T, ReadError> {
     let (sender, receiver) = sync_channel(1);
     let threads =

@@ -160,8 +160,8 @@ fn with_causes(error: &HttpError) -> HttpError {
     HttpError::new(kind, ResponseError::Told(text))
 }
 
-fn silent(patience: Duration) -> HttpError {
-    HttpError::new(HttpErrorKind::Timeout, ResponseError::Silent(patience))
+fn silent(time_limit: Duration) -> HttpError {
+    HttpError::new(HttpErrorKind::Timeout, ResponseError::Silent(time_limit))
 }
 
 #[async_trait]
@@ -229,13 +229,13 @@ impl ServerClient {
     /// Sends the request until the server is not busy.
     async fn answer(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let to_send = request.body().content_length() as u64;
-        let patience = SILENCE_MAX + Duration::from_secs(to_send / SENT_BYTES_A_SECOND);
+        let time_limit = SILENCE_MAX + Duration::from_secs(to_send / SENT_BYTES_A_SECOND);
         let mut put_off = Duration::ZERO;
         loop {
-            let executed = timeout(patience, self.client.execute(request.clone())).await;
+            let executed = timeout(time_limit, self.client.execute(request.clone())).await;
             let answer = match executed {
                 Ok(answer) => answer.map_err(|error| with_causes(&error)),
-                Err(_) => Err(silent(patience)),
+                Err(_) => Err(silent(time_limit)),
             };
             let mut answer = self.note_contact(answer)?;
             let status = answer.status().as_u16();

@@ -548,8 +548,8 @@ async fn forward_messages(shared: Arc<MeshShared>, conn: Conn, node: NodeId, mut
 /// Closes the connection with a node that is down. A node that leaves has some time to close it itself, and a silent
 /// node has some time to come back.
 async fn close_later(shared: Arc<MeshShared>, conn: Conn, reason: DownReason) {
-    let patience = if reason == DownReason::Left { FAREWELL_LINGER } else { RETURN_LINGER };
-    if tokio::time::timeout(patience, conn.closed.cancelled()).await.is_ok() {
+    let linger = if reason == DownReason::Left { FAREWELL_LINGER } else { RETURN_LINGER };
+    if tokio::time::timeout(linger, conn.closed.cancelled()).await.is_ok() {
         return;
     }
     let back = reason != DownReason::Left && node_of(&conn.peer).is_some_and(|node| shared.member(node).is_some());

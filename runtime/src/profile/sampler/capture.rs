@@ -20,7 +20,7 @@ const WORDS_MAX: usize = 32 * 1024;
 /// The size of a word in bytes.
 const WORD: usize = 8;
 /// The longest wait for a thread. One that has no CPU answers later.
-const PATIENCE: Duration = Duration::from_millis(20);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(20);
 /// The time between two checks of whether the copy is there.
 const POLL_INTERVAL: Duration = Duration::from_micros(50);
 
@@ -107,7 +107,7 @@ pub(super) fn copy(thread: i32, stack: Range<usize>) -> Option<StackCopy> {
     REQUEST.state.store(number + WANTED, Ordering::Release);
     // SAFETY: the call has no conditions. It fails if there is no such thread.
     let is_sent = unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), thread, SIGNAL) } == 0;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + ANSWER_TIMEOUT;
     while REQUEST.state.load(Ordering::Acquire) != number + MADE {
         let withdraw =
             || REQUEST.state.compare_exchange(number + WANTED, number, Ordering::AcqRel, Ordering::Acquire).is_ok();
