@@ -1,12 +1,12 @@
 //! Handles the events of the mesh, and serves the links that other nodes open.
 
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use starling_client::{NodeClient, PythonAnswerer};
 use starling_remote::Actors;
-use starling_runtime::mesh::{Budget, DownReason, Link, Mesh, MeshEvent, Offence, Role};
+use starling_runtime::mesh::{Budget, DownReason, Link, LogLimit, Mesh, MeshEvent, Offence, Role};
 use starling_runtime::task::Tasks;
 use tokio::sync::mpsc;
 
@@ -48,6 +48,7 @@ impl LinkAcceptor {
     /// Handles the events of the mesh until it ends.
     pub(crate) async fn watch(self, mut events: mpsc::Receiver<MeshEvent>) {
         let mut members_changed = false;
+        let mut refusal_lines = LogLimit::default();
         while let Some(event) = events.recv().await {
             members_changed |= matches!(event, MeshEvent::MemberUp(_) | MeshEvent::MemberDown { .. });
             match event {
@@ -76,7 +77,11 @@ impl LinkAcceptor {
                     }
                 }
                 MeshEvent::Link { link, hello } => drop(spawn(self.clone().accept(link, hello))),
-                MeshEvent::Refused { addr, refusal } => tracing::warn!(%addr, %refusal, "a peer was not admitted"),
+                MeshEvent::Refused { addr, refusal } => {
+                    if let Some(omitted) = refusal_lines.allow(Instant::now()) {
+                        tracing::warn!(%addr, %refusal, omitted, "a peer was not admitted");
+                    }
+                }
             }
             // This reads all members, so it is done once for the events that have come together.
             if events.is_empty()

@@ -40,6 +40,7 @@ mod in_process;
 mod layout_tests;
 mod link;
 mod listen;
+mod log_limit;
 mod muxer;
 mod net;
 mod pool;
@@ -81,6 +82,8 @@ pub use in_process::link_in_memory;
 pub use libp2p::multiaddr::Protocol;
 pub use libp2p::{Multiaddr, identity};
 pub use link::{Link, LinkError, LinkReceiver, LinkSender};
+#[doc(hidden)]
+pub use log_limit::LogLimit;
 
 use profile::{MemberProfile, NAME_BYTES_MAX};
 use shared::{Cmd, MeshShared};

@@ -1,17 +1,21 @@
 //! The tasks that run the admission handshake on a new connection, and report its outcome to the driver.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
 
 use libp2p::Stream;
+use parking_lot::Mutex;
 
 use crate::mesh::admission::{AdmitError, Parties, Plane, dial, listen};
 use crate::mesh::net::{self, Conn, OpenError};
 use crate::mesh::shared::{Cmd, DialReply, MeshShared};
-use crate::mesh::{Budget, MeshError, MeshEvent, node_of};
+use crate::mesh::{Budget, LogLimit, MeshError, MeshEvent, node_of};
 
 /// The time that a refused peer has to read the reason.
 const REFUSAL_LINGER: Duration = Duration::from_secs(1);
+
+/// All meshes of a process share its log.
+static REFUSAL_LINES: LazyLock<Mutex<LogLimit>> = LazyLock::new(Mutex::default);
 
 pub(super) async fn admit_dialed(shared: Arc<MeshShared>, conn: Conn, plane: Plane, reply: Option<DialReply>) {
     let (timeout, keyring) = (shared.limits.slow_handshake_timeout(), shared.keyring());
@@ -68,7 +72,10 @@ pub(super) async fn admit_inbound(shared: Arc<MeshShared>, conn: Conn, mut strea
         }
         Err(error) => error,
     };
-    tracing::info!(addr = %conn.remote, %error, "a connection was refused");
+    let allowed = REFUSAL_LINES.lock().allow(Instant::now());
+    if let Some(omitted) = allowed {
+        tracing::info!(addr = %conn.remote, %error, omitted, "a connection was refused");
+    }
     if let AdmitError::Refused(refusal) = error {
         drop(shared.arrivals.try_send(MeshEvent::Refused { addr: conn.remote.clone(), refusal }));
         // The peer closes the connection once it has read the reason.
