@@ -19,15 +19,12 @@ use starling::{ClusterSecret, DataDir, Node, NodeConfig, NodeRole, Ticket, Ticke
 const PATIENCE: Duration = Duration::from_secs(30);
 const SECRET: &str = "STARLING_SECRET";
 
-/// The path of the example beside this test's binary. `None`, with a printed reason, if the examples were not built.
-fn example(name: &str) -> Option<PathBuf> {
-    let folder = std::env::current_exe().ok()?.parent()?.parent()?.to_owned();
-    let path = folder.join("examples").join(name);
-    if !path.exists() {
-        eprintln!("skipped: the example was not built: run `cargo build --examples` first");
-        return None;
-    }
-    Some(path)
+/// The path of the example beside this test's binary.
+fn example(name: &str) -> PathBuf {
+    let binary = std::env::current_exe().unwrap();
+    let path = binary.ancestors().nth(2).unwrap().join("examples").join(name);
+    assert!(path.exists(), "the example {name} was not built: run `cargo build --examples` first");
+    path
 }
 
 struct Service {
@@ -95,7 +92,7 @@ impl Drop for Service {
 }
 
 fn two_services_share_an_actor(name: &str) {
-    let Some(program) = example(name) else { return };
+    let program = example(name);
     let secret = ClusterSecret::generate();
     let first = Service::start(&program, None, secret.to_text());
     assert_eq!(first.words("to+be+or+not+to+be"), serde_json::json!({ "words": 6, "total": 6 }));
@@ -133,7 +130,7 @@ fn reserve_seats(services: &Weak<Mutex<Vec<Service>>>, reserved: &AtomicUsize) {
 
 #[test]
 fn a_named_actor_keeps_answering_while_all_processes_are_replaced() {
-    let Some(program) = example("rolling_upgrade") else { return };
+    let program = example("rolling_upgrade");
     let (runtime, folder) = (tokio::runtime::Runtime::new().unwrap(), tempfile::tempdir().unwrap());
     let secret = ClusterSecret::generate();
     let start_scheduler = |listen| {
