@@ -1,4 +1,4 @@
-//! The frames and requests of Python processes.
+//! The frames and requests of Python processes, the results of actors, and the list of plugins.
 
 #![no_main]
 

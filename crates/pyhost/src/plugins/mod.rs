@@ -6,6 +6,8 @@
 //! A client may end between these two steps. So it also tells the workers before the change, while it has the registry's
 //! lock, and a worker that finds the lock taken reads again later.
 
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 pub(crate) mod registry;
 pub(crate) mod sync;
 

@@ -25,6 +25,8 @@ const BYTES_MAX: usize = 512 * 1024 * 1024;
 /// The largest size of the calls in the ledger, which also has to hold users' queues and variables.
 const LEDGER_BYTES_MAX: usize = 16 * 1024 * 1024;
 const CHUNK_BYTES: usize = 1_000_000;
+/// More chunks than a call has. Any client can write an entry that claims more.
+pub(super) const CHUNKS_MAX: usize = 2 * BYTES_MAX / CHUNK_BYTES;
 const MAY_LEAD: [Role; 2] = [Role::Scheduler, Role::Auto];
 
 /// The reasons why a plugin is not registered.
@@ -47,7 +49,7 @@ pub(crate) enum RegistryError {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Registry {
     /// In the order in which their names were first registered.
-    entries: Vec<Entry>,
+    pub(super) entries: Vec<Entry>,
     /// Entries whose calls are being stored or deleted. If their client ends meanwhile, the next change deletes them.
     unlisted: Vec<Entry>,
 }
@@ -88,11 +90,11 @@ pub(crate) async fn register(
     }
     let (id, nbytes) = (plugin.id.clone(), call.nbytes());
     let others = || registry.entries.iter().filter(|entry| entry.plugin.name != plugin.name);
-    if others().count() >= PLUGINS_MAX || others().map(|entry| entry.nbytes).sum::<usize>() + nbytes > BYTES_MAX {
+    if others().count() >= PLUGINS_MAX || total_bytes(others(), nbytes) > BYTES_MAX {
         return Err(RegistryError::Full);
     }
-    let in_ledger: usize = others().filter(|entry| entry.chunks > 0).map(|entry| entry.nbytes).sum();
-    let encoded = if in_ledger + nbytes <= LEDGER_BYTES_MAX { postcard::to_stdvec(&call)? } else { Vec::new() };
+    let in_ledger = total_bytes(others().filter(|entry| entry.chunks > 0), nbytes);
+    let encoded = if in_ledger <= LEDGER_BYTES_MAX { postcard::to_stdvec(&call)? } else { Vec::new() };
     let entry = Entry { plugin, nbytes, chunks: encoded.len().div_ceil(CHUNK_BYTES) };
 
     registry.unlisted.push(entry.clone());
@@ -109,6 +111,11 @@ pub(crate) async fn register(
     announce.await;
     registry.commit(cluster).await?;
     Ok(id)
+}
+
+/// The size of the calls of these entries and of a new one.
+pub(super) fn total_bytes<'a>(entries: impl Iterator<Item = &'a Entry>, new_bytes: usize) -> usize {
+    entries.map(|entry| entry.nbytes).fold(new_bytes, usize::saturating_add)
 }
 
 /// Removes the plugin with this name or id. Returns its id, or `None` if there is none. `announce` is as for
@@ -160,8 +167,13 @@ impl Registry {
 }
 
 impl Entry {
+    /// The names of the variables that hold the chunks.
+    pub(super) fn chunk_names(&self) -> Vec<String> {
+        (0..self.chunks.min(CHUNKS_MAX)).map(|index| format!("{NAME}.{}.{index}", self.plugin.id)).collect()
+    }
+
     fn variables(&self, cluster: &Cluster) -> Vec<Variable<Buffer>> {
-        (0..self.chunks).map(|index| cluster.variable(format!("{NAME}.{}.{index}", self.plugin.id))).collect()
+        self.chunk_names().into_iter().map(|name| cluster.variable(name)).collect()
     }
 
     async fn store(&self, cluster: &Cluster, call: PyValue, encoded: &[u8]) -> Result<(), RegistryError> {

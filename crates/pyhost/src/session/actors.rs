@@ -205,13 +205,47 @@ async fn download(address: &RemoteAddr<PythonActor>, result: Payload) -> Option<
     match result {
         Payload::Whole(value) => Some(value),
         Payload::Chunked { id, nbytes } => {
-            let mut bytes = Vec::new();
-            while bytes.len() < nbytes {
-                let chunk =
-                    address.send(Download { id, offset: bytes.len() }).deadline(RESTART_TIMEOUT).await.ok()??;
-                bytes.extend_from_slice(&chunk);
-            }
-            postcard::from_bytes(&bytes).ok()
+            let fetch = move |offset: usize| async move {
+                address.send(Download { id, offset }).deadline(RESTART_TIMEOUT).await.ok().flatten()
+            };
+            join_chunks(nbytes, fetch).await
         }
+    }
+}
+
+/// Decodes a value of `nbytes` from the chunks that `fetch` gives for their offsets. `None` if a chunk is missing,
+/// empty or too long.
+pub(super) async fn join_chunks<F>(nbytes: usize, mut fetch: impl FnMut(usize) -> F) -> Option<PyValue>
+where
+    F: Future<Output = Option<Bytes>>,
+{
+    let mut bytes = Vec::new();
+    while bytes.len() < nbytes {
+        let chunk = fetch(bytes.len()).await?;
+        if chunk.is_empty() || chunk.len() > nbytes - bytes.len() {
+            return None;
+        }
+        bytes.extend_from_slice(&chunk);
+    }
+    postcard::from_bytes(&bytes).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_result_is_joined_from_its_chunks() {
+        let value = PyValue::of(Bytes::from_static(b"pickle"));
+        let bytes = Bytes::from(postcard::to_stdvec(&value).unwrap());
+        let joined = join_chunks(bytes.len(), |offset| std::future::ready(Some(bytes.slice(offset..=offset))));
+        assert_eq!(joined.now_or_never(), Some(Some(value)));
+    }
+
+    #[test]
+    fn an_empty_chunk_ends_the_download() {
+        let mut answers = vec![Bytes::new(); 10];
+        let joined = join_chunks(1, |_| std::future::ready(answers.pop())).now_or_never();
+        assert_eq!((joined, answers.len()), (Some(None), 9));
     }
 }

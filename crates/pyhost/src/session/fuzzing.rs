@@ -1,10 +1,12 @@
 //! The frames of Python processes and the requests of other nodes, with any content.
 
 use bytes::Bytes;
-use starling_fuzzing::{decoder, invent_encoded, round_trip, socket_with};
+use futures::FutureExt;
+use starling_fuzzing::{decoder, encode, invent_encoded, round_trip, socket_with};
 use starling_runtime::profile::ProfileTable;
 use starling_runtime::value::Buffer;
 
+use super::actors::join_chunks;
 use super::options::Request;
 use super::order::order_of;
 use super::questions::Question;
@@ -116,4 +118,21 @@ fn prefetched_answer(bytes: &[u8]) {
     if let Some(answer) = prefetch::decode_answer(bytes) {
         assert!(bytes[8..].starts_with(&answer));
     }
+}
+
+decoder!(actor_result, "python", {
+    let value = encode(&PyValue::of(Bytes::from_static(b"a pickle")));
+    [encode(&(value.len(), value.chunks(4).collect::<Vec<_>>()))]
+});
+
+/// The size that an actor's node claims, and the chunks that it gives.
+fn actor_result(bytes: &[u8]) {
+    let Some((nbytes, chunks)) = round_trip::<(usize, Vec<Bytes>)>(bytes) else { return };
+    let (mut chunks, mut last_offset) = (chunks.into_iter(), None);
+    let fetch = |offset: usize| {
+        assert!(last_offset < Some(offset) && offset < nbytes, "each chunk brings the end nearer");
+        last_offset = Some(offset);
+        std::future::ready(chunks.next())
+    };
+    assert!(join_chunks(nbytes, fetch).now_or_never().is_some());
 }
