@@ -1,10 +1,11 @@
-//! The quorum's messages and files, those of links and remote actors, and the file of peers.
+//! The quorum's messages and files, those of links and remote actors, the file of peers, and the dashboard's headers.
 
 #![no_main]
 
 use starling_actors as _;
 use starling_fuzzing::target;
 use starling_link as _;
+use starling_observe as _;
 use starling_quorum as _;
 use starling_remote as _;
 

@@ -1,8 +1,9 @@
-//! CSV, lines, gzip members, JSON arrays and XML rows.
+//! CSV, lines, gzip members, JSON arrays, XML rows, AWS profiles, configuration files and scheduler files.
 
 #![no_main]
 
 use starling_bag as _;
+use starling_cli as _;
 use starling_files as _;
 use starling_fuzzing::target;
 

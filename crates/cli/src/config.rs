@@ -104,17 +104,22 @@ impl ConfigFile {
 
     fn read(path: PathBuf) -> Result<ConfigFile, ConfigError> {
         let text = std::fs::read_to_string(&path).map_err(|source| ConfigError::Read { path: path.clone(), source })?;
-        let file: ConfigFile = toml::from_str(&text).map_err(|error| {
-            let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-            let line = before.matches('\n').count() + 1;
-            ConfigError::Parse { path: path.clone(), line, message: error.message().replace('\n', " ") }
-        })?;
+        let file = ConfigFile::parse(&text, &path)?;
         let is_open = |metadata| matches!(exposure(&path, &metadata), Exposure::Open { .. });
         let is_confidential = file.secret.is_some() || file.join.iter().any(|text| Ticket::is_meant(text));
         if is_confidential && std::fs::metadata(&path).is_ok_and(is_open) {
             return Err(ConfigError::Exposed { path });
         }
         Ok(file)
+    }
+
+    /// Parses the text of the file at `path`.
+    pub(super) fn parse(text: &str, path: &Path) -> Result<ConfigFile, ConfigError> {
+        toml::from_str(text).map_err(|error| {
+            let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+            let line = before.matches('\n').count() + 1;
+            ConfigError::Parse { path: path.to_owned(), line, message: error.message().replace('\n', " ") }
+        })
     }
 
     pub(super) fn memory_limit_bytes(&self) -> Result<Option<u64>, ConfigError> {

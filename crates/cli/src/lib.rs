@@ -27,6 +27,8 @@ mod connection;
 mod dashboard;
 mod data;
 mod doctor;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 mod jobs;
 mod launch;
 mod lifeline;

@@ -99,8 +99,13 @@ fn read(path: &Path) -> Result<Vec<String>, String> {
     })?;
     let mut text = String::new();
     file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(|error| format!("it cannot be read: {error}"))?;
+    parse_content(&text)
+}
+
+/// As [`read`], for the text of the file.
+pub(super) fn parse_content(text: &str) -> Result<Vec<String>, String> {
     let content: Content =
-        serde_json::from_str(&text).map_err(|error| format!("it is not a scheduler file: {error}"))?;
+        serde_json::from_str(text).map_err(|error| format!("it is not a scheduler file: {error}"))?;
     if content.addresses.is_empty() { Err("it has no addresses".to_owned()) } else { Ok(content.addresses) }
 }
 

@@ -56,6 +56,8 @@ mod parameters;
 mod parquet_files;
 mod parquet_scan;
 mod partitions;
+#[cfg(any(test, feature = "fuzzing"))]
+mod partitions_fuzzing;
 mod persist;
 mod plan_methods;
 mod planner;

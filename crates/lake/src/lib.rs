@@ -14,6 +14,8 @@ mod delta;
 mod error;
 mod filter;
 mod format;
+#[cfg(all(feature = "readers", any(test, feature = "fuzzing")))]
+mod fuzzing;
 #[cfg(feature = "readers")]
 mod iceberg;
 mod mapping;

@@ -20,6 +20,8 @@
 
 mod access;
 mod assets;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 mod listener;
 mod metrics;
 mod names;

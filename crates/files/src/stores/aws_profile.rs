@@ -97,7 +97,7 @@ fn read_optional(path: &str) -> Result<String, ProfileError> {
 }
 
 /// The settings of a section of an INI file. Those that are indented below `s3 =` get names like `s3.endpoint_url`.
-fn parse_section(text: &str, title: &str) -> Option<HashMap<String, String>> {
+pub(super) fn parse_section(text: &str, title: &str) -> Option<HashMap<String, String>> {
     let mut section: Option<HashMap<String, String>> = None;
     let mut is_inside = false;
     // The name and the indentation of the setting that has others below it.

@@ -14,6 +14,8 @@ mod answers;
 mod aws_profile;
 mod azure;
 mod connection;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 mod gcs;
 mod growing_parts;
 mod make;

@@ -15,6 +15,13 @@ pub(super) fn flat_schema(schema: &Schema) -> Option<SchemaRef> {
     (!is_flat).then(|| Arc::new(Schema::new_with_metadata(fields, schema.metadata().clone())))
 }
 
+/// True if `flat` has the types of the [`flat_schema`] of `schema`.
+pub(super) fn flattens_to(schema: &Schema, flat: &Schema) -> bool {
+    let mut pairs = schema.fields().iter().zip(flat.fields());
+    schema.fields().len() == flat.fields().len()
+        && pairs.all(|(field, flat)| flat_field(field).data_type().equals_datatype(flat.data_type()))
+}
+
 fn flat_field(field: &FieldRef) -> FieldRef {
     match flat_type(field.data_type()) {
         Some(flat) => Arc::new(field.as_ref().clone().with_data_type(flat)),

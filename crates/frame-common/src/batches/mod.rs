@@ -3,6 +3,8 @@
 //! at a time.
 
 mod flat;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use arrow::ipc::reader::StreamDecoder;
 use arrow::ipc::writer::StreamWriter;
 use arrow::record_batch::RecordBatch;
 use datafusion_proto_common as protobuf;
-use flat::{cast_to, flat_schema};
+use flat::{cast_to, flat_schema, flattens_to};
 use prost::Message;
 use serde::de::Error as _;
 use serde::ser::Error as _;
@@ -189,7 +191,7 @@ impl Batches {
         let nbytes = bytes.len() as u64;
         let mut rest = bytes.0;
         let mut decoder = StreamDecoder::new();
-        let mut batches = Vec::new();
+        let mut batches = Vec::<RecordBatch>::new();
         for length in lengths {
             let length = usize::try_from(length).ok().filter(|length| *length <= rest.len());
             let length = length.ok_or_else(|| ArrowError::IpcError("a stream of batches is truncated".to_owned()))?;
@@ -203,6 +205,10 @@ impl Batches {
             let types = protobuf::Schema::decode(&*types);
             let types = types.map_err(|error| ArrowError::IpcError(format!("malformed types: {error}")))?;
             let types = Schema::try_from(&types).map_err(|error| ArrowError::ExternalError(Box::new(error)))?;
+            // A cast to any other type could take memory by a length that the type only claims.
+            if batches.first().is_some_and(|batch| !flattens_to(&types, batch.schema_ref())) {
+                return Err(ArrowError::IpcError("the types are not those of the batches".to_owned()));
+            }
             let types = Arc::new(types);
             batches = batches.iter().map(|batch| cast_to(batch, &types)).collect::<Result<_, _>>()?;
         }
@@ -427,6 +433,13 @@ mod tests {
         let (counted, encoded) = (batches.nbytes().unwrap(), Encoded::of(&batches).unwrap().nbytes());
         // Strings outside of the slice are still among the encoded buffers until they are gathered.
         assert!(counted > 0 && counted < 2 * encoded && encoded < 10 * counted, "{counted} {encoded}");
+    }
+
+    #[test]
+    fn types_that_are_not_those_of_the_batches_are_an_error() {
+        let stream = Batches::new(vec![batch(0)]).encode().unwrap().unwrap();
+        let types = protobuf::Schema::try_from(&Schema::new(vec![Field::new("n", DataType::Utf8, true)])).unwrap();
+        assert!(Batches::decode(BatchStream { types: Some(types.encode_to_vec()), ..stream }).is_err());
     }
 
     #[test]

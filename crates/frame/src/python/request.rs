@@ -148,3 +148,7 @@ fn text(error: &FrameError) -> String {
         other => other.to_string(),
     }
 }
+
+#[cfg(any(test, feature = "fuzzing"))]
+#[path = "request_fuzzing.rs"]
+mod fuzzing;

@@ -1,5 +1,7 @@
 //! Delta Lake, through `delta_kernel`. Its calls block, so they run on threads for blocking work.
 
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
 mod schema;
 
 use std::collections::BTreeMap;

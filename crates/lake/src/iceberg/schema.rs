@@ -7,7 +7,7 @@ use arrow::array::{
     ArrayRef, BinaryArray, BooleanArray, Decimal128Array, Float32Array, Float64Array, Int32Array, Int64Array,
     StringArray, new_null_array,
 };
-use arrow::datatypes::{DataType, Field, TimeUnit};
+use arrow::datatypes::{DataType, Decimal128Type, Field, TimeUnit, validate_decimal_precision_and_scale};
 use iceberg::spec::{Literal, PrimitiveLiteral, PrimitiveType, StructType, TableMetadata, Type};
 
 use crate::types::{MappedFields, MappedType, list_of, map_of, struct_of, utc_timestamp};
@@ -61,7 +61,9 @@ fn convert_primitive(primitive: &PrimitiveType) -> Option<DataType> {
         PrimitiveType::Float => DataType::Float32,
         PrimitiveType::Double => DataType::Float64,
         PrimitiveType::Decimal { precision, scale } => {
-            DataType::Decimal128(precision.try_into().ok()?, scale.try_into().ok()?)
+            let (precision, scale) = (u8::try_from(precision).ok()?, i8::try_from(scale).ok()?);
+            validate_decimal_precision_and_scale::<Decimal128Type>(precision, scale).ok()?;
+            DataType::Decimal128(precision, scale)
         }
         PrimitiveType::Date => DataType::Date32,
         PrimitiveType::Time => DataType::Time64(TimeUnit::Microsecond),

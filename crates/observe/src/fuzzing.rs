@@ -1,0 +1,45 @@
+//! The headers that decide who may look, with any content.
+
+use std::net::IpAddr;
+
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use starling_fuzzing::decoder;
+use starling_runtime::secret::{ClusterSecret, SecretSource};
+
+use crate::access::{Access, Token, Tokens, Verdict};
+
+/// The HTTP server refuses a request with more headers.
+const HEADERS_MAX: usize = 100;
+
+fn secret() -> ClusterSecret {
+    ClusterSecret::from_text("a secret of more than thirty-two characters", SecretSource::Environment)
+        .expect("the secret is long enough")
+}
+
+fn parse_header(line: &str) -> Option<(HeaderName, HeaderValue)> {
+    let (name, value) = line.split_once(": ")?;
+    Some((name.parse().ok()?, value.parse().ok()?))
+}
+
+decoder!(request_headers, "nodes", {
+    let token = Token::of(&secret());
+    [
+        format!("host: alpha.:8787\nauthorization: Bearer {token}"),
+        format!("host: [::1]:8787\ncookie: other=1; starling-8787={token}\nvia: proxy"),
+        format!("host: a.localhost\nsec-fetch-site: same-origin\nauthorization: Bearer {:024x}{token}", 7),
+    ]
+});
+
+fn request_headers(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    let headers: HeaderMap = text.lines().filter_map(parse_header).take(HEADERS_MAX).collect();
+    let has_token = text.contains(&Token::of(&secret()).to_string());
+    let (here, elsewhere) = (IpAddr::from([127_u8, 0, 0, 1]), IpAddr::from([192_u8, 0, 2, 1]));
+    for (peer, is_private) in [(here, true), (elsewhere, false)] {
+        let access = Access::new(Some(Tokens::Fixed(secret())), 8787, Vec::new(), is_private);
+        let is_admitted = access.judge(peer, &headers) == Verdict::Admitted || access.cookie(&headers).is_some();
+        assert!(has_token || !is_admitted, "a request without the token is admitted");
+    }
+    let without_secret = Access::new(None, 8787, vec!["alpha".to_owned()], false);
+    assert_eq!(without_secret.judge(here, &headers), without_secret.judge(elsewhere, &headers));
+}
