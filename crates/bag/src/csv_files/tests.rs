@@ -67,6 +67,16 @@ fn oracle(bytes: &[u8]) -> Rows {
     reader.byte_records().map(|record| record.unwrap().iter().map(<[u8]>::to_vec).collect()).collect()
 }
 
+/// The csv crate keeps the empty fields after the last column, which this reader ignores.
+fn without_trailing_empty_fields(mut rows: Rows) -> Rows {
+    for row in &mut rows {
+        while row.last().is_some_and(Vec::is_empty) {
+            row.pop();
+        }
+    }
+    rows
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
@@ -105,7 +115,7 @@ proptest! {
                 (Ok((_, expected)), Ok((_, found))) => {
                     prop_assert_eq!(&found, expected);
                     // If this reader accepts a file, it agrees with the csv crate.
-                    prop_assert_eq!(&found, &oracle(bytes));
+                    prop_assert_eq!(without_trailing_empty_fields(found), without_trailing_empty_fields(oracle(bytes)));
                 }
                 (Err(_), Err(_)) => {}
                 (whole, cut) => prop_assert!(false, "whole {:?}, blocks of {} {:?}", whole, block_bytes, cut),
@@ -140,6 +150,12 @@ fn only_wanted_columns_are_given_and_empty_fields_stay() {
     assert_eq!(only(&[1]), [[b"".to_vec()], [b"b\"".to_vec()], [b"b".to_vec()]]);
     assert_eq!(only(&[0, 2]), [[b"1", b"c".as_slice()], [b"2", b"c"], [b"3", b""]]);
     assert_eq!(only(&[]).len(), 3);
+}
+
+#[test]
+fn trailing_commas_and_lines_of_spaces_are_ignored_and_a_carriage_return_ends_a_record() {
+    let rows = rows_of(b"1,a,,\n  \n2,b\r3,c\n", 9, 2, 0..2).unwrap();
+    assert_eq!(rows, oracle(b"1,a\n2,b\n3,c\n"));
 }
 
 #[test]

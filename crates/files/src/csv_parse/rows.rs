@@ -238,7 +238,7 @@ mod tests {
     fn offsets_count_the_bytes_of_the_file_across_refills() {
         let text = format!("\u{feff}a,b\r\n{}3\r\n", "ż,\"x\r\ny\"\r\n".repeat(50_000));
         let utf_16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for (bytes, last_record) in [(text.as_bytes(), 3), (&utf_16, 6)] {
+        for (bytes, last_record) in [(text.as_bytes(), 3), (utf_16.as_slice(), 6)] {
             let (dialect, _) = Dialect::look("a.csv", bytes, true, &Given::default()).unwrap();
             let layout = CsvLayout { dialect, ..CsvLayout::plain(2) };
             let mut rows =
