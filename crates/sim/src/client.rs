@@ -6,6 +6,8 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use starling_core::ids::{ClientId, JobId, KindId, TaskId, WorkerId};
+use starling_core::query::{Query, Report};
+use starling_core::share::Weight;
 use starling_core::spec::{PartOf, Requirements, TaskOptions, TaskSpec};
 use starling_core::wire::{FromClient, KeptName, SubmitError, ToClient};
 
@@ -55,6 +57,8 @@ pub struct SimClient {
     pub id: ClientId,
     plan: Arc<SimPlan>,
     job: Option<JobId>,
+    /// The weight that the client has set.
+    weight: Option<Weight>,
     next_index: u32,
     /// The submitted tasks by index.
     specs: BTreeMap<u32, TaskSpec>,
@@ -81,6 +85,7 @@ impl SimClient {
             id,
             plan: Arc::clone(plan),
             job: None,
+            weight: None,
             next_index: 0,
             specs: BTreeMap::new(),
             restoring: BTreeSet::new(),
@@ -240,6 +245,7 @@ impl SimClient {
         let Some(job) = self.job else { return vec![self.hello()] };
         let needed = self.oracle.resume(rng);
         let mut messages = vec![FromClient::Resume { token: self.next_token(), job, name: format!("job of {id:?}") }];
+        messages.extend(self.weight_messages());
         let piece_max = *rng.pick(&[1, 10, 1_000]).unwrap_or(&10);
         let mut released = Vec::new();
         let mut pieces = needed.chunks(piece_max).peekable();
@@ -359,6 +365,41 @@ impl SimClient {
         (!stuck.is_empty()).then(|| self.cancel(job, &stuck))
     }
 
+    /// Sets a random weight.
+    pub(crate) fn set_weight(&mut self, rng: &mut Rng) -> Vec<FromClient> {
+        self.weight = rng.pick(&[1_u32, 2, 7, Weight::MAX.get()]).and_then(|weight| Weight::try_from(*weight).ok());
+        self.weight_messages()
+    }
+
+    /// Sends the client's weight, if it has set one, and asks for the shares, which must show it.
+    fn weight_messages(&mut self) -> Vec<FromClient> {
+        let (Some(job), Some(weight)) = (self.job, self.weight) else { return Vec::new() };
+        let token = self.next_token();
+        self.requests.ask(token, ClientRequest::Shares(weight));
+        vec![FromClient::set_weight(job, weight), FromClient::Query { token, query: Query::SHARES }]
+    }
+
+    /// Fails unless the shares show the weight that the client had set when it asked for them.
+    fn check_shares(&mut self, token: u64, report: &Report) -> Result<(), String> {
+        let shares = report.as_shares().unwrap_or_default();
+        let own = shares.iter().find(|share| Some(share.job) == self.job).map(|share| share.weight);
+        self.requests
+            .answer(token, |request| own.is_some_and(|weight| *request == ClientRequest::Shares(weight)))
+            .map_err(|error| format!("{error}; the job's weight is {own:?}"))
+    }
+
+    /// Asks to cancel the job of another client.
+    pub(crate) fn cancel_other(&mut self, job: JobId) -> FromClient {
+        let token = self.next_token();
+        self.requests.ask(token, ClientRequest::CancelOther);
+        FromClient::cancel_any_job(token, job)
+    }
+
+    /// Returns true if the client has set a weight.
+    pub(crate) fn has_weight(&self) -> bool {
+        self.weight.is_some()
+    }
+
     /// Asks for information.
     fn look(&mut self, job: JobId, rng: &mut Rng) -> FromClient {
         let token = self.next_token();
@@ -422,7 +463,11 @@ impl SimClient {
         let is_request = |request: &ClientRequest| {
             matches!(
                 request,
-                ClientRequest::Replicate | ClientRequest::Rebalance | ClientRequest::Retire(_) | ClientRequest::Keep
+                ClientRequest::Replicate
+                    | ClientRequest::Rebalance
+                    | ClientRequest::Retire(_)
+                    | ClientRequest::Keep
+                    | ClientRequest::CancelOther
             )
         };
         self.requests.answer(token, is_request)
@@ -468,7 +513,8 @@ impl SimClient {
                 self.requests.answer(token, |request| *request == ClientRequest::Explain(explanation.task))?;
             }
             ToClient::Done { token, problem, .. } => self.done(token, &problem)?,
-            ToClient::Jobs { .. } | ToClient::Kept { .. } | ToClient::Report { .. } | ToClient::TaskStream { .. } => {
+            ToClient::Report { token, report } => self.check_shares(token, &report)?,
+            ToClient::Jobs { .. } | ToClient::Kept { .. } | ToClient::TaskStream { .. } => {
                 return Err(format!("an answer without a request: {message:?}"));
             }
             ToClient::WhoHas { token, holders } => {

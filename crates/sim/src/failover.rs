@@ -118,6 +118,9 @@ impl SimCluster {
         let id = ClientId(self.clients_next);
         self.clients_next += 1;
         let messages = client.resume(id, &mut self.rng);
+        if client.has_weight() {
+            self.report.count("weight-resent");
+        }
         self.clients.insert(id, client);
         self.change_client_of_parents(old, id);
         self.terms.client_is_now(old, id);

@@ -124,12 +124,25 @@ mod tests {
             "kept-output",
             "list",
             "registries-agree",
+            "lost-without-blame",
+            "shares",
         ];
         for what in common {
             assert!(met(what) > 10, "{what} was hardly met: {sum:?}");
         }
-        for rare in ["workers-lost", "not-acquired", "not-done", "no-room", "found", "client-found"] {
-            assert!(met(rare) > 2, "{rare} was hardly met: {sum:?}");
+        let rare = [
+            "workers-lost",
+            "not-acquired",
+            "not-done",
+            "no-room",
+            "found",
+            "client-found",
+            "task-without-blame",
+            "weight-resent",
+            "cancel-other",
+        ];
+        for what in rare {
+            assert!(met(what) > 2, "{what} was hardly met: {sum:?}");
         }
     }
 

@@ -87,6 +87,7 @@ pub(crate) fn name_to_client(message: &ToClient) -> &'static str {
             _ => "task-failed",
         },
         ToClient::Explained { .. } => "explained",
+        ToClient::Report { .. } => "shares",
         ToClient::Done { problem, .. } if problem.is_empty() => "done",
         ToClient::Done { .. } => "not-done",
         _ => "other",

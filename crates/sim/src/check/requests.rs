@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use starling_core::explain::{Explanation, ObstacleKind, Why};
 use starling_core::ids::{JobId, TaskId, WorkerId};
 use starling_core::scheduler::{Scheduler, TaskState};
+use starling_core::share::Weight;
 use starling_core::wire::FromClient;
 
 /// A request of a client that has no answer yet.
@@ -17,6 +18,9 @@ pub(crate) enum ClientRequest {
     Rebalance,
     Retire(Vec<WorkerId>),
     Keep,
+    CancelOther,
+    /// The shares of all jobs, among which the client's own must have this weight.
+    Shares(Weight),
 }
 
 /// The open requests of a client, by token.
@@ -103,7 +107,8 @@ pub(crate) fn check_cancelled(scheduler: &Scheduler, message: &FromClient) -> Re
     }
 }
 
-fn pending_in(scheduler: &Scheduler, job: JobId) -> bool {
+/// Returns true if a task of this job has not ended.
+pub(crate) fn pending_in(scheduler: &Scheduler, job: JobId) -> bool {
     let pending = [TaskState::Waiting, TaskState::Queued, TaskState::NoWorker, TaskState::Processing];
     let jobs = scheduler.jobs();
     let view = jobs.iter().find(|view| view.job == job);

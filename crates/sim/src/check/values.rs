@@ -20,6 +20,8 @@ pub(crate) struct ExpectedTask {
     timeout_ms: u32,
     /// True once the client has cancelled the task.
     is_cancelled: bool,
+    /// True once another client has cancelled the task's job. The task's own client does not repeat that.
+    is_cancelled_by_other: bool,
     /// True if no node may ever run the task.
     is_stuck: bool,
     /// True while the client holds the result and may pass it to other tasks.
@@ -101,6 +103,7 @@ impl OutcomeOracle {
             inputs: task.inputs,
             timeout_ms: task.timeout_ms,
             is_cancelled: false,
+            is_cancelled_by_other: false,
             is_stuck: task.is_stuck,
             is_held: task.is_held,
             state: ResultState::Pending,
@@ -119,6 +122,7 @@ impl OutcomeOracle {
             inputs: Vec::new(),
             timeout_ms: 0,
             is_cancelled: false,
+            is_cancelled_by_other: false,
             is_stuck: false,
             is_held: true,
             state: ResultState::Stored(holders),
@@ -138,6 +142,13 @@ impl OutcomeOracle {
     pub(crate) fn cancel(&mut self, index: u32) {
         if let Some(expected) = self.tasks.get_mut(&index) {
             expected.is_cancelled = true;
+        }
+    }
+
+    /// Another client cancels the job, so that all tasks submitted so far may fail as cancelled.
+    pub(crate) fn cancel_by_other(&mut self) {
+        for expected in self.tasks.values_mut() {
+            expected.is_cancelled_by_other = true;
         }
     }
 
@@ -196,7 +207,7 @@ impl OutcomeOracle {
             FailureCause::TimedOut { timeout_ms } => *timeout_ms > 0 && at_fault.timeout_ms == *timeout_ms,
             FailureCause::WorkersLost { count } => at_fault.kind.is_some() && *count > self.allowed_failures,
             FailureCause::DataLost { input } => at_fault.kind.is_none() && *input == failure.task,
-            FailureCause::Cancelled => at_fault.is_cancelled,
+            FailureCause::Cancelled => at_fault.is_cancelled || at_fault.is_cancelled_by_other,
             FailureCause::Store { .. } => at_fault.kind.is_some() && is_full,
             FailureCause::Panicked { .. }
             | FailureCause::UnknownKind

@@ -50,10 +50,11 @@ impl SimCluster {
     }
 
     pub(super) fn client_acts(&mut self, id: ClientId) -> Result<(), String> {
-        let Some(client) = self.clients.get_mut(&id) else { return Ok(()) };
-        if client.actions_left == 0 {
+        if self.clients.get(&id).is_none_or(|client| client.actions_left == 0) {
             return Ok(());
         }
+        self.client_shares(id);
+        let Some(client) = self.clients.get_mut(&id) else { return Ok(()) };
         for effect in client.act(&mut self.rng) {
             self.perform_client_effect(id, Some(effect))?;
         }

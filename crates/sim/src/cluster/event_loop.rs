@@ -92,7 +92,7 @@ impl SimCluster {
                 self.leaving.check_lost(&self.scheduler, worker, self.report.faults)?;
                 self.acknowledged.lose_worker(worker);
                 self.attempts.drop_at(worker, None);
-                self.tell_scheduler(scheduler::Event::WorkerLost { worker })?;
+                self.scheduler_loses_worker(worker)?;
             }
             SimEvent::ClientIsUp { client, term } => {
                 let is_watcher = self.watcher.as_ref().is_some_and(|watcher| watcher.id == client);

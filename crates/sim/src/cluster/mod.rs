@@ -6,7 +6,7 @@
 //! - `links`: the order, delay and repetition of messages.
 //! - `scheduler_input`, `scheduler_output`: the messages to and from the scheduler.
 //! - `nodes`: stores and threads; `nested`: tasks that wait for nested tasks; `gossip`: the nodes' registries.
-//! - `clients`: the clients' messages and fetches.
+//! - `clients`: the clients' messages and fetches; `sharing`: their weights, and cancellations of others' jobs.
 
 mod clients;
 mod event;
@@ -17,6 +17,7 @@ mod nested;
 mod nodes;
 mod scheduler_input;
 mod scheduler_output;
+mod sharing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use starling_core::scheduler::Scheduler;
 pub(crate) use self::event::SimEvent;
 pub(crate) use self::links::{SimLink, decode, encode};
 use self::nested::WaitingParent;
+use self::sharing::CancelRequests;
 use crate::check::acknowledged_is_kept::Acknowledged;
 use crate::check::emptiness;
 use crate::check::leaving::LeavingWorkers;
@@ -83,6 +85,7 @@ pub struct SimCluster {
     pub(crate) runs: BTreeMap<TaskId, u8>,
     /// Values that a client has put into stores without telling the scheduler yet.
     pub(crate) orphans: BTreeSet<TaskId>,
+    cancel_requests: CancelRequests,
     pub(crate) leaving: LeavingWorkers,
     pub(crate) acknowledged: Acknowledged,
     pub(crate) attempts: OneAttempt,
@@ -122,6 +125,7 @@ impl SimCluster {
             watcher: None,
             runs: BTreeMap::new(),
             orphans: BTreeSet::new(),
+            cancel_requests: CancelRequests::new(),
             leaving: LeavingWorkers::default(),
             acknowledged: Acknowledged::default(),
             attempts: OneAttempt::default(),

@@ -1,5 +1,6 @@
 //! Delivers the messages of workers and clients to the scheduler, and shows them to the checks.
 
+use starling_core::failure::FailureCause;
 use starling_core::ids::{Attempt, ClientId, TaskId, WorkerId};
 use starling_core::scheduler;
 use starling_core::scheduler::TaskState;
@@ -8,6 +9,9 @@ use starling_core::wire::{FromClient, FromWorker};
 use super::{SimCluster, SimEvent, decode, encode};
 use crate::check::requests;
 use crate::report::name_from_worker;
+
+/// The probability in percent that the loss of a worker does not count against its tasks.
+const WITHOUT_BLAME_PERCENT: u64 = 25;
 
 impl SimCluster {
     pub(super) fn worker_says(&mut self, worker: WorkerId, batch: &[u8]) -> Result<(), String> {
@@ -91,6 +95,38 @@ impl SimCluster {
         if is_inline { self.attempts.see(task, node.origin(task)) } else { Ok(()) }
     }
 
+    /// The scheduler notices the loss of a worker. Its node may find that the worker's tasks are not to blame, as when
+    /// several workers are lost together.
+    pub(super) fn scheduler_loses_worker(&mut self, worker: WorkerId) -> Result<(), String> {
+        if self.scheduler.worker(worker).is_some() && self.rng.chance(WITHOUT_BLAME_PERCENT) {
+            self.lose_without_blame(worker)?;
+        }
+        self.tell_scheduler(scheduler::Event::WorkerLost { worker })
+    }
+
+    /// Fails if the scheduler keeps the worker, or gives up one of its tasks for this loss.
+    fn lose_without_blame(&mut self, worker: WorkerId) -> Result<(), String> {
+        let mut tasks = Vec::new();
+        for client in self.clients.values().chain(&self.departed_clients) {
+            let Some(job) = client.job() else { continue };
+            tasks.extend(client.oracle.indices().into_iter().map(|index| TaskId::new(job, index)));
+        }
+        tasks.retain(|task| self.scheduler.processing_on(*task).is_some_and(|(on, _)| on == worker));
+        self.report.count("lost-without-blame");
+        self.report.count_many("task-without-blame", tasks.len() as u64);
+        self.tell_scheduler(scheduler::Event::FromWorker { worker, message: FromWorker::LOST_WITHOUT_BLAME })?;
+        if self.scheduler.worker(worker).is_some() {
+            return Err(format!("{worker:?} is lost without blame, and the scheduler still has it"));
+        }
+        for task in tasks {
+            let own_failure = self.scheduler.failure(task).filter(|failure| failure.task == task);
+            if own_failure.is_some_and(|failure| matches!(failure.cause, FailureCause::WorkersLost { .. })) {
+                return Err(format!("{task} is given up although {worker:?} was lost without blame"));
+            }
+        }
+        Ok(())
+    }
+
     /// The scheduler notices the loss of a client. The client's jobs end, and with them the promises about their
     /// results.
     pub(super) fn scheduler_loses_client(&mut self, client: ClientId) -> Result<(), String> {
@@ -114,10 +150,12 @@ impl SimCluster {
                 FromClient::Retire { workers, .. } => workers.iter().for_each(|worker| self.leaving.ask(*worker)),
                 _ => {}
             }
-            let may_be_doubled = matches!(
-                message,
-                FromClient::Release { .. } | FromClient::Cancel { .. } | FromClient::Unreachable { .. }
-            );
+            // A weight travels as `Unreachable`. A late repetition would replace a newer weight.
+            let may_be_doubled = message.as_set_weight().is_none()
+                && matches!(
+                    message,
+                    FromClient::Release { .. } | FromClient::Cancel { .. } | FromClient::Unreachable { .. }
+                );
             let times = self.times_taken(may_be_doubled, |cluster| {
                 if let FromClient::Unreachable { task, .. } = &message {
                     // A late repetition may accuse holders that are good by then.
@@ -164,7 +202,14 @@ impl SimCluster {
         };
         let is_cancel = matches!(message, FromClient::Cancel { .. } | FromClient::CancelJob { .. });
         let cancelled = (is_cancel && self.clients.contains_key(&client)).then(|| message.clone());
+        let cancels_other = message.as_cancel_any_job();
+        if let Some((token, job)) = cancels_other {
+            self.note_cancel_request(client, token, job);
+        }
         self.tell_scheduler(scheduler::Event::FromClient { client, message })?;
+        if let Some((token, _)) = cancels_other {
+            self.check_cancel_request(client, token)?;
+        }
         let taken = values.into_iter().filter(|task| !self.scheduler.who_has(*task).is_empty());
         taken.for_each(|task| self.acknowledged.take_value(task));
         self.check_claimed(claimed)?;

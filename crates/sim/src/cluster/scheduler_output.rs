@@ -65,6 +65,7 @@ impl SimCluster {
         for (client, message) in effects.to_clients {
             self.report.count(name_to_client(&message));
             self.check_message(client, &message)?;
+            self.note_cancel_answer(client, &message);
             if let Some(name) = self.acknowledged.tell_client(&message) {
                 self.report.count(name);
             }
