@@ -87,6 +87,7 @@ impl SimCluster {
         let last = std::mem::replace(&mut self.scheduler, next);
         self.depose(last);
         self.term += 1;
+        self.is_recovering = true;
         let kept_results: Vec<_> = self.quorum.ledger.kept.values().cloned().collect();
         self.quorum.ledger.apply(Entry::JobsBelow(Scheduler::jobs_below(first)));
         self.orphans.clear();
@@ -95,8 +96,8 @@ impl SimCluster {
         for result in kept_results {
             self.tell_scheduler(Event::Restored(result))?;
         }
-        let patience = *self.rng.pick(&[5, 30, 100]).unwrap_or(&30) * self.plan.delay_max_us;
-        let (term, delay) = (self.term, self.rng.between(1, patience));
+        let recovery_max_us = *self.rng.pick(&[5, 30, 100]).unwrap_or(&30) * self.plan.delay_max_us;
+        let (term, delay) = (self.term, self.rng.between(1, recovery_max_us));
         self.at(delay, SimEvent::Recovered { term });
         for node in 0..self.nodes.len() {
             let was_connected = self.lose_link_of(node).is_some();

@@ -11,7 +11,8 @@ use crate::work;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ExecutionFate {
     Wanted,
-    /// The scheduler has cancelled the task, perhaps meaning an earlier attempt.
+    /// The scheduler has cancelled the task, perhaps meaning an earlier attempt. A new assignment of the task does not
+    /// revive a cancelled execution.
     MaybeCancelled,
     Abandoned,
 }
@@ -33,7 +34,6 @@ impl ExpectedInventory {
         match message {
             ToWorker::Free { task } => drop(self.reported.remove(task)),
             ToWorker::Cancel { task, .. } => self.set_fate(*task, ExecutionFate::MaybeCancelled),
-            ToWorker::Compute(assignment) => self.set_fate(assignment.task, ExecutionFate::Wanted),
             _ => {}
         }
     }

@@ -70,6 +70,8 @@ pub struct SimCluster {
     pub(crate) deposed: Option<Deposed>,
     /// The term of the current scheduler; 0 is the first.
     pub(crate) term: u32,
+    /// True from a fail-over until the new scheduler stops waiting for nodes and clients.
+    pub(crate) is_recovering: bool,
     pub(crate) nodes: Vec<SimNode>,
     /// The node of each worker id, until the scheduler notices the loss of that worker.
     pub(crate) workers: BTreeMap<WorkerId, usize>,
@@ -115,6 +117,7 @@ impl SimCluster {
             links: BTreeMap::new(),
             deposed: None,
             term: 0,
+            is_recovering: false,
             nodes,
             workers: BTreeMap::new(),
             workers_next: 0,

@@ -201,7 +201,9 @@ impl SimCluster {
             _ => Vec::new(),
         };
         let is_cancel = matches!(message, FromClient::Cancel { .. } | FromClient::CancelJob { .. });
-        let cancelled = (is_cancel && self.clients.contains_key(&client)).then(|| message.clone());
+        // A scheduler that recovers defers the cancellations of resumed jobs.
+        let cancelled =
+            (is_cancel && !self.is_recovering && self.clients.contains_key(&client)).then(|| message.clone());
         let cancels_other = message.as_cancel_any_job();
         if let Some((token, job)) = cancels_other {
             self.note_cancel_request(client, token, job);
@@ -228,6 +230,7 @@ impl SimCluster {
     /// The scheduler takes over the jobs that clients have resumed so far.
     pub(super) fn recovered(&mut self) -> Result<(), String> {
         let claimed = self.claimed(self.attempts.reported().into_iter());
+        self.is_recovering = false;
         self.tell_scheduler(scheduler::Event::Recovered)?;
         self.check_claimed(claimed)
     }
