@@ -178,7 +178,7 @@ fn elect(first: Option<u64>, count: Option<u64>, is_traced: bool) -> ExitCode {
         Ok(report.terms)
     };
     let seeds = SeedRuns::run(first, count, "cargo run -p sim --features election -- election", one);
-    let note = format!("{} entries, {} checks, {:?}", sum.committed, sum.looks, sum.faults);
+    let note = format!("{} entries, {} checks, {:?}", sum.committed, sum.checks, sum.faults);
     seeds.report("election", "terms/seed", &note)
 }
 

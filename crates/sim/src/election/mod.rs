@@ -24,7 +24,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ElectionReport {
     /// The number of checks of the whole cluster.
-    pub looks: u64,
+    pub checks: u64,
     /// The number of terms with a leader.
     pub terms: u64,
     /// The number of acknowledged entries.
@@ -36,7 +36,7 @@ pub struct ElectionReport {
 impl ElectionReport {
     /// Adds the counts of another run.
     pub fn add(&mut self, other: &ElectionReport) {
-        self.looks += other.looks;
+        self.checks += other.checks;
         self.terms += other.terms;
         self.committed += other.committed;
         for (name, count) in &other.faults {

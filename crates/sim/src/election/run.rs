@@ -198,7 +198,7 @@ impl ElectionRun {
         let end = Instant::now() + time;
         while Instant::now() < end {
             sleep(Duration::from_millis(self.rng.between(1, 30))).await;
-            self.report.looks += 1;
+            self.report.checks += 1;
             self.leaders.check(&self.world)?;
             self.oracle.check(&self.world)?;
             for number in self.world.numbers(true) {
