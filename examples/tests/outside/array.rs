@@ -8,19 +8,15 @@ use std::process::Command;
 use starling::prelude::{Array, Cluster};
 use starling::{ClusterSecret, Node, NodeConfig, NodeRole};
 
-/// Runs the example in a folder, with a small record there, and returns its output. `None`, with a printed reason, if
-/// the examples were not built.
-fn run(folder: &Path, secret: &ClusterSecret, args: &[&str]) -> Option<String> {
-    let example = std::env::current_exe().ok()?.parent()?.parent()?.join("examples/array");
-    if !example.exists() {
-        eprintln!("skipped: the example was not built: run `cargo build --examples --features array` first");
-        return None;
-    }
-    let mut command = Command::new(example);
+use crate::example;
+
+/// Runs the example in a folder, with a small record there, and returns its output.
+fn run(folder: &Path, secret: &ClusterSecret, args: &[&str]) -> String {
+    let mut command = Command::new(example("array"));
     command.current_dir(folder).env("STARLING_SECRET", secret.to_text());
     let output = command.args(["--size", "1", "--data", "record.zarr"]).args(args).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    Some(String::from_utf8(output.stdout).unwrap())
+    String::from_utf8(output.stdout).unwrap()
 }
 
 /// For each row of a picture, by how much its pixels are more red than blue on average.
@@ -36,7 +32,7 @@ fn redness(path: &Path) -> Vec<f64> {
 async fn the_north_gets_warmer_and_the_south_colder_on_an_embedded_and_on_a_joined_cluster() {
     let (folder, secret) = (tempfile::tempdir().unwrap(), ClusterSecret::generate());
     let folder = folder.path();
-    let Some(text) = tokio::task::block_in_place(|| run(folder, &secret, &[])) else { return };
+    let text = tokio::task::block_in_place(|| run(folder, &secret, &[]));
     assert!(text.contains("made a record") && text.contains("\n2010 ["), "{text}");
     let rows = redness(&folder.join("anomalies.png"));
     assert!(rows[0] > 10.0 && rows[rows.len() - 1] < -3.0, "{rows:?}");
@@ -48,7 +44,7 @@ async fn the_north_gets_warmer_and_the_south_colder_on_an_embedded_and_on_a_join
     let config = NodeConfig { listen, secret: Some(secret.clone()), ..NodeConfig::new(NodeRole::Auto) };
     let node = Node::start(config).await.unwrap();
     let args = ["--join", &node.listen_addrs()[0].to_string(), "--picture", "joined.png"];
-    let text = tokio::task::block_in_place(|| run(folder, &secret, &args)).unwrap();
+    let text = tokio::task::block_in_place(|| run(folder, &secret, &args));
     assert!(!text.contains("made a record"), "{text}");
     assert!(fs::read(folder.join("joined.png")).unwrap() == fs::read(folder.join("anomalies.png")).unwrap());
     node.shutdown().await;

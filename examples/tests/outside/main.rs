@@ -5,3 +5,11 @@
 #[cfg(feature = "array")]
 mod array;
 mod stackoverflow;
+
+/// The path of an example beside this test's binary.
+fn example(name: &str) -> std::path::PathBuf {
+    let binary = std::env::current_exe().unwrap();
+    let path = binary.ancestors().nth(2).unwrap().join("examples").join(name);
+    assert!(path.exists(), "the example {name} was not built: run `cargo build --examples --features array` first");
+    path
+}

@@ -1,31 +1,22 @@
 //! The command of the main job from the outside: its output, and errors for wrong input.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output};
 
 use starling::bag::{Bag, WriteOptions};
 use starling::{Cluster, Node, NodeConfig, NodeRole};
 
-/// The path of the example beside this test's binary. `None`, with a printed reason, if the examples were not built.
-fn example() -> Option<PathBuf> {
-    let folder = std::env::current_exe().ok()?.parent()?.parent()?.to_owned();
-    let path = folder.join("examples/stackoverflow");
-    if !path.exists() {
-        eprintln!("skipped: the example was not built: run `cargo build --examples` first");
-        return None;
-    }
-    Some(path)
-}
+use crate::example;
 
-fn run(home: &Path, args: &[&str]) -> Option<Output> {
-    let mut command = Command::new(example()?);
+fn run(home: &Path, args: &[&str]) -> Output {
+    let mut command = Command::new(example("stackoverflow"));
     command.args(args).env("HOME", home).env_remove("XDG_CACHE_HOME").env_remove("XDG_CONFIG_HOME");
-    Some(command.env_remove("STARLING_SECRET").output().unwrap())
+    command.env_remove("STARLING_SECRET").output().unwrap()
 }
 
 /// The command must fail with this exit code and with one error line that contains all of `parts`.
 fn fails(home: &Path, args: &[&str], code: i32, parts: &[&str]) {
-    let Some(output) = run(home, args) else { return };
+    let output = run(home, args);
     let text = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{args:?}: {text}");
     let error = text.lines().find(|line| line.starts_with("error: ")).unwrap_or_else(|| panic!("{args:?}: {text}"));
@@ -39,7 +30,7 @@ fn fails(home: &Path, args: &[&str], code: i32, parts: &[&str]) {
 fn the_default_input_is_made_once_and_reported_on_as_json() {
     let home = tempfile::tempdir().unwrap();
     for said in ["made Stack Overflow-like posts", "made before"] {
-        let Some(output) = run(home.path(), &["--size", "2M", "--output", "json"]) else { return };
+        let output = run(home.path(), &["--size", "2M", "--output", "json"]);
         assert!(String::from_utf8_lossy(&output.stderr).contains(said));
         let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
         assert!(report["records"].as_u64().unwrap() > 1000);
@@ -50,7 +41,7 @@ fn the_default_input_is_made_once_and_reported_on_as_json() {
 #[test]
 fn the_tables_are_all_there() {
     let home = tempfile::tempdir().unwrap();
-    let Some(output) = run(home.path(), &["--size", "1M"]) else { return };
+    let output = run(home.path(), &["--size", "1M"]);
     let text = String::from_utf8_lossy(&output.stdout);
     for heading in ["posts by type", "top tags", "questions a month", "top answerers", "time to accepted answer"] {
         assert!(text.contains(&format!("\n{heading}  (")), "no {heading} in:\n{text}");
@@ -186,14 +177,14 @@ fn pack(pattern: &Path, text: String) -> String {
 }
 
 /// The report on the posts at `input`, without the fields that depend on the file's size and on the machine.
-fn facts(home: &Path, input: &str, more: &[&str]) -> Option<serde_json::Value> {
+fn facts(home: &Path, input: &str, more: &[&str]) -> serde_json::Value {
     let args = [&["--input", input, "--output", "json", "--block-size", "4K"][..], more].concat();
-    let output = run(home, &args)?;
+    let output = run(home, &args);
     assert!(output.status.success(), "{input}: {}", String::from_utf8_lossy(&output.stderr));
     let mut report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let fields = report.as_object_mut().unwrap();
     assert!(fields.remove("timings").is_some() && fields.remove("input_bytes").is_some());
-    Some(report)
+    report
 }
 
 #[test]
@@ -206,7 +197,7 @@ fn every_form_of_the_same_posts_gives_the_same_report() {
     };
     let posts = posts();
     let plain = csv(&posts, "\n", |_, text| clean(text));
-    let Some(expected) = facts(home.path(), &write("clean.csv", &plain), &[]) else { return };
+    let expected = facts(home.path(), &write("clean.csv", &plain), &[]);
     assert_eq!(expected["records"], 120);
     assert_eq!(expected["questions_with_accepted_answer"], 20);
     assert_eq!(expected["mean_hours_to_accepted_answer"], 2.5);
@@ -220,7 +211,7 @@ fn every_form_of_the_same_posts_gives_the_same_report() {
         pack(&home.path().join("pandas-*.csv.gz"), from_pandas(&posts)),
         pack(&home.path().join("Posts-*.xml.gz"), dumped(&posts)),
     ] {
-        assert_eq!(facts(home.path(), &input, &[]).unwrap(), expected, "{input}");
+        assert_eq!(facts(home.path(), &input, &[]), expected, "{input}");
     }
 }
 
