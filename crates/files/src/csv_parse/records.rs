@@ -22,6 +22,10 @@ pub struct RecordBuffer {
     start: usize,
     end: usize,
     at_end: bool,
+    /// The length of the unfinished record when it was last scanned.
+    scanned_bytes: usize,
+    /// True until a long unfinished record has doubled. Scanning it after each short read would take quadratic time.
+    is_gathering: bool,
     preamble: Preamble,
     title_bytes: usize,
     has_header: bool,
@@ -63,6 +67,8 @@ impl RecordBuffer {
             start: 0,
             end: 0,
             at_end: false,
+            scanned_bytes: 0,
+            is_gathering: false,
             preamble: if offset == 0 { Preamble::Mark } else { Preamble::Passed },
             title_bytes: usize::try_from(dialect.head).unwrap_or(usize::MAX),
             has_header,
@@ -72,6 +78,9 @@ impl RecordBuffer {
     /// Moves to the next record. With `KEEPS_EMPTY_LINES`, an empty line is a record of one empty field.
     #[inline(always)]
     pub fn advance<const KEEPS_EMPTY_LINES: bool>(&mut self) -> NextRecord {
+        if self.is_gathering {
+            return NextRecord::More;
+        }
         if self.preamble != Preamble::Passed
             && let Some(stop) = self.skip_preamble()
         {
@@ -95,7 +104,10 @@ impl RecordBuffer {
                 (end, NextRecord::Record { bytes: base + start..base + end, fields })
             }
             FoundRecord::Nothing(nbytes) => (nbytes, NextRecord::Done),
-            FoundRecord::More(nbytes) => (nbytes, NextRecord::More),
+            FoundRecord::More(nbytes) => {
+                self.scanned_bytes = self.end - base - nbytes;
+                (nbytes, NextRecord::More)
+            }
             FoundRecord::Unclosed(at) => (0, NextRecord::Unclosed(base + at)),
         };
         self.start += nbytes;
@@ -162,11 +174,12 @@ impl RecordBuffer {
 
     /// Drops the consumed text, and returns the room for more.
     pub fn room(&mut self) -> &mut [u8] {
-        self.buffer.copy_within(self.start..self.end, 0);
+        if self.start > 0 {
+            self.buffer.copy_within(self.start..self.end, 0);
+        }
         self.end -= self.start;
         (self.start, self.spans_start) = (0, 0);
         if self.buffer.len() - self.end < READ_BYTES / 2 {
-            // The buffer doubles for a long record, so that scanning the record again stays linear.
             self.buffer.resize((self.buffer.len() * 2).max(READ_BYTES), 0);
         }
         &mut self.buffer[self.end..]
@@ -176,6 +189,8 @@ impl RecordBuffer {
     pub fn filled(&mut self, nbytes: usize) {
         self.end += nbytes;
         self.at_end |= nbytes == 0;
+        self.is_gathering =
+            !self.at_end && self.scanned_bytes > READ_BYTES && self.end - self.start < 2 * self.scanned_bytes;
     }
 
     /// Takes the memory for reuse, unless it has grown for a very long record. The text is lost.
@@ -183,5 +198,37 @@ impl RecordBuffer {
         (self.start, self.spans_start, self.end) = (0, 0, 0);
         let buffer = std::mem::take(&mut self.buffer);
         if buffer.len() <= 4 * READ_BYTES { buffer } else { Vec::new() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::csv_parse::Given;
+
+    /// The lengths of the records of a text that arrives in pieces of 1 KiB, and the reason why they end.
+    fn split(text: &str) -> (Vec<usize>, NextRecord) {
+        let (dialect, _) = Dialect::look("a.csv", b"a,b\n1,2\n", true, &Given::default()).unwrap();
+        let mut records = RecordBuffer::new(&dialect, true, &[0, 1], 0, Vec::new());
+        let (mut pieces, mut lengths) = (text.as_bytes().chunks(1024), Vec::new());
+        loop {
+            match records.advance::<false>() {
+                NextRecord::Record { bytes, .. } => lengths.push(bytes.len()),
+                NextRecord::More => {
+                    let piece = pieces.next().unwrap_or_default();
+                    records.room()[..piece.len()].copy_from_slice(piece);
+                    records.filled(piece.len());
+                }
+                stop => return (lengths, stop),
+            }
+        }
+    }
+
+    /// A scan after each piece would go through 128 GiB here.
+    #[test]
+    fn a_long_record_in_short_reads_is_split_in_linear_time() {
+        let long = "x".repeat(16 << 20);
+        assert_eq!(split(&format!("a,b\n1,\"{long}\"\n2,3\n")), (vec![long.len() + 5, 4], NextRecord::Done));
+        assert_eq!(split(&format!("a,b\n2,3\n1,\"{long}")), (vec![4], NextRecord::Unclosed(2)));
     }
 }
