@@ -34,7 +34,9 @@ fn samples() -> datafusion::error::Result<Vec<bytes::Bytes>> {
         decode(&bytes, &CONTEXT)?;
         Ok(bytes)
     };
-    [source, keys, filter].into_iter().map(checked).collect()
+    // The values of subqueries, whose first message claims to have 2 GiB.
+    let overlong_values = bytes::Bytes::from_static(&[8, 0, 0, 0, 255, 255, 255, 255, 255, 255, 255, 127]);
+    [source, keys, filter].into_iter().map(checked).chain([Ok(overlong_values)]).collect()
 }
 
 #[test]

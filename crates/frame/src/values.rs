@@ -1,11 +1,11 @@
 //! Encodes scalar values for workers as Arrow IPC, since DataFusion's messages lack some types and all metadata.
 
-use std::io::Cursor;
 use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::buffer::Buffer;
 use datafusion::arrow::datatypes::{Field, FieldRef, Schema};
-use datafusion::arrow::ipc::reader::StreamReader;
+use datafusion::arrow::ipc::reader::StreamDecoder;
 use datafusion::arrow::ipc::writer::StreamWriter;
 use datafusion::common::ScalarValue;
 use datafusion::error::{DataFusionError, Result};
@@ -31,7 +31,8 @@ pub(super) fn encode(values: impl IntoIterator<Item = (Field, ScalarValue)>) -> 
 /// The bytes do not come from [`encode`].
 pub(super) fn decode(bytes: &[u8]) -> Result<Vec<(FieldRef, ScalarValue)>> {
     let none = || DataFusionError::Plan("the encoding of scalar values must have one row".to_owned());
-    let row = StreamReader::try_new(Cursor::new(bytes), None)?.next().ok_or_else(none)??;
+    // Arrow's `StreamReader` would allocate the lengths that the bytes claim.
+    let row = StreamDecoder::new().decode(&mut Buffer::from(bytes))?.ok_or_else(none)?;
     if row.num_rows() != 1 {
         return Err(none());
     }

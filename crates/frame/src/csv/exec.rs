@@ -3,8 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field, SchemaBuilder, SchemaRef};
-use datafusion::arrow::ipc::reader::StreamReader;
+use datafusion::arrow::datatypes::{DataType, Field, SchemaBuilder};
+use datafusion::arrow::ipc::convert::try_schema_from_ipc_buffer;
 use datafusion::arrow::ipc::writer::StreamWriter;
 use datafusion::common::stats::Precision;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
@@ -181,7 +181,7 @@ impl CsvScanExec {
         let (mut wire, rest) =
             postcard::take_from_bytes::<Wire>(bytes).map_err(|error| DataFusionError::External(Box::new(error)))?;
         wire.format.is_strict = rest == [STRICT_MARK];
-        let schema: SchemaRef = StreamReader::try_new(wire.schema.as_slice(), None)?.schema();
+        let schema = Arc::new(try_schema_from_ipc_buffer(&wire.schema)?);
         let columns = schema.fields().len();
         let out_of = |number: &usize| *number >= columns;
         let parts_of =

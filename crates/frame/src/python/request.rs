@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::SchemaRef;
-use datafusion::arrow::ipc::reader::StreamReader;
+use datafusion::arrow::ipc::convert::try_schema_from_ipc_buffer;
 use datafusion::catalog::TableProvider;
 use datafusion::common::plan_datafusion_err;
 use datafusion::error::Result;
@@ -124,7 +124,7 @@ impl TemporaryTable {
 
 /// The schema of an Arrow stream.
 pub(super) fn read_schema(stream: &[u8]) -> Result<SchemaRef> {
-    Ok(StreamReader::try_new(stream, None)?.schema())
+    Ok(Arc::new(try_schema_from_ipc_buffer(stream)?))
 }
 
 fn source_of(locations: &[String], options: &BTreeMap<String, String>) -> Result<TableSource> {
