@@ -1,5 +1,5 @@
-# Builds and tests the wheels, the Debian packages and the images of a tag such as v0.1.0. They become artifacts of the
-# run: nothing is published.
+# Builds and tests the wheels, the sdist, the Debian packages and the images of a tag such as v0.1.0. They become
+# artifacts of the run: nothing is published.
 name: Release
 
 on:
@@ -63,6 +63,19 @@ jobs:
         with:
           name: wheel-${{ runner.os }}-${{ runner.arch }}
           path: target/wheels/*.whl
+          if-no-files-found: error
+
+  sdist:
+    needs: version
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
+      - run: deploy/wheel/installs
+      - uses: actions/upload-artifact@v6
+        with:
+          name: sdist
+          path: target/sdist/*.tar.gz
           if-no-files-found: error
 
   debian:

@@ -19,11 +19,11 @@ pub mod vitals;
 use serde::Serialize;
 
 /// The page as the dashboard serves it. It loads `app.js` and `app.css`.
-pub const INDEX: &str = include_str!("../../../dashboard/dist/index.html");
+pub const INDEX: &str = include_str!("../dist/index.html");
 /// The content of `app.js`.
-pub const SCRIPT: &str = include_str!("../../../dashboard/dist/app.js");
+pub const SCRIPT: &str = include_str!("../dist/app.js");
 /// The content of `app.css`.
-pub const STYLE: &str = include_str!("../../../dashboard/dist/app.css");
+pub const STYLE: &str = include_str!("../dist/app.css");
 
 /// The elements of [`INDEX`] that load the other files.
 const LOADS_SCRIPT: &str = r#"<script type="module" crossorigin src="./app.js"></script>"#;
