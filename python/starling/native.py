@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from starling._client import open_clients
+
 
 class _Text(str):
     """A string that a prompt or a notebook shows without quotes."""
@@ -15,7 +17,8 @@ class _Text(str):
 def explain(*collections: Any) -> str:
     """What `compute` would run on the engine, with its SQL, and why the rest runs as Python's tasks.
 
-    Nothing is computed, and no client is needed. The answer depends on Dask's setting `starling.native`.
+    Nothing is computed, and no client is needed. The answer depends on Dask's setting `starling.native`, and on whether
+    the default client's program has SQL.
 
     Parameters
     ----------
@@ -37,6 +40,8 @@ def explain(*collections: Any) -> str:
     if read_settings().mode is Mode.OFF:
         untested = f", as it is by default with {package}" if (package := untested_package()) else ""
         return _Text(f"Python: everything\n  reason: starling.native is off{untested}")
+    if (client := open_clients.default()) and client._session.no_sql_reason:
+        return _Text(f"Python: everything\n  reason: {client._session.no_sql_reason}")
     from starling._frames import compute
 
     return _Text(compute.explain(list(collections)))

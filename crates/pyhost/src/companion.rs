@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 
 use crate::error::HostError;
 use crate::frame::{Kind, PROTOCOL};
-use crate::session::{Session, Whereabouts, watch_for_suspensions};
+use crate::session::{Session, Whereabouts, no_sql_reason, watch_for_suspensions};
 use crate::slot::Outlet;
 use crate::socket::{FrameReader, FrameWriter, Received};
 
@@ -61,7 +61,9 @@ impl Companion {
     /// The program does not keep to the protocol, or the socket fails.
     pub fn serve(self, cluster: Cluster, hosted: Option<HostedInfo>, runtime: Handle) -> Result<(), HostError> {
         let is_viewer = cluster.mesh().access() == Access::Viewer;
-        self.greet(&json!({"protocol": PROTOCOL, "hosted": hosted, "is_viewer": is_viewer}))?;
+        self.greet(&json!({
+            "protocol": PROTOCOL, "hosted": hosted, "is_viewer": is_viewer, "no_sql_reason": no_sql_reason(),
+        }))?;
         let is_local = hosted.is_some_and(|hosted| hosted.is_local);
         let whereabouts = if is_local { Whereabouts::WithWorkers } else { Whereabouts::Apart };
         if whereabouts == Whereabouts::Apart {

@@ -25,6 +25,8 @@ _END_SECONDS = 10.0
 _LOG = "error,openraft=off,starling_runtime=warn,starling_pyhost=warn"
 """What the companion writes into the program's terminal, unless `STARLING_LOG` says otherwise. It leaves out that nodes
 join and leave, which those of a local cluster do at each start and end."""
+_has_started = False
+"""True after the first companion. Only that one says what a minimal build lacks."""
 
 
 def _folders() -> list[str]:
@@ -44,8 +46,8 @@ def program() -> str:
     found = shutil.which("starling", path=os.pathsep.join(folders)) or shutil.which("starling")
     if found is None:
         raise errors.StarlingError(
-            f"the program 'starling' is neither in {', '.join(folders)} nor in PATH: install the wheel, or name the "
-            "program in STARLING_PROGRAM"
+            f"the program 'starling' is neither in {', '.join(folders)} nor in PATH: install the package with pip, "
+            "or name the program in STARLING_PROGRAM"
         )
     return found
 
@@ -61,11 +63,14 @@ class Companion:
     def __init__(
         self, arguments: Sequence[str], timeout: float | None, environment: dict[str, str], ticket: str | None = None
     ) -> None:
+        global _has_started
         own, its = _os.stream_pair()
         command = [program(), "client", "--fd", str(its.fileno()), *arguments]
         # Other users can read the arguments, and the tasks of a local cluster inherit the environment.
         command += ["--join-from-stdin"] if ticket else []
         inherited = {name: value for name, value in os.environ.items() if not _is_stray_ticket(name, value)}
+        if _has_started:
+            inherited["STARLING_NO_BUILD_NOTE"] = "1"
         try:
             # A session of its own keeps Ctrl-C in the terminal from ending it.
             self._process = subprocess.Popen(
@@ -92,7 +97,9 @@ class Companion:
             self._process.kill()
             self._process.wait()
             raise
+        _has_started = True
         self.session = Session(self.connection)
+        self.session.no_sql_reason = self.hello.get("no_sql_reason")
         self.is_viewer = bool(self.hello.get("is_viewer"))
         """True if the companion has only a viewer ticket."""
         threading.Thread(target=self.session.read, name="starling-reader", daemon=True).start()
@@ -116,7 +123,7 @@ class Companion:
         if answer.get("protocol") != wire.PROTOCOL:
             raise errors.VersionMismatch(
                 f"{program()} speaks version {answer.get('protocol')} of the protocol and this package version "
-                f"{wire.PROTOCOL}: install both from the same wheel"
+                f"{wire.PROTOCOL}: install both from the same build"
             )
         return answer
 

@@ -381,6 +381,8 @@ class Session:
         goes on."""
         self.has_submitted = False
         """True once the client has submitted a call."""
+        self.no_sql_reason: str | None = None
+        """Why the program cannot run queries, and what to do about it. None if it can, or has not said."""
         self.keys = TaskKeys()
         connection.start_writer()
         _sessions.add(self)

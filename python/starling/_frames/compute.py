@@ -93,8 +93,9 @@ def _for_result(roots: list[Expr], settings: Settings) -> Request:
 def _run(client: Client, request: Request, settings: Settings, options: Mapping[str, Any]) -> list[Expr] | None:
     """What is left for Python after the native pieces, or None if it has to do everything."""
     try:
-        plan = make_plan(request)
-        obstacle = _obstacle(client, request, options) if plan.pieces or plan.write else describe(plan)
+        if (obstacle := client._session.no_sql_reason) is None:
+            plan = make_plan(request)
+            obstacle = _obstacle(client, request, options) if plan.pieces or plan.write else describe(plan)
         if obstacle is None:
             rest = [local_result(root) if request.is_result else root for root in run_plan(client, plan)]
             _check_rest(list(filter(is_expr, rest)), request)

@@ -49,6 +49,7 @@ use self::options::{Options, Request};
 use self::panics::catch_panic;
 use self::query::QueryResult;
 use self::replies::{Ends, Failure, REPLIES_MAX, Reply, write_replies};
+pub(crate) use self::query::no_sql_reason;
 pub(crate) use self::suspension::watch_for_suspensions;
 use self::task_stream::StreamState;
 use crate::error::HostError;

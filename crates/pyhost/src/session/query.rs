@@ -57,7 +57,7 @@ impl Session {
         let result =
             Arc::new(QueryResult { rows: OnceLock::new(), partitions: OnceCell::new(), lineage: OnceLock::new() });
         self.answer_as(number, OutputState::Query(Arc::clone(&result)), async move {
-            let QueryAnswerer(answer) = QueryAnswerer::linked().ok_or_else(without_sql)?;
+            let QueryAnswerer(answer) = QueryAnswerer::linked().ok_or_else(|| Failure::other(no_sql_advice()))?;
             match answer(cluster, query, inputs).await.map_err(Failure::other)? {
                 QueryRows::Fetched(rows) => Ok(PyValue::of(rows)),
                 QueryRows::Stored(rows) => {
@@ -101,11 +101,16 @@ impl Session {
     }
 }
 
-fn without_sql() -> Failure {
+/// Why this program answers no queries, if it does not.
+pub(crate) fn no_sql_reason() -> Option<String> {
+    QueryAnswerer::linked().is_none().then(no_sql_advice)
+}
+
+fn no_sql_advice() -> String {
     let program = std::env::current_exe().unwrap_or_default();
-    Failure::other(format!(
-        "{} was built without SQL: name another program in STARLING_PROGRAM, such as the `node` that `cargo build \
-         --release -p node` builds",
+    format!(
+        "{} was built without SQL: install the full program with `pip install \"./python[dask,sql]\"` in the clone, \
+         or name one in STARLING_PROGRAM",
         program.display()
-    ))
+    )
 }
