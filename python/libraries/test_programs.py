@@ -21,7 +21,7 @@ TIMEOUT_SECONDS = 600
 @pytest.mark.parametrize("name", sorted(PROGRAMS), ids=lambda name: name if name in QUICK else f"slow-{name}")
 def test_a_program_passes(name: str, tmp_path: Path) -> None:
     if name in LISTEN_EVERYWHERE and "LOOPBACK_ONLY" not in os.environ:
-        pytest.skip("it opens ports without a secret, and this user cannot make a network namespace")
+        pytest.skip("network-namespaces: it opens ports without a secret, and this user cannot make a namespace")
     command = [sys.executable, *([] if name in WITHOUT_STAND_IN else ["-m", "starling"]), PROGRAMS[name]]
     environment = {**os.environ, "HOME": str(tmp_path)}
     with subprocess.Popen(command, cwd=tmp_path, env=environment, start_new_session=True) as program:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -16,15 +17,26 @@ from starling import Client, _os
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "linux_only: tests something that has no portable form")
+    config.addinivalue_line("markers", "full_program: needs more than the minimal program has, such as SQL")
+    config.addinivalue_line("markers", "minimal_program: tests the program of ./demo")
+    # Tests compare what programs print.
+    os.environ["STARLING_NO_BUILD_NOTE"] = "1"
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if _os.IS_PORTABLE and item.get_closest_marker("linux_only"):
-        pytest.skip("this has no portable form")
+        pytest.skip("portable-form: this has none")
 
 
-@pytest.fixture(scope="session", autouse=True)
-def program() -> str:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Deselects the tests that are for the other build of the program."""
+    has_sql = subprocess.run([find_program(), "sql", "--help"], capture_output=True).returncode == 0
+    mark = "minimal_program" if has_sql else "full_program"
+    config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker(mark)])
+    items[:] = [item for item in items if not item.get_closest_marker(mark)]
+
+
+def find_program() -> str:
     """The path of the program that clients start. Without it no test runs."""
     path = os.environ.get("STARLING_PROGRAM")
     if not path or shutil.which(path) is None:
@@ -32,6 +44,11 @@ def program() -> str:
         advice = "build it with `cargo build -p node`, and set STARLING_PROGRAM to its absolute path"
         pytest.exit(f"the tests need the program `node`, but {problem}: {advice}", pytest.ExitCode.USAGE_ERROR)
     return path
+
+
+@pytest.fixture(scope="session")
+def program() -> str:
+    return find_program()
 
 
 @pytest.fixture(scope="module")

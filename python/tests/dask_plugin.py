@@ -142,4 +142,4 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         name = getattr(item, "originalname", item.name)
         names = (name, item.name, f"{item.path.stem}::{name}", f"{item.path.parents[1].name}::{name}")
         if reason := next(filter(None, map(reasons.get, names)), None):
-            item.add_marker(pytest.mark.xfail(reason=reason, strict=False))
+            item.add_marker(pytest.mark.xfail(reason=reason, strict=True))

@@ -98,6 +98,7 @@ def main() -> int:
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
     # Long tracebacks print arguments, and a test that is known to fail has an array whose memory it has closed.
     command = [sys.executable, "-m", "pytest", "-q", "--tb=short", *chosen, *options]
+    command += ["-p", "skips_plugin", "--skips-need=upstream-suite"]
     return subprocess.run(command, env=environment).returncode
 
 

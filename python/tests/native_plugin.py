@@ -19,7 +19,8 @@ def _native():
 def pytest_collection_modifyitems(items):
     for item in items:
         if item.name == "test_filter_merge":
-            item.add_marker(pytest.mark.xfail(reason="expects the labels of Dask's optimizer, and not those of pandas"))
+            reason = "expects the labels of Dask's optimizer, and not those of pandas"
+            item.add_marker(pytest.mark.xfail(reason=reason, strict=True))
 
 
 def pytest_sessionfinish(session):

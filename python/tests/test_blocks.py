@@ -60,7 +60,7 @@ def test_huge_pages_are_mapped_whole(monkeypatch: pytest.MonkeyPatch) -> None:
     before = figure("/proc/self/smaps_rollup", "ShmemPmdMapped")
     pieces = [wire.Value(*wire.encode([bytes(4 * MIB)])).pieces()[0] for _ in range(4)]
     if memfd._to_skip or not memfd._has_huge_pages():
-        pytest.skip("the system gives no huge pages")
+        pytest.skip("huge-pages: the system gives no huge pages")
     assert not any(piece[0] for piece in pieces)
     assert figure("/proc/self/smaps_rollup", "ShmemPmdMapped") > before
 
@@ -85,7 +85,7 @@ def use_temporaries(count: int) -> int:
     return resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before
 
 
-@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has the settings")
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="glibc: only glibc has the settings")
 @pytest.mark.linux_only
 def test_freed_memory_is_used_again_and_given_back_when_idle() -> None:
     def work() -> tuple[int, int, int]:

@@ -11,7 +11,7 @@ from pandas.testing import assert_frame_equal
 
 from starling._frames import settings, shuffle
 
-pytestmark = pytest.mark.skipif(bool(settings.untested_package()), reason="other versions use Dask's tasks")
+pytestmark = pytest.mark.skipif(bool(settings.untested_package()), reason="versions: others use Dask's tasks")
 
 SHAPES = {
     "plain": lambda data, number: data,

@@ -28,7 +28,7 @@ Options = dict[str, Any]
 def options(tmp_path_factory: pytest.TempPathFactory, program: str) -> Iterator[Options]:
     """The arguments of a cluster that uses a server with keys of its own."""
     if not os.path.exists(SSHD):
-        pytest.skip("openssh-server is not installed")
+        pytest.skip("sshd: openssh-server is not installed")
     if os.getuid() == 0:
         os.makedirs("/run/sshd", exist_ok=True)
     folder = tmp_path_factory.mktemp("ssh")

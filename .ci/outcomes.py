@@ -1,0 +1,100 @@
+"""Counts the tests of a step from its output and its records of skips, and prints the summary of `./test`."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from steps import Step
+
+SKIPPED_STATUS = 77
+"""The exit code of a script that has called `.ci/skip`."""
+REASONS_MAX = 4
+"""The number of reasons that the summary prints for each need."""
+
+CARGO_TOTALS = re.compile(r"^(?:test result: \w+\. | +Summary \[.*\] [\d/]+ tests? run: )(.*)$", re.MULTILINE)
+PYTEST_TOTALS = re.compile(r"^(?:=+ )?(\d+ \w+(?:, \d+ \w+)*) in [\d.]+s\b", re.MULTILINE)
+NODEJS_TOTALS = re.compile(r"^(?:#|\N{INFORMATION SOURCE}) (pass|fail) (\d+)$", re.MULTILINE)
+KINDS = {
+    **dict.fromkeys(("passed", "pass"), "passed"),
+    **dict.fromkeys(("failed", "fail", "error", "errors", "timed"), "failed"),
+    "xfailed": "failed as expected",
+    "xpassed": "passed unexpectedly",
+}
+
+
+class Skip(NamedTuple):
+    need: str
+    where: str
+    reason: str
+
+
+class Outcome(NamedTuple):
+    step: Step
+    has_failed: bool
+    seconds: float
+    counts: Counter[str]
+    skips: list[Skip]
+
+    def __str__(self) -> str:
+        verdict = "FAILED" if self.has_failed else "skipped" if set(self.counts) == {"skipped"} else "passed"
+        counts = f" ({format_counts(self.counts)})" if self.counts else ""
+        return f"{verdict} after {self.seconds:.0f} s{counts}"
+
+
+def read_outcome(step: Step, status: int, seconds: float, log: str, records: str) -> Outcome:
+    """The outcome of a step that has ended with this exit code, output and file of skips."""
+    skips = [Skip(*line.split("\t", 2)) for line in dict.fromkeys(records.split("\n")) if line]
+    log = re.sub(r"\x1b\[[\d;]*m", "", log)
+    of_cargo = CARGO_TOTALS.findall(log)
+    totals = [
+        (word, number) for number, word in re.findall(r"(\d+) (\w+)", " ".join(of_cargo + PYTEST_TOTALS.findall(log)))
+    ]
+    counts: Counter[str] = Counter()
+    for word, number in totals + NODEJS_TOTALS.findall(log):
+        if word in KINDS:
+            counts[KINDS[word]] += int(number)
+    counts["skipped"] = len({skip.where for skip in skips})
+    if of_cargo:
+        # Rust's runners count a test that returns early as passed.
+        counts["passed"] -= len({skip.where for skip in skips if ".py" not in skip.where})
+    has_failed = status != 0 and not (status == SKIPPED_STATUS and skips)
+    return Outcome(step, has_failed, seconds, +counts, skips)
+
+
+def format_counts(counts: Counter[str]) -> str:
+    return ", ".join(f"{count:,} {kind}" for kind, count in counts.most_common())
+
+
+def allowed_needs() -> set[str]:
+    lines = (Path(__file__).parent / "allowed-skips").read_text().splitlines()
+    return {line.split()[0] for line in lines if line.strip() and not line.startswith("#")}
+
+
+def print_summary(outcomes: Sequence[Outcome], left_out: Mapping[str, Sequence[Step]], seconds: float) -> bool:
+    """Returns whether the run has passed. Where the variable CI is set, a skip fails it unless its need is allowed."""
+    print("\nSteps:", *(f"  {outcome.step.name:20} {outcome}" for outcome in outcomes), sep="\n")
+    skips = [skip for outcome in outcomes for skip in outcome.skips]
+    needs = sorted({skip.need for skip in skips})
+    if skips:
+        print("\nSkipped (target/logs/*.skips names each test):")
+    for need in needs:
+        reasons = Counter(skip.reason for skip in skips if skip.need == need)
+        print(*(f"  {need}: {count} x {reason}" for reason, count in reasons.most_common(REASONS_MAX)), sep="\n")
+        if len(reasons) > REASONS_MAX:
+            print(f"  {need}: {len(reasons) - REASONS_MAX} further reasons")
+    for title, steps in left_out.items():
+        if steps:
+            print(f"\n{title}:", *(f"  {step.name:20} {step.purpose}" for step in steps), sep="\n")
+
+    problems = [outcome.step.name for outcome in outcomes if outcome.has_failed]
+    if os.environ.get("CI"):
+        problems += [f"{need} is not in .ci/allowed-skips" for need in needs if need not in allowed_needs()]
+    total = format_counts(sum((outcome.counts for outcome in outcomes), Counter[str]())) or "none"
+    print(f"\nTests: {total}, in {seconds // 60:.0f} min {seconds % 60 // 1:.0f} s")
+    print(f"FAILED: {', '.join(problems)}" if problems else "PASSED")
+    return not problems

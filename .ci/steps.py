@@ -1,0 +1,136 @@
+"""The steps of `./test`. Stages run one after the other, and the lanes of a stage side by side."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class Step(NamedTuple):
+    name: str
+    purpose: str
+    command: str
+    """Bash, in the root of the repository."""
+    paths: tuple[str, ...] | None = None
+    """For a slow step: CI runs it only if one of these paths has changed."""
+    is_prerequisite: bool = False
+    """True if later steps cannot run after it has failed."""
+
+
+Stage = list[list[Step]]
+
+# The tests start hundreds of processes, each of which would otherwise compile the packages.
+PYTHON = "env -u PYTHONDONTWRITEBYTECODE ../target/python/bin/python"
+ON_MINIMAL = "export STARLING_PROGRAM=$PWD/target/quick/starling-minimal STARLING_NO_BUILD_NOTE=1; cd python;"
+ON_FULL = "export STARLING_PROGRAM=$PWD/target/debug/node; cd python;"
+# Programs of earlier releases may use what is deprecated, so Clippy must not judge them.
+AS_USER = "env -u RUSTC_WORKSPACE_WRAPPER"
+
+minimal_build = Step("minimal-build", "the program of ./demo", ". .ci/minimal.sh; build_minimal", is_prerequisite=True)
+python_packages = Step("python-packages", "what Python's tests need", "python/check --install", is_prerequisite=True)
+base_build = Step("base-build", "the Rust tests of the base", ".ci/rust-tests base --no-run", is_prerequisite=True)
+rust_base = Step("rust-base", "the Rust crates of the minimal program", ".ci/rust-tests base")
+python_base = Step("python-base", "the Python package on real nodes", f"{ON_MINIMAL} {PYTHON} -m pytest --quiet")
+dask_suites = Step(
+    "dask-suites", "a part of Dask's and xarray's own tests", f"{ON_MINIMAL} {PYTHON} tests/dask_suites.py --quick"
+)
+
+BASE: list[Stage] = [
+    [[minimal_build], [python_packages]],
+    [[base_build, rust_base, dask_suites], [python_base]],
+]
+
+full_build = Step(
+    "full-build",
+    "the full program and its tests, unoptimized",
+    "nice .ci/rust-tests full --no-run",
+    is_prerequisite=True,
+)
+lints = Step(
+    "lints",
+    "format, lints and types of Rust, Python and scripts; licences",
+    """cargo fmt --all --check; python/check --lint; bench/check; .ci/lint-python target/python .ci docs/site
+    .ci/lint-python target/python python/examples
+    .ci/lint-python --no-types target/python crates integration-tests/{platforms,tests,upgrade}
+    .ci/deny; .ci/lint-shell""",
+)
+runner = Step(
+    "runner",
+    "./test itself, the check of tools, and the cache",
+    "target/python/bin/python -B -m pytest --quiet -p no:cacheprovider .ci; .ci/check-cache",
+)
+manual = Step("manual", "the site of the manual, with its links", "docs/site/build")
+rust_full = Step("rust-full", "SQL, arrays, file formats, the simulation, whole clusters", ".ci/rust-tests full")
+rust_docs = Step(
+    "rust-docs", "Rust's documentation and its examples", "RUSTDOC=$PWD/.ci/rustdoc nice .ci/rust-tests doc"
+)
+python_full = Step(
+    "python-full",
+    "the Python tests that need SQL, and Dask's tests on the engine",
+    f"{ON_FULL} {PYTHON} -m pytest --quiet -m full_program; {PYTHON} tests/dask_suites.py --quick --native",
+)
+promises = Step("promises", "programs, files and the API of earlier releases", "integration-tests/compat/check")
+maintainer_checks = Step(
+    "maintainer-checks",
+    "the maintainers' own checks of earlier releases, in ../shared",
+    f"""[ -d ../shared/compat ] || {{ .ci/skip shared-folder "there is no ../shared/compat"; exit 77; }}
+    ../shared/compat/check-python target/debug/node target/python/bin/python
+    {AS_USER} CARGO_TARGET_DIR=$PWD/target/released ../shared/compat/check""",
+)
+libraries = Step("libraries", "programs of libraries that use Dask", "python/libraries/check --quick")
+
+page = Step("page", "the dashboard in a browser", "dashboard/check", ("dashboard",))
+page_on_nodes = Step(
+    "page-on-nodes",
+    "the dashboard in a browser, on real nodes",
+    "STARLING_PROGRAM=target/debug/node dashboard/check --nodes",
+    ("dashboard", "crates/observe", "crates/page"),
+)
+deploy_lints = Step("deploy-lints", "playbooks and manifests", "deploy/check/lint", ("deploy",))
+bench = Step("bench", "the tests of the benchmarks", ".ci/rust-tests bench", ("bench", "starling/src", "Cargo.lock"))
+portable = Step(
+    "portable",
+    "the code for systems other than Linux",
+    "integration-tests/platforms/portable",
+    ("integration-tests/platforms", "runtime/src/os", "python/starling/_os.py", "crates/pyhost/src/socket.rs"),
+)
+large_data = Step(
+    "large-data",
+    "jobs that are larger than memory",
+    ".ci/rust-tests full --run-ignored only -E 'test(/^memory::larger_than_memory::/)'",
+    ("integration-tests/tests/clusters/memory", "runtime/src/store"),
+)
+outside = Step(
+    "outside",
+    "a user's crate with the newest dependencies",
+    f"{AS_USER} integration-tests/outside/check",
+    ("integration-tests/outside", "crates/macros", "Cargo.toml"),
+)
+upgrade = Step(
+    "upgrade",
+    "rolling upgrades from the previous protocol",
+    f"{AS_USER} integration-tests/upgrade/check target/debug/node",
+    ("integration-tests/upgrade", "crates/core/src/wire.rs", "crates/layouts", "crates/link", "crates/quorum"),
+)
+rehearsal = Step(
+    "rehearsal",
+    "the playbooks on three hosts",
+    "deploy/rehearsal/run target/debug/node target/debug/examples/stackoverflow",
+    ("deploy/ansible", "deploy/bootstrap", "deploy/rehearsal", "deploy/systemd"),
+)
+installs = Step(
+    "installs",
+    "installs from an sdist, a wheel and a git URL",
+    f"{AS_USER} deploy/wheel/installs",
+    ("deploy/wheel/installs", "python/pyproject.toml", "python/program"),
+)
+
+REST: list[Stage] = [
+    # The build often has work for one core only.
+    [[full_build], [lints, runner, manual, page, deploy_lints]],
+    # Clusters with timers have the machine to themselves.
+    [[rust_full, portable, page_on_nodes]],
+    [[rust_docs, promises, maintainer_checks], [python_full, libraries]],
+    [[bench, large_data]],
+    # The hosts of the rehearsal often wait, and leave a core free.
+    [[outside, upgrade, installs], [rehearsal]],
+]
