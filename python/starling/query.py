@@ -45,7 +45,7 @@ class Table:
     files
         A path, a glob or a URL, or a list of these.
     **options
-        The options of `node sql --option`, and `format` for files whose names do not tell it. A value is a string,
+        The options of `starling sql --option`, and `format` for files whose names do not tell it. A value is a string,
         number, boolean, date or datetime; a list for `nulls`; a dict for `types`. `None` leaves the default. The query
         fails for an unknown option, and lists the known ones.
 
@@ -213,7 +213,7 @@ def _option_string(name: str, value: object) -> str:
         return ",".join(f"{key}:{_option_string(name, item)}" for key, item in value.items())
     if isinstance(value, (list, tuple)):
         return ",".join(_option_string(name, item) for item in value)
-    raise TypeError(f"option {name} is a {type(value).__qualname__}: give a string, as for `node sql --option`")
+    raise TypeError(f"option {name} is a {type(value).__qualname__}: give a string, as for `starling sql --option`")
 
 
 def _paths(name: str, table: object) -> list[str]:

@@ -3,6 +3,8 @@
 //!
 //! `starling_core` decides where and when a task runs; this crate carries its decisions out.
 
+#[doc(hidden)]
+pub mod command;
 pub mod deep;
 pub mod executor;
 #[cfg(any(test, feature = "fuzzing"))]

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
 use starling_actors::{AccessControl, AccessError, Confirmation, ConnectOptions, MemberProblem, raise_open_files};
+use starling_runtime::command::command_name;
 use starling_runtime::mesh::{DEFAULT_PORT, MeshError};
 use starling_runtime::secret::{ClusterSecret, Ticket, TicketError, TicketId, TicketRole};
 
@@ -108,8 +109,9 @@ pub(super) fn ticket(options: &TicketOptions) -> Result<(), CliError> {
     print(format_args!("{}", ticket.to_text()))?;
     let id = ticket.id();
     eprint_line(format_args!(
-        "this {role} ticket has the id {id}, and expires in {}; to end it sooner: node ticket revoke {id}",
-        units::span(options.expires)
+        "this {role} ticket has the id {id}, and expires in {}; to end it sooner: {} ticket revoke {id}",
+        units::span(options.expires),
+        command_name()
     ));
     Ok(())
 }

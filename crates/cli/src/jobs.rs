@@ -8,6 +8,7 @@ use starling_actors::Cluster;
 use starling_core::explain::Why;
 use starling_core::ids::JobId;
 use starling_core::wire::JobSummary;
+use starling_runtime::command::command_name;
 use starling_runtime::task::{Call, ClientError, Future, Tasks};
 use starling_runtime::value::Value;
 use tokio::task::JoinSet;
@@ -303,7 +304,9 @@ async fn forget_job(cluster: &impl JobsClient, job: JobId) -> Result<String, Cli
 /// Submits the call as a detached job. Returns the job's id for standard output, and a message for the user.
 pub(super) async fn detach(cluster: &impl JobsClient, call: Call<Value>) -> Result<(String, String), CliError> {
     let job = cluster.detach(call).await?.0;
-    Ok((job.to_string(), format!("job {job} continues without this client; its result: node result {job} --wait")))
+    let message =
+        format!("job {job} continues without this client; its result: {} result {job} --wait", command_name());
+    Ok((job.to_string(), message))
 }
 
 fn json(value: &(impl Serialize + ?Sized)) -> Result<String, CliError> {

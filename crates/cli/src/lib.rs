@@ -2,16 +2,17 @@
 //! cluster, or read a record that a scheduler has left.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
-use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgMatches, FromArgMatches, Parser, Subcommand};
 use starling_actors::{AccessError, ActorsError, ClusterError, NodeError};
 use starling_core::ids::{JobId, TaskId};
 use starling_core::record::ReadError;
 use starling_files::FilesError;
+use starling_runtime::command::{command_name, set_command_name};
 use starling_runtime::secret::{SecretError, TicketError, take_from_environment};
 use starling_runtime::store::MemoryConfigError;
 use starling_runtime::task::{ClientError, JsonCallError, JsonResultError};
@@ -29,6 +30,7 @@ mod data;
 mod doctor;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
+mod help;
 mod jobs;
 mod launch;
 mod lifeline;
@@ -198,14 +200,18 @@ enum CliError {
     #[error("the scheduler file {} cannot be written: {source}", .path.display())]
     WriteSchedulerFile { path: PathBuf, source: std::io::Error },
     #[error(
-        "no cluster was found by the scheduler file {}: {problem}; start one with `node --role scheduler --scheduler-file FILE`",
-        .path.display()
+        "no cluster was found by the scheduler file {}: {problem}; start one with `{command} --role scheduler \
+         --scheduler-file FILE`",
+        .path.display(),
+        command = command_name()
     )]
     NotFoundByFile { path: PathBuf, problem: String },
     #[error("no node answers at {0}: start one there, or check the addresses")]
     NoAnswer(String),
     #[error(
-        "after {seconds} s {missing}: start more with `node --join ADDRESS`, or wait longer with --timeout SECONDS"
+        "after {seconds} s {missing}: start more with `{command} --join ADDRESS`, or wait longer with \
+         --timeout SECONDS",
+        command = command_name()
     )]
     StillMissing { seconds: u64, missing: String },
     #[error(transparent)]
@@ -257,9 +263,9 @@ enum CliError {
     Call(#[from] JsonCallError),
     #[error(transparent)]
     Result(#[from] JsonResultError),
-    #[error("there is no detached job {}: `node jobs` lists the jobs", .0.0)]
+    #[error("there is no detached job {}: `{command} jobs` lists the jobs", .0.0, command = command_name())]
     NoSuchJob(JobId),
-    #[error("there is no job {}: `node jobs` lists the jobs", .0.0)]
+    #[error("there is no job {}: `{command} jobs` lists the jobs", .0.0, command = command_name())]
     NoJobToCancel(JobId),
     #[error("job {} has {done} of its {of} results: give --wait to wait for the others", .job.0)]
     Unfinished { job: JobId, done: usize, of: usize },
@@ -281,7 +287,10 @@ enum CliError {
         #[source]
         error: ReadError,
     },
-    #[error("task {0} is not in this record: `node replay FILE` lists its jobs and failures")]
+    #[error(
+        "task {0} is not in this record: `{command} replay FILE` lists its jobs and failures",
+        command = command_name()
+    )]
     NotRecorded(TaskId),
     #[error(transparent)]
     Stopped(starling_actors::Stopped),
@@ -387,20 +396,23 @@ pub fn check(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Res
 
 /// Reads arguments, and returns them also by the names of the options.
 fn read_args(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<(Cli, ArgMatches), clap::Error> {
-    let mut command = Cli::command();
+    let mut command = help::command_named(command_name());
     let matches = command.try_get_matches_from_mut(args)?;
     let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
     Ok((cli, matches))
 }
 
-/// Runs the command with these arguments, of which the first is the program's name. The exit code is 2 for wrong
-/// arguments and 1 for any other failure.
+/// Runs the command with these arguments, of which the first is the program's name. Help texts and messages call the
+/// command by its file name. The exit code is 2 for wrong arguments and 1 for any other failure.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     // Only here may there be no other thread yet.
     take_from_environment();
     #[cfg(target_os = "linux")]
     small_pages::use_until_heap_is_large();
     let args: Vec<OsString> = args.into_iter().collect();
+    if let Some(program) = args.first().map(Path::new) {
+        set_command_name(ssh::starter_of_copy(program).as_deref().unwrap_or(program));
+    }
     let (cli, matches) = match read_args(&args) {
         Ok(read) => read,
         Err(error) => {

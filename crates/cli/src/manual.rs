@@ -1,11 +1,13 @@
 //! `node completions` and `node man`, which describe the command to shells and to `man`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use clap::{Args, CommandFactory};
+use clap::Args;
 use clap_complete::aot::{Shell, generate};
+use starling_runtime::command::command_name;
 
-use super::{Cli, CliError, print_text};
+use super::help::command_named;
+use super::{CliError, print_text};
 
 /// The options of `node completions`.
 #[derive(Debug, Args)]
@@ -38,9 +40,12 @@ struct NameOption {
 }
 
 impl NameOption {
-    fn get(&self) -> String {
-        let called = || Some(Path::new(&std::env::args_os().next()?).file_name()?.to_string_lossy().into_owned());
-        self.name.clone().or_else(called).unwrap_or_else(|| "node".to_owned())
+    fn get(&self) -> &'static str {
+        match &self.name {
+            // clap takes only a static name, and a process gets here once.
+            Some(name) => name.clone().leak(),
+            None => command_name(),
+        }
     }
 }
 
@@ -49,16 +54,15 @@ pub(super) fn completions(options: &CompletionsOptions) -> Result<(), CliError> 
     print_text(&completions_of(options.shell, options.name.get()))
 }
 
-fn completions_of(shell: Shell, name: String) -> String {
+fn completions_of(shell: Shell, name: &'static str) -> String {
     let mut text = Vec::new();
-    generate(shell, &mut Cli::command(), name, &mut text);
+    generate(shell, &mut command_named(name), name, &mut text);
     String::from_utf8_lossy(&text).into_owned()
 }
 
 /// Writes a page for the command and one for each subcommand.
 pub(super) fn man(options: &ManOptions) -> Result<(), CliError> {
-    let name = options.name.get();
-    let command = Cli::command().display_name(name.clone()).bin_name(name);
+    let command = command_named(options.name.get());
     let written = std::fs::create_dir_all(&options.directory)
         .and_then(|()| clap_mangen::generate_to(command, &options.directory));
     written.map_err(|source| CliError::WriteManual { directory: options.directory.clone(), source })
@@ -70,7 +74,7 @@ mod tests {
 
     #[test]
     fn the_completions_of_bash_are_for_the_name_of_the_command() {
-        let text = completions_of(Shell::Bash, "starling".to_owned());
+        let text = completions_of(Shell::Bash, "starling");
         assert!(text.contains("complete -F _starling"), "{text}");
     }
 

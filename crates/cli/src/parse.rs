@@ -7,6 +7,7 @@ use starling_actors::RecordConfig;
 use starling_core::ids::{JobId, TaskId};
 use starling_core::spec::{Amount, NAME_BYTES_MAX, REQUIREMENTS_MAX, Resources};
 use starling_files::Targets;
+use starling_runtime::command::command_name;
 use starling_runtime::mesh::{Multiaddr, parse_addr};
 
 use super::CliError;
@@ -106,8 +107,9 @@ pub(super) fn parse_task(text: &str) -> Result<TaskId, String> {
 
 /// Parses a job's id as `node jobs` prints it.
 pub(super) fn parse_job(text: &str) -> Result<JobId, String> {
-    let job =
-        text.parse().map_err(|_| format!("{text} is not a job's id: write the number that `node jobs` prints"))?;
+    let job = text
+        .parse()
+        .map_err(|_| format!("{text} is not a job's id: write the number that `{} jobs` prints", command_name()))?;
     Ok(JobId(job))
 }
 

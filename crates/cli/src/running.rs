@@ -1,11 +1,11 @@
 //! Runs a node until it stops or is told to, and says so to people, to the service manager and in the scheduler file.
 
-use std::ffi::OsStr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
 
 use starling_actors::{ConnectOptions, MeshOptions, Node, NodeConfig, NodeRole, Stopped};
+use starling_runtime::command::command_name;
 use starling_runtime::mesh::Multiaddr;
 use starling_runtime::secret::ClusterSecret;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -219,7 +219,7 @@ async fn start(
 fn ready_line(node: &Node, listens: bool) -> String {
     let id = node.id();
     let join = || for_others(&node.listen_addrs()).first().map_or("ADDRESS".to_owned(), ToString::to_string);
-    let command = command_name(&std::env::args_os().next().unwrap_or_default());
+    let command = command_name();
     match node.role() {
         NodeRole::Scheduler => {
             format!("scheduler {id}{IS_READY}; on the other machines run: {command} --join {}", join())
@@ -229,12 +229,6 @@ fn ready_line(node: &Node, listens: bool) -> String {
         NodeRole::Joining | NodeRole::Worker if listens => format!("worker {id}{IS_READY}"),
         NodeRole::Joining | NodeRole::Worker => format!("worker {id}{IS_READY}; it opens no port"),
     }
-}
-
-/// The command that starts a node, by the path of this program. Packages install it as `starling`, and their users'
-/// `node` may be Node.js.
-fn command_name(program: &OsStr) -> &'static str {
-    if Path::new(program).ends_with("starling") { "starling" } else { "node" }
 }
 
 /// The message of a worker whose outputs are all on other workers.
@@ -343,13 +337,6 @@ mod tests {
     use starling_runtime::mesh::parse_addr;
 
     use super::*;
-
-    #[test]
-    fn the_command_to_join_has_the_name_that_a_package_installs() {
-        assert_eq!(command_name(OsStr::new(".venv/bin/starling")), "starling");
-        assert_eq!(command_name(OsStr::new("starling")), "starling");
-        assert_eq!(command_name(OsStr::new("starling/target/release/node")), "node");
-    }
 
     #[test]
     fn only_a_second_ctrl_c_hastens_a_node() {

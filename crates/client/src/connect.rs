@@ -10,6 +10,7 @@ use starling_core::directory::NodeInfo;
 use starling_core::ids::{JobId, NodeId, Term};
 use starling_core::wire::{FromClient, ToClient};
 use starling_remote::Actors;
+use starling_runtime::command::command_name;
 use starling_runtime::mesh::{Access, Link, LinkSender, Mesh, MeshError, MeshEvent, Multiaddr};
 use starling_runtime::task::ClientError;
 use tokio::runtime::Handle;
@@ -136,7 +137,7 @@ async fn no_scheduler(mesh: &Mesh, at: &str, error: Option<MeshError>) -> Cluste
     let reason = match (why_nobody_leads(mesh).await, error) {
         (Some(reason), _) => reason,
         (None, Some(error)) => return error.into(),
-        (None, None) => "its mesh has no scheduler: start one with `node --role scheduler`".to_owned(),
+        (None, None) => format!("its mesh has no scheduler: start one with `{} --role scheduler`", command_name()),
     };
     ClusterError::NoScheduler(if at.is_empty() { reason } else { format!("connected to {at}, but {reason}") })
 }

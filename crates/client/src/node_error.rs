@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use starling_link::LinkRefusal;
 use starling_quorum::QuorumError;
+use starling_runtime::command::command_name;
 use starling_runtime::mesh::{MeshError, Multiaddr};
 use starling_runtime::recorder::RecordError;
 use starling_runtime::store::StoreStartError;
@@ -20,8 +21,9 @@ pub enum NodeError {
     Thread(#[from] std::io::Error),
     /// Nobody leads the mesh that was joined at this address.
     #[error(
-        "joined the mesh at {0}, but nobody leads it: start a scheduler with `node --role scheduler`, or restart the \
-         voters that `node status` shows as down"
+        "joined the mesh at {0}, but nobody leads it: start a scheduler with `{command} --role scheduler`, or \
+         restart the voters that `{command} status` shows as down",
+        command = command_name()
     )]
     NoScheduler(Multiaddr),
     /// The scheduler's events cannot be recorded in this file.

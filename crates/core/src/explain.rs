@@ -179,7 +179,7 @@ impl fmt::Display for Explanation {
                 write_obstacles(f, obstacles, *more)
             }
             Why::NoWorker { obstacles, more: _ } if obstacles.is_empty() => {
-                write!(f, " could run, but there is no worker: start one with `node --join ADDRESS`")
+                write!(f, " could run, but there is no worker: start a node with `--join ADDRESS`")
             }
             Why::NoWorker { obstacles, more } => {
                 write!(f, " could run, but no worker may run it:")?;

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use starling_runtime::command::command_name;
 use starling_runtime::task::ClientError;
 
 /// The reason why files could not be listed, read or copied. No file was changed, unless the variant says otherwise.
@@ -44,12 +45,16 @@ pub enum FilesError {
         path: String,
     },
     /// The cluster has no workers.
-    #[error("the cluster has no workers, and only workers have files: start some with `node --join ADDRESS`")]
+    #[error(
+        "the cluster has no workers, and only workers have files: start some with `{command} --join ADDRESS`",
+        command = command_name()
+    )]
     NoWorkers,
     /// No worker has the path.
     #[error(
         "no worker has {path} (asked: {asked}); correct the path, or, if only the client has the file, copy it to nodes with \
-         `node put`"
+         `{command} put`",
+        command = command_name()
     )]
     Nowhere {
         /// The path or pattern.
@@ -59,8 +64,9 @@ pub enum FilesError {
     },
     /// Nodes have different copies of a file.
     #[error(
-        "{path} is not the same file on all nodes: {sizes}; replace the wrong copies, for example with `node put --force`, or \
-         remove them"
+        "{path} is not the same file on all nodes: {sizes}; replace the wrong copies, for example with \
+         `{command} put --force`, or remove them",
+        command = command_name()
     )]
     Differs {
         /// The file.
@@ -70,7 +76,9 @@ pub enum FilesError {
     },
     /// Some workers lack a file that all should have.
     #[error(
-        "{path} is not on every node: {lacking} lack it; copy it there, for example with `node put {path} --to all`"
+        "{path} is not on every node: {lacking} lack it; copy it there, for example with \
+         `{command} put {path} --to all`",
+        command = command_name()
     )]
     NotEverywhere {
         /// The file.

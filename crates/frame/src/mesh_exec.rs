@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use starling_client::{Cluster, WeakCluster};
 use starling_core::ids::NodeId;
 use starling_macros::task;
+use starling_runtime::command::command_name;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 use starling_runtime::value::Buffer;
@@ -359,9 +360,11 @@ impl Submission {
                 if let Some(nodes) = nodes {
                     // A call without nodes would run anywhere.
                     if nodes.is_empty() {
-                        let what = "no node has all files that a task of this query reads together: copy them to \
-                                    the same nodes with `node put`";
-                        return Err(DataFusionError::Execution(what.to_owned()));
+                        return Err(DataFusionError::Execution(format!(
+                            "no node has all files that a task of this query reads together: copy them to the same \
+                             nodes with `{} put`",
+                            command_name()
+                        )));
                     }
                     call = call.workers(nodes.iter().map(NodeId::hex));
                 }

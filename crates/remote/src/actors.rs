@@ -14,6 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
 use starling_core::directory::{Answer, Ask, Holder};
 use starling_core::ids::NodeId;
+use starling_runtime::command::command_name;
 use starling_runtime::executor::current_task;
 use starling_runtime::mesh::{Access, Link, LinkTerms, Mesh, Role};
 use tokio::runtime::Handle;
@@ -206,7 +207,7 @@ impl Actors {
     pub async fn ask_directory(&self, question: Ask) -> Result<Answer, String> {
         match self.directory() {
             Some(directory) => directory.ask(self, question).await,
-            None => Err("the mesh has no scheduler: start one with `node --role scheduler`".to_owned()),
+            None => Err(format!("the mesh has no scheduler: start one with `{} --role scheduler`", command_name())),
         }
     }
 

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
 
+mod command_name;
 mod launching;
 mod pages;
 mod tickets;

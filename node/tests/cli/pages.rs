@@ -1,9 +1,12 @@
-//! The commands in the README and in the pages under `docs`: `node` takes their arguments, and queries over files that
-//! a page shows print what the page says.
+//! The commands in the README and in the pages under `docs`: the program takes their arguments, and queries over files
+//! that a page shows print what the page says.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+/// The names by which the pages call the program.
+const NAMES: [&str; 2] = ["node", "starling"];
 
 /// A code block of a page, with the paragraph before it.
 struct CodeBlock {
@@ -30,7 +33,7 @@ fn blocks(page: &Path) -> Vec<CodeBlock> {
     blocks.collect()
 }
 
-/// The commands of `node` in a block, without comments. In a block of text a command follows a `$`.
+/// The commands of the program in a block, without comments. In a block of text a command follows a `$`.
 fn commands(block: &CodeBlock) -> Vec<&str> {
     let lines = block.text.lines().filter_map(|line| match block.language.as_str() {
         "sh" => Some(line.rsplit_once("| ").map_or(line, |(_, last)| last)),
@@ -38,7 +41,12 @@ fn commands(block: &CodeBlock) -> Vec<&str> {
         _ => None,
     });
     let commands = lines.map(|line| line.split("  #").next().unwrap_or_default().trim());
-    commands.filter(|command| *command == "node" || command.starts_with("node ")).collect()
+    commands.filter(|command| command.split(' ').next().is_some_and(|name| NAMES.contains(&name))).collect()
+}
+
+/// The word after the program's name.
+fn subcommand(command: &str) -> Option<&str> {
+    command.split(' ').nth(1)
 }
 
 /// The words of a command, as a shell reads them.
@@ -56,7 +64,7 @@ fn node_takes_the_arguments_of_every_command_in_the_pages() {
         for command in blocks.iter().flat_map(commands) {
             count += 1;
             // `node help` is an error that prints text.
-            if !command.starts_with("node help")
+            if subcommand(command) != Some("help")
                 && !command.ends_with("--version")
                 && let Err(error) = starling::cli::check(words(command))
             {
@@ -80,7 +88,7 @@ fn queries_over_the_files_of_a_page_print_its_output() {
                 fs::write(home.path().join(name), &pair[0].text).unwrap();
             }
             let [command] = commands(&pair[0])[..] else { continue };
-            if !command.starts_with("node sql ") || command.contains("--join") || pair[1].language != "text" {
+            if subcommand(command) != Some("sql") || command.contains("--join") || pair[1].language != "text" {
                 continue;
             }
             let ran = Command::new(env!("CARGO_BIN_EXE_node"))

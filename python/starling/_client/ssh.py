@@ -1,6 +1,6 @@
 """Nodes at the other end of the user's `ssh`.
 
-As with `node ssh`, the login shell always gets the same text, and the command and the secret follow on standard input.
+As with `starling ssh`, the login shell always gets the same text. The command and the secret follow on standard input.
 The node ends when that input ends or falls silent, so none is left after a killed program or a cut connection.
 """
 

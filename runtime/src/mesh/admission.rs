@@ -31,6 +31,7 @@ use starling_core::ids::NodeId;
 use starling_core::wire::PROTOCOL_VERSION;
 
 use super::access::{Admitted, Keyring, TICKETS_SINCE};
+use crate::command::command_name;
 use crate::secret::{Grant, Signature, derive_key, hmac};
 
 /// The purpose of a connection. Bulk data has connections of its own, so that it cannot starve control messages.
@@ -82,16 +83,22 @@ pub enum Refusal {
     #[error("it does not follow the admission protocol: it may be another program or another release")]
     Malformed,
     /// The other node did not accept this one's ticket.
-    #[error("this node's ticket is not for that cluster, or its secret was rotated: get a new one from `node ticket`")]
+    #[error(
+        "this node's ticket is not for that cluster, or its secret was rotated: get a new one from `{command} ticket`",
+        command = command_name()
+    )]
     WrongTicket,
     /// The ticket of one of the two nodes has expired, by the other's clock.
-    #[error("the ticket has expired: get a new one from `node ticket`")]
+    #[error("the ticket has expired: get a new one from `{command} ticket`", command = command_name())]
     TicketExpired,
     /// The ticket of one of the two nodes was revoked.
-    #[error("the ticket was revoked: get a new one from `node ticket`")]
+    #[error("the ticket was revoked: get a new one from `{command} ticket`", command = command_name())]
     TicketRevoked,
     /// One of the two nodes has a secret that was replaced, or a ticket that was issued with it.
-    #[error("the cluster's secret was rotated: copy the new one from a node, or get a new ticket from `node ticket`")]
+    #[error(
+        "the cluster's secret was rotated: copy the new one from a node, or get a new ticket from `{command} ticket`",
+        command = command_name()
+    )]
     Rotated,
     /// This node has a ticket, and the other one's release knows none.
     #[error("it runs a release without tickets: upgrade it first")]

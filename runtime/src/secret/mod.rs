@@ -23,6 +23,7 @@ pub use self::environment::{in_environment, take_from_environment};
 pub(crate) use self::ticket::Grant;
 pub use self::ticket::{Ticket, TicketError, TicketId, TicketRole};
 
+use crate::command::command_name;
 use crate::whole_file::sync_directory;
 
 /// The prefix of generated secrets, by which a person recognizes the file.
@@ -70,8 +71,9 @@ impl fmt::Debug for ClusterSecret {
 pub enum SecretError {
     /// The file cannot be read or written.
     #[error(
-        "the secret file {path} cannot be used: {source}; on the scheduler's machine it is made by `node --role \
-         scheduler`, on others copy it: `scp user@scheduler:~/.config/starling/secret {path}`"
+        "the secret file {path} cannot be used: {source}; on the scheduler's machine it is made by `{command} --role \
+         scheduler`, on others copy it: `scp user@scheduler:~/.config/starling/secret {path}`",
+        command = command_name()
     )]
     Io {
         /// The file.

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ClusterSecret;
 use super::authority::{Authority, PublicKey, Signature, Signer};
+use crate::command::command_name;
 use crate::mesh::{ADDRS_MAX, host_and_port, parse_addr};
 
 /// The beginning of every ticket.
@@ -68,13 +69,19 @@ pub struct TicketId([u8; 12]);
 #[non_exhaustive]
 pub enum TicketError {
     /// The text is not a whole ticket.
-    #[error("the ticket is cut short or mistyped: copy the whole line that `node ticket` has printed")]
+    #[error(
+        "the ticket is cut short or mistyped: copy the whole line that `{command} ticket` has printed",
+        command = command_name()
+    )]
     Damaged,
     /// The ticket is from a later release.
     #[error("the ticket has format {0}, which this release cannot read: upgrade Starling")]
     LaterFormat(u8),
     /// The text is not a ticket's id.
-    #[error("a ticket's id has 24 hexadecimal digits: `node ticket` prints it beside the ticket")]
+    #[error(
+        "a ticket's id has 24 hexadecimal digits: `{command} ticket` prints it beside the ticket",
+        command = command_name()
+    )]
     BadId,
     /// The text names no role.
     #[error("a ticket's role is worker, client or viewer")]

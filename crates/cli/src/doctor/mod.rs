@@ -12,6 +12,7 @@ use starling_actors::{Cluster, ConnectOptions, MemberStatus};
 use starling_core::ids::NodeId;
 use starling_core::wire::PROTOCOL_VERSION;
 use starling_macros::task;
+use starling_runtime::command::command_name;
 use starling_runtime::secret::ClusterSecret;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -144,7 +145,8 @@ async fn ask_workers(
 ) -> Result<Vec<Finding>, CliError> {
     let workers = cluster.settled_workers().await?;
     if workers.is_empty() {
-        return Ok(vec![Finding::note("workers", "there are none: start one by `node --join ADDRESS`")]);
+        let text = format!("there are none: start one by `{} --join ADDRESS`", command_name());
+        return Ok(vec![Finding::note("workers", text)]);
     }
     let mut findings = Vec::from_iter(python::versions(&workers));
     // Connections need no answer: they are complete once the system has accepted them.

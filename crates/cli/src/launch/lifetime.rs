@@ -26,7 +26,10 @@ pub(super) fn restart(present: Option<ClusterSecret>) -> LaunchError {
             let (args, ticket) = take_from_args(std::env::args_os().skip(1));
             let unsaved = present.filter(|secret| secret.file().is_none()).map(|secret| secret.to_text().to_owned());
             let secret = unsaved.or(ticket.map(|ticket| ticket.to_text())).or_else(in_environment);
-            LaunchError::Restart(Command::new(program).args(args).envs(secret.map(|text| (SECRET_ENV, text))).exec())
+            let mut command = Command::new(program);
+            // `program` has no symlinks, so it may have another name than the command.
+            command.arg0(std::env::args_os().next().unwrap_or_default());
+            LaunchError::Restart(command.args(args).envs(secret.map(|text| (SECRET_ENV, text))).exec())
         }
         None => LaunchError::Restart(ErrorKind::NotFound.into()),
     }

@@ -29,6 +29,8 @@ const OF_ALL: [&str; 3] = ["--nworkers", "--name", "--pid-file"];
 /// They get `secret` in their environment.
 pub(super) fn serve(workers: Vec<Vec<OsString>>, secret: Option<&str>) -> Result<(), CliError> {
     let program = std::env::current_exe().map_err(LaunchError::StartWorker)?;
+    // `program` has no symlinks, so it may have another name than the command.
+    let arg0 = std::env::args_os().next().unwrap_or_default();
     block_on(async move {
         let mut interrupts = Interrupts::listen()?;
         let manager = ServiceManager::of_process();
@@ -38,7 +40,7 @@ pub(super) fn serve(workers: Vec<Vec<OsString>>, secret: Option<&str>) -> Result
         for args in workers {
             let mut command = Command::new(&program);
             // The terminal sends Ctrl-C to this process alone, which passes it on once.
-            command.args(args).stdin(Stdio::piped()).process_group(0).env_remove("NOTIFY_SOCKET");
+            command.arg0(&arg0).args(args).stdin(Stdio::piped()).process_group(0).env_remove("NOTIFY_SOCKET");
             command.envs(secret.map(|secret| (SECRET_ENV, secret)));
             let worker = command.spawn().map_err(LaunchError::StartWorker)?;
             running.spawn(follow(worker, stop.subscribe()));

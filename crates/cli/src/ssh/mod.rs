@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
+use starling_runtime::command::command_name;
 use starling_runtime::mesh::Multiaddr;
 use starling_runtime::secret::{ClusterSecret, Ticket};
 use tokio::sync::mpsc;
@@ -19,7 +20,7 @@ use tokio::task::JoinSet;
 
 use self::node::{EVENTS_MAX, Happened, NodeEvent, RemoteNode};
 use self::program::RemoteProgram;
-pub(super) use self::program::mark_own_copy;
+pub(super) use self::program::{mark_own_copy, starter_of_copy};
 use self::shell::Ssh;
 use super::config::ConfigFile;
 use super::connection::find_or_make_secret;
@@ -263,7 +264,8 @@ impl SshCluster<'_> {
                 }
                 let join = addrs.first().map_or("ADDRESS", String::as_str);
                 eprint_line(format_args!(
-                    "the cluster is ready, workers: {live}; to see it: node status --join {join}"
+                    "the cluster is ready, workers: {live}; to see it: {} status --join {join}",
+                    command_name()
                 ));
             }
         }

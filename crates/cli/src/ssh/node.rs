@@ -4,6 +4,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use starling_runtime::command::command_name;
 use starling_runtime::secret::ClusterSecret;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin};
@@ -15,6 +16,7 @@ use super::super::eprint_line;
 use super::super::listing::printable;
 use super::super::running::{IS_READY, LISTENING};
 use super::SshError;
+use super::program::STARTED_BY;
 use super::shell::{Ssh, quoted, reason_of};
 
 /// The time between two keep-alives. A node takes a minute without one for the end.
@@ -66,7 +68,8 @@ impl RemoteNode {
         let mut child = ssh.command(host).stdout(Stdio::null()).spawn().map_err(SshError::NoSsh)?;
         let args: Vec<String> = args.iter().map(|arg| quoted(arg)).collect();
         let input = format!(
-            "IFS= read -r STARLING_SECRET; export STARLING_SECRET; exec {program} {}\n{}\n",
+            "IFS= read -r STARLING_SECRET; export STARLING_SECRET {STARTED_BY}={}; exec {program} {}\n{}\n",
+            quoted(command_name()),
             args.join(" "),
             secret.to_text()
         );

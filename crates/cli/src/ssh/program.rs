@@ -34,6 +34,8 @@ const MARK_INTERVAL: Duration = Duration::from_secs(3_600);
 const SYSTEM: &str = "starling-system ";
 /// The line of a machine that has the copy.
 const IS_THERE: &str = "starling-program";
+/// The variable with the name of the command that has started a node on another machine.
+pub(super) const STARTED_BY: &str = "STARLING_STARTED_BY";
 
 /// The program for the other machines.
 #[derive(Debug)]
@@ -151,6 +153,11 @@ pub(in super::super) async fn mark_own_copy() {
         let _ = File::open(&own).and_then(|file| file.set_modified(SystemTime::now()));
         sleep(MARK_INTERVAL).await;
     }
+}
+
+/// The name of the command that has started `program`, if that is a copy. A copy's own name is of no use in a hint.
+pub(in super::super) fn starter_of_copy(program: &Path) -> Option<PathBuf> {
+    std::env::var_os(STARTED_BY).filter(|_| is_copy(program)).map(PathBuf::from)
 }
 
 /// True for the path of a copy. The folder of caches may be a link to another place.

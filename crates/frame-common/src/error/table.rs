@@ -1,6 +1,7 @@
 //! Errors of files that are to be tables.
 
 use datafusion_common::DataFusionError;
+use starling_runtime::command::command_name;
 
 use crate::table_format::TableFormat;
 
@@ -39,8 +40,9 @@ pub enum TableError {
     },
     /// The client's machine has the files, and no worker does.
     #[error(
-        "{location} is on this machine, but the workers, which read it, do not have it: copy it to them with `node put FILE --to all`, \
-         or leave out --join to read it here"
+        "{location} is on this machine, but the workers, which read it, do not have it: copy it to them with \
+         `{command} put FILE --to all`, or leave out --join to read it here",
+        command = command_name()
     )]
     OnlyHere {
         /// The location that was given.

@@ -62,7 +62,8 @@ pub enum StoreError {
     /// Files that one task has to read are on different nodes.
     #[error(
         "no node has all of the files that are to be read together, such as {one} and {other}; copy them to the same nodes, for \
-         example with `node put`"
+         example with `{command} put`",
+        command = starling_runtime::command::command_name()
     )]
     Apart {
         /// One of the files.

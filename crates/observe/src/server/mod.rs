@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use starling_actors::{NodeHandle, ServedDashboard};
+use starling_runtime::command::command_name;
 use starling_runtime::secret::ClusterSecret;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
@@ -214,13 +215,18 @@ async fn admit(
         Verdict::Admitted => return next.run(request).await,
         Verdict::OtherSite => return problem(StatusCode::FORBIDDEN, "cross-site requests are refused"),
         Verdict::OtherName => return problem(StatusCode::FORBIDDEN, OTHER_NAME),
-        Verdict::NoToken => {
-            "give the token: `node dashboard` prints a link with it, and Python has `client.dashboard_link`"
-        }
+        Verdict::NoToken => format!(
+            "give the token: `{} dashboard` prints a link with it, and Python has `client.dashboard_link`",
+            command_name()
+        ),
         Verdict::WrongToken => {
             tracing::warn!(%peer, "a wrong token for the dashboard");
             site.access.slow_down().await;
-            "this token is wrong, has ended, or is of another cluster: `node dashboard` prints a link with the right one"
+            format!(
+                "this token is wrong, has ended, or is of another cluster: `{} dashboard` prints a link with the \
+                 right one",
+                command_name()
+            )
         }
     };
     let mut response = problem(StatusCode::UNAUTHORIZED, text);
@@ -234,8 +240,12 @@ async fn limit_time(request: Request, next: Next) -> Response {
 }
 
 async fn in_time(limit: Duration, answer: impl Future<Output = Response>) -> Response {
-    const TEXT: &str = "the cluster does not answer in time: it is busy, or has no leader; check `node status`";
-    timeout(limit, answer).await.unwrap_or_else(|_| problem(StatusCode::GATEWAY_TIMEOUT, TEXT))
+    timeout(limit, answer).await.unwrap_or_else(|_| {
+        let command = command_name();
+        let text =
+            format!("the cluster does not answer in time: it is busy, or has no leader; check `{command} status`");
+        problem(StatusCode::GATEWAY_TIMEOUT, text)
+    })
 }
 
 /// Keeps other sites from showing the page or reading its data, and the page from running other code than its own.
