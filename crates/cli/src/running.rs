@@ -30,6 +30,8 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) const LISTENING: &str = "listening on ";
 /// A part of the line of a node that has started.
 pub(super) const IS_READY: &str = " is ready";
+/// The line of a node whose lifetime ends, even if it has not joined yet.
+const LIFETIME_OVER: &str = "the lifetime of this node is over";
 
 /// The use that a node makes of a scheduler file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,7 +101,10 @@ pub(super) async fn serve_until_stopped(
     let node = tokio::select! {
         node = start(config, mesh, scheduler_file.as_ref(), limits.death_timeout) => node?,
         () = interrupts.next() => return Ok(Ended::Wanted),
-        () = lifetime.as_mut() => return Ok(Ended::Old(None)),
+        () = lifetime.as_mut() => {
+            eprint_line(format_args!("{LIFETIME_OVER}"));
+            return Ok(Ended::Old(None));
+        }
         () = lifeline.ends() => return Ok(Ended::Wanted),
     };
     let addrs = node.listen_addrs();
@@ -152,7 +157,7 @@ pub(super) async fn serve_until_stopped(
             End::Stopped(stopped) => return exit_of(stopped),
             End::Asked(_) => leave(node, role, &manager, hint).await,
             End::Old => {
-                eprint_line(format_args!("the lifetime of this node is over"));
+                eprint_line(format_args!("{LIFETIME_OVER}"));
                 leave(node, role, &manager, hint).await;
             }
             End::Leaderless => {
