@@ -26,13 +26,13 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    /// Makes `count` connected hosts. Returns `None` and prints the reason where the system does not allow it.
+    /// Makes `count` connected hosts. Returns `None` and records a skip where the system does not allow it.
     pub fn make(count: usize) -> Result<Option<Arc<Hosts>>> {
         let prefix = format!("stp{}x{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
         let hosts = Hosts { prefix, count };
         let switch = hosts.switch();
         if let Err(reason) = ip(&format!("netns add {switch}")) {
-            eprintln!("skipped: network namespaces cannot be made here: {reason}");
+            starling_testing::skip("network-namespaces", &format!("network namespaces cannot be made here: {reason}"));
             return Ok(None);
         }
         for bridge in ["main", "apart"] {

@@ -20,6 +20,18 @@ use tempfile::TempDir;
 /// The longest time that a test waits for anything.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
+/// Waits for a condition that other threads or processes bring about.
+///
+/// # Panics
+/// If it does not hold within [`PATIENCE`].
+pub async fn eventually(what: &str, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !condition() {
+        assert!(Instant::now() < deadline, "waited in vain for {what}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
 /// A child process with its lines of standard error. It is killed when dropped.
 pub struct ChildProcess {
     child: Child,
@@ -142,7 +154,7 @@ impl ProcessCluster {
         let secret_file = folder.path().join("secret");
         write_secret(&secret_file)?;
         let mut command = Command::new(binary);
-        command.args(["--role", "scheduler", "--listen", "/ip4/127.0.0.1/tcp/0", "--secret-file"]).arg(&secret_file);
+        command.args(["--role", "scheduler", "--listen", &reserve_addr(), "--secret-file"]).arg(&secret_file);
         command.args(scheduler_args);
         if !scheduler_args.contains(&OsStr::new("--data-dir")) {
             command.arg("--no-data-dir");
@@ -226,7 +238,7 @@ impl NodeLauncher for LocalLauncher {
     }
 
     fn listen(&self, _number: usize) -> String {
-        "/ip4/127.0.0.1/tcp/0".to_owned()
+        reserve_addr()
     }
 }
 
@@ -404,6 +416,11 @@ impl AutoCluster {
 pub fn number_of(seen: &NodeStatus, node: NodeId) -> Result<usize> {
     let member = seen.members.iter().find(|member| member.node == node).context("the node is no member")?;
     member.name.strip_prefix("node-").and_then(|number| number.parse().ok()).context("the node has another name")
+}
+
+/// An address on loopback that no other test takes, not even while its node is down.
+pub fn reserve_addr() -> String {
+    format!("/ip4/127.0.0.1/tcp/{}", starling_testing::reserve_port())
 }
 
 /// Writes a new secret into a file that only its owner can read.

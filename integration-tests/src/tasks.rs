@@ -162,6 +162,16 @@ pub fn touch_and_sleep(file: PathBuf, millis: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Creates the file `begun`, and keeps its thread until the file `gate` exists.
+#[task]
+pub fn touch_and_wait(begun: PathBuf, gate: PathBuf) -> anyhow::Result<()> {
+    std::fs::write(begun, "")?;
+    while !gate.try_exists()? {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    Ok(())
+}
+
 /// Adds its value to a file, for [`runs`], and keeps its thread busy for `millis`.
 #[task]
 pub fn noted(file: PathBuf, millis: u64, value: i64) -> anyhow::Result<i64> {

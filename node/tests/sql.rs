@@ -219,7 +219,7 @@ fn known_posts_are_counted() {
     assert_eq!(count(made_up), "PostTypeId,n,score\n1,23,148\n2,34,164\n4,1,0\n5,2,0\n");
     let real = concat!(env!("CARGO_MANIFEST_DIR"), "/../../shared/data");
     if !Path::new(real).is_dir() {
-        eprintln!("skipped: the posts of a real site, since there is no {real}");
+        starling_testing::skip("real-posts", &format!("the posts of a real site, since there is no {real}"));
         return;
     }
     assert_eq!(count(real), "PostTypeId,n,score\n1,397,4141\n2,1507,8687\n4,78,0\n5,78,0\n7,1,0\n");
@@ -336,7 +336,7 @@ impl Drop for Running {
 fn the_shell_answers_completes_survives_errors_and_ctrl_c_and_keeps_a_private_history() {
     let has_script = Command::new("script").arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
     if !has_script.is_ok_and(|status| status.success()) {
-        eprintln!("skipped: there is no `script` of util-linux, which makes a terminal");
+        starling_testing::skip("script", "there is no `script` of util-linux, which makes a terminal");
         return;
     }
     let home = Home::new();

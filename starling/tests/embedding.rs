@@ -50,7 +50,7 @@ fn cycles(numbers: std::ops::Range<u64>) {
 fn a_node_that_has_stopped_leaves_no_thread_and_no_socket_behind() {
     cycles(0..3);
     let Some((threads, files)) = threads_and_files() else {
-        eprintln!("skipped: this system does not say which threads and files a process has");
+        starling_testing::skip("procfs", "this system does not say which threads and files a process has");
         return;
     };
     cycles(3..18);

@@ -77,7 +77,9 @@ async fn options_out_of_bounds_fail_the_future_and_nothing_else() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cancelled_tasks_and_what_needs_them_say_so_and_the_others_go_on() {
     let cluster = cluster(1).await;
-    let slow = cluster.map((0..20).map(|value| tasks::slow::task(50_u64, value)));
+    // Only the first five end by themselves.
+    let millis = |value: i64| if value < 5 { 50_u64 } else { 600_000 };
+    let slow = cluster.map((0..20_i64).map(|value| tasks::sleep_then::task(millis(value), value)));
     let after = cluster.submit(tasks::add::task(&slow[19], 1));
     let sum = cluster.submit(tasks::total::task(slow[..5].to_vec()));
     cluster.cancel(&slow[10..19]);
@@ -108,7 +110,8 @@ async fn a_future_of_another_cluster_is_neither_explained_nor_copied_and_is_canc
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retired_worker_stops_by_itself_once_its_data_is_elsewhere() {
     let cluster = cluster(2).await;
-    let parts = cluster.map((1..=6_u8).map(|value| tasks::bytes::task(100_000_u64, value)));
+    let make_part = |value: u8| tasks::bytes::task(100_000_u64, value).workers([format!("worker-{}", value % 2)]);
+    let parts = cluster.map((1..=6_u8).map(make_part));
     for part in &parts {
         part.wait().await.unwrap();
     }

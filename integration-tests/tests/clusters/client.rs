@@ -9,6 +9,7 @@ use starling::{
     Buffer, ClientError, Cluster, ConnectOptions, FailureCause, Future, FutureStatus, LocalOptions, Node, NodeConfig,
     NodeRole, ScatterOptions, Scope, as_completed, mesh, task, wait,
 };
+use starling_integration_tests::processes::eventually;
 use starling_integration_tests::tasks;
 
 /// Returns the value once the file exists.
@@ -73,14 +74,6 @@ async fn cluster(workers: usize) -> Cluster {
 
 async fn in_time<T>(what: impl std::future::Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(60), what).await.expect("it ended in time")
-}
-
-async fn eventually(what: &str, condition: impl Fn() -> bool) {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-    while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "waited in vain for {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
 }
 
 fn open(gate: &Path) {
@@ -358,20 +351,21 @@ async fn what_a_client_has_computed_and_queued_goes_when_its_last_handle_is_drop
         in_time(leaver.gather(&done)).await.unwrap();
         let queued = leaver.map((0..1_000).map(|value| tasks::slow::task(50_u64, value)));
         let _ = in_time(queued[999].clone().into_future()).await.unwrap();
-        let job = leaver.job();
-        let left = Instant::now();
+        let (job, node) = (leaver.job(), leaver.mesh().node());
         let mut held = Some((leaver, done, queued));
         if is_dropped {
             held = None;
         }
         // The runtime ends as at the end of `main`.
         runtime.shutdown_background();
-        while in_time(watching.jobs()).await.unwrap().iter().any(|known| known.job == job) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        eprintln!("forgotten {:?} after it was {}", left.elapsed(), if is_dropped { "dropped" } else { "cut short" });
-        // A client behind a cut has 15 s to return.
-        assert!(left.elapsed() < Duration::from_secs(10), "it took {:?}", left.elapsed());
+        // The client is not merely silent, which would give it a grace period. `detached.rs` compares the two cases.
+        eventually("the end of the client", || nodes[0].mesh().has_ended(node)).await;
+        in_time(async {
+            while watching.jobs().await.unwrap().iter().any(|known| known.job == job) {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        })
+        .await;
         // The next client waits neither for the queued tasks nor for memory.
         assert_eq!(in_time(watching.submit(tasks::add::task(1, 1)).result()).await.unwrap(), 2);
         eventually("empty stores", || nodes.iter().all(|node| node.store().is_empty())).await;

@@ -5,6 +5,8 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use starling_integration_tests::processes::{ChildProcess, PATIENCE, ProcessCluster};
 use starling_integration_tests::tasks;
 
@@ -139,27 +141,33 @@ async fn weights_and_cancellations_outlive_the_scheduler() {
 }
 
 #[test]
-fn the_job_of_a_client_that_is_killed_goes_with_it() {
+fn the_job_of_a_client_that_is_killed_goes_with_it_while_that_of_a_silent_one_stays() {
     let folder = tempfile::tempdir().unwrap();
-    let processes = ProcessCluster::start(NODE, 1).unwrap();
-    let begun = folder.path().join("begun");
-    let args = serde_json::to_string(&(&begun, 600_000)).unwrap();
-    let mut client = Command::new(NODE);
-    client.args(["submit", "touch_and_sleep", &args, "--join", &processes.addr, "--secret-file"]);
-    let mut client = ChildProcess::start(client.arg(processes.secret_file())).unwrap();
-    eventually(|| begun.exists());
-    let is_known = || {
-        let listed = ask(&processes, &processes.addr, &["jobs", "--output", "json"]);
-        let jobs = printed(&listed).lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
-        jobs.into_iter().any(|job| job["processing"] == 1)
+    let processes = ProcessCluster::start(NODE, 2).unwrap();
+    let start_client = |name: &str| {
+        let begun = folder.path().join(name);
+        let args = serde_json::to_string(&(&begun, 600_000)).unwrap();
+        let mut command = Command::new(NODE);
+        command.args(["submit", "touch_and_sleep", &args, "--name", name, "--join", &processes.addr, "--secret-file"]);
+        let client = ChildProcess::start(command.arg(processes.secret_file())).unwrap();
+        eventually(|| begun.exists());
+        client
     };
-    assert!(is_known());
-    client.kill().unwrap();
-    let killed = Instant::now();
-    eventually(|| !is_known());
-    // The system closes the connections of a killed client, so its job ends at once. A client behind a cut has 15 s to
-    // return.
-    assert!(killed.elapsed() < Duration::from_secs(10), "it took {:?}", killed.elapsed());
+    let has_job = |name: &str| {
+        let listed = ask(&processes, &processes.addr, &["jobs", "--output", "json"]);
+        let mut jobs = printed(&listed).lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+        jobs.any(|job| job["name"] == name)
+    };
+    let (silent, mut killed) = (start_client("silent"), start_client("killed"));
+    assert!(has_job("killed"));
+
+    // The grace period of the silent client begins first. If the killed one got one too, its job would go last.
+    kill(Pid::from_raw(silent.id() as i32), Signal::SIGSTOP).unwrap();
+    let is_silence = |line: &str| (line.contains("member down") && line.contains("Silent")).then_some(());
+    processes.scheduler.wait_for_line(is_silence).unwrap();
+    killed.kill().unwrap();
+    eventually(|| !has_job("killed"));
+    assert!(has_job("silent"));
 }
 
 #[test]
@@ -195,7 +203,13 @@ fn any_node_lists_what_is_kept_also_while_nobody_leads() {
     let other = addr_of(&processes.workers[0]);
     let job = detach(&processes, "add", "[40, 2]");
     let title = format!("results of job {job}");
-    eventually(|| printed(&ask(&processes, &other, &["data", "--sets"])).contains(&title));
+    // The job may be listed before its result exists.
+    eventually(|| {
+        let listed = ask(&processes, &other, &["data", "--sets", "--output", "json"]);
+        let object = serde_json::from_str::<serde_json::Value>(printed(&listed));
+        object.is_ok_and(|object| !object["partitions"][0]["nodes"][0].is_null())
+    });
+    assert!(printed(&ask(&processes, &other, &["data", "--sets"])).contains(&title));
     let both = ask(&processes, &other, &["data"]);
     assert!(text(&both.stderr).contains(&title), "{}", text(&both.stderr));
     let files = ask(&processes, &other, &["data", "*"]);

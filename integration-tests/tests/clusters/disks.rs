@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use starling::{Cluster, ConnectOptions, Future, JobId, NodeStatus};
-use starling_integration_tests::processes::{AutoCluster, ChildProcess, NodeLauncher, PATIENCE};
+use starling_integration_tests::processes::{AutoCluster, ChildProcess, NodeLauncher, PATIENCE, reserve_addr};
 use starling_integration_tests::tasks;
 use tempfile::TempDir;
 
@@ -45,7 +45,7 @@ fn refused(command: &mut Command) -> String {
 struct SmallDisks;
 
 impl SmallDisks {
-    /// Returns true if such disks can be mounted. Otherwise it prints the reason.
+    /// Returns true if such disks can be mounted. Otherwise it records a skip.
     fn can_be() -> bool {
         let folder = tempfile::tempdir().unwrap();
         let output = SmallDisks.mounted(folder.path(), "true").output();
@@ -54,7 +54,7 @@ impl SmallDisks {
             Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
             Err(error) => error.to_string(),
         };
-        eprintln!("skipped: a file system cannot be mounted here: {problem}");
+        starling_testing::skip("mounts", &format!("a file system cannot be mounted here: {problem}"));
         false
     }
 
@@ -81,7 +81,7 @@ impl NodeLauncher for SmallDisks {
     }
 
     fn listen(&self, _number: usize) -> String {
-        "/ip4/127.0.0.1/tcp/0".to_owned()
+        reserve_addr()
     }
 }
 
@@ -193,8 +193,11 @@ async fn a_lone_scheduler_whose_disk_is_full_works_on_and_keeps_jobs_again_once_
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_log_is_damaged_names_the_file_and_does_not_start_while_the_others_go_on() {
     let mut auto = AutoCluster::start(NODE, 3).unwrap();
-    auto.wait_for_status(2, votes(3)).await.unwrap();
-    let leader = auto.leader(2).await.unwrap();
+    // A node that is killed while it still appends the change of voters may have an incomplete log.
+    for number in 0..3 {
+        auto.wait_for_status(number, votes(3)).await.unwrap();
+    }
+    let (leader, _) = auto.agreed_leader(&[0, 1, 2]).await.unwrap();
     let (down, other) = ((leader + 1) % 3, (leader + 2) % 3);
     auto.kill(down).unwrap();
     let log = auto.data_dir(down).join("quorum/log");
@@ -284,7 +287,7 @@ fn copy(file: &Path, folder: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_the_first_release_stored_opens_whole() {
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = starling_testing::reserve_port();
     let home = released_home(port);
     let addr = format!("/ip4/127.0.0.1/tcp/{port}");
     let mut command = Command::new(NODE);

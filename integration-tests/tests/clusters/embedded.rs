@@ -1,21 +1,11 @@
 //! The task API on an embedded cluster: real nodes and a real mesh in one process.
 
-use std::time::Duration;
-
 use starling::{Buffer, ClientError, Cluster, FailureCause, Graph, LocalOptions, MemoryConfig, key};
+use starling_integration_tests::processes::eventually;
 use starling_integration_tests::tasks;
 
 async fn cluster(workers: usize) -> Cluster {
     Cluster::local(workers).await.unwrap()
-}
-
-/// Waits for a condition that other threads bring about.
-async fn eventually(what: &str, condition: impl Fn() -> bool) {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
-    while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "waited in vain for {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
 }
 
 fn stored(cluster: &Cluster) -> usize {
@@ -292,7 +282,8 @@ async fn a_task_whose_inputs_do_not_fit_fails_with_the_remedy() {
     let memory = MemoryConfig { spill_limit: Some(0), ..MemoryConfig::limited(1_000_000) };
     let options = LocalOptions { memory, nthreads: 1, ..LocalOptions::new(2) };
     let cluster = Cluster::local_with(options).await.unwrap();
-    let parts = cluster.map((0..2_u8).map(|value| tasks::bytes::task(600_000_u64, value)));
+    // A worker has room for only one of them.
+    let parts = cluster.map((0..2_u8).map(|n| tasks::bytes::task(600_000_u64, n).workers([format!("worker-{n}")])));
     for part in &parts {
         part.wait().await.unwrap();
     }

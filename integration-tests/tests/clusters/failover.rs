@@ -48,8 +48,8 @@ async fn a_job_goes_on_although_the_scheduler_is_killed_and_its_results_are_the_
     let parts = cluster.gather(&parts).await.unwrap();
     assert!(parts.iter().zip(400_000..).all(|(part, length)| part.len() == length));
     assert_eq!(scattered.result().await.unwrap(), Buffer::from(vec![7_u8; 50_000]));
-    let status = auto.wait_for_status(other, |status| status.leader.is_some()).await.unwrap();
-    assert!(status.term.unwrap() > term);
+    let status =
+        auto.wait_for_status(other, |status| status.leader.is_some() && status.term > Some(term)).await.unwrap();
 
     // The old leader returns under its old id and follows the new one.
     auto.start_one(leader).unwrap();
@@ -152,7 +152,9 @@ async fn a_scheduler_that_was_stopped_and_goes_on_is_not_heard_any_more() {
     let after =
         auto.wait_for_status(other, |status| status.leader.is_some() && status.leader != before.leader).await.unwrap();
     assert!(after.term > before.term);
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    // The client and the other workers have moved to the successor.
+    let moved = cluster.submit(tasks::add::task(1, 1).priority(1));
+    assert_eq!(tokio::time::timeout(PATIENCE, moved.result()).await.unwrap().unwrap(), 2);
     kill(stopped, Signal::SIGCONT).unwrap();
     let results = tokio::time::timeout(PATIENCE, cluster.gather(&slow)).await.unwrap().unwrap();
     assert_eq!(results, (0..120).collect::<Vec<i64>>());

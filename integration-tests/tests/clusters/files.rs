@@ -1,6 +1,6 @@
 //! Files on different disks: each worker is a process with a folder of its own under the same path.
 //!
-//! The folders are mounted in namespaces, which needs root. Without it the tests print the reason and pass.
+//! The folders are mounted in namespaces, which needs root. Without it the tests are skipped.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
@@ -28,11 +28,11 @@ struct Disks {
 }
 
 impl Disks {
-    /// Starts the workers. Returns `None` and prints the reason where nothing can be mounted.
+    /// Starts the workers. Returns `None` and records a skip where nothing can be mounted.
     fn start() -> Option<Disks> {
         let probe = Command::new("unshare").args(["-m", "true"]).output();
         if !probe.is_ok_and(|output| output.status.success()) {
-            eprintln!("skipped: folders cannot be mounted here, which takes root and util-linux");
+            starling_testing::skip("mounts", "folders cannot be mounted here, which takes root and util-linux");
             return None;
         }
         let folder = tempfile::tempdir().unwrap();

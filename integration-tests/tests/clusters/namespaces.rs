@@ -2,7 +2,7 @@
 //! README.
 //!
 //! Nobody can connect to the third host: packets to its port are silently dropped, as by a firewall. Needs root and
-//! iproute2. Without them the test prints the reason and passes.
+//! iproute2. Without them the test is skipped.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,11 +18,11 @@ struct Hosts {
 const HOSTS: [(&str, &str); 3] = [("a", "10.12.0.10"), ("b", "10.12.0.11"), ("c", "10.12.0.12")];
 
 impl Hosts {
-    /// Makes the hosts. Returns `None` and prints the reason where the system does not allow it.
+    /// Makes the hosts. Returns `None` and records a skip where the system does not allow it.
     fn make() -> Result<Option<Hosts>> {
         let hosts = Hosts { prefix: format!("stl{}", std::process::id()) };
         if let Err(reason) = hosts.ip(&format!("netns add {}", hosts.name("s"))) {
-            eprintln!("skipped: network namespaces cannot be made here: {reason}");
+            starling_testing::skip("network-namespaces", &format!("network namespaces cannot be made here: {reason}"));
             return Ok(None);
         }
         let switch = hosts.name("s");
@@ -63,7 +63,11 @@ impl Hosts {
     fn command(&self, host: &str, home: &Path, program: &str, args: &[&str]) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.name(host), program]).args(args);
-        command.env("HOME", home).env_remove("XDG_CONFIG_HOME").env_remove("STARLING_SECRET");
+        command
+            .env("HOME", home)
+            .env_remove("XDG_CONFIG_HOME")
+            .env_remove("XDG_STATE_HOME")
+            .env_remove("STARLING_SECRET");
         command
     }
 }

@@ -80,9 +80,10 @@ async fn large_values_come_from_the_own_store_and_from_others() {
 async fn what_a_task_submits_goes_before_what_waits_beside_it() {
     let cluster = cluster(1).await;
     let parent = cluster.submit(tasks::sum_of_squares::task(20).priority(3));
-    let beside = cluster.map((0..100).map(|value| tasks::slow::task(20_u64, value).priority(3)));
+    // Together these take longer than the test waits.
+    let beside = cluster.map((0..5_000).map(|value| tasks::slow::task(20_u64, value).priority(3)));
     assert_eq!(in_time(parent.result()).await.unwrap(), 2470);
-    let last = cluster.explain(&beside[99]).await.unwrap();
+    let last = cluster.explain(&beside[4_999]).await.unwrap();
     assert!(!matches!(last.why, Why::Memory { .. }), "what was begun was finished last: {last}");
 }
 

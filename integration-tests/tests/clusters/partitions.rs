@@ -1,6 +1,6 @@
 //! Clusters on hosts whose links are cut, in one or both directions, or slow, and nodes that stand still for a while.
 //!
-//! Each test needs root and iproute2. Without them it prints the reason and passes.
+//! Each test needs root and iproute2. Without them it is skipped.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -210,7 +210,9 @@ fn a_job_is_finished_although_the_link_to_a_worker_is_slow_and_loses_much() {
         let cluster = auto.connect().await.unwrap();
         let impairment = match hosts.worsen(slow) {
             Ok(impairment) => impairment,
-            Err(reason) => return eprintln!("skipped: a link cannot be made worse here: {reason}"),
+            Err(reason) => {
+                return starling_testing::skip("traffic-control", &format!("a link cannot be slowed: {reason}"));
+            }
         };
         let begun = Instant::now();
         let small = noted(&cluster, &notes, 100, 20);

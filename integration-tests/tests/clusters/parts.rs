@@ -1,9 +1,7 @@
 //! Outputs in parts: a task receives its part of each output, and only that part is fetched.
 
-use std::time::{Duration, Instant};
-
 use starling::{Buffer, Cluster, Future, LocalOptions, MemoryConfig, Parts};
-use starling_integration_tests::processes::ProcessCluster;
+use starling_integration_tests::processes::{ProcessCluster, eventually};
 use starling_integration_tests::tasks::{self, PartsGiven};
 
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
@@ -32,15 +30,6 @@ fn check(taken: &[Vec<PartsGiven>], length: usize) -> usize {
         }
     }
     alone
-}
-
-/// Waits for a condition that other threads bring about.
-async fn eventually(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !condition() {
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
 }
 
 /// Runs a shuffle. Returns the number of bytes that were only on disk when the tasks took their parts.

@@ -16,7 +16,7 @@ pub(crate) fn known_posts() -> Vec<KnownPosts> {
     if Path::new(real).is_dir() {
         folders.push(real);
     } else {
-        eprintln!("skipped: the posts of a real site, since there is no {real}");
+        starling_testing::skip("real-posts", &format!("the posts of a real site, since there is no {real}"));
     }
     let known = |folder: &str| {
         let truths = fs::read(format!("{folder}/counts.json")).unwrap();

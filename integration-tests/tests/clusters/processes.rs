@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use starling::core::explain::Why;
-use starling::{Buffer, ClientError, ConnectOptions};
-use starling_integration_tests::processes::{ChildProcess, ProcessCluster};
+use starling::{Buffer, ClientError, ConnectOptions, Future};
+use starling_integration_tests::processes::{ChildProcess, PATIENCE, ProcessCluster, eventually};
 use starling_integration_tests::tasks;
 
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
@@ -65,7 +64,7 @@ async fn a_worker_that_stops_answering_is_noticed_and_its_tasks_run_elsewhere() 
     let silent = Pid::from_raw(processes.workers[0].id() as i32);
     // The connections of a stopped process stay open, so only membership can notice.
     kill(silent, Signal::SIGSTOP).unwrap();
-    let results = tokio::time::timeout(Duration::from_secs(40), cluster.gather(&slow)).await;
+    let results = tokio::time::timeout(PATIENCE, cluster.gather(&slow)).await;
     kill(silent, Signal::SIGCONT).unwrap();
     assert_eq!(results.expect("the silent worker was noticed").unwrap(), (0..40).collect::<Vec<i64>>());
 }
@@ -98,23 +97,16 @@ async fn what_is_cancelled_stops_and_the_next_job_has_the_worker_to_itself() {
     let cluster = processes.connect().await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     let (begun, stopped) = (folder.path().join("begun"), folder.path().join("stopped"));
-    let exists = async |file: &Path| {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while !file.exists() {
-            assert!(Instant::now() < deadline, "there is no {}", file.display());
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
     let endless = cluster.submit(tasks::compute_until_cancelled::task(begun.clone(), stopped.clone()));
-    exists(&begun).await;
+    eventually("the task to begin", || begun.exists()).await;
     endless.cancel();
-    exists(&stopped).await;
+    eventually("the task to stop", || stopped.exists()).await;
 
     let begun = folder.path().join("items");
     let items = tasks::endless_items(&cluster, begun.clone());
     tokio::select! {
         counted = items.count() => panic!("{counted:?} of endless items"),
-        () = exists(&begun) => {}
+        () = eventually("the first item", || begun.exists()) => {}
     }
     cluster.cancel_all();
     assert_eq!(cluster.submit(tasks::add::task(1, 2)).result().await.unwrap(), 3);
@@ -169,39 +161,36 @@ async fn programs_of_tasks_do_not_inherit_the_secret() {
     assert_eq!(inherited.result().await.unwrap(), "");
 }
 
+/// Starts two workers. The first runs a task until the file `gate` exists in the folder.
+async fn start_with_a_busy_worker(folder: &Path) -> (ProcessCluster, Future<()>) {
+    let mut processes = ProcessCluster::start(NODE, 1).unwrap();
+    let cluster = processes.connect().await.unwrap();
+    let begun = folder.join("begun");
+    let task = cluster.submit(tasks::touch_and_wait::task(begun.clone(), folder.join("gate")));
+    eventually("the task to begin", || begun.exists()).await;
+    processes.start_worker(&[]).unwrap();
+    cluster.wait_for_workers(2).await.unwrap();
+    (processes, task)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_that_leaves_is_not_hastened_by_a_second_sigterm() {
-    let mut processes = ProcessCluster::start(NODE, 2).unwrap();
-    let cluster = processes.connect().await.unwrap();
-    let slow = cluster.map((0..2).map(|value| tasks::slow::task(5_000_u64, value)));
-    let deadline = Instant::now() + Duration::from_secs(60);
-    for future in &slow {
-        while !matches!(cluster.explain(future).await.unwrap().why, Why::Processing { .. }) {
-            assert!(Instant::now() < deadline, "it did not begin");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    }
+    let folder = tempfile::tempdir().unwrap();
+    let (mut processes, _task) = start_with_a_busy_worker(folder.path()).await;
     let worker = &mut processes.workers[0];
     for said in ["leaving, once other workers hold all of this worker's outputs", "leaving already"] {
         kill(Pid::from_raw(worker.id() as i32), Signal::SIGTERM).unwrap();
         has_said(worker, said);
     }
+    std::fs::write(folder.path().join("gate"), "").unwrap();
     worker.wait().unwrap();
     assert!(worker.output().contains("the cluster has retired this worker"), "{}", worker.output());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_ctrl_c_on_a_worker_that_finishes_its_task_stops_it_at_once() {
-    let mut processes = ProcessCluster::start(NODE, 2).unwrap();
-    let cluster = processes.connect().await.unwrap();
-    let endless = cluster.map((0..2).map(|value| tasks::slow::task(600_000_u64, value)));
-    let deadline = Instant::now() + Duration::from_secs(60);
-    for future in &endless {
-        while !matches!(cluster.explain(future).await.unwrap().why, Why::Processing { .. }) {
-            assert!(Instant::now() < deadline, "it did not begin");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    }
+    let folder = tempfile::tempdir().unwrap();
+    let (mut processes, _task) = start_with_a_busy_worker(folder.path()).await;
     press_ctrl_c(&processes.workers[0]);
     has_said(&processes.workers[0], "leaving, once other workers hold all of this worker's outputs");
     press_ctrl_c(&processes.workers[0]);
@@ -221,17 +210,17 @@ async fn ctrl_c_on_a_worker_without_a_scheduler_does_not_wait_for_one() {
 async fn a_task_that_outlives_its_workers_is_given_up_by_name() {
     let mut processes = ProcessCluster::start(NODE, 1).unwrap();
     let cluster = processes.connect().await.unwrap();
-    let endless = cluster.submit(tasks::slow::task(600_000_u64, 0));
-    for _ in 0..4 {
-        // The scheduler has answered, so the task runs soon on the only thread.
-        let _ = endless.clone().await.unwrap();
-        tokio::time::sleep(Duration::from_millis(300)).await;
+    let folder = tempfile::tempdir().unwrap();
+    let notes = folder.path().join("notes");
+    let endless = cluster.submit(tasks::noted::task(notes.clone(), 600_000_u64, 0_i64));
+    for attempt in 1..=4 {
+        eventually("the next attempt", || tasks::runs(&notes).unwrap().get(&0) == Some(&attempt)).await;
         processes.workers[0].kill().unwrap();
         processes.workers.clear();
         processes.start_worker(&[]).unwrap();
     }
     let ClientError::Failed(failure) = endless.result().await.unwrap_err() else { panic!("another error") };
-    assert_eq!(failure.name, "starling_integration_tests::tasks::slow");
+    assert_eq!(failure.name, "starling_integration_tests::tasks::noted");
     assert!(failure.to_string().contains("workers were lost while they ran it"), "{failure}");
 }
 

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use starling_integration_tests::processes::{PATIENCE, ProcessCluster};
+use starling_integration_tests::processes::{PATIENCE, ProcessCluster, eventually};
 use starling_integration_tests::tasks;
 
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
@@ -43,15 +43,18 @@ async fn a_record_tells_of_a_killed_worker_and_outlives_a_killed_scheduler() {
     let args = [OsStr::new("--record"), file.as_os_str()];
     let mut processes = ProcessCluster::start_with(NODE, 1, &args).unwrap();
     let cluster = processes.connect().await.unwrap();
-    let slow = cluster.submit(tasks::slow::task(3_000_u64, 7)).await.unwrap();
+    let (begun, gate) = (folder.path().join("begun"), folder.path().join("gate"));
+    let slow = cluster.submit(tasks::touch_and_wait::task(begun.clone(), gate.clone())).await.unwrap();
     let failing = cluster.submit(tasks::fail::task(3_u64));
 
     let job = replayed_text(&file, None, "  job ");
     let task = format!("{}.0", between(&job, "  job ", ':'));
     replayed_text(&file, Some(&task), "-> processing on");
+    eventually("the task to begin", || begun.exists()).await;
     processes.start_worker(&["--name", "the-other"]).unwrap();
     processes.workers[0].kill().unwrap();
-    assert_eq!(slow.clone().result().await.unwrap(), 7);
+    std::fs::write(gate, "").unwrap();
+    slow.clone().result().await.unwrap();
     failing.clone().result().await.unwrap_err();
     drop((slow, failing));
     replayed_text(&file, Some(&task), "-> forgotten");
@@ -59,7 +62,10 @@ async fn a_record_tells_of_a_killed_worker_and_outlives_a_killed_scheduler() {
     processes.scheduler.kill().unwrap();
 
     let story = replayed_text(&file, Some(&task), "without an end marker: the scheduler was killed, or still runs");
-    assert!(story.starts_with(&format!("task starling_integration_tests::tasks::slow ({task})\n")), "{story}");
+    assert!(
+        story.starts_with(&format!("task starling_integration_tests::tasks::touch_and_wait ({task})\n")),
+        "{story}"
+    );
     let told_in_order = [
         "client 0 submitted 1 task",
         "-> processing on",

@@ -108,7 +108,13 @@ fn a_command_waits_until_the_workers_are_there() {
 #[test]
 fn a_command_that_has_waited_in_vain_says_what_is_missing() {
     let cluster = ProcessCluster::start(NODE, 1).unwrap();
-    let output = wait_for(&cluster, "2", "1");
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(errors.contains("after 1 s the cluster has 1 of 2 workers"), "{errors}");
+    let mut errors = String::new();
+    // On a busy machine, a short timeout may end before the first answer.
+    for seconds in ["1", "5", "30"] {
+        errors += &String::from_utf8_lossy(&wait_for(&cluster, "2", seconds).stderr);
+        if errors.contains(&format!("after {seconds} s the cluster has 1 of 2 workers")) {
+            return;
+        }
+    }
+    panic!("{errors}");
 }

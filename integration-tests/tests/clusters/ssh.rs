@@ -45,7 +45,7 @@ impl Machines {
         let mut command = Command::new(NODE);
         command.args(["ssh", "--listen", "/ip4/127.0.0.1/tcp/0", "--program", NODE]).args(args).args(WORKER);
         command.env("PATH", path).env("HOME", self.folder.path());
-        command.env_remove("XDG_CONFIG_HOME").env_remove("STARLING_SECRET");
+        command.env_remove("XDG_CONFIG_HOME").env_remove("XDG_STATE_HOME").env_remove("STARLING_SECRET");
         ChildProcess::start(&mut command).unwrap()
     }
 

@@ -58,7 +58,7 @@ fn a_file_names_the_process_while_it_runs() {
 #[test]
 fn a_worker_with_a_death_timeout_waits_for_its_scheduler_and_no_longer() {
     let home = tempfile::tempdir().unwrap();
-    let addr = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let addr = format!("127.0.0.1:{}", starling_testing::reserve_port());
     let worker =
         |timeout| node(home.path(), &["--join", &addr, "--insecure", "--no-listen", "--death-timeout", timeout]);
     let patient = Running::start(worker("10min"));

@@ -27,7 +27,7 @@ fn node(home: &Path, args: &[&str]) -> Command {
 /// Any command with this home directory.
 fn program(home: &Path, name: &str) -> Command {
     let mut command = Command::new(name);
-    command.env_remove("STARLING_SECRET").env_remove("XDG_CONFIG_HOME").env("HOME", home);
+    command.env_remove("STARLING_SECRET").env_remove("XDG_CONFIG_HOME").env_remove("XDG_STATE_HOME").env("HOME", home);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
     command
 }
@@ -187,7 +187,7 @@ fn a_wrong_secret_is_refused_with_the_remedy() {
 #[test]
 fn an_address_that_nobody_listens_on_is_named() {
     let home = tempfile::tempdir().unwrap();
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let free = starling_testing::reserve_port();
     let error = error_of(run(home.path(), &["--insecure", "--join", &format!("127.0.0.1:{free}")]), 1);
     assert!(error.contains(&free.to_string()) && error.contains("nobody listens"), "{error}");
 }
@@ -356,7 +356,7 @@ fn top_shows_figures_turns_pages_and_ends() {
 
     let has_script = Command::new("script").arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
     if !has_script.is_ok_and(|status| status.success()) {
-        eprintln!("skipped: there is no `script` of util-linux, which makes a terminal");
+        starling_testing::skip("script", "there is no `script` of util-linux, which makes a terminal");
         return;
     }
     let home = tempfile::tempdir().unwrap();

@@ -28,7 +28,8 @@ fn scheduler(home: &Path, listen: &str) -> Running {
 impl Head {
     fn start() -> Head {
         let (home, guest) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let running = scheduler(home.path(), LOOPBACK);
+        // A test starts it again at this address.
+        let running = scheduler(home.path(), &format!("127.0.0.1:{}", starling_testing::reserve_port()));
         let addr = running.line_with("listening on ").replace("listening on ", "");
         Head { home, guest, running, addr }
     }

@@ -516,11 +516,15 @@ fn a_full_disk_is_an_error_and_leaves_no_half_files() {
         .env(IN_NAMESPACE, mount.path())
         .output();
     match run {
-        Ok(run) if run.status.success() => {}
-        Ok(run) if run.status.code() == Some(101) => {
-            panic!("{}{}", String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr))
+        // `unshare` fails with 1, and the script with 77.
+        Ok(run) if !matches!(run.status.code(), Some(1 | 77)) => {
+            let (printed, errors) = (String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
+            assert!(run.status.success() && printed.contains("1 passed"), "{}: {printed}{errors}", run.status);
         }
-        other => eprintln!("skipped: a file system cannot be mounted here, which takes root: {other:?}"),
+        other => {
+            let reason = format!("a file system cannot be mounted here, which takes root: {other:?}");
+            starling_testing::skip("mounts", &reason);
+        }
     }
 }
 

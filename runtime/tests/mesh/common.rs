@@ -49,6 +49,11 @@ pub(crate) fn value(seed: u32, head: usize, buffers: &[usize]) -> Encoded {
     Encoded { head: fill(head), buffers: buffers.iter().map(|&length| fill(length)).collect() }
 }
 
+/// An address on loopback that no other test takes, not even while nobody listens there.
+pub(crate) fn reserve_addr() -> Multiaddr {
+    format!("/ip4/127.0.0.1/tcp/{}", starling_testing::reserve_port()).parse().unwrap()
+}
+
 /// The settings of a node. By default it listens on loopback, runs without a secret and is a worker.
 pub(crate) struct Setup {
     pub(crate) listen: Vec<Multiaddr>,

@@ -1,4 +1,4 @@
-//! The mesh over real TCP on loopback: whole clusters in one process, each node on a port that the system gave it.
+//! The mesh over real TCP on loopback: whole clusters in one process.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 

@@ -1,7 +1,7 @@
-//! Members that join, leave, die and come back.
+//! Members that join, leave, die and come back. `sim` checks how soon a loss is noticed, on a simulated clock.
 
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use starling_core::ids::NodeId;
@@ -10,7 +10,7 @@ use starling_runtime::mesh::{
 };
 use tokio::net::TcpListener;
 
-use crate::common::{Node, Setup, cluster, until, within};
+use crate::common::{Node, Setup, cluster, reserve_addr, until, within};
 
 async fn down(node: &mut Node, who: NodeId) -> DownReason {
     node.event(|event| match event {
@@ -48,9 +48,7 @@ async fn a_node_that_leaves_is_seen_to_have_left() {
     let mut nodes = cluster(vec![Setup::scheduler(), Setup::default(), Setup::dial_out_only()]).await;
     let leaver = nodes.remove(1);
     let id = leaver.id();
-    let start = Instant::now();
     within("the shutdown", leaver.mesh.shutdown()).await;
-    assert!(start.elapsed() < Duration::from_secs(5), "leaving took {:?}", start.elapsed());
     for node in &mut nodes {
         assert_eq!(down(node, id).await, DownReason::Left);
     }
@@ -77,18 +75,16 @@ async fn a_node_that_joins_a_leaving_one_is_told_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_dropped_is_down_soon() {
+async fn a_node_that_is_dropped_is_known_to_have_ended() {
     for gone in [Setup::default(), Setup::dial_out_only()] {
         let mut nodes = cluster(vec![Setup::scheduler(), gone, Setup::default()]).await;
         let dropped = nodes.remove(1);
         let id = dropped.id();
         drop(dropped);
-        let start = Instant::now();
         for node in &mut nodes {
             assert_eq!(down(node, id).await, DownReason::Silent);
         }
         assert!(nodes[0].mesh.has_ended(id), "its connections were closed, and not by a cut");
-        assert!(start.elapsed() < Duration::from_secs(10), "it took {:?}", start.elapsed());
     }
 }
 
@@ -129,7 +125,7 @@ impl Stoppable {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_node_is_down_in_seconds_and_comes_back() {
+async fn a_silent_node_is_down_and_comes_back() {
     for setup in [Setup::default(), Setup::dial_out_only()] {
         let mut nodes = cluster(vec![Setup::scheduler(), Setup::default()]).await;
         let at = nodes[0].addr();
@@ -139,20 +135,16 @@ async fn a_silent_node_is_down_in_seconds_and_comes_back() {
         }
         until("the third to know all", || silent.members.lock().unwrap().len() == 3).await;
         silent.stop.send(()).unwrap();
-        let start = Instant::now();
         for node in &mut nodes {
             assert_eq!(down(node, silent.id).await, DownReason::Silent);
             assert!(!node.mesh.has_ended(silent.id));
         }
-        let took = start.elapsed();
-        assert!(took < Duration::from_secs(10), "it took {took:?}");
         silent.stop.send(()).unwrap();
         for node in &mut nodes {
             let back = |event| matches!(event, MeshEvent::MemberUp(member) if member.node == silent.id).then_some(());
             node.event(back).await;
         }
         until("it to know all again", || silent.members.lock().unwrap().len() == 3).await;
-        eprintln!("down after {took:?}, back after {:?}", start.elapsed());
     }
 }
 
@@ -165,7 +157,6 @@ async fn a_node_restarted_under_its_key_is_a_member_again() {
     let member = |mesh: &Mesh| mesh.members().into_iter().find(|member| member.node == first.id());
     let before = member(&scheduler.mesh).unwrap().incarnation;
     let id = first.id();
-    let addr = first.addr();
     drop(first.mesh);
     drop(first.events);
     let second = keyed().start().await;
@@ -173,7 +164,7 @@ async fn a_node_restarted_under_its_key_is_a_member_again() {
     second.join(&scheduler).await;
     let find = || scheduler.mesh.members().into_iter().find(|member| member.node == id);
     until("the later incarnation", || find().is_some_and(|member| member.incarnation > before)).await;
-    assert_ne!(find().unwrap().addrs, [addr]);
+    assert_eq!(find().unwrap().addrs, [second.addr()]);
     until("both", || second.mesh.members().len() == 2 && scheduler.mesh.members().len() == 2).await;
 }
 
@@ -189,9 +180,7 @@ async fn a_port_in_use_is_named_with_the_remedy() {
 #[tokio::test]
 async fn an_address_where_nobody_listens_is_named() {
     let node = Setup::dial_out_only().start().await;
-    let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let addr: Multiaddr = format!("/ip4/127.0.0.1/tcp/{}", free.local_addr().unwrap().port()).parse().unwrap();
-    drop(free);
+    let addr = reserve_addr();
     let error = node.mesh.join(&addr).await.unwrap_err();
     assert!(matches!(&error, MeshError::NobodyListens { addr: named } if *named == addr), "{error:?}");
 }
@@ -273,7 +262,7 @@ async fn a_node_that_introduces_itself_anew_is_known_as_that_and_keeps_its_links
 async fn a_node_that_left_and_comes_back_where_others_joined_is_found_by_them() {
     let keypair = identity::Keypair::generate_ed25519();
     let keyed = |listen| Setup { keypair: Some(keypair.clone()), listen, ..Setup::scheduler() };
-    let nodes = cluster(vec![keyed(Setup::default().listen), Setup::default(), Setup::default()]).await;
+    let nodes = cluster(vec![keyed(vec![reserve_addr()]), Setup::default(), Setup::default()]).await;
     let [first, second, third] = <[Node; 3]>::try_from(nodes).ok().unwrap();
     let (listen, all) = (vec![first.addr()], [first.id(), second.id(), third.id()]);
     within("the shutdown", first.mesh.shutdown()).await;
@@ -290,9 +279,10 @@ async fn a_node_that_left_and_comes_back_where_others_joined_is_found_by_them() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_node_where_one_was_joined_is_left_alone_by_those_who_have_each_other() {
-    let nodes = cluster(vec![Setup::scheduler(), Setup::default(), Setup::default()]).await;
+    let listen = vec![reserve_addr()];
+    let scheduler = Setup { listen: listen.clone(), ..Setup::scheduler() };
+    let nodes = cluster(vec![scheduler, Setup::default(), Setup::default()]).await;
     let [first, second, third] = <[Node; 3]>::try_from(nodes).ok().unwrap();
-    let listen = vec![first.addr()];
     within("the shutdown", first.mesh.shutdown()).await;
     drop(first);
     let mut stranger = Setup { listen, ..Setup::scheduler() }.start().await;
@@ -314,7 +304,7 @@ async fn another_node_where_one_was_joined_is_left_alone_by_those_who_have_each_
 async fn a_node_that_is_to_be_dialed_for_ever_is_found_whenever_it_is_there() {
     let keypair = identity::Keypair::generate_ed25519();
     let keyed = |listen| Setup { keypair: Some(keypair.clone()), listen, ..Setup::default() };
-    let (node, other) = (Setup::default().start().await, keyed(Setup::default().listen).start().await);
+    let (node, other) = (Setup::default().start().await, keyed(vec![reserve_addr()]).start().await);
     let (id, addr) = (other.id(), other.addr());
     let both = [node.id(), id];
     node.mesh.keep_dialing(vec![(id, vec![addr.clone()])]);

@@ -1,8 +1,8 @@
 //! Compares arrays with a NumPy that runs beside this test: random expressions, and files that each side writes for the
 //! other one.
 //!
-//! The Python environment lies in the target directory, and is made once. Without Python or a network these tests say
-//! so, and check nothing.
+//! The Python environment lies in the target directory, and is made once. Without Python or a network these tests are
+//! skipped.
 
 use std::cell::RefCell;
 use std::fs::{self, File};
@@ -20,6 +20,7 @@ use serde_json::json;
 use starling_actors::Cluster;
 use starling_arrays::{AnyArray, ArrayError, Chunk, DType, Element};
 use starling_kernels::with_element;
+use starling_testing::skip;
 use tokio::runtime::Runtime;
 
 use crate::comparison::{Nearness, difference};
@@ -36,9 +37,7 @@ const EXPRESSIONS: u32 = 150;
 /// The path of a Python that has the packages; `None` if this machine cannot have it.
 pub(crate) fn python() -> Option<PathBuf> {
     let packages = PACKAGES.join(", ");
-    environment()
-        .inspect_err(|error| eprintln!("skipped: there is no Python environment with {packages}: {error}"))
-        .ok()
+    environment().inspect_err(|error| skip("numpy", &format!("pip cannot install {packages}: {error}"))).ok()
 }
 
 fn environment() -> io::Result<PathBuf> {
@@ -53,7 +52,7 @@ fn environment() -> io::Result<PathBuf> {
         return Ok(python);
     }
     run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&venv))?;
-    let install = "-m pip install --quiet --disable-pip-version-check --retries 1 --only-binary :all:";
+    let install = "-m pip install --quiet --no-cache-dir --disable-pip-version-check --retries 1 --only-binary :all:";
     run(Command::new(&python).args(install.split(' ')).args(PACKAGES))?;
     fs::write(mark, wanted)?;
     Ok(python)

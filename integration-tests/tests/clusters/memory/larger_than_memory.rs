@@ -13,7 +13,7 @@ use datafusion::arrow::record_batch::RecordBatch;
 use futures::StreamExt;
 use starling::frame::{Frames, TableSource};
 use starling::{Cluster, MemoryConfig};
-use starling_integration_tests::processes::ProcessCluster;
+use starling_integration_tests::processes::{PATIENCE, ProcessCluster};
 use starling_integration_tests::tasks;
 use tempfile::TempDir;
 
@@ -34,13 +34,13 @@ async fn four_times_the_data_is_queried_in_64_mib() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "writes 1 GiB and takes minutes in a debug build: run it with --run-ignored all, in a release build"]
+#[ignore = "writes 1 GiB of rows, and spills more: `./test --all` runs it"]
 async fn four_times_the_data_is_queried_in_256_mib() {
     queries_finish_within(256 * MIB).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "writes 4 GiB and takes minutes in a debug build: run it with --run-ignored all, in a release build"]
+#[ignore = "writes 4 GiB of rows, and spills more: `./test --all` runs it"]
 async fn four_times_the_data_is_queried_in_1_gib() {
     queries_finish_within(1024 * MIB).await;
 }
@@ -51,13 +51,13 @@ async fn four_times_the_data_is_grouped_in_64_mib() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes minutes in a debug build: run it with --run-ignored all, in a release build"]
+#[ignore = "spills about 1 GiB: `./test --all` runs it"]
 async fn four_times_the_data_is_grouped_in_256_mib() {
     groupby_finishes_within(256 * MIB).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes minutes in a debug build: run it with --run-ignored all, in a release build"]
+#[ignore = "spills about 4 GiB: `./test --all` runs it"]
 async fn four_times_the_data_is_grouped_in_1_gib() {
     groupby_finishes_within(1024 * MIB).await;
 }
@@ -82,7 +82,10 @@ struct LimitedWorker {
 
 impl LimitedWorker {
     async fn start(limit: u64) -> LimitedWorker {
-        let folder = TempDir::new().unwrap();
+        // The system's temporary directory may be in memory, and would keep the files of a test that is killed.
+        let parent = env!("CARGO_TARGET_TMPDIR");
+        fs::create_dir_all(parent).unwrap();
+        let folder = TempDir::new_in(parent).unwrap();
         let spilled = folder.path().join("spilled");
         let mut processes = ProcessCluster::start(NODE, 0).unwrap();
         let args = ["--memory-limit", &limit.to_string(), "--spill-directory", spilled.to_str().unwrap()];
@@ -183,7 +186,7 @@ fn write_rows(folder: &Path, rows: u64) {
 
 /// Returns true once no spilled file is left.
 async fn is_empty_soon(cluster: &Cluster, spilled: &Path) -> bool {
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + PATIENCE;
     // The worker removes files when a task ends.
     while !super::spilled_files(spilled).is_empty() {
         if Instant::now() > deadline {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use starling::{Buffer, ClientError, Cluster, FailureCause, LocalOptions, MemoryConfig};
-use starling_integration_tests::processes::ProcessCluster;
+use starling_integration_tests::processes::{PATIENCE, ProcessCluster, eventually};
 use starling_integration_tests::tasks;
 use tempfile::TempDir;
 
@@ -22,15 +22,6 @@ async fn cluster(workers: usize, memory: MemoryConfig) -> (Cluster, TempDir) {
     let memory = MemoryConfig { spill_directory: Some(folder.path().to_owned()), ..memory };
     let options = LocalOptions { memory, nthreads: 1, ..LocalOptions::new(workers) };
     (Cluster::local_with(options).await.unwrap(), folder)
-}
-
-/// Waits for a condition that other threads bring about.
-async fn eventually(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !condition() {
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
 }
 
 /// The sums over all stores: bytes in memory, bytes only on disk, bytes of files.
@@ -75,7 +66,7 @@ async fn a_job_with_four_times_the_memory_in_intermediate_data_finishes() {
 
     drop((chunks, sums));
     eventually("empty stores", || stored_bytes(&cluster) == (0, 0, 0)).await;
-    assert_eq!(spilled_files(folder.path()), Vec::<PathBuf>::new());
+    eventually("the removal of all files", || spilled_files(folder.path()).is_empty()).await;
     cluster.shutdown().await;
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
 }
@@ -135,7 +126,7 @@ async fn a_worker_whose_memory_is_short_begins_nothing_until_it_is_not() {
     let (cluster, _folder) = cluster(1, MemoryConfig { spill_limit: Some(0), ..MemoryConfig::limited(MIB) }).await;
     let mut tries = 0;
     let mut large = cluster.submit(tasks::bytes::task(900_000_u64, 1_u8));
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + PATIENCE;
     let waiting = loop {
         let task = cluster.submit(tasks::add::task(1, 1));
         if cluster.explain(&task).await.unwrap().to_string().contains("is paused") {
