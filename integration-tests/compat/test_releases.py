@@ -1,0 +1,96 @@
+"""The programs of each release run on this tree's build, and what a release stored opens whole."""
+# mypy: allow-untyped-decorators
+
+import json
+import os
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+from sandbox import NODE, RELEASES, Sandbox
+
+RUST_PROGRAM = Path(os.environ["STARLING_RELEASED_PROGRAM"]).absolute()
+RECORDED_EVENTS = {"77dde4c": 159, "1affdf4": 2698, "c9d0f61": 912}
+PYTHON_RELEASES = ["1affdf4", "c9d0f61"]
+"""The oldest comes first. A release's program ran after those of all earlier releases, on the same cluster."""
+
+
+def start_rust_cluster(sandbox: Sandbox, stored: Path | None) -> str:
+    del sandbox.environment["STARLING_SECRET"]
+    address = sandbox.start_scheduler(stored, RUST_PROGRAM, "--insecure")
+    sandbox.start_worker(address, RUST_PROGRAM, "--insecure")
+    return address
+
+
+def start_python_cluster(sandbox: Sandbox, stored: Path | None) -> str:
+    address = sandbox.start_scheduler(stored, NODE)
+    sandbox.start_worker(address, NODE, "--python", sys.executable)
+    return address
+
+
+def test_the_rust_program_runs(sandbox: Sandbox) -> None:
+    address = start_rust_cluster(sandbox, None)
+    assert sandbox.run(RUST_PROGRAM, "write", address) == "written\n"
+    assert sandbox.run(RUST_PROGRAM, "check", address) == "all is there\n"
+
+
+def test_what_the_rust_program_stored_opens(sandbox: Sandbox) -> None:
+    address = start_rust_cluster(sandbox, RELEASES / "77dde4c/data")
+    assert sandbox.run(RUST_PROGRAM, "check", address) == "all is there\n"
+
+
+def test_the_python_programs_run(sandbox: Sandbox) -> None:
+    address = start_python_cluster(sandbox, None)
+    for step in ("write", "check"):
+        for release in PYTHON_RELEASES:
+            sandbox.run(sys.executable, RELEASES / release / "program.py", step, address)
+
+
+@pytest.mark.parametrize("release", PYTHON_RELEASES)
+def test_what_the_python_programs_stored_opens(sandbox: Sandbox, release: str) -> None:
+    address = start_python_cluster(sandbox, RELEASES / release / "python-data")
+    for earlier in PYTHON_RELEASES[: PYTHON_RELEASES.index(release) + 1]:
+        sandbox.run(sys.executable, RELEASES / earlier / "program.py", "check", address)
+    if release == "c9d0f61" and sys.version_info[:2] != (3, 11):
+        pytest.skip("stored-pickles: only Python 3.11 can compute the stored data set again; all else has opened")
+
+
+@pytest.mark.parametrize("program", sorted(RELEASES.glob("*/program.sh")), ids=lambda path: path.parent.name)
+def test_the_shell_program_runs(sandbox: Sandbox, program: Path) -> None:
+    sandbox.run("sh", "-x", program, start_python_cluster(sandbox, None))
+
+
+@pytest.mark.parametrize("release", sorted(path.name for path in RELEASES.iterdir()))
+def test_the_recording_replays_to_its_end(sandbox: Sandbox, release: str) -> None:
+    summary = sandbox.run(NODE, "replay", RELEASES / release / "run.log")
+    assert f"recorded: {RECORDED_EVENTS[release]} events" in summary
+    assert "failures: 1 tasks" in summary
+
+
+def test_a_node_finds_its_cluster_by_the_stored_file_of_peers(sandbox: Sandbox) -> None:
+    address = sandbox.start_scheduler(RELEASES / "c9d0f61/python-data", NODE)
+    data = sandbox.copy(RELEASES / "c9d0f61/member-data")
+    # The file names this scheduler's identity. Only the port differs, since the stored one may be in use.
+    peers = data / "peers"
+    peers.write_text(re.sub(r"/tcp/\d+", f"/tcp/{address.split(':')[1]}", peers.read_text()))
+
+    member = sandbox.start("member", NODE, "--role", "auto", "--no-dashboard", "--data-dir", data)
+
+    # Without its peers, the node would lead a new cluster.
+    status = sandbox.run(NODE, "status", "--wait", "1", "--output", "json", "--join", member)
+    assert json.loads(status)["leader"] == "scheduler"
+
+
+def test_stored_tickets_keep_their_roles(sandbox: Sandbox) -> None:
+    address = sandbox.start_scheduler(None, NODE)
+    del sandbox.environment["STARLING_SECRET"]
+    worker, viewer = (sandbox.copy(RELEASES / f"c9d0f61/{role}.ticket") for role in ("worker", "viewer"))
+
+    sandbox.start_worker(address, NODE, "--secret-file", worker)
+
+    as_viewer: list[str | Path] = ["--join", address, "--secret-file", viewer]
+    sandbox.run(NODE, "status", "--wait", "1", *as_viewer)
+    with pytest.raises(AssertionError, match="a viewer"):
+        sandbox.run(NODE, "retire", "worker", *as_viewer)
