@@ -4,7 +4,7 @@
 #     kubectl scale deployment starling-worker --replicas 0
 #
 # Each is a pod of its own, because a Deployment would choose itself which one ends. The autoscaler may create and
-# delete any pod of its namespace, so give the cluster a namespace of its own.
+# delete any pod of its namespace, and such a pod can mount any Secret there. So give the cluster a namespace of its own.
 # Put the address of your image in both places of `starling:0.1.0`.
 apiVersion: v1
 kind: ConfigMap
@@ -63,13 +63,13 @@ data:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: configuration, mountPath: /etc/starling, readOnly: true}
-            - {name: secret, mountPath: /run/secrets/starling, readOnly: true}
+            - {name: ticket, mountPath: /run/secrets/starling, readOnly: true}
             - {name: tmp, mountPath: /tmp}
       volumes:
         - name: configuration
           configMap: {name: starling}
-        - name: secret
-          secret: {secretName: starling, defaultMode: 0440}
+        - name: ticket
+          secret: {secretName: starling-worker, items: [{key: ticket, path: secret}], defaultMode: 0440}
         - name: tmp
           emptyDir: {}
 ---
@@ -139,11 +139,11 @@ spec:
           volumeMounts:
             - {name: autoscaler, mountPath: /etc/autoscaler, readOnly: true}
             - {name: configuration, mountPath: /etc/starling, readOnly: true}
-            - {name: secret, mountPath: /run/secrets/starling, readOnly: true}
+            - {name: ticket, mountPath: /run/secrets/starling, readOnly: true}
       volumes:
         - name: autoscaler
           configMap: {name: starling-autoscaler}
         - name: configuration
           configMap: {name: starling}
-        - name: secret
-          secret: {secretName: starling, defaultMode: 0440}
+        - name: ticket
+          secret: {secretName: starling-client, items: [{key: ticket, path: secret}], defaultMode: 0440}

@@ -2,9 +2,12 @@
 #
 #     kubectl create secret generic starling --from-literal=secret="$(openssl rand -hex 32)"
 #     kubectl apply -f deploy/kubernetes/starling.yaml
-#     kubectl exec starling-0 -- node status
+#     kubectl wait --for=jsonpath='{.status.readyReplicas}'=3 statefulset/starling --timeout=5m
+#     deploy/kubernetes/issue-tickets
+#     kubectl exec starling-0 -- starling status --wait 3
 #
-# Put the address of your image in the place of `starling:0.1.0`.
+# Put the address of your image in the place of `starling:0.1.0`. Only the schedulers have the cluster's secret. Workers
+# start once issue-tickets has stored their ticket.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -16,6 +19,7 @@ data:
     join = ["starling-0.starling", "starling-1.starling", "starling-2.starling"]
     listen = ["0.0.0.0:8786"]
     secret-file = "/run/secrets/starling/secret"
+    python = "/usr/local/bin/python3"
 ---
 apiVersion: v1
 kind: Service
@@ -27,7 +31,7 @@ spec:
   # Schedulers have to find each other before one of them is ready.
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: starling, app.kubernetes.io/component: scheduler}
-  ports: [{name: node, port: 8786}]
+  ports: [{name: node, port: 8786}, {name: dashboard, port: 8787}]
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -73,7 +77,7 @@ spec:
                 set -- --config /dev/null --secret-file /run/secrets/starling/secret
               fi
               exec node --role scheduler --data-dir /var/lib/starling/data "$@"
-          ports: [{name: node, containerPort: 8786}]
+          ports: [{name: node, containerPort: 8786}, {name: dashboard, containerPort: 8787}]
           # A scheduler is ready before it has a leader: the next pod starts only then, and both elect one.
           readinessProbe:
             tcpSocket: {port: node}
@@ -160,13 +164,14 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: configuration, mountPath: /etc/starling, readOnly: true}
-            - {name: secret, mountPath: /run/secrets/starling, readOnly: true}
+            - {name: ticket, mountPath: /run/secrets/starling, readOnly: true}
             - {name: tmp, mountPath: /tmp}
       volumes:
         - name: configuration
           configMap: {name: starling}
-        - name: secret
-          secret: {secretName: starling, defaultMode: 0440}
+        # Tasks can read it, so it must not be the cluster's secret.
+        - name: ticket
+          secret: {secretName: starling-worker, items: [{key: ticket, path: secret}], defaultMode: 0440}
         - name: tmp
           emptyDir: {}
 ---
@@ -187,3 +192,22 @@ spec:
         - podSelector:
             matchLabels: {starling-client: "true"}
       ports: [{port: 8786}]
+---
+# Pods reach /metrics and the dashboard if they or their namespace have the label starling-monitor=true. They also need
+# the token in the Secret starling-monitor.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: starling-monitor
+  labels: {app.kubernetes.io/name: starling}
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/name: starling, app.kubernetes.io/component: scheduler}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {starling-monitor: "true"}
+        - namespaceSelector:
+            matchLabels: {starling-monitor: "true"}
+      ports: [{port: 8787}]
