@@ -1,0 +1,66 @@
+"""A script for Dask that checks its results, and that no task can read the cluster's secret.
+
+The check that runs it writes `secret.sha256` beside it.
+"""
+
+import hashlib
+import importlib.metadata
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import dask.array as da
+import dask.bag as db
+import dask.dataframe as dd
+import humanize
+import pandas as pd
+from dask.distributed import Client
+
+import starling
+
+
+def find_credentials() -> list[str]:
+    """The lines of all small files and the variables that could hold a secret or a ticket here."""
+    found = list(os.environ.values())
+    for top in ("/etc/starling", "/run", "/tmp", "/var/lib/starling"):
+        for folder, _, names in os.walk(top):
+            for path in (Path(folder, name) for name in names):
+                if path.is_file() and os.access(path, os.R_OK) and path.stat().st_size < 10_000:
+                    found += path.read_text(errors="replace").splitlines()
+    return found
+
+
+def check_credentials(found: list[str], role: str) -> None:
+    secret_digest = Path(__file__).with_name("secret.sha256").read_text()
+    digests = {hashlib.sha256(text.encode()).hexdigest() for text in found}
+    assert secret_digest not in digests, f"a {role} can read the secret"
+    roles = {text.removeprefix("starling://").split(":")[0] for text in found if text.startswith("starling://")}
+    assert roles == {role}, f"a {role} has tickets of the roles {roles}"
+
+
+def try_to_issue_ticket() -> str:
+    command = ["starling", "ticket", "--role", "client", "--address", "127.0.0.1"]
+    return subprocess.run(command, capture_output=True, text=True, check=False).stderr
+
+
+assert importlib.metadata.version("starling-cluster") == starling.__version__
+
+with Client() as client:
+    frame = dd.from_pandas(pd.DataFrame({"key": ["a", "b"] * 500, "value": range(1000)}), npartitions=4)
+    assert frame.groupby("key").value.sum().compute().to_dict() == {"a": 249_500, "b": 250_000}
+    assert da.arange(1000, chunks=100).sum().compute() == 499_500
+    assert db.from_sequence([1000, 2000], npartitions=2).map(humanize.intcomma).compute() == ["1,000", "2,000"]
+
+    host, executable = client.submit(lambda: (os.uname().nodename, sys.executable)).result()
+    assert host != os.uname().nodename, "the script has started a cluster of its own"
+    assert executable == "/usr/local/bin/python3", executable
+
+    check_credentials(find_credentials(), "client")
+    by_worker = client.run(find_credentials)
+    assert by_worker
+    for found in by_worker.values():
+        check_credentials(found, "worker")
+    refusal = client.submit(try_to_issue_ticket).result()
+    assert "needs the cluster's secret" in refusal, refusal
+    print(host)
