@@ -117,6 +117,12 @@ rehearsal = Step(
     "deploy/rehearsal/run target/debug/node target/debug/examples/stackoverflow",
     ("deploy/ansible", "deploy/bootstrap", "deploy/rehearsal", "deploy/systemd"),
 )
+image = Step(
+    "image",
+    "a Dask program in the image, by Compose's services and the pods",
+    "deploy/check/image target/debug/node",
+    ("deploy/check", "deploy/docker", "deploy/kubernetes"),
+)
 installs = Step(
     "installs",
     "installs from an sdist, a wheel and a git URL",
@@ -132,5 +138,5 @@ REST: list[Stage] = [
     [[rust_docs, promises, maintainer_checks], [python_full, libraries]],
     [[bench, large_data]],
     # The hosts of the rehearsal often wait, and leave a core free.
-    [[outside, upgrade, installs], [rehearsal]],
+    [[outside, upgrade, installs], [rehearsal, image]],
 ]

@@ -113,6 +113,10 @@ jobs:
       - run: docker build --tag starling --tag "$IMAGE" --file deploy/docker/Dockerfile .
       - name: Start a scheduler and a worker
         run: docker compose up --no-build --pull never --wait --wait-timeout 300
+      - name: Run a Dask program
+        run: |
+          docker compose run --rm -T client -c \
+            'from dask.distributed import Client; import dask.array as da; Client(); assert da.ones(10).sum().compute() == 10'
       - run: docker save --output starling-image.tar "$IMAGE"
       - uses: actions/upload-artifact@v6
         with:

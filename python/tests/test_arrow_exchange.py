@@ -18,6 +18,8 @@ from waiting import until
 from starling import Client, Future, StarlingError, Table, wait
 from starling._client.arrow_exchange import Partitions, as_partition, fetch_rows, store_rows
 
+pytestmark = pytest.mark.full_program
+
 SCHEMA = pa.schema({"n": pa.int64(), "text": pa.large_string()})
 
 

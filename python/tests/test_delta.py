@@ -17,6 +17,8 @@ from sql_session import by_id
 
 from starling import StarlingError
 
+pytestmark = pytest.mark.full_program
+
 
 def theirs(path):
     return pa.table(QueryBuilder().register("t", DeltaTable(path)).execute("SELECT * FROM t").read_all())

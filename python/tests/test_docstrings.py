@@ -113,7 +113,14 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[starling.Client
             yield client
 
 
-@pytest.mark.parametrize("name", [name for name in EXAMPLES if name != "as_distributed"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=[pytest.mark.full_program] if ".sql(" in text else [])
+        for name, text in EXAMPLES.items()
+        if name != "as_distributed"
+    ],
+)
 def test_example(name: str, client: starling.Client) -> None:
     # Functions of `__main__` are sent with their code, as they are from a prompt.
     names = {**EXPORTED, "__name__": "__main__", "Path": Path, "client": client, "cluster": client.cluster}

@@ -23,6 +23,8 @@ from sql_session import by_id
 
 from starling import StarlingError
 
+pytestmark = pytest.mark.full_program
+
 
 @pytest.fixture
 def create(tmp_path):

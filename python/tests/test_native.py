@@ -16,6 +16,8 @@ from starling._frames import settings
 from starling._frames.compare import difference
 from starling._frames.compute import outcomes
 
+pytestmark = pytest.mark.full_program
+
 SALES = pd.DataFrame({"item": np.arange(200) * 7 % 23, "price": np.arange(200) / 4})
 ITEMS = pd.DataFrame({"item": range(20), "kind": np.arange(20) % 3, "stock": range(100, 120)})
 JOINED = SALES.merge(ITEMS)

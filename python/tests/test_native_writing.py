@@ -15,6 +15,8 @@ from pandas.testing import assert_frame_equal
 import starling
 from starling._frames.compute import outcomes
 
+pytestmark = pytest.mark.full_program
+
 SEEDS = range(int(os.environ.get("STARLING_SEEDS", "25")))
 """Seed 187 differs because Dask's tasks keep a row that pandas and the engine drop."""
 

@@ -49,6 +49,7 @@ def test_a_worker_starts_without_the_slow_imports() -> None:
     assert subprocess.check_output([sys.executable, "-c", script], cwd=PACKAGE, text=True).split() == []
 
 
+@pytest.mark.full_program
 def test_what_users_get_back_is_exported(client: starling.Client) -> None:
     returned = [
         client.datasets,
@@ -63,6 +64,7 @@ def test_what_users_get_back_is_exported(client: starling.Client) -> None:
         assert getattr(starling, kind.__name__) is kind
 
 
+@pytest.mark.full_program
 def test_the_notebook_runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     nbclient: Any = pytest.importorskip("nbclient")
     pytest.importorskip("ipykernel")
@@ -74,6 +76,7 @@ def test_the_notebook_runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> N
     assert ["3.5" in text for text in means.values()] == [True, True]
 
 
+@pytest.mark.full_program
 def test_getting_started_prints_what_it_shows(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     page = (PACKAGE.parent / "docs" / "getting-started-python.md").read_text().partition("## Start three nodes")[0]
     script = "".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL))

@@ -12,6 +12,8 @@ from sql_session import by_id
 
 from starling import StarlingError
 
+pytestmark = pytest.mark.full_program
+
 
 @pytest.mark.parametrize("store_schema", [False, True])
 def test_int96_holds_all_years(sql, tmp_path, store_schema):

@@ -13,6 +13,8 @@ import pytest
 
 from starling import Client, StarlingError, Table
 
+pytestmark = pytest.mark.full_program
+
 pytest.importorskip("pyarrow")
 
 

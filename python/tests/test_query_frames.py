@@ -16,6 +16,8 @@ from waiting import until
 
 from starling import Client, StarlingError
 
+pytestmark = pytest.mark.full_program
+
 SALES = pd.DataFrame(
     {"shop": pd.Categorical(["a", "b", "a"]), "item": ["x", None, "z"], "price": [1.5, float("nan"), 3.0]},
     index=pd.Index([4, 5, 6], name="day"),

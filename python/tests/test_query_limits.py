@@ -11,6 +11,8 @@ from waiting import PATIENCE
 
 from starling import Client, StarlingError
 
+pytestmark = pytest.mark.full_program
+
 pytest.importorskip("pyarrow")
 
 

@@ -7,6 +7,8 @@ from sql_differential import compare_seed, start_client
 
 from starling import Client
 
+pytestmark = pytest.mark.full_program
+
 
 @pytest.mark.parametrize("seed", range(4))
 def test_random_queries_have_the_answers_of_duckdb(client: Client, seed: int) -> None:

@@ -16,6 +16,8 @@ from sql_differential import count_rows
 
 from starling import Client, StarlingError
 
+pytestmark = pytest.mark.full_program
+
 LARGE = 9 * 10**18
 TABLES: dict[str, dict[str, list[Any]]] = {
     "a": {"id": [1, 2, 3, 4, 5, 7], "k": [1, 1, 1, 2, None, 0]},

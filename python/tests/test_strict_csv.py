@@ -12,6 +12,8 @@ import pytest
 from starling import Client, StarlingError
 from starling._client.arrow_exchange import CsvFiles, fetch_rows
 
+pytestmark = pytest.mark.full_program
+
 NULLS = ["", "NA", "nan"]
 
 

@@ -15,6 +15,8 @@ from sql_session import by_id
 
 from starling import StarlingError
 
+pytestmark = pytest.mark.full_program
+
 ROWS = pa.table(
     {
         "month": [9, 10, None, 9, 10],

@@ -25,12 +25,14 @@ def run_sql(program: str, *arguments: str, stdout: int = subprocess.PIPE) -> str
     return (ended.stdout or "") + ended.stderr
 
 
+@pytest.mark.full_program
 def test_a_table_escapes_names_and_values_and_stays_aligned(program: str) -> None:
     table = run_sql(program, f"{SELECT_RAW}, ['{RAW}'] AS list")
     assert table.count(ESCAPED) == 3
     assert len({len(line) for line in table.splitlines()}) == 1
 
 
+@pytest.mark.full_program
 @pytest.mark.parametrize("output", ["csv", "json"])
 def test_rows_for_a_terminal_are_escaped(program: str, output: str) -> None:
     screen, terminal = pty.openpty()
@@ -39,12 +41,14 @@ def test_rows_for_a_terminal_are_escaped(program: str, output: str) -> None:
         assert os.read(screen, 1000).decode().count(ESCAPED) == 2
 
 
+@pytest.mark.full_program
 def test_rows_for_a_pipe_keep_their_values(program: str) -> None:
     assert run_sql(program, SELECT_RAW, "--output", "csv") == f"{RAW}\n{RAW}\n"
     row = run_sql(program, f"{SELECT_RAW}, 'NaN'::REAL AS x, NULL::REAL AS y", "--output", "json")
     assert json.loads(row) == {RAW: RAW, "x": "NaN", "y": None}
 
 
+@pytest.mark.full_program
 def test_errors_escape_the_data_that_they_quote(program: str, client: Client) -> None:
     pytest.importorskip("pyarrow")
     assert ESCAPED in run_sql(program, f"SELECT '{RAW}'::INT")
@@ -63,6 +67,7 @@ def test_the_name_of_a_node_is_escaped(nodes: Nodes, log_format: str) -> None:
         assert not {"\x1b", "\x9b"} & set(text)
 
 
+@pytest.mark.full_program
 def test_csv_for_spreadsheets_has_no_formulas(program: str, tmp_path: Path) -> None:
     query = """SELECT * FROM (VALUES ('=1+1', -1), (' @a', -2), ('a=b', -3), (NULL, -4)) AS t("+s", n) ORDER BY n"""
     expected = "'+s,n\n,-4\na=b,-3\n' @a,-2\n'=1+1,-1\n"
