@@ -25,6 +25,7 @@ use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt};
 use starling_client::CurrentNode;
 
 use super::error::StoreError;
+use super::versions::NANOS_PER_MILLI;
 use starling_files::stamp::{modified, same_time};
 
 /// The state of a plan's files when [`check`] compared them.
@@ -111,7 +112,9 @@ impl Checked {
                 (Some(then), Some(now)) => then == now,
                 _ => true,
             };
-            if now.size != meta.size || !is_same_tag || !same_time(nanos(&now), nanos(meta)) {
+            // The rest is a hash of the tag, which a listing may lack.
+            let whole_millis = |meta: &ObjectMeta| nanos(meta) - nanos(meta) % NANOS_PER_MILLI;
+            if now.size != meta.size || !is_same_tag || !same_time(whole_millis(&now), whole_millis(meta)) {
                 return Err(changed(path(), difference(meta.size, now.size, "it was written to or replaced")));
             }
         }

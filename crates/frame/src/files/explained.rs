@@ -1,4 +1,4 @@
-//! Adds advice to the errors of a remote store.
+//! Adds advice to the errors of a remote store, and their versions to the times of its objects.
 
 use std::fmt;
 use std::ops::Range;
@@ -15,6 +15,7 @@ use object_store::{
 };
 
 use super::error::StoreError;
+use super::versions::with_object_version;
 
 /// A store whose errors tell what to check.
 #[derive(Debug)]
@@ -76,6 +77,7 @@ impl ObjectStore for ExplainedStore {
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         let mut result = self.store.get_opts(location, options).map_err(self.explain()).await?;
+        result.meta = with_object_version(result.meta);
         result.payload = match result.payload {
             GetResultPayload::Stream(stream) => GetResultPayload::Stream(stream.map_err(self.explain()).boxed()),
             file => file,
@@ -92,11 +94,13 @@ impl ObjectStore for ExplainedStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.store.list(prefix).map_err(self.explain_list()).boxed()
+        self.store.list(prefix).map_ok(with_object_version).map_err(self.explain_list()).boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        self.store.list_with_delimiter(prefix).map_err(self.explain_list()).await
+        let mut listed = self.store.list_with_delimiter(prefix).map_err(self.explain_list()).await?;
+        listed.objects = listed.objects.into_iter().map(with_object_version).collect();
+        Ok(listed)
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {

@@ -31,6 +31,7 @@ use starling_core::ids::NodeId;
 
 use super::local::LocalStore;
 use super::registry::{RegisteredStores, Stores, environment};
+use super::versions::file_version;
 use starling_files::stamp::{modified, same_time};
 use starling_files::{self, FilesError, Listing, MeshFile, READ_BYTES_MAX};
 
@@ -234,14 +235,6 @@ impl MeshFiles {
         }
     }
 
-    /// True if the client's disk has the same file.
-    fn is_here(&self, file: &MeshFile) -> bool {
-        std::fs::metadata(&file.path).is_ok_and(|metadata| {
-            let time = modified(&metadata);
-            metadata.len() == file.size() && file.copies.iter().any(|copy| same_time(copy.modified, time))
-        })
-    }
-
     async fn read(&self, file: &MeshFile, range: Range<u64>) -> Result<Bytes> {
         let cluster = self.cluster().map_err(of_files)?;
         let wanted = range.end.min(file.size()).saturating_sub(range.start);
@@ -278,9 +271,18 @@ fn of_files(error: FilesError) -> Error {
     Error::Generic { store: STORE, source: Box::new(error) }
 }
 
-/// The metadata for DataFusion: the file's size, and the time of its newest copy.
+/// The same file on the client's disk, if that has it.
+fn own_copy(file: &MeshFile) -> Option<std::fs::Metadata> {
+    std::fs::metadata(&file.path).ok().filter(|metadata| {
+        let time = modified(metadata);
+        metadata.len() == file.size() && file.copies.iter().any(|copy| same_time(copy.modified, time))
+    })
+}
+
+/// The metadata for DataFusion: the file's size, and the time of its newest copy with its version.
 fn meta_of(location: Path, file: &MeshFile) -> ObjectMeta {
-    let last_modified = DateTime::from_timestamp_nanos(i64::try_from(file.modified()).unwrap_or(i64::MAX));
+    let newest = DateTime::from_timestamp_nanos(i64::try_from(file.modified()).unwrap_or(i64::MAX));
+    let last_modified = file_version(newest, own_copy(file).as_ref());
     ObjectMeta { location, last_modified, size: file.size(), e_tag: None, version: None }
 }
 
@@ -308,7 +310,7 @@ impl ObjectStore for MeshFiles {
             let range = 0..meta.size;
             return Ok(result(GetResultPayload::Stream(stream::empty().boxed()), meta, range));
         }
-        if self.is_here(&known.file) {
+        if own_copy(&known.file).is_some() {
             let options = GetOptions { range: options.range, ..GetOptions::default() };
             let here = self.shared.local.get_opts(location, options).await?;
             return Ok(result(here.payload, meta, here.range));
@@ -326,7 +328,7 @@ impl ObjectStore for MeshFiles {
 
     async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
         let known = self.known(location).await?;
-        if self.is_here(&known.file) {
+        if own_copy(&known.file).is_some() {
             return self.shared.local.get_ranges(location, ranges).await;
         }
         futures::future::try_join_all(ranges.iter().map(|range| self.read(&known.file, range.clone()))).await

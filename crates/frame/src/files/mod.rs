@@ -29,6 +29,7 @@ mod local;
 mod mesh;
 mod place;
 mod registry;
+mod versions;
 
 #[cfg(test)]
 mod tests;

@@ -1,0 +1,41 @@
+//! Makes the modification time of a file tell its versions apart.
+//!
+//! DataFusion caches footers and statistics by path, size and time, and a plan carries nothing else to workers. But
+//! archives and copies set the time, and object stores report whole seconds, so a replaced file can have the same three.
+//! The time that DataFusion gets is therefore later by less than a millisecond, which is a hash of what did change.
+
+use std::fs::Metadata;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+use std::os::unix::fs::MetadataExt;
+
+use chrono::{DateTime, TimeDelta, Utc};
+use object_store::ObjectMeta;
+
+pub(super) const NANOS_PER_MILLI: u64 = 1_000_000;
+
+/// The time of a file on the workers' disks. `own_copy` is that file on the client's disk.
+pub(super) fn file_version(modified: DateTime<Utc>, own_copy: Option<&Metadata>) -> DateTime<Utc> {
+    match own_copy {
+        Some(file) if (file.ctime(), file.ctime_nsec()) == (file.mtime(), file.mtime_nsec()) => modified,
+        // No program can set the time of the inode's last change.
+        Some(file) => with_version(modified, (file.ino(), file.ctime(), file.ctime_nsec())),
+        // Workers do not report that time. Whole seconds identify no version, so each look-up counts as a new one.
+        None if modified.timestamp_subsec_nanos() == 0 => with_version(modified, rand::random::<u64>()),
+        None => modified,
+    }
+}
+
+/// Adds the entity tag of a remote object to its time.
+pub(super) fn with_object_version(mut object: ObjectMeta) -> ObjectMeta {
+    let has_room = u64::from(object.last_modified.timestamp_subsec_nanos()).is_multiple_of(NANOS_PER_MILLI);
+    if let Some(tag) = object.e_tag.as_deref().filter(|_| has_room) {
+        // Some stores quote the tag in a header, but not in a listing.
+        object.last_modified = with_version(object.last_modified, tag.trim_matches('"'));
+    }
+    object
+}
+
+fn with_version(time: DateTime<Utc>, version: impl Hash) -> DateTime<Utc> {
+    let nanos = BuildHasherDefault::<DefaultHasher>::default().hash_one(version) % NANOS_PER_MILLI;
+    time.checked_add_signed(TimeDelta::nanoseconds(nanos as i64)).unwrap_or(time)
+}
