@@ -14,7 +14,7 @@ use datafusion::datasource::memory::DataSourceExec;
 use datafusion::datasource::physical_plan::FileScanConfigBuilder;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::{ColumnarValue, Volatility, create_udf};
-use datafusion::physical_expr::expressions::{CastExpr, Column};
+use datafusion::physical_expr::expressions::{CastExpr, Column, DynamicFilterPhysicalExpr, Literal};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_expr_adapter::{
     DefaultPhysicalExprAdapterFactory, PhysicalExprAdapter, PhysicalExprAdapterFactory,
@@ -70,11 +70,31 @@ impl PhysicalExprAdapter for NamedCastsOf {
         let cast = self.casts.rewrite(expression)?;
         // Filters are left as they are: DataFusion compares them with the statistics of the file's row groups, and has
         // to know their casts.
-        if cast.data_type(&self.file).is_ok_and(|data_type| data_type == DataType::Boolean) {
+        let is_filter = cast.data_type(&self.file).is_ok_and(|data_type| data_type == DataType::Boolean);
+        if is_filter && !may_truncate_times(&cast, &self.file)? {
             return Ok(cast);
         }
         cast.transform_up(named).data()
     }
+}
+
+/// True if the filter casts a timestamp to a finer unit, and may compare it with a time that the file's unit cannot
+/// hold. If DataFusion knew that cast, it would truncate the time instead.
+fn may_truncate_times(filter: &Arc<dyn PhysicalExpr>, file: &Schema) -> Result<bool> {
+    filter.exists(|part| {
+        let Some(cast) = part.downcast_ref::<CastExpr>() else { return Ok(false) };
+        let (stored, wanted) = (cast.expr().data_type(file)?, cast.cast_type());
+        if !matches!((&stored, wanted), (DataType::Timestamp(from, _), DataType::Timestamp(to, _)) if from < to) {
+            return Ok(false);
+        }
+        filter.exists(|other| {
+            let time = other.downcast_ref::<Literal>().map(Literal::value).filter(|time| time.data_type() == *wanted);
+            let is_lost = time.is_some_and(|time| {
+                !time.cast_to(&stored).and_then(|coarse| coarse.cast_to(wanted)).is_ok_and(|back| back == *time)
+            });
+            Ok(is_lost || other.is::<DynamicFilterPhysicalExpr>())
+        })
+    })
 }
 
 fn named(expression: Arc<dyn PhysicalExpr>) -> Result<Transformed<Arc<dyn PhysicalExpr>>> {

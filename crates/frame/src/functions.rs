@@ -25,6 +25,7 @@ pub(super) fn register_linked(registry: &mut dyn FunctionRegistry) -> Result<()>
     limit_functions(registry)?;
     registry.register_udf(chain_function())?;
     registry.register_udf(nan_to_null_function())?;
+    registry.register_udf(super::semantics::opaque_function())?;
     starling_runtime::task::inventory::iter::<LinkedFunctions>().try_for_each(|linked| (linked.0)(registry))
 }
 

@@ -23,6 +23,7 @@ use datafusion::physical_plan::{ExecutionPlan, StatisticsArgs, StatisticsContext
 
 use super::deep;
 use super::keys::KeyFilterExec;
+use super::semantics::OpaqueExec;
 use super::single::SinglePartitionExec;
 pub(super) use share::UNKNOWN_SHARE;
 
@@ -147,6 +148,7 @@ impl Estimate {
         let keeps_rows = plan.is::<RepartitionExec>()
             || plan.is::<CoalescePartitionsExec>()
             || plan.is::<SinglePartitionExec>()
+            || plan.is::<OpaqueExec>()
             || plan.is::<SortExec>()
             // The estimate of its join has the same effect.
             || plan.is::<KeyFilterExec>();

@@ -40,7 +40,9 @@ use super::cut::limited;
 use super::low_memory::LowMemoryConfig;
 use super::mesh_exec::{MeshExec, MeshSession};
 use super::parquet_files::with_row_selections;
-use super::semantics::{InexactFloatBounds, NanSafePruning, NoFloatTopK, compute_shared_ctes};
+use super::semantics::{
+    ForOneWindow, InexactFloatBounds, NanSafePruning, SoundOrderings, SoundTopK, compute_shared_ctes,
+};
 use super::single::SinglePartitionExec;
 use super::statement::Statement;
 use super::value_size::{BoundedCapacities, with_checked_projections};
@@ -110,12 +112,18 @@ pub(super) fn rules(session: MeshSession) -> Vec<Arc<dyn PhysicalOptimizerRule +
     for rule in rules.iter_mut().filter(|rule| rule.name().starts_with("FilterPushdown")) {
         *rule = Arc::new(WithBarriers(Arc::clone(rule)));
     }
+    for rule in rules.iter_mut().filter(|rule| rule.name() == "LimitPushPastWindows") {
+        *rule = Arc::new(ForOneWindow(Arc::clone(rule)));
+    }
     let after = rules.iter().position(|rule| rule.name() == "join_selection").map_or(0, |place| place + 1);
     rules.insert(after, Arc::new(JoinOrder));
     rules.insert(after + 1, Arc::new(SplitJoins));
+    let before = rules.iter().position(|rule| rule.name() == "EnsureRequirements").unwrap_or(rules.len());
+    rules.insert(before, Arc::new(SoundOrderings));
+    let after = rules.iter().position(|rule| rule.name() == "LimitAggregation").map_or(rules.len(), |place| place + 1);
+    rules.insert(after, Arc::new(SoundTopK));
     rules.insert(0, Arc::new(InexactFloatBounds));
     rules.push(Arc::new(NanSafePruning));
-    rules.push(Arc::new(NoFloatTopK));
     rules.push(Arc::new(BoundedCapacities));
     rules.push(Arc::new(RowFilters));
     rules.push(Arc::new(OntoMesh { session }));

@@ -1,20 +1,25 @@
 //! Keeps conditions where they are written if they would mean something else further down.
 //!
 //! DataFusion moves `random() < 0.5` below joins, groupings and windows, and copies a condition on the key of a join to
-//! its other side.
+//! its other side. It also merges the comparisons of a column as if each had the column first and no NULL: `1 = k AND
+//! k = 1` becomes false.
 
 use std::sync::Arc;
 
+use datafusion::common::ScalarValue;
 use datafusion::common::tree_node::Transformed;
 use datafusion::error::Result;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction, split_conjunction_owned};
-use datafusion::logical_expr::{Expr, Filter, LogicalPlan};
+use datafusion::logical_expr::{BinaryExpr, Expr, Filter, LogicalPlan, Operator, lit};
+
+use crate::deep;
 
 /// Applies DataFusion's `push_down` to a node without showing it a volatile term. The optimizer visits the inputs next.
 pub(super) fn push_down_safely(
     mut node: LogicalPlan,
     push_down: impl FnOnce(LogicalPlan) -> Result<Transformed<LogicalPlan>>,
 ) -> Result<Transformed<LogicalPlan>> {
+    normalize_filters(&mut node);
     // DataFusion merges filters that follow each other, and moves them as one.
     let (mut predicates, mut input) = (Vec::new(), &node);
     while let LogicalPlan::Filter(filter) = input {
@@ -43,6 +48,35 @@ pub(super) fn push_down_safely(
             Ok(pushed)
         }
         _ => push_down(node),
+    }
+}
+
+/// Normalizes the comparisons in a filter and in the filters directly below it.
+fn normalize_filters(node: &mut LogicalPlan) {
+    let LogicalPlan::Filter(filter) = node else { return };
+    normalize_terms(&mut filter.predicate);
+    if matches!(*filter.input, LogicalPlan::Filter(_)) {
+        deep::step(|| normalize_filters(Arc::make_mut(&mut filter.input)));
+    }
+}
+
+fn normalize_terms(predicate: &mut Expr) {
+    use Operator::{And, Eq, Gt, GtEq, Lt, LtEq};
+    let Expr::BinaryExpr(BinaryExpr { left, op, right }) = predicate else { return };
+    let is_null = |operand: &Expr| operand.as_literal().is_some_and(ScalarValue::is_null);
+    match (*op, op.swap()) {
+        (And, _) => deep::step(|| {
+            normalize_terms(left);
+            normalize_terms(right);
+        }),
+        (Eq | Lt | LtEq | Gt | GtEq, _) if is_null(left) || is_null(right) => {
+            *predicate = lit(ScalarValue::Boolean(None));
+        }
+        (Eq | Lt | LtEq | Gt | GtEq, Some(swapped)) if left.as_literal().is_some() && right.try_as_col().is_some() => {
+            std::mem::swap(left, right);
+            *op = swapped;
+        }
+        _ => {}
     }
 }
 

@@ -1,35 +1,43 @@
 //! Gives the SQL standard's answers where DataFusion gives others.
 //!
 //! ```text
-//!  statement      ignored_clauses, using_joins, shared_ctes     only in `plan_statement`: plans lack what they need
+//!  statement      ignored_clauses, using_joins, shared_ctes, unique_keys     only in `plan_statement`
 //!  relations      table_sample, shared_ctes
-//!  analyzer       aggregates, correlation, distant_times, guarded_case, set_operations, shared_ctes, single_row
-//!  optimizer      subqueries; around DataFusion's rules: guarded_case, in_lists, negation, filter_pushdown
-//!  physical plan  nan_statistics, float_top_k
+//!  analyzer       aggregates, correlation, distant_times, guarded_case, set_operations, shared_ctes, single_row,
+//!                 signed_zeros, orderings
+//!  optimizer      subqueries, unique_keys; around DataFusion's rules: simplifier, casts, signed_zeros, guarded_case,
+//!                 in_lists, negation, filter_pushdown
+//!  physical plan  nan_statistics, orderings, limits
 //! ```
 //!
 //! A rule leaves the plans alone that DataFusion answers correctly. `python/tests/sql_differential.py` compares the
 //! answers to random queries with those of DuckDB.
 
 mod aggregates;
+mod casts;
 mod correlation;
 mod distant_times;
 mod filter_pushdown;
-mod float_top_k;
 mod guarded_case;
 mod ignored_clauses;
 mod in_lists;
+mod limits;
 mod nan_statistics;
 mod negation;
+mod opaque;
 mod optimizer;
+mod orderings;
 mod position;
 mod set_operations;
 mod shared_ctes;
+mod signed_zeros;
+mod simplifier;
 mod single_row;
 mod subqueries;
 mod table_sample;
 #[cfg(test)]
 mod tests;
+mod unique_keys;
 mod using_joins;
 
 use std::sync::Arc;
@@ -49,8 +57,10 @@ use datafusion::sql::sqlparser::ast;
 use crate::syntax_tree::visit;
 use crate::tables::QuotedPaths;
 pub(super) use aggregates::{corrected_aggregate, register_aggregates};
-pub(super) use float_top_k::NoFloatTopK;
+pub(super) use limits::{ForOneWindow, SoundTopK};
 pub(super) use nan_statistics::{InexactFloatBounds, NanSafePruning};
+pub(super) use opaque::{OpaqueExec, opaque_function};
+pub(super) use orderings::SoundOrderings;
 pub(super) use shared_ctes::compute_shared_ctes;
 
 /// Adds the rules for logical plans to a session.
@@ -71,6 +81,7 @@ pub(super) async fn plan_statement(state: &SessionState, mut statement: Statemen
     // The definition of a view must not show the marks that the rules put into the statement.
     let is_view = matches!(&statement, Statement::Statement(inner) if matches!(**inner, ast::Statement::CreateView(_)));
     let view_definition = is_view.then(|| statement.to_string());
+    visit(&mut statement, &mut unique_keys::DefaultFrames)?;
     shared_ctes::mark_uses(&mut statement, state.config_options())?;
     let mut plan = using_joins::plan_with_keys(state, statement).await?;
     if let LogicalPlan::Ddl(DdlStatement::CreateView(view)) = &mut plan {
@@ -90,9 +101,11 @@ impl AnalyzerRule for StandardSemantics {
             aggregates::replace_builtins(node)?
                 .transform_data(distant_times::compare_in_microseconds)?
                 .transform_data(guarded_case::guard_filtered_arguments)?
+                .transform_data(signed_zeros::normalize_keys)?
                 .transform_data(single_row::allow_missing_rows)?
                 .transform_data(set_operations::count_duplicates)?
-                .transform_data(shared_ctes::scan_shared)
+                .transform_data(shared_ctes::scan_shared)?
+                .transform_data(orderings::hide_running_aggregates)
         });
         rewritten.data()
     }
@@ -102,7 +115,8 @@ impl AnalyzerRule for StandardSemantics {
     }
 }
 
-/// Rewrites each node of a plan and of its subqueries. If a column becomes nullable, the nodes above learn of it.
+/// Rewrites each node of a plan and of its subqueries. If a column becomes nullable or a unique key goes, the nodes
+/// above learn of it.
 fn rewrite_bottom_up(
     plan: LogicalPlan,
     mut rewrite: impl FnMut(LogicalPlan) -> Result<Transformed<LogicalPlan>>,
@@ -112,8 +126,11 @@ fn rewrite_bottom_up(
         let node = if is_stale { refresh_schema(node)? } else { node };
         let before = Arc::clone(node.schema());
         let rewritten = rewrite(node)?;
-        let mut fields = before.fields().iter().zip(rewritten.data.schema().fields());
-        is_stale |= rewritten.transformed && fields.any(|(old, new)| new.is_nullable() && !old.is_nullable());
+        let after = rewritten.data.schema();
+        let mut fields = before.fields().iter().zip(after.fields());
+        is_stale |= rewritten.transformed
+            && (fields.any(|(old, new)| new.is_nullable() && !old.is_nullable())
+                || after.functional_dependencies().len() < before.functional_dependencies().len());
         Ok(rewritten)
     })
 }

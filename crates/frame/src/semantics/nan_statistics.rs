@@ -23,6 +23,7 @@ use datafusion::physical_expr::{PhysicalExpr, conjunction, split_conjunction};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 
+use super::signed_zeros::is_float_zero;
 use crate::deep;
 
 /// Marks the bounds of floats as inexact. Exact ones would answer `max`, and replace a column by its only number. This
@@ -114,7 +115,7 @@ fn safe_predicate(
     let mut safe = Vec::new();
     for term in terms {
         let is_in_range = number_comparison(term).is_some_and(|(column, _)| bounds.get(column) == Some(&(true, true)));
-        if is_in_range || may_prune(term, schema) {
+        if (is_in_range || may_prune(term, schema)) && (filters_rows || !tests_for_zero(term)) {
             safe.push(Arc::clone(term));
         }
         // Pruning cannot read this form, so it takes no row group for one in which all rows, or none, meet the term.
@@ -134,6 +135,15 @@ fn may_prune(term: &Arc<dyn PhysicalExpr>, schema: &Schema) -> bool {
         || term.downcast_ref::<InListExpr>().is_some_and(|test| !test.negated() && test.list().iter().all(is_number))
         || matches!(number_comparison(term), Some((_, Operator::Eq)))
         || !reads_float(term, schema)
+}
+
+/// True if the term has `x = 0`, for which a Bloom filter would skip a row group whose zeros are all `-0.0`.
+fn tests_for_zero(term: &Arc<dyn PhysicalExpr>) -> bool {
+    let is_test = |part: &Arc<dyn PhysicalExpr>| {
+        let equality = part.downcast_ref::<BinaryExpr>().filter(|both| *both.op() == Operator::Eq);
+        equality.and_then(|both| both.right().downcast_ref::<Literal>()).is_some_and(|zero| is_float_zero(zero.value()))
+    };
+    matches!(term.exists(|part| Ok(is_test(part))), Ok(true))
 }
 
 /// The column's index and the operator of `column op number`.

@@ -10,12 +10,16 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 
 use super::subqueries::ThreeValuedSubqueries;
-use super::{filter_pushdown, guarded_case, in_lists, negation};
+use super::unique_keys::{RELYING_RULES, SoundUniqueKeys};
+use super::{filter_pushdown, guarded_case, in_lists, negation, signed_zeros, simplifier};
 
 pub(super) fn correct_rules(rules: &mut Vec<Arc<dyn OptimizerRule + Send + Sync>>) {
     rules.insert(0, Arc::new(ThreeValuedSubqueries));
-    for rule in rules {
-        *rule = Arc::new(CorrectedRule(Arc::clone(rule)));
+    for rule in std::mem::take(rules) {
+        if RELYING_RULES.contains(&rule.name()) {
+            rules.push(Arc::new(CorrectedRule(Arc::new(SoundUniqueKeys))));
+        }
+        rules.push(Arc::new(CorrectedRule(rule)));
     }
 }
 
@@ -38,7 +42,12 @@ impl OptimizerRule for CorrectedRule {
             "simplify_expressions" => in_lists::keep_nulls(node)?
                 .transform_data(guarded_case::keep_guards)?
                 .transform_data(negation::subtract_from_zero)?
-                .transform_data(apply_rule),
+                .transform_data(|node| simplifier::guard_exprs(node, config))?
+                .transform_data(apply_rule)?
+                .transform_data(signed_zeros::normalize_lists),
+            "single_distinct_aggregation_to_group_by" => {
+                apply_rule(node)?.transform_data(signed_zeros::normalize_distinct)
+            }
             "push_down_filter" => filter_pushdown::push_down_safely(node, apply_rule),
             _ => apply_rule(node),
         }

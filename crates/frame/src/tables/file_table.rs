@@ -28,7 +28,7 @@ use object_store::{ObjectMeta, ObjectStore};
 use super::insert::Insertion;
 use super::listing::{FileNames, list, relative_path};
 use super::locations::shown;
-use super::statistics::{StatisticsReader, common_ordering};
+use super::statistics::{StatisticsReader, common_ordering, ordering_across_files};
 use crate::parquet_files;
 use crate::partitions::{self, PartitionPath};
 
@@ -195,6 +195,7 @@ impl TableProvider for FileTable {
         if orderings.is_empty() {
             orderings.extend(common_ordering(&files));
         }
+        let orderings: Vec<_> = orderings.into_iter().filter_map(|keys| ordering_across_files(keys, &files)).collect();
         let groups = self.group(state, files, orderings.first());
         let (groups, statistics) =
             compute_all_files_statistics(groups, self.schema(), state.config().collect_statistics(), is_partial)?;

@@ -16,6 +16,8 @@ use datafusion::physical_expr::LexOrdering;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use object_store::{ObjectMeta, ObjectStore};
 
+use crate::estimate::index_of;
+
 /// Reads the statistics of files, through the session's cache.
 pub(super) struct StatisticsReader<'a> {
     state: &'a dyn Session,
@@ -94,6 +96,8 @@ impl<'a> StatisticsReader<'a> {
         for (index, (field, column)) in
             self.schema.fields().iter().zip(&mut meta.statistics.column_statistics).enumerate()
         {
+            // The optimizer would keep this count through a cast that merges values.
+            column.distinct_count = column.distinct_count.to_inexact();
             let in_place = stored.fields().get(index).filter(|stored| stored.name() == field.name());
             let stored = in_place.or_else(|| Some(stored.fields().find(field.name())?.1));
             if stored.is_none_or(|stored| stored.data_type() != field.data_type()) {
@@ -130,4 +134,20 @@ pub(super) fn common_ordering(files: &[PartitionedFile]) -> Option<LexOrdering> 
         common.truncate(equal);
     }
     LexOrdering::new(common)
+}
+
+/// The keys of an order that still hold when these files are read one after another. DataFusion tells that from their
+/// bounds, which leave out NULL and NaN.
+pub(super) fn ordering_across_files(ordering: LexOrdering, files: &[PartitionedFile]) -> Option<LexOrdering> {
+    let has_unbounded_values = |file: &PartitionedFile, column: usize| {
+        let column = file.statistics.as_ref().and_then(|statistics| statistics.column_statistics.get(column));
+        column.is_some_and(|column| {
+            let least = column.min_value.get_value();
+            least.is_some_and(|least| least.data_type().is_floating() || column.null_count != Precision::Exact(0))
+        })
+    };
+    LexOrdering::new(ordering.into_iter().take_while(|key| {
+        let column = index_of(&key.expr).filter(|_| files.len() > 1);
+        column.is_none_or(|column| !files.iter().any(|file| has_unbounded_values(file, column)))
+    }))
 }
