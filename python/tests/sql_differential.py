@@ -18,7 +18,7 @@ from typing import Literal
 import duckdb
 import pyarrow as pa
 import pyarrow.parquet as pq
-from sql_generator import TABLES, QueryGenerator, random_table
+from sql_generator import TABLES, QueryGenerator, edge_table, random_table
 
 from starling import Client, StarlingError
 
@@ -44,20 +44,27 @@ def start_client(low_memory: bool) -> Client:
     return Client(n_workers=2, threads_per_worker=1, memory_limit=limit, set_as_default=False)
 
 
-def count_rows(table: pa.Table) -> Counter[tuple[object, ...]]:
-    """The rows as a multiset in which NaN equals itself, with the columns in the order of their names."""
+def count_rows(table: pa.Table, is_ordered: bool = False) -> Counter[tuple[object, ...]]:
+    """The rows as a multiset in which NaN equals itself, with the columns in the order of their names.
+
+    With `is_ordered` each row starts with its position.
+    """
     columns = [table[name].to_pylist() for name in sorted(table.column_names)]
     cells = [[f"{cell + 0.0:.10g}" if isinstance(cell, float) else cell for cell in column] for column in columns]
-    return Counter(zip(*cells, strict=True))
+    positions = [range(len(table))] if is_ordered else []
+    return Counter(zip(*positions, *cells, strict=True))
 
 
 def create_tables(
     client: Client, oracle: duckdb.DuckDBPyConnection, rng: random.Random, folder: Path, low_memory: bool
 ) -> None:
     """Gives Starling Parquet files with several row groups, and DuckDB the same rows without their statistics."""
-    for name in TABLES:
-        table = random_table(rng, LOW_MEMORY_ROWS if low_memory else rng.choice([0, 1, 8, 8, 20, 20, 20, 40, 40, 40]))
-        oracle.from_arrow(table).create(name)
+    sizes = [LOW_MEMORY_ROWS] if low_memory else [0, 1, 8, 8, 20, 20, 20, 40, 40, 40]
+    tables = {name: random_table(rng, rng.choice(sizes)) for name in TABLES} | {"edges": edge_table(rng)}
+    for name, table in tables.items():
+        # With one unit of time, DuckDB needs no cast that it could move to a constant.
+        fields = [(f.name, pa.timestamp("us") if pa.types.is_timestamp(f.type) else f.type) for f in table.schema]
+        oracle.from_arrow(table.cast(pa.schema(fields))).create(name)
         (folder / name).mkdir()
         file_rows = len(table) // rng.randint(1, 3) + 1
         for start in range(0, max(1, len(table)), file_rows):
@@ -83,14 +90,16 @@ def compare_seed(client: Client, seed: int, queries: int, low_memory: bool) -> I
     """The outcomes of the first queries of a seed."""
     rng = random.Random(seed)
     with tempfile.TemporaryDirectory() as folder, duckdb.connect(config={"threads": 1}) as oracle:
+        oracle.execute("SET integer_division = true")
         create_tables(client, oracle, rng, Path(folder), low_memory)
         choose_settings(client, rng, low_memory)
         for index in range(queries):
-            query = QueryGenerator(rng, low_memory).query()
+            generator = QueryGenerator(rng, low_memory)
+            query = generator.query()
             title = f"seed {seed}, query {index}: {query}"
-            expected = count_rows(oracle.sql(query).to_arrow_table())
+            expected = count_rows(oracle.sql(query).to_arrow_table(), generator.is_ordered)
             try:
-                got = count_rows(client.sql(query).to_arrow())
+                got = count_rows(client.sql(query).to_arrow(), generator.is_ordered)
             except StarlingError as error:
                 is_exhausted = low_memory and "--memory-limit" in str(error)
                 yield Outcome("out of memory" if is_exhausted else "failed", f"{title}\n  {error}")

@@ -1,7 +1,8 @@
 """Random tables, and random queries over them that have one right answer.
 
 Every table and derived table has the same columns: integers `id`, `k` and `n`, a float `x` and a string `s`.
-`k` is skewed. Floats are multiples of 1/4, so that their sums do not depend on the order.
+`k` is skewed. Floats are multiples of 1/4, so that their sums do not depend on the order. The table `edges` has
+columns of more types, with values at their limits.
 """
 
 from __future__ import annotations
@@ -10,11 +11,32 @@ import itertools
 import math
 import random
 from collections.abc import Callable
+from datetime import date, datetime
+from decimal import Decimal
 
 import pyarrow as pa
 
 TABLES = ("a", "b", "c")
 COLUMNS = ("id", "k", "n", "x", "s")
+TIMES = (
+    "1700-01-01",
+    "1969-12-31 23:59:59",
+    "2020-01-01",
+    "2020-01-01 00:00:01",
+    "2020-01-01 18:00",
+    "2020-01-02 06:00",
+)
+EDGES: dict[str, tuple[pa.DataType, list[object]]] = {
+    "small": (pa.int32(), [-(2**31), -1, 0, 1, 5, 2**31 - 1]),
+    "large": (pa.int64(), [-(2**63), -(2**31) - 1, 0, 1, 5, 2**31, 2**63 - 1]),
+    "price": (
+        pa.decimal128(6, 2),
+        [Decimal(text) for text in ("-9998.99", "-0.4", "0", "0.96", "1", "1.25", "9999.99")],
+    ),
+    "x": (pa.float64(), [-math.inf, -0.25, -0.0, 0.0, 1.0, 1.5, 1e300, math.inf, math.nan]),
+    "day": (pa.date32(), [date(1, 1, 1), date(1969, 12, 31), date(2020, 1, 1), date(9999, 12, 31)]),
+    **{f"time_{unit}": (pa.timestamp(unit), [*map(datetime.fromisoformat, TIMES)]) for unit in ("ms", "us", "ns")},
+}
 
 
 def random_table(rng: random.Random, rows: int) -> pa.Table:
@@ -25,7 +47,7 @@ def random_table(rng: random.Random, rows: int) -> pa.Table:
         return pa.array([None if rng.random() < nulls else value() for _ in range(rows)], kind)
 
     keys = max(6, rows // 4)
-    special = rng.choice([[math.nan], [math.nan, math.inf]])
+    special = rng.choice([[math.nan], [math.nan, math.inf], [math.nan, -0.0, 0.0]])
     return pa.table(
         {
             "id": pa.array(sorted(rng.sample(range(2 * rows), rows)), pa.int64()),
@@ -37,18 +59,36 @@ def random_table(rng: random.Random, rows: int) -> pa.Table:
     )
 
 
+def edge_table(rng: random.Random) -> pa.Table:
+    """The table `edges`. Half of its columns have no NULL, and say so."""
+    rows = 24
+    table = pa.table({"id": pa.array(range(rows), pa.int64())})
+    for name, (kind, values) in EDGES.items():
+        field = pa.field(name, kind, nullable=rng.random() < 0.5)
+        table = table.append_column(field, pa.array(rng.choices(values + [None] * field.nullable, k=rows), kind))
+    return table
+
+
 class QueryGenerator:
-    """Makes one query. With `is_large` every join has `id` on one side, so that no result is quadratic."""
+    """Makes one query. With `is_large` every join has `id` on one side, so that no result is quadratic.
+
+    Afterwards `is_ordered` is true if the order of the query's rows is part of its answer.
+    """
 
     def __init__(self, rng: random.Random, is_large: bool) -> None:
         self.rng = rng
         self.is_large = is_large
         self.aliases = itertools.count()
+        self.is_ordered = False
 
     def query(self) -> str:
         """The query's text."""
         kinds = [self.filtered, self.join, self.using, self.set_operation, self.grouped, self.window, self.selected]
-        return self.rng.choice([*kinds, self.first_rows])(1 if self.is_large else 2)
+        ordered = [self.first_rows] + ([] if self.is_large else [self.sorted_rows] * 4)
+        kinds += [] if self.is_large else [self.ranked_rows, self.edge_rows, self.edge_rows, self.edge_rows]
+        kind = self.rng.choice(kinds + ordered)
+        self.is_ordered = kind in ordered
+        return kind(1 if self.is_large else 2)
 
     def pick(self, *choices: str) -> str:
         return self.rng.choice(choices)
@@ -58,7 +98,7 @@ class QueryGenerator:
         alias = f"{self.pick('t', 'u')}{next(self.aliases)}"
         if depth <= 0 or self.rng.random() < 0.7:
             return f"{self.pick(*TABLES)} {alias}", alias
-        kinds = [self.filtered, self.first_rows] + ([] if self.is_large else [self.join, self.set_of_rows])
+        kinds = [self.filtered, self.first_rows] + ([] if self.is_large else [self.join, self.set_of_rows, self.pinned])
         return f"({self.rng.choice(kinds)(depth - 1)}) {alias}", alias
 
     def operator(self) -> str:
@@ -212,3 +252,103 @@ class QueryGenerator:
         # Two windows may order equal rows differently, and only derived tables have equal rows.
         calls = ", ".join(f"{self.window_call()} AS v{index}" for index in range(1 if source[0] == "(" else 2))
         return f"SELECT id, {calls} FROM {source}{self.where(t, depth - 1)}"
+
+    def pin(self, t: str) -> str:
+        """A condition after which a column has one value, or seems to."""
+        return self.pick(
+            f"{t}.k = 1",
+            f"{t}.n = {self.rng.randrange(3)}",
+            f"{t}.s = 'a'",
+            f"{t}.k = coalesce({t}.n, 1)",
+            f"{t}.id / 8 = 1",
+            f"{t}.x >= 2",
+        )
+
+    def pinned(self, depth: int) -> str:
+        """Rows of which the optimizer knows a constant or an order."""
+        source, t = self.source(depth - 1)
+        return self.pick(
+            f"SELECT * FROM {source} WHERE {self.pin(t)}",
+            f"SELECT * FROM {source} WHERE {self.pin(t)}",
+            f"SELECT id, k, 1 AS n, x, s FROM {source}",
+            f"SELECT * FROM {source} ORDER BY {self.total_order()} LIMIT 20",
+        )
+
+    def pinned_join(self, depth: int) -> str:
+        left, right = (self.pick(f"({self.pinned(depth)})", self.pick(*TABLES)) for _ in range(2))
+        on = self.pick(self.equality("l", "r"), "l.k = r.k", "l.id < r.n")
+        on += self.pick("", f" AND {self.pin(self.pick('l', 'r'))}")
+        columns = ", ".join(f"{self.pick('l', 'r')}.{name}" for name in COLUMNS)
+        return f"SELECT {columns} FROM {left} l {self.join_kind()} {right} r ON {on}"
+
+    def regrouped(self, depth: int) -> str:
+        """Groups whose keys were constant or unique before."""
+        source, t = self.source(depth - 1)
+        totals = f"max({t}.x) AS x, min({t}.s) AS s"
+        unique = f"(SELECT {self.pick('DISTINCT k FROM a', 'k FROM b GROUP BY k')}) g {self.join_kind()} {source}"
+        groups = f"SELECT count(*) AS id, k, n, {totals} FROM {source}"
+        return self.pick(
+            f"{groups} WHERE {self.pin(t)} GROUP BY {self.pick('ROLLUP', 'CUBE')} (k, n)",
+            f"SELECT count(*) AS id, g.k, {t}.n, {totals} FROM {unique} ON g.k = {t}.k GROUP BY g.k, {t}.n",
+        )
+
+    def running(self, _: int) -> str:
+        """Rows whose `n` is an aggregate over a frame."""
+        frame = self.pick("UNBOUNDED PRECEDING", "2 PRECEDING", "BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING")
+        call = self.pick("min(t.n)", "max(t.n)", "max(t.id)", "count(*)")
+        window = f"{self.pick('', 'PARTITION BY t.k ')}ORDER BY {self.order('t.id')} ROWS {frame}"
+        return f"SELECT id, k, {call} OVER ({window}) AS n, x, s FROM {self.pick(*TABLES)} t"
+
+    def misleading(self, depth: int) -> str:
+        """An item of FROM that tempts the optimizer to drop a sort or its keys."""
+        kinds = [self.pinned_join, self.pinned_join, self.pinned_join, self.pinned, self.regrouped, self.running]
+        return f"({self.rng.choice(kinds)(depth - 1)}) m"
+
+    def sorted_rows(self, depth: int) -> str:
+        keys = self.rng.sample(COLUMNS, self.rng.choice([1, 2, 2, 5]))
+        rows = f"{self.pick('', '', '', 'DISTINCT ')}{', '.join(keys)} FROM {self.misleading(depth)}"
+        return f"SELECT {rows} ORDER BY {self.order(*keys)}{self.pick('', '', ' LIMIT 5')}"
+
+    def ranked_rows(self, depth: int) -> str:
+        source, key = self.misleading(depth), self.pick(*COLUMNS)
+        return self.pick(
+            f"SELECT id, {self.window_call()} AS v FROM {source}",
+            f"SELECT id, count(*) OVER (ORDER BY {self.order(key)}) AS v FROM {source}",
+            f"SELECT {key}, count(*) AS v FROM {source} GROUP BY {key}",
+        )
+
+    def edge_test(self) -> str:
+        """A condition on `edges` whose constants are at the limits of a type, or between two of its values."""
+        time = self.pick("time_ms", "time_us", "time_ns")
+        integers = ["-2147483649", "-2147483648", "0", "1", "5", "2147483647", "2147483648", "9223372036854775807"]
+        floats = [f"CAST('{text}' AS DOUBLE)" for text in ("-0.0", "0", "1", "1e300", "Infinity", "NaN")] + ["0", "2"]
+        instants = ["1969-12-31 23:59:58.9995", "2020-01-01", "2020-01-01 00:00:00.0005", "2020-01-01 00:00:01.0005"]
+        years = ["1", "1000", "1677", "1969", "2020", "2262", "3000", "9999"]
+        operand, constants = self.rng.choice(
+            [
+                (self.pick("small", "large", "TRY_CAST(large AS INT)", "CAST(small AS BIGINT)"), integers),
+                (self.pick("price", "CAST(price AS DECIMAL(9, 0))", "floor(price)", "price % 1"), ["0", "1", "9999"]),
+                (self.pick("x", "x", "floor(x)", "nullif(x, 0)"), floats),
+                (time, [f"TIMESTAMP '{text}'" for text in instants]),
+                (f"extract(year FROM {self.pick(time, time, 'day')})", years),
+                (f"CAST({time} AS DATE)", ["DATE '0001-01-01'", "DATE '2020-01-01'", "DATE '9999-12-31'"]),
+                (f"CAST({time} AS TIME)", ["TIME '00:00:00'", "TIME '06:00:00'", "TIME '18:00:00'"]),
+            ]
+        )
+        one, other, *more = self.rng.choices(constants, k=self.rng.randint(2, 6))
+        return self.pick(
+            f"{operand} {self.operator()} {one}",
+            f"{one} {self.operator()} {operand}",
+            f"{operand} {self.operator()} {one} AND {other} {self.operator()} {operand}",
+            f"{operand} {self.pick('', 'NOT ')}BETWEEN {one} AND {other}",
+            f"{operand} {self.pick('', 'NOT ')}IN ({', '.join([one, other, *more])})",
+            " OR ".join(f"{operand} = {constant}" for constant in [one, other, *more]),
+            f"({operand} IS {self.pick('', 'NOT ')}DISTINCT FROM {one})",
+        )
+
+    def edge_rows(self, _: int) -> str:
+        return self.pick(
+            f"SELECT id FROM edges WHERE {self.edge_test()}",
+            f"SELECT id FROM edges WHERE ({self.edge_test()}) {self.pick('AND', 'OR', 'AND NOT')} ({self.edge_test()})",
+            f"SELECT id, {self.edge_test()} AS v FROM edges",
+        )
