@@ -83,8 +83,10 @@ def plan(client: Client, query: str) -> str:
         "SELECT shop, n FROM sales WHERE shop = 1 AND n > 0 GROUP BY CUBE (shop, n) ORDER BY shop DESC, n",
         "SELECT r.shop, l.stars FROM (SELECT * FROM shops ORDER BY stars LIMIT 3) l"
         " JOIN (SELECT * FROM sales ORDER BY shop LIMIT 10) r ON l.shop * 0 = r.id * 0 ORDER BY r.shop, l.stars",
+        "SELECT * FROM (SELECT count(*) AS v, id FROM sales GROUP BY id ORDER BY v LIMIT 10) ORDER BY v, id DESC",
         "SELECT v, id, rank() OVER (ORDER BY v) AS r FROM (SELECT count(*) AS v, id FROM sales GROUP BY id)"
         " ORDER BY v, id",
+        "SELECT * FROM (SELECT DISTINCT shop, id FROM sales ORDER BY shop LIMIT 3 OFFSET 4) ORDER BY shop, id",
         "SELECT id FROM sales WHERE id / 5 = 1 ORDER BY id",
         "SELECT id FROM typed WHERE CAST(ms AS DATE) = DATE '2020-01-01' ORDER BY ms",
         "SELECT id FROM floats WHERE x >= 2 ORDER BY x, id",

@@ -6,6 +6,7 @@
 //! | a constant stays one | after an outer join or `ROLLUP` has added NULLs |
 //! | a hash join is sorted by its right side's keys, then by its left side's | if rows of the right side tie |
 //! | the first columns of a projection are unique if those of its input are | if it reorders them |
+//! | a merge of sorted partitions keeps all of their keys | if it compares only the first ones |
 //! | a filter whose estimated range has one value leaves a constant | for `id / 10 = 3`, `CAST(time AS DATE) = ...` and NaN |
 //! | `min`, `max` and `count` over a frame only rise or only fall | for NULLs and for frames that move |
 
@@ -23,6 +24,7 @@ use datafusion::physical_optimizer::output_requirements::OutputRequirementExec;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
+use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, replace_children_if_necessary};
 
@@ -58,7 +60,8 @@ fn guard_inputs(plan: &Arc<dyn ExecutionPlan>, is_sorted_above: bool) -> Result<
         let input = deep::step(|| guard_inputs(input, is_sorted))?;
         let is_misleading = adds_nulls_to_facts(plan, index, &input)
             || (index == 0 && appends_left_order(plan, is_sorted_above)?)
-            || (is_sorted_above && sorts_unique_keys(plan, &input));
+            || (is_sorted_above && sorts_unique_keys(plan, &input))
+            || (is_sorted && is_top_k(&input) && !plan.is::<GlobalLimitExec>());
         inputs.push(if is_misleading { Arc::new(OpaqueExec::new(input)) } else { input });
     }
     let plan = replace_children_if_necessary(Arc::clone(plan), inputs)?;
@@ -102,6 +105,13 @@ fn appends_left_order(plan: &Arc<dyn ExecutionPlan>, is_sorted_above: bool) -> R
 fn sorts_unique_keys(plan: &Arc<dyn ExecutionPlan>, input: &Arc<dyn ExecutionPlan>) -> bool {
     (plan.is::<SortExec>() || (!window_exprs(plan).is_empty() && needs_order(plan)))
         && !input.equivalence_properties().constraints().is_empty()
+}
+
+/// True for the first rows of an order. DataFusion would move a sort with more keys into their partitions, and still
+/// merge these by the old keys.
+fn is_top_k(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    (plan.is::<SortExec>() && plan.fetch().is_some())
+        || (plan.is::<GlobalLimitExec>() && plan.output_ordering().is_some())
 }
 
 /// The same filter without the constants that only its estimate shows; `None` if it has none.
