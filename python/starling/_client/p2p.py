@@ -1,7 +1,8 @@
-"""Runs Dask's shuffles, joins and rechunks by tasks where a program asks for the method `p2p`.
+"""Runs Dask's shuffles, joins and rechunks by tasks where a program asks for the method `p2p` or `disk`.
 
-That method is a plugin of Dask's own scheduler. Here the tasks of a shuffle exchange their parts directly anyway. Dask
-chooses before a client sees the graph, so the functions that choose are wrapped.
+`p2p` is a plugin of Dask's own scheduler, and `disk` loses the rows that other machines have written. Here the tasks of
+a shuffle exchange their parts directly. Dask chooses before a client sees the graph, so the functions that choose are
+wrapped.
 """
 
 from __future__ import annotations
@@ -31,10 +32,11 @@ def replace(is_wanted: bool) -> None:
 @functools.cache
 def _install() -> None:
     frames = "dask.dataframe.dask_expr"
-    _wrap(f"{frames}._shuffle", "Shuffle", "_lower", _lower_by_tasks, "method")
+    _wrap(f"{frames}._shuffle", "Shuffle", "_lower", _lower_shuffle)
     _wrap(f"{frames}._merge", "Merge", "_lower", _lower_by_tasks, "shuffle_method")
     _wrap(f"{frames}._collection", "FrameBase", "shuffle", _call_with_tasks, "shuffle_method", SHUFFLE_METHOD)
     _wrap("dask.array.rechunk", None, "rechunk", _call_with_tasks, "method", RECHUNK_METHOD)
+    _wrap("dask.bag.core", None, "groupby_disk", _group_bag_by_tasks)
 
 
 def _wrap(module: str, kind: str | None, function: str, wrapper: Callable[..., Any], *args: str) -> None:
@@ -45,20 +47,39 @@ def _wrap(module: str, kind: str | None, function: str, wrapper: Callable[..., A
     import_hooks.after_import(module, hook)
 
 
-def _is_p2p(method: object, setting: str) -> bool:
+def _is_chosen(name: str, method: object, setting: str) -> bool:
     import dask.config
 
-    return _is_replaced and bool((method or dask.config.get(setting, None)) == "p2p")
+    return _is_replaced and bool((method or dask.config.get(setting, None)) == name)
+
+
+def _lower_shuffle(lower: Callable[[Any], Any], shuffle: Any) -> Any:
+    if _is_chosen("disk", shuffle.method, SHUFFLE_METHOD):
+        # That method keeps the index even if it is asked not to, and Dask's `meta` says so.
+        shuffle = shuffle.substitute_parameters({"method": "tasks", "ignore_index": False})
+    return _lower_by_tasks("method", lower, shuffle)
 
 
 def _lower_by_tasks(parameter: str, lower: Callable[[Any], Any], expression: Any) -> Any:
-    if _is_p2p(getattr(expression, parameter, None), SHUFFLE_METHOD):
+    if _is_chosen("p2p", getattr(expression, parameter, None), SHUFFLE_METHOD):
         expression = expression.substitute_parameters({parameter: "tasks"})
     return lower(expression)
 
 
 def _call_with_tasks(parameter: str, setting: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     call = inspect.signature(function).bind(*args, **kwargs)
-    if _is_p2p(call.arguments.get(parameter), setting):
+    if _is_chosen("p2p", call.arguments.get(parameter), setting):
         call.arguments[parameter] = "tasks"
     return function(*call.args, **call.kwargs)
+
+
+def _group_bag_by_tasks(
+    by_disk: Callable[..., Any], bag: Any, grouper: Any, npartitions: int | None = None, **options: Any
+) -> Any:
+    """Only the method `disk` takes the number of partitions, and an index in place of a function."""
+    from toolz.itertoolz import getter  # type: ignore[import-untyped]
+
+    if not _is_replaced:
+        return by_disk(bag, grouper, npartitions, **options)
+    key_of = grouper if callable(grouper) else getter(grouper)
+    return bag.groupby(key_of, shuffle="tasks").repartition(npartitions or bag.npartitions)
