@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import glob
 import numbers
 import os
 import threading
@@ -225,4 +226,12 @@ def _paths(name: str, table: object) -> list[str]:
     is_named_values = name in ("params", "parameters") and isinstance(given, Mapping)
     if is_named_values or not all(isinstance(path, (str, os.PathLike)) for path in paths):
         raise TypeError(f"table {name} needs paths: give parameters without a keyword, as in sql(query, [1, 2])")
-    return [os.fspath(path) for path in paths]
+    return [_from_working_directory(os.fspath(path)) for path in paths]
+
+
+def _from_working_directory(location: str) -> str:
+    """The companion does not follow this process to another working directory."""
+    if not location or "://" in location or location.startswith("file:") or os.path.isabs(location):
+        return location
+    is_glob = glob.escape(location) != location and not os.path.exists(location)
+    return os.path.join(glob.escape(os.getcwd()) if is_glob else os.getcwd(), location)
