@@ -132,8 +132,9 @@ def test_a_column_from_python_meets_its_own_rows(sales, items):
 
 def test_a_join_is_persisted_and_written_in_as_many_partitions(sales, items, tmp_path):
     joined = sales.merge(items)
-    kept = joined.persist()
-    joined.to_parquet(tmp_path)
+    with mode("require"):
+        kept = joined.persist()
+        joined.to_parquet(tmp_path)
     assert outcomes == {"native": 2}
     assert kept.npartitions == len(os.listdir(tmp_path)) == joined.npartitions
     assert difference(kept.compute(), JOINED) is None
@@ -204,7 +205,8 @@ def test_lost_partitions_come_back_with_the_same_labels(nodes, sales, items):
     nodes.start_worker("first")
     with nodes.client() as client:
         client.wait_for_workers(1)
-        kept = client.persist(sales.merge(items))
+        with mode("require"):
+            kept = client.persist(sales.merge(items))
         assert outcomes == {"native": 1}
         before = kept.compute(scheduler=client)
         nodes.kill("first")

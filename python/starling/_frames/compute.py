@@ -61,8 +61,9 @@ def rewrite(client: Client, collections: list[Any], options: Mapping[str, Any], 
         return collections
     if not is_persisted:
         roots = [Repartition(root, 1) if ndim_of(root) else root for root in roots]
-    exposure = Exposure.PERSISTED if is_persisted else Exposure.HIDDEN
-    request = Request(roots, exposure, Costs(settings.nbytes_min), may_wait=not is_default)
+    # A program may pair persisted partitions with those that Python's tasks compute later.
+    exposure = Exposure.PARTITIONS if is_default else Exposure.PERSISTED if is_persisted else Exposure.HIDDEN
+    request = Request(roots, exposure, Costs(settings.nbytes_min), is_persisted=is_persisted, may_wait=not is_default)
     rest = _run(client, request, settings, options)
     return collections if rest is None else list(map(new_collection, rest))
 
@@ -119,7 +120,7 @@ def _check_rest(rest: list[Expr], request: Request) -> None:
     """Raises if Dask's optimizer cannot cope with the pieces, while it is not too late to fall back."""
     if rest:
         together = _ExprSequence(*rest)
-        (together if request.exposure is Exposure.PERSISTED else FinalizeCompute(together)).optimize().__dask_keys__()
+        (together if request.is_persisted else FinalizeCompute(together)).optimize().__dask_keys__()
 
 
 def _obstacle(client: Client, request: Request, options: Mapping[str, Any]) -> str | None:

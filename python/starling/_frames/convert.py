@@ -35,10 +35,12 @@ def schema_of(fields: Sequence[Field]) -> pa.Schema:
     return pa.schema([(field.name, arrow_type(field.dtype)) for field in fields])
 
 
-def to_arrow(partition: Any, number: int, fields: Sequence[Field], ndim: int) -> object:
-    """The output of a task that queries can read."""
-    if type(partition) is not (pd.DataFrame if ndim == 2 else pd.Series):
+def to_arrow(partition: Any, number: int, fields: Sequence[Field], columns: Sequence[Any] | None) -> object:
+    """The output of a task that queries can read. `columns` are those of `meta`, or None for a series."""
+    if type(partition) is not (pd.Series if columns is None else pd.DataFrame):
         raise MetaMismatch(f"partition {number} is a {type(partition).__name__}, which contradicts its meta")
+    if columns is not None and len(partition) and len(partition.columns) != len(columns):
+        raise MetaMismatch(f"the columns are {list(partition.columns)} in partition {number}, but {columns} in meta")
     return as_partition(pa.table([_array(partition, number, field) for field in fields], schema=schema_of(fields)))
 
 
@@ -72,6 +74,8 @@ class Shape:
     """For the reduction of a frame, whose only row becomes a series."""
     sort_by: Sequence[tuple[str, str]] = ()
     """For rows that the query has not sorted."""
+    has_group_keys: bool = False
+    """True if the index may come from a grouping."""
 
 
 def to_pandas(table: pa.Table, shape: Shape) -> Any:
@@ -85,12 +89,22 @@ def to_pandas(table: pa.Table, shape: Shape) -> Any:
         value = pd.Series(arrays[0]).iloc[0]
         return int(value) if type(meta) is int else value
     if len(levels := arrays[count:]) > 1:
-        index = pd.MultiIndex.from_arrays(levels, names=meta.index.names)
+        index = (_group_index if shape.has_group_keys else pd.MultiIndex.from_arrays)(levels, names=meta.index.names)
     else:
         index = pd.Index(levels[0] if levels else range(len(table)), name=meta.index.name, copy=False)
     if meta.ndim == 1:
         return pd.Series(arrays[0], index, name=meta.name, copy=False)
     return pd.DataFrame(dict(enumerate(arrays[:count])), index).set_axis(meta.columns, axis=1)
+
+
+def _group_index(keys: Sequence[Any], names: Sequence[Any]) -> pd.MultiIndex:
+    """A grouping makes a missing key a value of its level. That does not align with the code -1 of other indexes."""
+    index = pd.MultiIndex.from_arrays(keys, names=names)
+    levels, codes = list(index.levels), list(index.codes)
+    for at, values in enumerate(keys):
+        if (codes[at] < 0).any():
+            codes[at], levels[at] = pd.factorize(pd.Index(values), sort=True, use_na_sentinel=False)
+    return pd.MultiIndex(levels, codes, names=names, verify_integrity=False)
 
 
 def _sort(table: pa.Table, keys: Sequence[tuple[str, str]]) -> pa.Table:

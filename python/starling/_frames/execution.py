@@ -70,7 +70,8 @@ class ToEngine(Blockwise):  # type: ignore[misc]
         return f"{self._funcname}-{self.deterministic_token}"
 
     def _task(self, name: Any, index: int) -> Any:
-        return Task(name, convert.to_arrow, TaskRef((self.frame._name, index)), index, self.fields, self.frame.ndim)
+        columns = tuple(self._meta.columns) if self.frame.ndim == 2 else None
+        return Task(name, convert.to_arrow, TaskRef((self.frame._name, index)), index, self.fields, columns)
 
 
 def run_plan(client: Client, plan: Plan) -> list[Expr]:

@@ -18,7 +18,7 @@ from starling._frames.frame import Frame, Layout
 from starling._frames.rules.aggregates import GROUPINGS, REDUCTIONS
 from starling._frames.translator import Translator
 
-_HIDING: Final = {*REDUCTIONS, *GROUPINGS, "Len", "Size", "ValueCounts", "NLargest", "NSmallest", "NFirst", "ToParquet"}
+_HIDING: Final = {*REDUCTIONS, *GROUPINGS, "Len", "Size", "ValueCounts", "NLargest", "NSmallest", "NFirst"}
 _SHUFFLING: Final = {"SortValues", "SetIndex", "groupby.GroupByApply"}
 _ROW_BY_ROW: Final = {"Filter", "Query", "DropnaFrame", "DropnaSeries", "UFuncElemwise", "Merge", "Concat"}
 
@@ -36,6 +36,9 @@ def exposure_of_inputs(expr: Expr, own: Exposure) -> Exposure:
     operation = operation_of(expr)
     if operation in _HIDING or (operation in _SHUFFLING and own in (Exposure.HIDDEN, Exposure.PERSISTED)):
         return Exposure.HIDDEN
+    if operation == "ToParquet":
+        # The files have the partitions, and the order and labels of their rows.
+        return own if own is Exposure.HIDDEN else Exposure.PARTITIONS
     if operation in ("Projection", "Drop") and own is Exposure.PERSISTED:
         return Exposure.PERSISTED_IN_PART
     if operation in _ROW_BY_ROW or operation in _SHUFFLING or isinstance(expr, Elemwise):

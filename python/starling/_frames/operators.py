@@ -7,6 +7,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Any, Final
 
+import numpy as np
 import pandas as pd
 
 from starling._frames.column import Column, cast, cast_to, dtype_in_pandas, literal
@@ -81,8 +82,7 @@ def _comparable(left: Column, right: Column) -> tuple[Column, Column]:
 def literal_like(column: Column, value: Any) -> Column:
     """A value as the column would hold it. Declines if it cannot do so exactly."""
     if column.kind is Kind.CATEGORY:
-        require(type(value) is not bool and value in list(column.dtype.categories), "a value that is not a category")
-        return literal(list(column.dtype.categories).index(value))
+        return literal(_code_of(value, column.dtype.categories))
     found = literal(value)
     if column.kind is Kind.TIMESTAMP and found.kind in (Kind.TIMESTAMP, Kind.STRING):
         zone = getattr(column.dtype, "tz", None)
@@ -98,6 +98,14 @@ def literal_like(column: Column, value: Any) -> Column:
     else:
         require(found.kind is column.kind, f"a {type(value).__name__} beside {column.dtype}")
     return cast(found, column.dtype) if column.kind in NUMBERS else found
+
+
+def _code_of(value: Any, categories: pd.Index) -> int:
+    """pandas tells booleans from the numbers 0 and 1 here, although Python does not."""
+    listed = list(categories)
+    is_plain = not isinstance(value, (bool, np.bool_)) and not any(isinstance(it, (bool, np.bool_)) for it in listed)
+    require(is_plain and value in listed, "a value that is not a category")
+    return listed.index(value)
 
 
 def _compare(name: str, left: Column, right: Column, dtype: Dtype) -> Column:
@@ -187,12 +195,16 @@ def as_type(wanted: Any, column: Column) -> Column:
     if kind is Kind.INTEGER and is_numpy(dtype) and column.may_be_missing:
         return never_null(cast(column, dtype))
     require(kind is Kind.FLOAT or column.kind is not Kind.FLOAT or is_numpy(dtype), reason)
+    if kind is column.kind is Kind.INTEGER and dtype.itemsize < column.dtype.itemsize:
+        # The engine drops a bare cast from a comparison, and so would not fail where pandas wraps around.
+        return binary("add", cast(column, dtype), literal(0))
     return cast(column, dtype)
 
 
 def never_null(column: Column) -> Column:
     """Integers. A NULL fails the query by a division by zero, so that pandas gets to raise its own error."""
-    text = f"coalesce({column.sql}, 0) / CAST({column.sql} IS NOT NULL AS BIGINT)"
+    # Without `nullif` the engine knows that the result has no NULL, and answers `IS NULL` or `count` without the check.
+    text = f"coalesce({column.sql}, 0) / nullif(CAST({column.sql} IS NOT NULL AS BIGINT), 2)"
     return Column(cast_to(text, column.dtype), column.dtype, may_be_null=False)
 
 

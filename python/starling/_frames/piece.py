@@ -81,6 +81,7 @@ def make_piece(translate: Translator, expr: Expr, exposure: Exposure, is_result:
     select = f"SELECT {', '.join(f'{it} AS out{at}' for at, it in enumerate(outputs))} {frame.from_clause()} {order}"
     names = translate.steps.names_behind(select)
     tables = {name: it for name, it in translate.tables.items() if name in names and isinstance(it, PythonTable)}
+    shape = replace(shape, has_group_keys=bool(tables) or any(operation_of(it) in GROUPINGS for it in walk([expr])))
     return Piece(expr, frame, delivery, select, shape, hash_by, divisions, names, tables)
 
 

@@ -32,6 +32,7 @@ class Request:
     costs: Costs
     is_result: bool = False
     """True if the program gets the values of the roots, and not their partitions."""
+    is_persisted: bool = False
     may_wait: bool = True
     """False if the caller expects futures, and so must not wait for the program's functions."""
 
@@ -80,7 +81,7 @@ def _find_pieces(plan: Plan) -> Plan:
     request = plan.request
     _Planner(plan).run()
     hands_rows_over = any(piece.delivery is Delivery.HASHED for piece in plan.pieces.values())
-    if hands_rows_over and request.exposure is not Exposure.PERSISTED:
+    if hands_rows_over and not request.is_persisted:
         # Dask's optimizer knows which columns Python needs. It is too slow to run for every plan.
         return _Planner(Plan(request, plan.translator, simplify(request.roots))).run()
     return plan
@@ -161,7 +162,7 @@ class _Planner:
                 pair(inputs)
             has_rows = not piece.is_reduction if piece else ndim_of(expr)
             leaves[expr._name] = frozenset((set().union(*inputs) or {expr._name}) if has_rows else ())
-        if self._request.exposure is Exposure.PERSISTED:
+        if self._request.is_persisted:
             pair({leaves[root._name] for root in plan.roots})
         derived = {piece.frame.origin for name, piece in conflicts.items() if piece.frame.origin != name}
         self._shared_origins |= derived

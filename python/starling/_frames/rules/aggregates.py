@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, Final
 
 from dask.dataframe.dask_expr._groupby import _adjust_split_out_for_group_keys
+from pandas.api.types import is_scalar
 
 from starling._frames import operators
 from starling._frames.column import Column, Value, attempt, cast, cast_to, dtype_in_pandas, known
@@ -168,14 +169,28 @@ def _group_values(expr: Expr, columns: dict[Any, Value]) -> list[Value]:
     name = operation_of(expr).removeprefix("groupby.").lower()
     if name == "size" and expr.frame.ndim == 2 and expr._meta.name is None:
         return [_ROW_COUNT]
-    if name == "groupbyaggregation":
-        wanted = [(function, label) for _, function, label in expr.spec]
-    else:
-        wanted = [(name, label) for label in labels_of(expr._meta)]
+    wanted = _specified(expr) if name == "groupbyaggregation" else [(name, label) for label in labels_of(expr._meta)]
     if expr.frame.ndim == 1:
         wanted = [(function, expr.frame._meta.name) for function, _ in wanted]
     require(all(label in columns for _, label in wanted), "a grouping of these columns")
     return [attempt(partial(_aggregate, function, True), columns[label]) for function, label in wanted]
+
+
+def _specified(expr: Expr) -> list[tuple[Any, Any]]:
+    """The function and the input of each column of `agg`. Dask's `spec` has the same columns in another order."""
+    by_result = {result: (function, label) for result, function, label in expr.spec}
+    if expr._meta.ndim == 1:
+        return list(by_result.values())
+    selected = expr.operand("_slice")
+    if expr.frame.ndim == 2 and is_scalar(selected) and expr._meta.columns.nlevels == 1:
+        # After the selection of one column, the result lacks the level with its name.
+        by_result |= {result[1]: it for result, it in by_result.items() if _is_below(result, selected)}
+    require(by_result.keys() >= set(labels := labels_of(expr._meta)), "agg with these columns")
+    return [by_result[label] for label in labels]
+
+
+def _is_below(result: Any, label: Any) -> bool:
+    return isinstance(result, tuple) and result[:-1] == (label,)
 
 
 def _in_order_of_appearance(groups: Frame) -> Frame:

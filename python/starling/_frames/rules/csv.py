@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import Any, Final
 
 import pandas as pd
@@ -32,6 +33,7 @@ def _read(translate: Translator, expr: Expr) -> Frame:
     is_plain = options.keys() <= _OPTIONS and options.get("header") in ("infer", 0) and delimiter in tuple(",;|\t")
     require(is_plain and reader["reader"] is pd.read_csv and not reader["colname"], "read_csv with these options")
     require(isinstance(reader["head"].index, pd.RangeIndex), "CSV with more fields than names")
+    _require_unchanged(expr)
     _require_header(paths, reader["header"])
 
     names = list(pd.read_csv(pa.BufferReader(reader["header"]), sep=delimiter).columns)
@@ -59,6 +61,17 @@ def csv_files(expr: Expr) -> list[str]:
     paths = [file.path for file in files]
     require(len(set(paths)) == len(paths), "a file that is listed twice")
     return paths
+
+
+def _require_unchanged(expr: Expr) -> None:
+    """Dask's tasks read the bytes that a file had at the call of `read_csv`, and the engine those that it has now."""
+    for block, (_, _, is_last) in zip(*expr.iterables, strict=True):
+        file, offset, length = block.args[:3]
+        if is_last and length is not None:
+            try:
+                require(os.path.getsize(file.path) == offset + length, "a file that has changed since read_csv")
+            except OSError:
+                raise Decline("a file that the client cannot read") from None
 
 
 def _require_header(paths: list[str], header: bytes) -> None:

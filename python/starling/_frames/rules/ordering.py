@@ -106,7 +106,7 @@ def _reset_index(translate: Translator, expr: Expr) -> Frame:
 
 def _number_rows(translate: Translator, frame: Frame) -> Frame:
     """Gives the rows new labels. Dask counts from 0 in each partition."""
-    if frame.layout is not Layout.SINGLE and not frame.promised_keys:
+    if not frame.promised_keys:
         return replace(frame, index=())
     if frame.layout is Layout.FIXED:
         # Programs may rely on the partitions of their files, but not on those that a sort has sampled.
@@ -124,4 +124,7 @@ def _repartition(translate: Translator, expr: Expr) -> Frame:
     count = expr.operand("new_partitions")
     require(type(count) is int, "repartition by divisions or size")
     layout = Layout.SINGLE if count == 1 else Layout.FIXED
-    return replace(translate(expr.frame), layout=layout, partitions=count, hash_keys=(), origin=expr._name)
+    frame = translate(expr.frame)
+    # Dask has the groups in the order of their hashes.
+    promised = 0 if frame.layout is Layout.GROUPS else frame.promised_keys
+    return replace(frame, promised_keys=promised, layout=layout, partitions=count, hash_keys=(), origin=expr._name)

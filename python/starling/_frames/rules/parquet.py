@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import os
+import time
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
@@ -36,6 +37,9 @@ from starling._frames.translator import FileTable, Translator, rule
 
 _FILES_MAX: Final = 2_000
 """The client reads the footer of each file. Python's tasks read more files than this."""
+_SETTLED_NS: Final = 3 * 10**9
+"""File systems round times by up to 2 s, so a younger file may change again and keep its times."""
+_NAT: Final = -(2**63)
 _FILTERS: Final = {"==": "eq", "=": "eq", "!=": "ne", "<": "lt", "<=": "le", ">": "gt", ">=": "ge"}
 
 
@@ -43,6 +47,8 @@ class _Footer(NamedTuple):
     types: dict[str, pa.DataType]
     has_nulls: dict[str, bool | None]
     """None without statistics."""
+    may_have_nat: set[str]
+    """The timestamps that may have the least integer, which is NaT for pandas."""
     counts_from_zero: bool
     """True if pandas labels the rows 0, 1, 2 and so on."""
 
@@ -50,25 +56,41 @@ class _Footer(NamedTuple):
 def _footer(path: str) -> _Footer:
     try:
         status = os.stat(path)
-        return _read_footer(path, status.st_size, status.st_mtime_ns)
+        if time.time_ns() - status.st_ctime_ns < _SETTLED_NS:
+            return _read_footer(path)
+        # Programs can set the time of modification, but not that of the last change.
+        return _cached_footer(path, (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
     except (OSError, pa.ArrowException):
         raise Decline("a file that the client cannot read") from None
 
 
 @functools.lru_cache(maxsize=2 * _FILES_MAX)
-def _read_footer(path: str, nbytes: int, modified_ns: int) -> _Footer:
+def _cached_footer(path: str, version: tuple[int, ...]) -> _Footer:
+    return _read_footer(path)
+
+
+def _read_footer(path: str) -> _Footer:
     metadata = pq.read_metadata(path)
     schema = metadata.schema.to_arrow_schema()
-    types, has_nulls = dict(zip(schema.names, schema.types, strict=True)), {}
+    types, has_nulls, may_have_nat = dict(zip(schema.names, schema.types, strict=True)), {}, set()
+    # fastparquet leaves NaT out of its statistics.
+    has_true_minimum = not (metadata.created_by or "").startswith("fastparquet")
     groups = [group for at in range(metadata.num_row_groups) if (group := metadata.row_group(at)).num_rows]
     for at, column in enumerate(metadata.schema):
         if column.physical_type == "INT96":
             types.pop(column.path, None)
         counts = [getattr(it.column(at).statistics, "null_count", None) for it in groups if column.max_definition_level]
         has_nulls[column.path] = True if any(counts) else None if None in counts else False
+        is_timestamp = isinstance(types.get(column.path), pa.TimestampType)
+        if is_timestamp and not (has_true_minimum and all(_excludes_nat(it.column(at).statistics) for it in groups)):
+            may_have_nat.add(column.path)
     levels = (schema.pandas_metadata or {}).get("index_columns", [])
     from_zero = all(isinstance(it, dict) and (it["start"], it["step"], it["name"]) == (0, 1, None) for it in levels)
-    return _Footer(types, has_nulls, from_zero)
+    return _Footer(types, has_nulls, may_have_nat, from_zero)
+
+
+def _excludes_nat(statistics: pq.Statistics | None) -> bool:
+    return statistics is not None and bool(statistics.has_min_max and statistics.min_raw > _NAT)
 
 
 class _Dataset:
@@ -92,6 +114,10 @@ class _Dataset:
             return self._partition_column(name, column)
         types = {plain_type(footer.types.get(name)) for footer in self.footers}
         require(types == {arrow_type(dtype)} and column.kind is not Kind.CATEGORY, "a column that pandas converts")
+        zones = {getattr(footer.types[name], "tz", None) for footer in self.footers}
+        require(len(zones) == 1, "a column with different time zones")
+        if self._may_have_nat(name):
+            return Column(cast_to(f"nullif(arrow_cast({column.sql}, 'Int64'), {_NAT + 1} - 1)", dtype), dtype)
         if column.kind is Kind.TIMESTAMP and not (is_numpy(dtype) and arrow_type(dtype).unit != "s"):
             return replace(column, sql=cast_to(column.sql, dtype))
         if holds_missing(dtype) or has_nulls == {False}:
@@ -101,6 +127,9 @@ class _Dataset:
         if not is_float:
             return Hole(f"{dtype} that may have nulls", is_final=True)
         return Column(cast_to(column.sql, FLOAT64), FLOAT64)
+
+    def _may_have_nat(self, name: str) -> bool:
+        return any(name in footer.may_have_nat for footer in self.footers)
 
     def _partition_column(self, name: str, column: Column) -> Column:
         fragments = {fragment.path: fragment.partition_expression for fragment in self.info["ds"].get_fragments()}
@@ -136,12 +165,17 @@ class _Dataset:
     def _test(self, name: str, comparison: str, value: Any) -> str:
         meta = self.info["base_meta"]
         require(name in meta.columns and comparison in (*_FILTERS, "in"), "these filters")
+        require(not self._may_have_nat(name), "a filter on times that may be NaT, which is a time for pyarrow")
         column = known(self.column(name, meta.dtypes[name]))
         if comparison == "in":
             return operators.is_in(value, column).condition
         require(column.kind is not Kind.FLOAT or (column.dtype == FLOAT64 and comparison != "!="), "these filters")
+        require(not getattr(value, "nanosecond", 0), "a filter with nanoseconds, which pyarrow drops")
         test = operators.binary(_FILTERS[comparison], column, literal(value))
-        return f"{test.condition} AND {column.sql} IS NOT NULL"
+        if comparison == "!=":
+            # Dask adds the rows with nulls to those that pyarrow would keep.
+            return f"({test.condition} OR {column.sql} IS NULL)"
+        return test.condition
 
 
 _ROW: Final = Column("file_row_index()", INT64, may_be_null=False)
