@@ -12,6 +12,7 @@ from collections import Counter
 from pathlib import Path
 
 import dask
+import numpy as np
 import pandas as pd
 from frame_programs import Generator, make_sources
 
@@ -21,6 +22,31 @@ from starling._frames.compare import difference
 
 def against_pandas(result, program):
     expected = program.expected
+    if not program.has_column_order and expected.ndim == 2 and set(result) == set(expected):
+        expected = expected[list(result)]
+    if any("late" in line for line in program.lines):
+        # Integers stay integers if a filter drops the rows with blanks before the engine looks at them.
+        result, expected = with_floats(result), with_floats(expected)
+    return difference_in_order(result, expected, program) or misalignment(result, expected)
+
+
+def with_floats(data):
+    if not isinstance(data, (pd.DataFrame, pd.Series)):
+        return float(data) if isinstance(data, (int, np.integer)) else data
+    frame = pd.DataFrame(data).reset_index(drop=data.index.names == [None], allow_duplicates=True)
+    return frame.astype(dict.fromkeys(frame.select_dtypes("int64"), float))
+
+
+def misalignment(result, expected):
+    """Equal keys may still fail to find each other, if two indexes code a missing value differently."""
+    if not isinstance(getattr(expected, "index", None), pd.MultiIndex):
+        return None
+    # pandas does not look the keys up if both have them in the same order.
+    aligned = pd.Series(1, result.index) + pd.Series(1, expected.index[::-1])
+    return f"{aligned.isna().sum()} groups do not align with those of pandas" if aligned.hasnans else None
+
+
+def difference_in_order(result, expected, program):
     if not program.has_order or not isinstance(expected, (pd.DataFrame, pd.Series)):
         return difference(result, expected)
     frames = [

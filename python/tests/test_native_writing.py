@@ -16,7 +16,6 @@ import starling
 from starling._frames.compute import outcomes
 
 SEEDS = range(int(os.environ.get("STARLING_SEEDS", "25")))
-"""Seed 187 differs because Dask's tasks keep a row that pandas and the engine drop."""
 
 
 @pytest.fixture(autouse=True)
