@@ -29,4 +29,4 @@ def find_base() -> str | None:
 
 def have_changed(paths: Sequence[str], base: str | None) -> bool:
     """True if the working tree differs from the base in these paths, or if that is unknown."""
-    return base is None or git("diff", "--name-only", base, "--", *paths) != ""
+    return bool(paths) and (base is None or git("diff", "--name-only", base, "--", *paths) != "")

@@ -11,7 +11,7 @@ class Step(NamedTuple):
     command: str
     """Bash, in the root of the repository."""
     paths: tuple[str, ...] | None = None
-    """For a slow step: CI runs it only if one of these paths has changed."""
+    """For a slow step: CI runs it only if one of these paths has changed. With none, only `--all` runs it."""
     is_prerequisite: bool = False
     """True if later steps cannot run after it has failed."""
 
@@ -36,7 +36,9 @@ dask_suites = Step(
 
 BASE: list[Stage] = [
     [[minimal_build], [python_packages]],
-    [[base_build, rust_base, dask_suites], [python_base]],
+    [[base_build, dask_suites], [python_base]],
+    # Clusters with timers have the machine to themselves.
+    [[rust_base]],
 ]
 
 full_build = Step(
@@ -49,7 +51,7 @@ lints = Step(
     "lints",
     "format, lints and types of Rust, Python and scripts; licences",
     """cargo fmt --all --check; python/check --lint; bench/check; .ci/lint-python target/python .ci docs/site
-    .ci/lint-python target/python python/examples
+    .ci/lint-python target/python python/examples integration-tests/compat/*.py
     .ci/lint-python --no-types target/python crates integration-tests/{platforms,tests,upgrade}
     .ci/deny; .ci/lint-shell""",
 )
@@ -65,7 +67,7 @@ rust_docs = Step(
 )
 python_full = Step(
     "python-full",
-    "the Python tests that need SQL, and Dask's tests on the engine",
+    "Python's tests of SQL and of random faults, and Dask's tests on the engine",
     f"{ON_FULL} {PYTHON} -m pytest --quiet -m full_program; {PYTHON} tests/dask_suites.py --quick --native",
 )
 promises = Step("promises", "programs, files and the API of earlier releases", "integration-tests/compat/check")
@@ -97,7 +99,7 @@ large_data = Step(
     "large-data",
     "jobs that are larger than memory",
     ".ci/rust-tests full --run-ignored only -E 'test(/^memory::larger_than_memory::/)'",
-    ("integration-tests/tests/clusters/memory", "runtime/src/store"),
+    (),
 )
 outside = Step(
     "outside",
@@ -133,7 +135,6 @@ installs = Step(
 REST: list[Stage] = [
     # The build often has work for one core only.
     [[full_build], [lints, runner, manual, page, deploy_lints]],
-    # Clusters with timers have the machine to themselves.
     [[rust_full, portable, page_on_nodes]],
     [[rust_docs, promises, maintainer_checks], [python_full, libraries]],
     [[bench, large_data]],

@@ -17,7 +17,7 @@ from starling import Client, _os
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "linux_only: tests something that has no portable form")
-    config.addinivalue_line("markers", "full_program: needs more than the minimal program has, such as SQL")
+    config.addinivalue_line("markers", "full_program: needs more than the minimal program has, or takes minutes")
     config.addinivalue_line("markers", "minimal_program: tests the program of ./demo")
     # Tests compare what programs print.
     os.environ["STARLING_NO_BUILD_NOTE"] = "1"

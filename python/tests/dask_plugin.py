@@ -133,6 +133,11 @@ def _scheduler() -> Any:
         yield
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "known_failure: is listed in KNOWN")
+
+
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Marks the known failures, and skips the tests that reach other hosts."""
     reasons = {name: reason for reason, names in KNOWN.items() for name in names}
@@ -142,4 +147,5 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         name = getattr(item, "originalname", item.name)
         names = (name, item.name, f"{item.path.stem}::{name}", f"{item.path.parents[1].name}::{name}")
         if reason := next(filter(None, map(reasons.get, names)), None):
+            item.add_marker("known_failure")
             item.add_marker(pytest.mark.xfail(reason=reason, strict=True))

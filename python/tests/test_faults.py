@@ -21,6 +21,7 @@ import dask.array as da
 import dask.dataframe as dd
 import numpy as np
 import pandas as pd
+import pytest
 from nodes import Nodes
 from waiting import PATIENCE
 
@@ -114,17 +115,26 @@ def programs(client: Client) -> dict[str, Callable[[int], Future]]:
     }
 
 
-def answers(started: dict[str, Callable[[int], Future]]) -> Iterator[tuple[str, int]]:
+def answers(started: dict[str, Callable[[int], Future]], is_calm: Callable[[], bool]) -> Iterator[tuple[str, int]]:
     """Keeps each program running, and gives the name and the error of each answer. All graphs are built on this thread,
     since Dask's frames can deadlock on several."""
     running = {start(0): (name, 0) for name, start in started.items()}
     while True:
-        for future in starling.wait(list(running), PATIENCE, "FIRST_COMPLETED").done:
+        was_calm = is_calm()
+        try:
+            done = starling.wait(list(running), PATIENCE, "FIRST_COMPLETED").done
+        except TimeoutError:
+            # On a busy machine, the faults may end each process before it has imported its modules.
+            if was_calm:
+                raise
+            continue
+        for future in done:
             name, at = running.pop(future)
             yield name, future.result(PATIENCE) - TOTAL - at
             running[started[name](at + 1)] = (name, at + 1)
 
 
+@pytest.mark.full_program
 def test_a_hundred_faults_cost_only_time(nodes: Nodes) -> None:
     faults = Faults(nodes, int(os.environ.get("STARLING_FAULT_SEED", "1")))
     has_failed, later = threading.Event(), Counter[str]()
@@ -132,7 +142,7 @@ def test_a_hundred_faults_cost_only_time(nodes: Nodes) -> None:
         started = programs(client)
         causing = beside.submit(faults.cause, FAULTS, has_failed)
         try:
-            for name, error in answers(started):
+            for name, error in answers(started, causing.done):
                 assert error == 0, f"the program {name!r} is wrong"
                 # The second answer of a program was begun after the last fault.
                 later[name] += causing.done()

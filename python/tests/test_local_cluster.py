@@ -44,6 +44,7 @@ def has_huge_pages(pid: int) -> bool:
 
 @pytest.mark.skipif(not os.path.isdir("/sys/kernel/mm/transparent_hugepage"), reason="huge-pages: the system has none")
 @pytest.mark.linux_only
+@pytest.mark.full_program
 def test_a_cluster_gets_huge_pages_once_it_has_much_data() -> None:
     with Client(n_workers=1, threads_per_worker=1) as client:
         pid = client.submit(os.getppid).result()

@@ -124,9 +124,10 @@ fn values_over_the_target_go_to_disk_come_back_and_leave_nothing() {
         store.put(index, 3_000);
     }
     eventually("the target", || store.nbytes() <= 60_000);
-    assert_eq!(store.nbytes() + store.spilled_bytes(), 300_000);
-    assert!(store.spilled_bytes_total() >= store.spilled_bytes());
-    assert_eq!(store.disk_bytes(), store.files().iter().map(|(_, nbytes)| nbytes).sum::<u64>());
+    // The store goes on spilling below the target, so two of its figures may differ by the values that it is writing.
+    eventually("all values counted once", || store.nbytes() + store.spilled_bytes() == 300_000);
+    eventually("the total of spilled bytes", || store.spilled_bytes_total() >= store.spilled_bytes());
+    eventually("the files' sizes", || store.disk_bytes() == store.files().iter().map(|file| file.1).sum::<u64>());
     assert!(store.files().len() < 60, "small values share files: {:?}", store.files());
     for index in (0..100).rev() {
         store.read(index, 3_000);
