@@ -87,9 +87,9 @@ def print_summary(outcomes: Sequence[Outcome], left_out: Mapping[str, Sequence[S
         print(*(f"  {need}: {count} x {reason}" for reason, count in reasons.most_common(REASONS_MAX)), sep="\n")
         if len(reasons) > REASONS_MAX:
             print(f"  {need}: {len(reasons) - REASONS_MAX} further reasons")
-    for title, steps in left_out.items():
+    for why, steps in left_out.items():
         if steps:
-            print(f"\n{title}:", *(f"  {step.name:20} {step.purpose}" for step in steps), sep="\n")
+            print(f"\nLeft out ({why}):", *(f"  {step.name:20} {step.purpose}" for step in steps), sep="\n")
 
     problems = [outcome.step.name for outcome in outcomes if outcome.has_failed]
     if os.environ.get("CI"):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
+import shlex
 import shutil
 import signal
 import subprocess
@@ -93,7 +94,6 @@ def steps_of(stages: Sequence[Stage]) -> list[Step]:
 
 
 def parse_options() -> argparse.Namespace:
-    """Hands the arguments of Rust's test runners to `.ci/rust-tests`."""
     parser = argparse.ArgumentParser(
         prog="./test",
         allow_abbrev=False,
@@ -110,49 +110,58 @@ def parse_options() -> argparse.Namespace:
     options, others = parser.parse_known_args()
     if others and (options.all or options.rest or options.only or options.list):
         parser.error(f"unrecognized arguments: {' '.join(others)}")
-    if others or options.doc or options.no_doc:
-        os.execv(ROOT / ".ci" / "rust-tests", ["rust-tests", "doc" if options.doc else "all", *others])
+    is_rust = others or options.doc or options.no_doc
+    options.rust_command = is_rust and shlex.join([".ci/rust-tests", "doc" if options.doc else "all", *others])
     if unknown := set(options.only or ()) - {step.name for step in steps_of(BASE + REST)}:
         parser.error(f"there is no step {', '.join(sorted(unknown))}: ./test --list has the names")
     return options
 
 
-def choose_steps(options: argparse.Namespace) -> tuple[list[Step], str]:
-    """The steps to run, and why the others do not."""
-    if options.only:
-        return [step for step in steps_of(BASE + REST) if step.name in options.only], "not named"
-    if not options.all and not options.rest:
+def choose_steps(options: argparse.Namespace) -> tuple[list[Step], dict[str, list[Step]]]:
+    """The steps to run, and those that are left out, by the reason."""
+    base, rest = steps_of(BASE), steps_of(REST)
+    if not (options.only or options.all or options.rest):
         print("From nothing this takes 10 to 15 minutes on 2 cores. It builds and installs in target/.")
         print("Cargo and pip keep their downloads in your home folder.")
-        return steps_of(BASE), "./test --all runs them"
+        return base, {"./test --all runs them": rest}
+    if options.only:
+        return [step for step in base + rest if step.name in options.only], {}
     if not shutil.which("cargo-nextest") or not shutil.which("c++"):
         sys.exit("error: these steps need a C++ compiler, and `cargo install --locked cargo-nextest`")
     if options.all:
-        print("This takes over an hour on 2 cores. As root, some steps install Debian's packages, and say so.")
-        return steps_of(BASE + REST), ""
-    base = changes.find_base()
-    chosen = [step for step in steps_of(REST) if step.paths is None or changes.have_changed(step.paths, base)]
-    return chosen, f"./test runs them, or their paths are as in {base}"
+        print("This takes hours on 2 cores. As root, some steps install Debian's packages, and say so.")
+        return base + rest, {}
+    commit = changes.find_base()
+    chosen = [step for step in rest if step.paths is None or changes.have_changed(step.paths, commit)]
+    return chosen, {
+        f"their paths are as in {commit}": [step for step in rest if step.paths and step not in chosen],
+        "only ./test --all runs them": [step for step in rest if step.paths == ()],
+    }
 
 
 def main() -> int:
     """Returns the exit code."""
-    options, everything = parse_options(), steps_of(BASE + REST)
+    options = parse_options()
     if options.list:
-        print(*(f"{step.name:20} {step.purpose}" for step in everything), sep="\n")
+        print(*(f"{step.name:20} {step.purpose}" for step in steps_of(BASE + REST)), sep="\n")
         return 0
     for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
         signal.signal(number, lambda number, _: sys.exit(128 + number))
     LOGS.mkdir(parents=True, exist_ok=True)
     started = time.monotonic()
-    chosen, reason = choose_steps(options)
-    outcomes = run_stages(BASE + REST, chosen)
+    stages, left_out = BASE + REST, dict[str, list[Step]]()
+    if options.rust_command:
+        chosen = [Step("rust", f"{options.rust_command}, with its output in {LOGS}/rust.log", options.rust_command)]
+        stages = [[chosen]]
+    else:
+        chosen, left_out = choose_steps(options)
+    outcomes = run_stages(stages, chosen)
     ended = [outcome.step for outcome in outcomes]
-    left_out = {
-        "Not run, since an earlier step failed": [step for step in chosen if step not in ended],
-        f"Left out ({reason})": [step for step in everything if step not in chosen],
-    }
-    return 0 if print_summary(outcomes, left_out, time.monotonic() - started) else 1
+    left_out["an earlier step has failed"] = [step for step in chosen if step not in ended]
+    has_passed = print_summary(outcomes, left_out, time.monotonic() - started)
+    if has_passed and (options.rest or options.all):
+        changes.record_pass()
+    return 0 if has_passed else 1
 
 
 if __name__ == "__main__":

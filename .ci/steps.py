@@ -24,6 +24,7 @@ ON_MINIMAL = "export STARLING_PROGRAM=$PWD/target/quick/starling-minimal STARLIN
 ON_FULL = "export STARLING_PROGRAM=$PWD/target/debug/node; cd python;"
 # Programs of earlier releases may use what is deprecated, so Clippy must not judge them.
 AS_USER = "env -u RUSTC_WORKSPACE_WRAPPER"
+AS_ROOT = '[ "$(id -u)" = 0 ] || { .ci/skip root "only root can run this"; exit 77; };'
 
 minimal_build = Step("minimal-build", "the program of ./demo", ". .ci/minimal.sh; build_minimal", is_prerequisite=True)
 python_packages = Step("python-packages", "what Python's tests need", "python/check --install", is_prerequisite=True)
@@ -68,7 +69,8 @@ rust_docs = Step(
 python_full = Step(
     "python-full",
     "Python's tests of SQL and of random faults, and Dask's tests on the engine",
-    f"{ON_FULL} {PYTHON} -m pytest --quiet -m full_program; {PYTHON} tests/dask_suites.py --quick --native",
+    f"""{ON_FULL} {PYTHON} -m pytest --quiet -m full_program; {PYTHON} tests/dask_suites.py --quick --native
+    {PYTHON} -m pytest --quiet -m 'not full_program' tests/test_{{dask,datasets,library_calls,native_shuffle}}.py""",
 )
 promises = Step("promises", "programs, files and the API of earlier releases", "integration-tests/compat/check")
 maintainer_checks = Step(
@@ -76,7 +78,7 @@ maintainer_checks = Step(
     "the maintainers' own checks of earlier releases, in ../shared",
     f"""[ -d ../shared/compat ] || {{ .ci/skip shared-folder "there is no ../shared/compat"; exit 77; }}
     ../shared/compat/check-python target/debug/node target/python/bin/python
-    {AS_USER} CARGO_TARGET_DIR=$PWD/target/released ../shared/compat/check""",
+    {AS_USER} CARGO_TARGET_DIR="$PWD/target/released" ../shared/compat/check""",
 )
 libraries = Step("libraries", "programs of libraries that use Dask", "python/libraries/check --quick")
 
@@ -88,7 +90,12 @@ page_on_nodes = Step(
     ("dashboard", "crates/observe", "crates/page"),
 )
 deploy_lints = Step("deploy-lints", "playbooks and manifests", "deploy/check/lint", ("deploy",))
-bench = Step("bench", "the tests of the benchmarks", ".ci/rust-tests bench", ("bench", "starling/src", "Cargo.lock"))
+bench = Step(
+    "bench",
+    "the tests of the benchmarks",
+    ".ci/rust-tests bench",
+    ("bench", "Cargo.lock", "actors/src", "crates", "runtime/src", "starling/src"),
+)
 portable = Step(
     "portable",
     "the code for systems other than Linux",
@@ -123,14 +130,28 @@ image = Step(
     "image",
     "a Dask program in the image, by Compose's services and the pods",
     "deploy/check/image target/debug/node",
-    ("deploy/check", "deploy/docker", "deploy/kubernetes"),
+    ("deploy/check", "deploy/docker", "deploy/kubernetes", "python/pyproject.toml"),
 )
 installs = Step(
     "installs",
     "installs from an sdist, a wheel and a git URL",
     f"{AS_USER} deploy/wheel/installs",
-    ("deploy/wheel/installs", "python/pyproject.toml", "python/program"),
+    ("deploy/wheel/installs", "Cargo.toml", "crates/page/dist", "python/pyproject.toml", "python/program"),
 )
+python_again = Step(
+    "python-again",
+    "the Python tests of the base, on the full program",
+    f"{ON_FULL} {PYTHON} -m pytest --quiet -m 'not full_program'; {PYTHON} tests/dask_suites.py --quick",
+    (),
+)
+all_libraries = Step("all-libraries", "the programs of all libraries", "python/libraries/check", ())
+platforms = Step(
+    "platforms",
+    "type checks for macOS and ARM, and an ARM node under QEMU",
+    f"{AS_USER} integration-tests/platforms/check; {AS_USER} integration-tests/platforms/arm",
+    (),
+)
+slurm = Step("slurm", "jobs on a real Slurm", f"{AS_ROOT} deploy/check/slurm target/debug/node", ())
 
 REST: list[Stage] = [
     # The build often has work for one core only.
@@ -140,4 +161,5 @@ REST: list[Stage] = [
     [[bench, large_data]],
     # The hosts of the rehearsal often wait, and leave a core free.
     [[outside, upgrade, installs], [rehearsal, image]],
+    [[python_again, all_libraries, slurm, platforms]],
 ]

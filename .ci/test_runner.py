@@ -61,6 +61,7 @@ def test_the_paths_of_slow_steps_exist() -> None:
 def test_a_slow_step_runs_for_recent_changes_of_its_paths(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("STARLING_CI_BASE", raising=False)
+    monkeypatch.setenv("STARLING_CACHE", ".git")
     changes.git("init")
     for name, time in (("old", "01T10:00"), ("recent", "02T10:00"), ("last", "02T11:00")):
         Path(name).write_text(name)
@@ -70,6 +71,9 @@ def test_a_slow_step_runs_for_recent_changes_of_its_paths(monkeypatch: pytest.Mo
     base = changes.find_base()
     assert [changes.have_changed([name], base) for name in ("old", "recent", "last")] == [False, True, True]
     assert changes.have_changed(["old"], None)
+    changes.record_pass()
+    Path("new").touch()
+    assert [changes.have_changed([name], changes.find_base()) for name in ("last", "new")] == [False, True]
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,7 @@ KNOWN = {
         "test_num_workers_config",
         "test_reductions_are_lazy",
         "test_take_npartitions_warn",
-        "test_to_delayed_optimize_graph",
+        "test_bag::test_to_delayed_optimize_graph",
         "test_traverse_false",
     ),
     "stores into an array of the test's process": (
@@ -33,7 +33,6 @@ KNOWN = {
     ),
     "sends a file that is open for writing, which Dask's cluster refuses too": ("test_h5py_newaxis", "test_to_hdf5"),
     "sends a lock of threads": (
-        "test_normalize_token_with_backend",
         "test_shared_tasks",
         "test_store_locks_count_calls",
         "test_store_locks_dont_assume_threadsafe",
@@ -42,7 +41,11 @@ KNOWN = {
         "test_store_locks_one_lock_two_stores",
     ),
     "expects a task's warning in the process of the test": (
-        "test_array_cumreduction_axis",
+        *(
+            f"test_array_cumreduction_axis[blelloch-None-{use_nan}-{function}]"
+            for use_nan in (False, True)
+            for function in ("cumprod", "nancumprod")
+        ),
         "test_average_raises",
         "test_collection::test_head",
         "test_files_per_partition",
@@ -64,13 +67,14 @@ KNOWN = {
         "test_merge_shuffle_if_different_order",
         "test_shuffle_after_only_blockwise_merge",
     ),
-    "expects the size of a graph that shuffles through files": ("test_merge_combine_similar",),
+    "expects the size of a graph that shuffles through files": ("test_merge_combine_similar[2-3]",),
     "counts calls in the process of the test": (
         "test_concat_loads_variables",
         "test_dask::test_pickle",
         "test_dataarray_pickle",
         "test_dataset_pickle",
-        "test_from_array_getitem",
+        "test_from_array_getitem[False-True]",
+        "test_from_array_getitem[True-True]",
         "test_from_map_column_projection",
         "test_fusion_executes_only_once",
         "test_store_sources_unoptimized_nocompute",
@@ -88,7 +92,8 @@ KNOWN = {
     ),
     "expects a setting of the test's process in its tasks": (
         "test_disk_shuffle_with_unknown_compression",
-        "test_process_initializer",
+        "test_process_initializer[processes-proc_init-expected_results2]",
+        "test_process_initializer[threading-None-expected_results0]",
     ),
     "prints the settings, among which the client is": ("test_config_list",),
     "expects the frames of Dask's own scheduler": ("test_compute_shorten_traceback[processes]",),
@@ -104,11 +109,6 @@ KNOWN = {
         "test_get_scheduler",
         "test_persist_array_bag",
     ),
-    "returns a generator": (
-        "test_from_delayed_iterator",
-        "test_text::test_read_text",
-        "test_read_text_unicode_no_collection",
-    ),
     "sends a function that cannot be pickled": ("test_frompyfunc",),
     "reads files in the memory of the test's process": ("test_fsspec_to_parquet_filesystem_option",),
     "compares arrays that are no longer the same objects": ("test_repartition_partition_size_complex_dtypes",),
@@ -119,6 +119,11 @@ KNOWN = {
         "test_temporary_directory",
     ),
 }
+# Dask strictly expects these to fail with the method `disk`, which runs as tasks here.
+PASSING_HERE = (
+    "test_groupby_reduction_split[disk-first-split_out]",
+    "test_groupby_reduction_split[disk-last-split_out]",
+)
 
 client = Client(n_workers=1, threads_per_worker=2)
 atexit.register(client.close)
@@ -135,6 +140,13 @@ def _scheduler() -> Any:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "known_failure: is listed in KNOWN")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> None:
+    """Dask's tests announce their failure by calling the fixture `xfail`."""
+    if pyfuncitem.name in PASSING_HERE:
+        pyfuncitem.funcargs["xfail"] = lambda **_: None
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -36,7 +36,7 @@ def options(tmp_path_factory: pytest.TempPathFactory, program: str) -> Iterator[
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", folder / key], check=True)
     (folder / "config").write_text(
         f"HostKey {folder}/host\nAuthorizedKeysFile {folder}/user.pub\nStrictModes no\nPasswordAuthentication no\n"
-        f"SetEnv HOME={folder} STARLING_PROGRAM={program} PYTHONPATH={Path(__file__).parent.parent}\n"
+        f'SetEnv "HOME={folder}" "STARLING_PROGRAM={program}" "PYTHONPATH={Path(__file__).parent.parent}"\n'
     )
 
     def serve(connection: socket.socket, *_: object) -> Any:
