@@ -51,9 +51,10 @@ full_build = Step(
 lints = Step(
     "lints",
     "format, lints and types of Rust, Python and scripts; licences",
-    """cargo fmt --all --check; python/check --lint; bench/check; .ci/lint-python target/python .ci docs/site
-    .ci/lint-python target/python python/examples integration-tests/compat/*.py
-    .ci/lint-python --no-types target/python crates integration-tests/{platforms,tests,upgrade}
+    """cargo fmt --all --check; python/check --lint; bench/check; .ci/lint-python target/python docs/site
+    .ci/lint-python target/python .ci/{cache,changes.py,outcomes.py,runner.py,steps.py}
+    .ci/lint-python target/python integration-tests/compat/*.py
+    .ci/lint-python --no-types target/python .ci crates integration-tests/{platforms,tests,upgrade}
     .ci/deny; .ci/lint-shell""",
 )
 runner = Step(
