@@ -51,7 +51,7 @@ def read_header(path: Path) -> tuple[str, list[int]]:
 def find_boundaries(path: Path, delimiter: str) -> list[int]:
     """The offsets of the first post, of the end of the file, and of a post about every `PARTITION_BYTES` between."""
     csv.field_size_limit(sys.maxsize)
-    offset, boundaries = 0, []
+    offset, boundaries = 0, list[int]()
     # In Latin-1 a character is a byte.
     with path.open(encoding="latin-1", newline="") as file:
         records = csv.reader((line for line in file if (offset := offset + len(line))), delimiter=delimiter)
