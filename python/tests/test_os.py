@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -73,8 +74,9 @@ def test_workers_of_both_forms_exchange_large_values(nodes: Nodes, monkeypatch: 
 
 def test_a_node_closes_the_event_socket_of_a_killed_process(nodes: Nodes) -> None:
     def packet_sockets() -> set[str]:
-        rows = map(str.split, Path("/proc/net/unix").read_text().splitlines()[1:])
-        names = {f"socket:[{row[6]}]" for row in rows if int(row[4], 16) != socket.SOCK_STREAM}
+        # The names of abstract sockets contain any bytes.
+        rows = re.findall(r"^\w+:(?: \w+){3} (\w+) \w+ +(\d+)", Path("/proc/net/unix").read_text("latin-1"), re.M)
+        names = {f"socket:[{inode}]" for kind, inode in rows if int(kind, 16) != socket.SOCK_STREAM}
         return names & open_files(nodes.processes["worker"].pid)
 
     nodes.start_worker("worker")

@@ -379,9 +379,11 @@ async fn outputs_of_data_sets_and_detached_jobs_are_arguments_of_another_clients
     let gate = dir.path().join("gate");
     let nodes = open_nodes().await;
     let first = connect(&nodes).await;
-    let parts = first.map((0..4_u8).map(|byte| tasks::bytes::task(20_000_u64, byte)));
+    // A kept output is copied into another job on its holder, so the gated task must not occupy that worker.
+    let worker = |at: usize| [nodes[at].mesh().node().hex()];
+    let parts = first.map((0..4_u8).map(|byte| tasks::bytes::task(20_000_u64, byte).workers(worker(1))));
     in_time(first.publish("parts", &parts)).await.unwrap();
-    let job = in_time(first.submit_detached(gated::task(gate.clone(), 7))).await.unwrap().job();
+    let job = in_time(first.submit_detached(gated::task(gate.clone(), 7).workers(worker(2)))).await.unwrap().job();
     first.shutdown().await;
 
     let second = connect(&nodes).await;
