@@ -77,8 +77,10 @@ def test_large_values_that_fit_are_computed(client: Client) -> None:
             "too little memory left",
         ),
         (f"SELECT value{'::INT::TEXT' * 240} AS n FROM range(7, 8)", "| 7 |"),
+        (f"SELECT value{'::DECIMAL(9, 2)::INT' * 32} AS n FROM range(7, 8)", "| 7 |"),
+        (f"SELECT value{'::DECIMAL(9, 2)::INT' * 240} AS n FROM range(7, 8)", "more than 32 casts"),
     ],
-    ids=["doubling in the client", "many columns", "deep on a small stack"],
+    ids=["doubling in the client", "many columns", "deep on a small stack", "lossy casts", "too many lossy casts"],
 )
 @pytest.mark.linux_only
 def test_a_process_survives_under_ulimit(program: str, query: str, expected: str) -> None:

@@ -5,13 +5,14 @@
 //! has digits that `x` lacks, or if the type of `x` cannot hold the range.
 
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
-use datafusion::common::ScalarValue;
+use datafusion::common::{ScalarValue, plan_err};
+use datafusion::error::Result;
 use datafusion::logical_expr::preimage::PreimageResult;
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Expr, Operator, lit};
 use datafusion::logical_expr_common::casts::try_cast_literal_to_type;
 
-use super::opaque::opaque;
+use super::opaque::{is_opaque, opaque};
 use super::simplifier::{Comparison, constant_value};
 
 /// True for a cast that DataFusion wrongly takes for reversible, or for one that keeps the order of values.
@@ -29,10 +30,25 @@ pub(super) fn is_misjudged(expr: &Expr, context: &SimplifyContext) -> bool {
 }
 
 /// True for a cast from or to a string. In a projection, DataFusion takes the cast minimum and maximum for those of the
-/// result, although `'9'` is larger than `'10'`.
+/// result, although `'9'` is larger than `'10'`. A hidden input has neither.
 pub(super) fn changes_order(expr: &Expr, context: &SimplifyContext) -> bool {
     let is_string = |expr| value_type(expr, context).is_some_and(|data_type| data_type.is_string());
-    AnyCast::of(expr).is_some_and(|cast| is_string(cast.input) != is_string(expr))
+    AnyCast::of(expr).is_some_and(|cast| is_string(cast.input) != is_string(expr)) && !cast_chain(expr).any(is_opaque)
+}
+
+/// Fails if a chain of casts has so many hidden ones that the recursion through them could exhaust the stack.
+pub(super) fn check_hidden_depth(expr: &Expr) -> Result<()> {
+    const HIDDEN_CASTS_MAX: usize = 32;
+    let chain = std::iter::successors(Some(expr), |expr| match expr {
+        Expr::ScalarFunction(call) if is_opaque(expr) => call.args.first(),
+        _ => Some(AnyCast::of(expr)?.input),
+    });
+    if chain.filter(|expr| is_opaque(expr)).count() >= HIDDEN_CASTS_MAX {
+        return plan_err!(
+            "a value goes through more than {HIDDEN_CASTS_MAX} casts that lose information: remove some of them"
+        );
+    }
+    Ok(())
 }
 
 /// Rounds the bounds of a timestamp to its own unit, and hides an operand through which a constant cannot move.

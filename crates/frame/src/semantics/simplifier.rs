@@ -41,6 +41,7 @@ pub(super) fn guard_exprs(node: LogicalPlan, config: &dyn OptimizerConfig) -> Re
                 || casts::is_misjudged(&part, &context)
                 || (is_projection && casts::changes_order(&part, &context));
             Ok(if is_misjudged && part.any_column_refs() {
+                casts::check_hidden_depth(&part)?;
                 Transformed::yes(opaque(part))
             } else {
                 guard(part, &context)
