@@ -30,14 +30,18 @@ minimal_build = Step("minimal-build", "the program of ./demo", ". .ci/minimal.sh
 python_packages = Step("python-packages", "what Python's tests need", "python/check --install", is_prerequisite=True)
 base_build = Step("base-build", "the Rust tests of the base", ".ci/rust-tests base --no-run", is_prerequisite=True)
 rust_base = Step("rust-base", "the Rust crates of the minimal program", ".ci/rust-tests base")
-python_base = Step("python-base", "the Python package on real nodes", f"{ON_MINIMAL} {PYTHON} -m pytest --quiet")
+# The two parts give both lanes about the same work.
+python_first, python_second = (
+    Step(name, "a part of the Python package's tests, on real nodes", f"{ON_MINIMAL} {PYTHON} -m pytest -q {files}")
+    for name, files in (("python-1", "tests/test_[!s-z]*.py"), ("python-2", "tests/test_[s-z]*.py"))
+)
 dask_suites = Step(
     "dask-suites", "a part of Dask's and xarray's own tests", f"{ON_MINIMAL} {PYTHON} tests/dask_suites.py --quick"
 )
 
 BASE: list[Stage] = [
     [[minimal_build], [python_packages]],
-    [[base_build, dask_suites], [python_base]],
+    [[base_build, python_second, dask_suites], [python_first]],
     # Clusters with timers have the machine to themselves.
     [[rust_base]],
 ]
