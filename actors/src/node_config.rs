@@ -1,15 +1,15 @@
 //! The configuration of a node, and the reasons why a node has stopped.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use starling_client::embed::TASKS_MAX;
 use starling_core::spec::Resources;
-use starling_runtime::mesh::{MeshLimits, Multiaddr};
+use starling_runtime::mesh::{Mesh, MeshLimits, Multiaddr};
 use starling_runtime::secret::{ClusterSecret, Ticket};
 use starling_runtime::store::MemoryConfig;
 
-use crate::data_dir::DataDir;
+use crate::data_dir::{ClusterLabel, DataDir};
 use starling_link::LinkRefusal;
 
 /// The largest number of threads of a worker.
@@ -86,6 +86,15 @@ pub struct NodeConfig {
 pub struct MeshOptions {
     pub(crate) death_timeout: Option<Duration>,
     pub(crate) limits: MeshLimits,
+    pub(crate) cluster: Option<ClusterLabel>,
+    pub(crate) joined_by_file: Option<JoinedByFile>,
+}
+
+/// The scheduler file by which a worker has joined.
+#[derive(Clone, Debug)]
+pub(crate) struct JoinedByFile {
+    pub(crate) path: PathBuf,
+    pub(crate) is_written_by_member: fn(&Path, &Mesh) -> bool,
 }
 
 impl MeshOptions {
@@ -94,6 +103,23 @@ impl MeshOptions {
     #[must_use]
     pub fn death_timeout(mut self, timeout: Duration) -> MeshOptions {
         self.death_timeout = Some(timeout);
+        self
+    }
+
+    /// Treats the data directory as a default, beside which each cluster has its own. `label` stands for the cluster's
+    /// scheduler file, and becomes a part of a file name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn default_data_dir_of(mut self, label: Option<String>) -> MeshOptions {
+        self.cluster = Some(ClusterLabel(label));
+        self
+    }
+
+    /// Has a worker stop instead of working for a new cluster that has not written this scheduler file.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn joined_by_file(mut self, path: PathBuf, is_written_by_member: fn(&Path, &Mesh) -> bool) -> MeshOptions {
+        self.joined_by_file = Some(JoinedByFile { path, is_written_by_member });
         self
     }
 

@@ -7,6 +7,7 @@
 
 use std::cell::Cell;
 use std::io::{self, Write};
+use std::sync::LazyLock;
 use std::thread::{Builder, JoinHandle};
 
 use postcard::{Error, de_flavors, ser_flavors};
@@ -18,7 +19,7 @@ use crate::message::Appending;
 
 /// The stack sizes in bytes that are tried for a task's thread, the largest first. The process may lack the address
 /// space for the larger ones.
-const TASK_STACK_BYTES: [usize; 3] = [DEEP_STACK_BYTES, 32 << 20, STACK_BYTES_MIN];
+const TASK_STACK_BYTES: [usize; 3] = [256 << 20, 32 << 20, STACK_BYTES_MIN];
 
 /// The smallest stack of a thread, in bytes.
 const STACK_BYTES_MIN: usize = 2 << 20;
@@ -27,11 +28,20 @@ const STACK_BYTES_MIN: usize = 2 << 20;
 /// such threads. The limit counts whole stacks, used or not.
 pub(crate) const PART_IF_MANY: u64 = 32;
 
-/// The divisor, used in the same way, for a thread that is the only one of its kind.
+/// The divisor, used in the same way, for a thread of which each worker has one.
 pub(crate) const PART_IF_SINGLE: u64 = 4;
 
 /// The size in bytes of the stack on which a value is handled again after the thread's own stack did not suffice.
-const DEEP_STACK_BYTES: usize = 256 << 20;
+/// No thread has a larger one.
+static DEEP_STACK_BYTES: LazyLock<usize> = LazyLock::new(|| deep_stack_bytes(memory::address_space_left()));
+
+/// The address space in bytes from which a limited process can afford the largest stacks for all its threads.
+const AMPLE_ADDRESS_SPACE_BYTES: u64 = 128 << 30;
+
+fn deep_stack_bytes(address_space: Option<u64>) -> usize {
+    let [largest, smaller, _] = TASK_STACK_BYTES;
+    if address_space.is_some_and(|bytes| bytes < AMPLE_ADDRESS_SPACE_BYTES) { smaller } else { largest }
+}
 
 /// The stack space in bytes that is kept free for the work of a single level.
 const RESERVE_BYTES: usize = 128 << 10;
@@ -48,7 +58,7 @@ const DECODED_BYTES: usize = 512;
 /// allows the process.
 pub(crate) fn spawn(name: &str, part: u64, run: impl Fn() + Clone + Send + 'static) -> io::Result<JoinHandle<()>> {
     let mut refused = None;
-    for bytes in stack_bytes(memory::process_limit(), part) {
+    for bytes in stack_bytes(memory::process_limit(), part).filter(|bytes| *bytes <= *DEEP_STACK_BYTES) {
         match Builder::new().name(name.to_owned()).stack_size(bytes).spawn(run.clone()) {
             Ok(thread) => return Ok(thread),
             Err(error) => refused = Some(error),
@@ -70,12 +80,12 @@ pub fn on_deep_stack<R>(nbytes: u64, run: impl FnOnce() -> R) -> R {
         return run();
     }
     // A value that was measured, encoded or decoded has needed no more stack than this.
-    stacker::maybe_grow(DEEP_STACK_BYTES / 2, DEEP_STACK_BYTES, run)
+    stacker::maybe_grow(*DEEP_STACK_BYTES / 2, *DEEP_STACK_BYTES, run)
 }
 
 /// A value nests so deeply that no stack is large enough for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it nests too deeply: handling it takes more than {} MiB of stack", DEEP_STACK_BYTES >> 21)]
+#[error("it nests too deeply: handling it takes more than {} MiB of stack", *DEEP_STACK_BYTES >> 21)]
 pub struct TooDeep;
 
 thread_local! {
@@ -130,7 +140,7 @@ pub(crate) fn with_retry<T, E>(mut attempt: impl FnMut() -> Result<T, E>) -> Res
     if outcome.is_ok() || !IS_REACHED.take() {
         return Ok(outcome);
     }
-    let outcome = stacker::grow(DEEP_STACK_BYTES, attempt);
+    let outcome = stacker::grow(*DEEP_STACK_BYTES, attempt);
     if outcome.is_err() && IS_REACHED.take() { Err(TooDeep) } else { Ok(outcome) }
 }
 
@@ -221,6 +231,11 @@ pub(crate) fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> postcard::Result<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn deep_stacks_are_smaller_under_a_limit_of_the_address_space() {
+        assert_eq!([None, Some(1 << 40), Some(16 << 30)].map(|limit| deep_stack_bytes(limit) >> 20), [256, 256, 32]);
+    }
 
     #[test]
     fn stacks_leave_most_of_a_limited_process_to_values() {

@@ -1,14 +1,21 @@
-//! Measures this process together with those that it has started, such as the processes of Python tasks.
+//! Measures this process together with those that it has started, such as the processes of Python tasks, and divides
+//! the result among the workers of this process.
 //!
 //! The figures come from `/proc`. Other systems report whole resident sets, in which shared pages count repeatedly.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
-use crate::memory::{kib_after, resident_bytes};
+use parking_lot::Mutex;
+use rustix::process::{Pid, test_kill_process};
+use starling_core::ids::NodeId;
+
+use crate::memory::{distinct_resident_bytes, kib_after};
 use crate::os::{is_portable, usage};
+use crate::store::Store;
 
 /// The unit in which Linux tells processor time, in milliseconds.
 const TICK_MS: u64 = 10;
@@ -31,56 +38,146 @@ pub struct ProcessUse {
     pub cpu_percent: f32,
 }
 
-/// Measures this process and those that it has started, directly or not.
-#[derive(Clone, Debug)]
+/// The workers of this process and what they use.
+static METER: LazyLock<Mutex<Meter>> = LazyLock::new(|| Mutex::new(Meter::start()));
+/// The nodes for which child processes run tasks.
+static OWNERS: Mutex<BTreeMap<u32, NodeId>> = Mutex::new(BTreeMap::new());
+
+/// Counts a child process and its descendants for this node alone, until it ends.
+pub fn attribute(child: u32, node: NodeId) {
+    let exists = |process: u32| Pid::from_raw(process as i32).is_some_and(|pid| test_kill_process(pid).is_ok());
+    let mut owners = OWNERS.lock();
+    owners.retain(|process, _| exists(*process));
+    owners.insert(child, node);
+}
+
+/// Measures one node's part of this process and of those that it has started, directly or not.
+///
+/// The parts of all workers add up to the whole. Each has its outputs, the processes that are [attributed](attribute)
+/// to it, and an equal share of the rest.
+#[derive(Debug)]
 pub struct ProcessMeter {
-    /// The end of the last measurement of processor time.
-    measured_at: Instant,
-    /// The processor time that was used until then.
-    cpu_time: Duration,
-    /// The result of that measurement.
-    cpu_percent: f32,
-    list: ProcessList,
+    node: NodeId,
 }
 
 impl ProcessMeter {
-    /// Begins to measure processor time. Processes that this one has started before count in the first measurement with
-    /// all of their time.
-    pub fn start() -> ProcessMeter {
-        let cpu_time = if is_portable() {
+    /// Begins to measure. A node without a worker, and so without a `store`, is given the whole rest.
+    pub fn start(node: NodeId, store: Option<&Arc<Store>>) -> ProcessMeter {
+        METER.lock().workers.extend(store.map(|store| (node, Arc::downgrade(store))));
+        ProcessMeter { node }
+    }
+
+    /// The memory that is in use now, and the CPU time in the last period. A call ends the period for all nodes, if
+    /// that has lasted half a second. The first call, and each one after a pause of 10 seconds, reads a file for each
+    /// process of the machine.
+    pub fn measure(&mut self) -> ProcessUse {
+        METER.lock().measure(self.node)
+    }
+}
+
+impl Drop for ProcessMeter {
+    fn drop(&mut self) {
+        METER.lock().workers.remove(&self.node);
+    }
+}
+
+struct Meter {
+    workers: BTreeMap<NodeId, Weak<Store>>,
+    /// The end of the last period, and the CPU time that was used until then.
+    measured_at: Instant,
+    times: CpuTimes,
+    /// The CPU time in that period, in percent of one core: of all processes, and of each child with its descendants.
+    total_percent: f32,
+    child_percents: BTreeMap<u32, f32>,
+    list: ProcessList,
+}
+
+/// The CPU time of processes since their start.
+#[derive(Debug, Default)]
+struct CpuTimes {
+    /// That of this process and all its descendants.
+    total: Duration,
+    /// That of each child with its descendants.
+    children: BTreeMap<u32, Duration>,
+}
+
+impl Meter {
+    /// Processes that this one has started before count in the first period with all of their time.
+    fn start() -> Meter {
+        let total = if is_portable() {
             usage::of_tree(std::process::id()).map_or(Duration::ZERO, |tree| tree.cpu_time)
         } else {
             own_number().and_then(ProcessStat::of).map_or(Duration::ZERO, |stat| stat.cpu_time)
         };
-        ProcessMeter { measured_at: Instant::now(), cpu_time, cpu_percent: 0.0, list: ProcessList::default() }
+        Meter {
+            workers: BTreeMap::new(),
+            measured_at: Instant::now(),
+            times: CpuTimes { total, children: BTreeMap::new() },
+            total_percent: 0.0,
+            child_percents: BTreeMap::new(),
+            list: ProcessList::default(),
+        }
     }
 
-    /// The memory that is in use now, and the processor time since the last call. A call within half a second of the
-    /// last one gives that one's processor time again. The first call, and each one after a pause of 10 seconds, reads
-    /// a file for each process of the machine.
-    pub fn measure(&mut self) -> ProcessUse {
-        if is_portable() {
-            let Some(tree) = usage::of_tree(std::process::id()) else { return ProcessUse::default() };
-            self.add(Instant::now(), tree.cpu_time);
-            return ProcessUse { memory_bytes: tree.memory_bytes, cpu_percent: self.cpu_percent };
+    fn measure(&mut self, node: NodeId) -> ProcessUse {
+        let mut owners = OWNERS.lock().clone();
+        owners.retain(|_, owner| self.workers.contains_key(owner));
+        let (times, rest_bytes) = if is_portable() { sample_portably(&owners) } else { self.sample(&owners) };
+        if let Some(times) = times {
+            self.add(Instant::now(), times);
         }
-        let mut memory_bytes = resident_bytes().unwrap_or(0);
-        if let Some((processes, cpu_time)) = self.list.look() {
-            self.add(Instant::now(), cpu_time);
-            // The first one is this process.
-            let is_child = |process: &&u32| self.list.parents.get(process) == processes.first();
-            memory_bytes += processes.iter().filter(is_child).map(|child| tree_bytes(*child)).sum::<u64>();
+        let percent = |child: &u32| self.child_percents.get(child).copied().unwrap_or(0.0);
+        let rest_percent = (self.total_percent - owners.keys().map(percent).sum::<f32>()).max(0.0);
+        let Some(store) = self.workers.get(&node) else {
+            return ProcessUse { memory_bytes: rest_bytes, cpu_percent: rest_percent };
+        };
+        let outputs = |store: &Weak<Store>| store.upgrade().map_or(0, |store| store.nbytes());
+        let (all_outputs, count) = (self.workers.values().map(outputs).sum(), self.workers.len());
+        let own = || owners.iter().filter(|(_, owner)| **owner == node).map(|(child, _)| child);
+        ProcessUse {
+            memory_bytes: share_of(rest_bytes, outputs(store), all_outputs, count as u64)
+                + own().map(|child| tree_bytes(*child)).sum::<u64>(),
+            cpu_percent: rest_percent / count as f32 + own().map(percent).sum::<f32>(),
         }
-        ProcessUse { memory_bytes, cpu_percent: self.cpu_percent }
     }
 
-    fn add(&mut self, now: Instant, cpu_time: Duration) {
+    /// The CPU times, and the memory of all processes that have no owner.
+    fn sample(&mut self, owners: &BTreeMap<u32, NodeId>) -> (Option<CpuTimes>, u64) {
+        let times = self.list.look();
+        let unowned = times.iter().flat_map(|times| times.children.keys()).filter(|child| !owners.contains_key(child));
+        let nbytes = distinct_resident_bytes().unwrap_or(0) + unowned.map(|child| tree_bytes(*child)).sum::<u64>();
+        (times, nbytes)
+    }
+
+    fn add(&mut self, now: Instant, times: CpuTimes) {
         let passed = now.saturating_duration_since(self.measured_at);
-        if passed >= PERIOD_MIN {
-            let used = cpu_time.saturating_sub(self.cpu_time);
-            self.cpu_percent = 100.0 * used.div_duration_f32(passed);
-            (self.measured_at, self.cpu_time) = (now, cpu_time);
+        if passed < PERIOD_MIN {
+            return;
         }
+        let percent = |now: Duration, before: Duration| 100.0 * now.saturating_sub(before).div_duration_f32(passed);
+        let before = |child| self.times.children.get(child).copied().unwrap_or_default();
+        self.total_percent = percent(times.total, self.times.total);
+        self.child_percents =
+            times.children.iter().map(|(child, time)| (*child, percent(*time, before(child)))).collect();
+        (self.measured_at, self.times) = (now, times);
+    }
+}
+
+/// As [`Meter::sample`], without `/proc`.
+fn sample_portably(owners: &BTreeMap<u32, NodeId>) -> (Option<CpuTimes>, u64) {
+    let Some(all) = usage::of_tree(std::process::id()) else { return (None, 0) };
+    let owned: Vec<_> = owners.keys().filter_map(|child| Some((*child, usage::of_tree(*child)?))).collect();
+    let children = owned.iter().map(|(child, tree)| (*child, tree.cpu_time)).collect();
+    let owned_bytes = owned.iter().map(|(_, tree)| tree.memory_bytes).sum();
+    (Some(CpuTimes { total: all.cpu_time, children }), all.memory_bytes.saturating_sub(owned_bytes))
+}
+
+/// One worker's part of the `nbytes` bytes that several have in common. Their outputs may add up to more, since workers
+/// share copies.
+fn share_of(nbytes: u64, outputs: u64, all_outputs: u64, workers: u64) -> u64 {
+    match nbytes.checked_sub(all_outputs) {
+        Some(rest) => outputs + rest / workers,
+        None => (u128::from(nbytes) * u128::from(outputs) / u128::from(all_outputs)) as u64,
     }
 }
 
@@ -117,14 +214,23 @@ struct ProcessList {
 }
 
 impl ProcessList {
-    /// This process, those that it has started, and the processor time of all of them.
-    fn look(&mut self) -> Option<(Vec<u32>, Duration)> {
+    /// The CPU times of this process and of those that it has started.
+    fn look(&mut self) -> Option<CpuTimes> {
         // The time of a process that ends goes to its parent, which is read earlier. So the look is repeated then.
         (0..LOOKS_MAX).find_map(|_| {
             let processes = self.with_started()?;
-            let times = processes.iter().map(|process| ProcessStat::of(*process).map(|stat| stat.cpu_time));
-            let cpu_time = times.sum::<Option<Duration>>()?;
-            Some((processes, cpu_time))
+            let (own, descendants) = processes.split_first()?;
+            let mut times = CpuTimes { total: ProcessStat::of(*own)?.cpu_time, children: BTreeMap::new() };
+            // For each descendant, the child of this process from which it descends.
+            let mut roots = BTreeMap::new();
+            for process in descendants {
+                let root = *roots.get(self.parents.get(process)?).unwrap_or(process);
+                roots.insert(*process, root);
+                let time = ProcessStat::of(*process)?.cpu_time;
+                times.total += time;
+                *times.children.entry(root).or_default() += time;
+            }
+            Some(times)
         })
     }
 
@@ -234,21 +340,32 @@ mod tests {
         assert!(found.contains(&child.id()), "{found:?} without {}", child.id());
     }
 
-    fn meter() -> ProcessMeter {
-        ProcessMeter { cpu_time: Duration::from_secs(10), cpu_percent: 7.0, ..ProcessMeter::start() }
+    fn times(total: u64, children: &[(u32, u64)]) -> CpuTimes {
+        let children = children.iter().map(|(child, seconds)| (*child, Duration::from_secs(*seconds))).collect();
+        CpuTimes { total: Duration::from_secs(total), children }
+    }
+
+    fn meter() -> Meter {
+        Meter { times: times(10, &[(5, 4)]), total_percent: 7.0, ..Meter::start() }
     }
 
     #[test]
-    fn a_second_of_processor_time_in_two_seconds_is_half_of_a_core() {
+    fn a_second_of_cpu_time_in_two_seconds_is_half_of_a_core() {
         let mut meter = meter();
-        meter.add(meter.measured_at + Duration::from_secs(2), Duration::from_secs(11));
-        assert_eq!(meter.cpu_percent, 50.0);
+        meter.add(meter.measured_at + Duration::from_secs(2), times(14, &[(5, 5), (6, 2)]));
+        assert_eq!((meter.total_percent, meter.child_percents), (200.0, [(5, 50.0), (6, 100.0)].into()));
     }
 
     #[test]
     fn a_question_right_after_another_one_gets_the_same_figure() {
         let mut meter = meter();
-        meter.add(meter.measured_at + Duration::from_millis(1), Duration::from_secs(11));
-        assert_eq!(meter.cpu_percent, 7.0);
+        meter.add(meter.measured_at + Duration::from_millis(1), times(11, &[]));
+        assert_eq!(meter.total_percent, 7.0);
+    }
+
+    #[test]
+    fn the_shares_of_workers_add_up_to_their_process() {
+        assert_eq!([600, 200].map(|outputs| share_of(1_000, outputs, 800, 2)), [700, 300]);
+        assert_eq!([600, 200].map(|outputs| share_of(400, outputs, 800, 2)), [300, 100]);
     }
 }

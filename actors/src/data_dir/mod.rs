@@ -1,6 +1,7 @@
 //! The directory in which a node keeps its identity from one start to the next. The quorum's log and the list of
 //! `peers` are there, too. This folder imports nothing else of the crate.
 
+mod cluster;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
 mod machine;
@@ -15,6 +16,8 @@ use starling_client::DataError;
 use starling_runtime::mesh::identity::Keypair;
 use starling_runtime::whole_file;
 use tokio::time::{Instant, sleep};
+
+pub(crate) use self::cluster::ClusterLabel;
 
 /// The place of a node's data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,11 +63,25 @@ pub(crate) struct ClaimedDirectory {
     _lock: File,
 }
 
-/// Claims a directory. If it is in use, this waits a moment, because a killed process may not have ended yet.
-pub(crate) async fn claim_soon(directory: &DataDir) -> Result<ClaimedDirectory, DataError> {
+impl ClaimedDirectory {
+    /// Reserves a default directory for the cluster that is about to store its state there.
+    pub(crate) fn reserve_for(&self, cluster: &ClusterLabel) {
+        // The disk may be full, which does not keep a node from resuming.
+        if let Err(error) = cluster.mark(&self.path) {
+            tracing::warn!(directory = %self.path.display(), %error, "another cluster may resume this data directory");
+        }
+    }
+}
+
+/// Claims a directory. If it is in use, this waits a moment, because a killed process may not have ended yet. With a
+/// `cluster`, the directories of other clusters are avoided.
+pub(crate) async fn claim_soon(
+    directory: &DataDir,
+    cluster: Option<&ClusterLabel>,
+) -> Result<ClaimedDirectory, DataError> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
-        match claim(directory) {
+        match claim(directory, cluster) {
             Err(DataError::InUse(_)) if Instant::now() < deadline => sleep(LOCK_RETRY_INTERVAL).await,
             outcome => return outcome,
         }
@@ -72,14 +89,22 @@ pub(crate) async fn claim_soon(directory: &DataDir) -> Result<ClaimedDirectory, 
 }
 
 /// Claims a directory, and creates it if it does not exist.
-fn claim(directory: &DataDir) -> Result<ClaimedDirectory, DataError> {
+fn claim(directory: &DataDir, cluster: Option<&ClusterLabel>) -> Result<ClaimedDirectory, DataError> {
     match directory {
-        DataDir::At(path) => claimed(path, lock(path)?),
+        DataDir::At(path) => {
+            let own = cluster.and_then(|cluster| cluster.candidates(vec![path.clone()]).next());
+            let path = own.as_ref().unwrap_or(path);
+            claimed(path, lock(path)?)
+        }
         DataDir::FirstFree(base) => {
             let mut last = DataError::InUse(base.clone());
             let machine = machine::name();
-            for number in 1..=FOLDERS_MAX {
-                let folder = base.join(number.to_string());
+            let numbered: Vec<PathBuf> = (1..=FOLDERS_MAX).map(|number| base.join(number.to_string())).collect();
+            let folders = match cluster {
+                Some(cluster) => cluster.candidates(numbered),
+                None => Box::new(numbered.into_iter()),
+            };
+            for folder in folders {
                 match lock(&folder) {
                     Err(error @ DataError::InUse(_)) => last = error,
                     Ok(lock) if machine::takes(&folder, machine.as_deref()) => return claimed(&folder, lock),
@@ -132,6 +157,10 @@ fn identity(directory: &Path) -> Result<Keypair, DataError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn claim(directory: &DataDir) -> Result<ClaimedDirectory, DataError> {
+        super::claim(directory, None)
+    }
 
     #[test]
     fn an_identity_stays_and_is_its_owners_alone() {

@@ -7,6 +7,7 @@ mod actor_host;
 mod coordination_actor;
 mod directory_actor;
 mod dismissal;
+mod draining;
 mod handle;
 mod join_retries;
 mod leader_term;
@@ -15,6 +16,7 @@ mod limits;
 mod link_acceptor;
 mod loss_bursts;
 mod mesh_transport;
+mod own_cluster;
 mod profiler;
 mod quorum_member;
 mod registry_actor;
@@ -30,6 +32,7 @@ mod vitals;
 mod worker_actor;
 mod worker_loop;
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +40,7 @@ use actix::{Actor, Addr, Context};
 use futures::future::BoxFuture;
 use starling_core::directory::ActorStatus;
 use starling_core::ids::{NodeId, TaskId};
+use starling_core::ledger::Ledger;
 use starling_core::worker;
 use starling_remote::{Actors, RegisterError, RemoteAddr, RemoteError};
 use starling_runtime::inbox::Inbox;
@@ -96,7 +100,9 @@ struct NodeParts {
     /// The system of the node's own actors.
     host: ActorHost,
     /// The node's data directory. No other node uses it before this value is dropped.
-    _claimed: Option<ClaimedDirectory>,
+    claimed: Option<ClaimedDirectory>,
+    /// True if that directory had a cluster's state at the start.
+    has_resumed: bool,
     /// The node's part in the quorum, if the node may hold the scheduler.
     quorum_member: Option<QuorumMember>,
     leaders: Leaders,
@@ -168,6 +174,17 @@ impl Node {
     pub fn has_leader(&self) -> bool {
         let NodeParts { mesh, leaders, quorum_member, .. } = self.parts();
         status::known_leader(leaders, quorum_member.as_ref()).is_some_and(|(_, leader)| mesh.member(leader).is_some())
+    }
+
+    /// The data directory from which this node has resumed, and the cluster's state as far as the node knows it now.
+    /// `None` if the node has started without stored state.
+    #[doc(hidden)]
+    pub fn resumed(&self) -> Option<(&Path, Arc<Ledger>)> {
+        let NodeParts { claimed: Some(claimed), quorum_member: Some(member), has_resumed: true, .. } = self.parts()
+        else {
+            return None;
+        };
+        Some((&claimed.path, member.quorum.ledger()))
     }
 
     /// A handle on this node, for tasks that run beside it.
@@ -287,10 +304,17 @@ impl Node {
     /// Returns whether that has happened. Gives up after `time_limit`, or when there has been no scheduler for 10
     /// seconds. Returns `false` at once on a node without a worker.
     pub async fn retire(&self, time_limit: Duration) -> bool {
-        let NodeParts { leaving: Some(leaving), stopped, .. } = self.parts() else { return false };
-        let mut is_registered = leaving.is_registered.clone();
-        let mut stopped = stopped.clone();
+        let Some(leaving) = &self.parts().leaving else { return false };
+        leaving.inbox.push(worker_actor::WorkerInput::Drain(draining::DrainStep::End));
         leaving.inbox.push(worker_actor::WorkerInput::Event(worker::Event::LeaveWanted));
+        timeout(time_limit, self.let_go(leaving)).await.unwrap_or(false)
+    }
+
+    /// Waits until the scheduler has let the worker go. Returns false if the node has stopped for another reason, or has
+    /// lost its scheduler.
+    async fn let_go(&self, leaving: &LeaveHandle) -> bool {
+        let mut is_registered = leaving.is_registered.clone();
+        let mut stopped = self.parts().stopped.clone();
         // The next scheduler is asked again.
         let is_lost_for_good = async {
             loop {
@@ -301,18 +325,12 @@ impl Node {
                 }
             }
         };
-        let let_go = async {
-            tokio::select! {
-                // A worker that was let go is also no longer registered, and both channels change at about the same
-                // time.
-                biased;
-                reason = stopped.wait_for(Option::is_some) => {
-                    matches!(reason.as_deref(), Ok(Some(Stopped::Retired)))
-                }
-                () = is_lost_for_good => false,
-            }
-        };
-        timeout(time_limit, let_go).await.unwrap_or(false)
+        tokio::select! {
+            // A worker that was let go is also no longer registered, and both channels change at about the same time.
+            biased;
+            reason = stopped.wait_for(Option::is_some) => matches!(reason.as_deref(), Ok(Some(Stopped::Retired))),
+            () = is_lost_for_good => false,
+        }
     }
 
     /// Tells the other nodes that this one leaves, and stops it.

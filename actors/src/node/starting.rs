@@ -71,9 +71,10 @@ impl Node {
             return Err(NodeError::NoJoin);
         }
         limits::raise_open_files();
+        starling_runtime::os::signals::survive_file_size_limit();
         let store = if config.role.runs_tasks() { Store::start(&config.memory)? } else { Store::unlimited() };
         let claimed = match config.data_dir.as_ref().filter(|_| config.role.may_lead()) {
-            Some(directory) => Some(data_dir::claim_soon(directory).await?),
+            Some(directory) => Some(data_dir::claim_soon(directory, options.cluster.as_ref()).await?),
             None => None,
         };
         let mesh_config = MeshConfig {
@@ -81,12 +82,11 @@ impl Node {
             listen: config.listen.clone(),
             secret: config.secret.clone(),
             member: member_info(&config),
-            limits: options.limits,
+            limits: options.limits.clone(),
         };
         let served = ServedStore::new(store.clone());
         let (mesh, events) = Mesh::start(mesh_config, served.clone()).await?;
-        let retries = JoinRetries::new(options.death_timeout);
-        let started = Node::start_on(config, retries, mesh.clone(), events, store, &served, claimed).await;
+        let started = Node::start_on(config, options, mesh.clone(), events, store, &served, claimed).await;
         if started.is_err() {
             mesh.shutdown().await;
         }
@@ -95,13 +95,14 @@ impl Node {
 
     async fn start_on(
         mut config: NodeConfig,
-        retries: JoinRetries,
+        options: MeshOptions,
         mesh: Mesh,
         events: mpsc::Receiver<MeshEvent>,
         store: Arc<Store>,
         served: &ServedStore,
         claimed: Option<ClaimedDirectory>,
     ) -> Result<Node, NodeError> {
+        let retries = JoinRetries::new(options.death_timeout);
         if let Some(claimed) = &claimed {
             mesh.keep_access_in(claimed.path.join(ACCESS_FILE))?;
         }
@@ -134,11 +135,15 @@ impl Node {
         let quorum_member = if config.role.may_lead() {
             let (info, addrs) = (member_info(&config), mesh.listen_addrs());
             let own = Member { node: mesh.node(), info, addrs, incarnation: 0 };
+            if let Some((claimed, cluster)) = claimed.as_ref().zip(options.cluster.as_ref()) {
+                claimed.reserve_for(cluster);
+            }
             let data = claimed.as_ref().map(|claimed| claimed.path.as_path());
             Some(QuorumMember::start(&mesh, data, config.voters, &own, remembered).await?)
         } else {
             None
         };
+        let has_resumed = quorum_member.as_ref().is_some_and(|quorum_member| !quorum_member.quorum.is_new());
         let inboxes = match &quorum_member {
             Some(quorum_member) => {
                 let leadership = prepare_to_lead(&host, &config, &mesh, &leaders, quorum_member)?;
@@ -225,6 +230,7 @@ impl Node {
                 mesh: mesh.clone(),
                 leaders: leaders.clone(),
                 join: config.join.clone(),
+                joined_by_file: options.joined_by_file,
                 node_client: Arc::downgrade(&node_client),
             };
             node_client.set_worker_info(&worker.info);
@@ -260,7 +266,8 @@ impl Node {
             node_client,
             host,
             spawner,
-            _claimed: claimed,
+            claimed,
+            has_resumed,
             quorum_member,
             leaders,
             stopped,

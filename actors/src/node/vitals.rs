@@ -40,7 +40,7 @@ impl VitalsTeller {
             mesh: mesh.clone(),
             store: Arc::clone(store),
             tally: Arc::clone(tally),
-            processes: ProcessMeter::start(),
+            processes: ProcessMeter::start(mesh.node(), config.role.runs_tasks().then_some(store)),
         };
         VitalsTeller { measured: Arc::new(Mutex::new(measured)) }
     }

@@ -22,6 +22,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use super::actor_host::NodeActor;
+use super::draining::{DrainStep, Hold};
 use super::registry_actor::{self, Locator};
 use super::spans::WorkerSpans;
 use starling_link::background::spawn_on;
@@ -56,6 +57,8 @@ pub(crate) enum WorkerInput {
     Holds { task: TaskId, attempt: Attempt, answer: SyncSender<bool> },
     /// The link to the scheduler is closed. Outputs stay here, and other nodes still find them.
     SchedulerLost,
+    /// The worker is to leave after its running tasks.
+    Drain(DrainStep),
     /// The gathered messages have waited long enough.
     Flush,
 }
@@ -74,6 +77,8 @@ pub(crate) struct WorkerActor {
     runtime: Handle,
     /// Notified when the scheduler has let this worker go.
     leave: Arc<Notify>,
+    /// The reasons for which the worker stays nevertheless.
+    hold: Hold,
     /// `None` while there is no scheduler.
     outbox: Option<Outbox<FromWorker>>,
     /// The last known state of the worker's memory and threads.
@@ -115,6 +120,7 @@ impl WorkerActor {
             mesh,
             runtime,
             leave: Arc::default(),
+            hold: Hold::None,
             outbox: None,
             status: WorkerStatus::default(),
             effects: Vec::new(),
@@ -144,7 +150,20 @@ impl WorkerActor {
         if let Some(spans) = &mut self.spans {
             spans.event(now, &event);
         }
+        if let Event::Executed { task, attempt, outcome: Outcome::Failed { .. }, .. } = event {
+            let is_lost = |input| self.store.should_recompute(input);
+            self.machine.give_back_if_inputs_lost(task, attempt, is_lost, &mut self.effects);
+        }
         self.machine.handle(now, event, &mut self.effects);
+    }
+
+    fn drain(&mut self, step: DrainStep) {
+        let DrainStep::Ask { hold, is_running } = step else { return self.hold = Hold::None };
+        self.hold = hold;
+        self.machine.drain(&mut self.effects);
+        self.event(Event::LeaveWanted);
+        // An error means that nobody waits any longer.
+        let _ = is_running.send(self.machine.executing_len() > 0);
     }
 
     /// The time of a group of events, since reading the clock costs as much as a small event.
@@ -293,6 +312,7 @@ impl WorkerActor {
                     self.failed(task, attempt, FailureCause::Cancelled);
                 }
             }
+            Effect::Leave if self.hold.keeps(&self.machine) => {}
             Effect::Leave => self.leave.notify_one(),
             Effect::Seek { task, attempt } => self.seek(task, attempt),
             Effect::List { task, holding } => {
@@ -395,6 +415,7 @@ impl NodeActor for WorkerActor {
                 // An error means that the peer waits no longer.
                 let _ = answer.send(self.machine.holds_try(task, attempt));
             }
+            WorkerInput::Drain(step) => self.drain(step),
             WorkerInput::Flush => (self.is_flush_due, self.is_urgent) = (false, true),
             WorkerInput::SchedulerLost => {
                 self.perform();

@@ -12,8 +12,8 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
 use super::dismissal::has_ticket_ended;
-use super::worker_actor;
-use crate::node_config::Stopped;
+use super::{own_cluster, worker_actor};
+use crate::node_config::{JoinedByFile, Stopped};
 use starling_client::{NodeClient, NodeError, RegistrationListener};
 use starling_link::{
     Hello, Leaders, LinkRefusal, MessageReceiver, Outbox, Welcome, join_any, kinds_to_compare, next_messages,
@@ -45,6 +45,7 @@ pub(crate) struct WorkerLoop {
     pub(crate) node_client: Weak<NodeClient>,
     pub(crate) leaders: Leaders,
     pub(crate) join: Vec<Multiaddr>,
+    pub(crate) joined_by_file: Option<JoinedByFile>,
     pub(crate) registered: watch::Sender<bool>,
     /// Notified when the scheduler has let the worker go.
     pub(crate) leave: Arc<Notify>,
@@ -122,9 +123,16 @@ impl WorkerLoop {
     async fn stay_registered(&self, first: Option<RegisteredLink>) -> LinkRefusal {
         let mut next = first;
         let mut pause = AGAIN_MIN;
+        let mut last_term = None;
         loop {
             if let Some(registered) = next.take() {
                 let (since, term) = (Instant::now(), registered.term);
+                if let (Some(file), Some(last)) = (&self.joined_by_file, last_term.replace(term))
+                    && let Err(refusal) = own_cluster::check(file, &self.mesh, last, term).await
+                {
+                    self.mesh.shutdown().await;
+                    return refusal;
+                }
                 self.serve(registered).await;
                 let is_short = since.elapsed() < SHORT_LINK;
                 pause = if is_short && !self.leaders.later_within(term, pause).await {
@@ -236,6 +244,7 @@ mod tests {
             node_client: Weak::new(),
             leaders: Leaders::new(),
             join: Vec::new(),
+            joined_by_file: None,
             registered: watch::Sender::new(false),
             leave: Arc::default(),
         };

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::ask::connect_as;
 use super::connection::ConnectionOptions;
 use super::parse::parse_duration;
-use super::running::Interrupts;
+use super::signals::Interrupts;
 use super::{CliError, block_on, eprint_line};
 
 /// The environment variable that tells a command the name of its group.

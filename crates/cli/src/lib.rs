@@ -45,11 +45,13 @@ mod parse;
 mod profile;
 mod progress;
 mod replay;
+mod resumed;
 mod running;
 mod scheduler_file;
 mod serve;
 mod service_manager;
 mod settings;
+mod signals;
 #[cfg(target_os = "linux")]
 mod small_pages;
 #[cfg(feature = "frame")]
@@ -407,6 +409,8 @@ fn read_args(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Res
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     // Only here may there be no other thread yet.
     take_from_environment();
+    starling_runtime::os::limit_malloc_arenas();
+    starling_runtime::os::signals::survive_file_size_limit();
     #[cfg(target_os = "linux")]
     small_pages::use_until_heap_is_large();
     let args: Vec<OsString> = args.into_iter().collect();

@@ -86,7 +86,8 @@ pub(super) fn init(default: &str, given: Option<LogFormat>) {
     }
     let chosen = std::env::var("STARLING_LOG").ok().and_then(|chosen| EnvFilter::try_new(with_parts(&chosen)).ok());
     let filter = chosen.unwrap_or_else(|| EnvFilter::new(with_parts(default)));
-    let log = tracing_subscriber::fmt().with_writer(|| StderrAside).with_target(false);
+    // A failed write would be reported on standard error, too, with a panic. The log may be full, or its terminal gone.
+    let log = tracing_subscriber::fmt().log_internal_errors(false).with_writer(|| StderrAside).with_target(false);
     // The program may have set up a logger of its own.
     let _ = if is_json() {
         let filter = match OWN_MESSAGES.parse() {

@@ -1,6 +1,7 @@
 //! Runs a node until it stops or is told to, and says so to people, to the service manager and in the scheduler file.
 
-use std::path::PathBuf;
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use starling_actors::{ConnectOptions, MeshOptions, Node, NodeConfig, NodeRole, S
 use starling_runtime::command::command_name;
 use starling_runtime::mesh::Multiaddr;
 use starling_runtime::secret::ClusterSecret;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::dashboard::DashboardPlan;
@@ -16,9 +17,10 @@ use super::lifeline::Lifeline;
 use super::parse::parse_addrs;
 use super::scheduler_file::{self, WrittenFile, find_cluster};
 use super::service_manager::ServiceManager;
+use super::signals::{Interrupts, StopSignal, hastens, to_hasten};
 use super::ssh::mark_own_copy;
 use super::status::StatusView;
-use super::{CliError, eprint_line};
+use super::{CliError, eprint_line, resumed};
 
 /// The longest time that a stopping worker waits for the scheduler to move its outputs and let it go.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -40,6 +42,13 @@ pub(super) enum SchedulerFileUse {
     Write(PathBuf),
     /// The node joins by the addresses there.
     Join(PathBuf),
+}
+
+impl SchedulerFileUse {
+    pub(super) fn path(&self) -> &Path {
+        let (SchedulerFileUse::Write(path) | SchedulerFileUse::Join(path)) = self;
+        path
+    }
 }
 
 /// The times after which a node ends by itself.
@@ -113,7 +122,7 @@ pub(super) async fn serve_until_stopped(
     }
     // The file is removed when this function returns.
     let written = match &scheduler_file {
-        Some(SchedulerFileUse::Write(path)) => WrittenFile::write(path, for_others(&addrs)).map(Some),
+        Some(SchedulerFileUse::Write(path)) => WrittenFile::write(path, node.id(), for_others(&addrs)).map(Some),
         _ => Ok(None),
     };
     let _written = match written {
@@ -123,7 +132,10 @@ pub(super) async fn serve_until_stopped(
             return Err(error);
         }
     };
-    let role = node.role();
+    let (role, is_led) = (node.role(), node.has_leader());
+    if is_led {
+        report_resumed(&node);
+    }
     let ready = ready_line(&node, listens);
     eprint_line(format_args!("{ready}"));
     let _dashboard = dashboard.start(&node).await;
@@ -139,26 +151,28 @@ pub(super) async fn serve_until_stopped(
     super::startup_pages::release();
     let end = tokio::select! {
         stopped = node.stopped() => End::Stopped(stopped),
-        signal = interrupts.next_signal() => End::Asked(signal),
+        signal = next_stop_signal(&mut interrupts, role) => End::Asked(signal),
         () = lifetime => End::Old,
         () = lifeline.ends() => End::Alone,
         () = wait_until_leaderless(&node, limits.scheduler_timeout) => End::Leaderless,
+        never = report_resumed_later(&node), if !is_led => match never {},
     };
     manager.say_stopping();
     let mesh = node.mesh().clone();
-    let is_old = matches!(end, End::Old);
-    let mut asked = match end {
+    let (is_old, is_alone) = (matches!(end, End::Old), matches!(end, End::Alone));
+    let (asked, is_asked) = watch::channel(match end {
         End::Asked(signal) => Some(signal),
         End::Stopped(_) | End::Old | End::Alone | End::Leaderless => None,
-    };
-    let hint = to_hasten(asked);
+    });
+    // Ctrl-C does not reach an attached node, but the command that has started it.
+    let hint = || if is_attached { String::new() } else { format!("; {}", to_hasten(*asked.borrow())) };
     let leaving = async {
         match end {
             End::Stopped(stopped) => return exit_of(stopped),
-            End::Asked(_) => leave(node, role, &manager, hint).await,
+            End::Asked(_) => leave(node, &manager, is_asked, hint()).await,
             End::Old => {
                 eprint_line(format_args!("{LIFETIME_OVER}"));
-                leave(node, role, &manager, hint).await;
+                leave(node, &manager, is_asked, hint()).await;
             }
             End::Leaderless => {
                 eprint_line(format_args!("there was no scheduler within --scheduler-timeout: leaving"));
@@ -173,11 +187,58 @@ pub(super) async fn serve_until_stopped(
         }
         Ok(())
     };
-    tokio::select! {
-        outcome = leaving => outcome?,
-        () = interrupts.hastened(&mut asked) => eprint_line(format_args!("stopping at once")),
+    let hastened = async {
+        loop {
+            let (signal, mut strongest) = (interrupts.next_signal().await, *asked.borrow());
+            if hastens(&mut strongest, signal) {
+                return;
+            }
+            // SIGXCPU comes every second.
+            if asked.send_replace(strongest).is_none() || signal > StopSignal::Warning {
+                eprint_line(format_args!("leaving already{}", hint()));
+            }
+        }
+    };
+    let has_left = tokio::select! {
+        outcome = leaving => outcome.map(|()| true)?,
+        () = hastened => false,
+        () = lifeline.ends(), if !is_alone => false,
+    };
+    if !has_left {
+        eprint_line(format_args!("stopping at once"));
     }
-    Ok(if is_old && asked.is_none() { Ended::Old(mesh.secret()) } else { Ended::Wanted })
+    let may_restart = is_old && has_left && asked.borrow().is_none();
+    Ok(if may_restart { Ended::Old(mesh.secret()) } else { Ended::Wanted })
+}
+
+/// Waits for a signal at which a node of this role leaves. A scheduler stays after a warning, since the workers of its
+/// job need it to hand their outputs over.
+async fn next_stop_signal(interrupts: &mut Interrupts, role: NodeRole) -> StopSignal {
+    loop {
+        let signal = interrupts.next_signal().await;
+        if signal > StopSignal::Warning || role.runs_tasks() {
+            return signal;
+        }
+    }
+}
+
+/// Says what the node has restored from its data directory, if it has resumed one.
+fn report_resumed(node: &Node) {
+    if let Some((directory, ledger)) = node.resumed() {
+        eprint_line(format_args!("{}", resumed::message(directory, &ledger)));
+    }
+}
+
+/// The same for a node without a leader, which does not know yet which of its log's entries count.
+async fn report_resumed_later(node: &Node) -> Infallible {
+    if let Some((directory, _)) = node.resumed() {
+        eprint_line(format_args!("resuming the cluster in {}, once it has a leader", directory.display()));
+        while !node.has_leader() {
+            sleep(LEADER_CHECK_INTERVAL).await;
+        }
+        report_resumed(node);
+    }
+    std::future::pending().await
 }
 
 /// Waits until the node has known no leader for this long. Without a timeout it never returns.
@@ -196,7 +257,7 @@ async fn wait_until_leaderless(node: &Node, timeout: Option<Duration>) {
 /// for that time, and needs a leader by then.
 async fn start(
     mut config: NodeConfig,
-    mesh: MeshOptions,
+    mut mesh: MeshOptions,
     scheduler_file: Option<&SchedulerFileUse>,
     death_timeout: Option<Duration>,
 ) -> Result<Node, CliError> {
@@ -206,6 +267,7 @@ async fn start(
         let connect = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
         let file_timeout = death_timeout.unwrap_or(scheduler_file::WAIT_TIMEOUT);
         config.join = parse_addrs(&find_cluster(path, &connect, file_timeout).await?)?;
+        mesh = mesh.joined_by_file(path.clone(), scheduler_file::is_written_by_member);
     }
     let Some(timeout) = death_timeout else { return Ok(Node::start_with(config, mesh).await?) };
     let node = Node::start_with(config, mesh.death_timeout(timeout.saturating_sub(begun.elapsed()))).await?;
@@ -250,14 +312,23 @@ fn exit_of(stopped: Stopped) -> Result<(), CliError> {
     }
 }
 
-/// Stops the node. A worker first finishes its tasks and hands outputs that only it holds to other workers. `hint` says
-/// how a person can have it stop at once.
-async fn leave(node: Node, role: NodeRole, manager: &ServiceManager, hint: &str) {
-    match role {
-        NodeRole::Scheduler | NodeRole::Service => eprint_line(format_args!("leaving; {hint}")),
+/// Stops the node. A worker first finishes its tasks and hands outputs that only it holds to other workers. Its tasks
+/// have no time limit until a signal stronger than a warning is in `asked`. `hint` says how a person can have it stop at
+/// once.
+async fn leave(node: Node, manager: &ServiceManager, mut asked: watch::Receiver<Option<StopSignal>>, hint: String) {
+    match node.role() {
+        NodeRole::Scheduler | NodeRole::Service => eprint_line(format_args!("leaving{hint}")),
         NodeRole::Auto | NodeRole::Joining | NodeRole::Worker => {
-            eprint_line(format_args!("leaving, once other workers hold all of this worker's outputs; {hint}"));
-            if manager.extend(node.retire(RETIRE_TIMEOUT)).await {
+            eprint_line(format_args!("leaving, once other workers hold all of this worker's outputs{hint}"));
+            let retire = async {
+                tokio::select! {
+                    biased;
+                    _ = asked.wait_for(|signal| *signal > Some(StopSignal::Warning)) => {}
+                    is_let_go = node.retire_after_tasks(RETIRE_TIMEOUT) => return is_let_go,
+                }
+                node.retire(RETIRE_TIMEOUT).await
+            };
+            if manager.extend(retire).await {
                 eprint_line(format_args!("{LET_GO}"));
             } else {
                 eprint_line(format_args!(
@@ -275,63 +346,6 @@ pub(super) fn for_others(addrs: &[Multiaddr]) -> Vec<&Multiaddr> {
     if others.is_empty() { addrs.iter().collect() } else { others }
 }
 
-/// A signal that asks a program to stop.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum StopSignal {
-    /// SIGTERM. Service managers and batch systems send it, some of them several times.
-    Terminate,
-    /// SIGINT. A person sends it.
-    CtrlC,
-}
-
-/// Says how a person can have a leaving node stop at once. `asked` is the strongest signal that has come before.
-fn to_hasten(asked: Option<StopSignal>) -> &'static str {
-    match asked {
-        Some(StopSignal::CtrlC) => "press Ctrl-C again to stop at once",
-        Some(StopSignal::Terminate) | None => "press Ctrl-C twice to stop at once",
-    }
-}
-
-/// The signals that stop a node: SIGINT from Ctrl-C, and SIGTERM from a service manager.
-pub(super) struct Interrupts {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl Interrupts {
-    /// Installs the handlers. The signals then no longer end the process by themselves.
-    pub(super) fn listen() -> Result<Interrupts, CliError> {
-        let listen = |kind| signal(kind).map_err(CliError::Signals);
-        Ok(Interrupts { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
-    }
-
-    pub(super) async fn next(&mut self) {
-        self.next_signal().await;
-    }
-
-    pub(super) async fn next_signal(&mut self) -> StopSignal {
-        tokio::select! {
-            _ = self.interrupt.recv() => StopSignal::CtrlC,
-            _ = self.terminate.recv() => StopSignal::Terminate,
-        }
-    }
-
-    /// Waits until a person wants a leaving node to stop at once, and takes in the other signals.
-    async fn hastened(&mut self, asked: &mut Option<StopSignal>) {
-        while !hastens(asked, self.next_signal().await) {
-            eprint_line(format_args!("leaving already; {}", to_hasten(*asked)));
-        }
-    }
-}
-
-/// True if a signal has a leaving node stop at once. Only a second Ctrl-C does. Whoever sends the first one, or SIGTERM,
-/// may not know that the node is leaving. `asked` is the strongest signal that has come before.
-fn hastens(asked: &mut Option<StopSignal>, signal: StopSignal) -> bool {
-    let was_pressed = *asked == Some(StopSignal::CtrlC);
-    *asked = (*asked).max(Some(signal));
-    was_pressed && signal == StopSignal::CtrlC
-}
-
 /// True if only programs of this machine reach the address.
 pub(super) fn is_loopback(addr: &Multiaddr) -> bool {
     ["/ip4/127.", "/ip6/::1/"].iter().any(|own| addr.to_string().starts_with(own))
@@ -342,14 +356,6 @@ mod tests {
     use starling_runtime::mesh::parse_addr;
 
     use super::*;
-
-    #[test]
-    fn only_a_second_ctrl_c_hastens_a_node() {
-        use StopSignal::{CtrlC, Terminate};
-        let mut asked = None;
-        let hastened = [Terminate, Terminate, CtrlC, Terminate, CtrlC].map(|signal| hastens(&mut asked, signal));
-        assert_eq!(hastened, [false, false, false, false, true]);
-    }
 
     #[test]
     fn other_machines_hear_of_addresses_that_they_can_reach() {

@@ -8,8 +8,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use starling_actors::{Cluster, ConnectOptions};
-use starling_runtime::mesh::Multiaddr;
+use starling_core::ids::NodeId;
+use starling_runtime::mesh::{Mesh, Multiaddr};
 use starling_runtime::whole_file;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -29,6 +31,8 @@ const FILE_BYTES_MAX: u64 = 16 << 10;
 #[derive(Debug, Deserialize, Serialize)]
 struct Content {
     addresses: Vec<String>,
+    /// The id of the scheduler. Earlier releases and clients write none.
+    node: Option<String>,
 }
 
 /// The file of a running scheduler. It is removed with this value, unless another scheduler has replaced it.
@@ -42,9 +46,11 @@ impl WrittenFile {
     /// Writes the addresses of a scheduler, where they replace those of an earlier one.
     pub(super) fn write<'a>(
         path: &Path,
+        node: NodeId,
         addrs: impl IntoIterator<Item = &'a Multiaddr>,
     ) -> Result<WrittenFile, CliError> {
-        let content = Content { addresses: addrs.into_iter().map(ToString::to_string).collect() };
+        let content =
+            Content { addresses: addrs.into_iter().map(ToString::to_string).collect(), node: Some(node.hex()) };
         let failed = |source| CliError::WriteSchedulerFile { path: path.to_owned(), source };
         let text = serde_json::to_string(&content).map_err(|error| failed(error.into()))? + "\n";
         whole_file::write(path, text.as_bytes()).map_err(failed)?;
@@ -59,6 +65,22 @@ impl Drop for WrittenFile {
             let _ = std::fs::remove_file(&self.path);
         }
     }
+}
+
+/// A part of a file name that stands for the cluster of this scheduler file, which need not exist yet. It is the same
+/// for all paths that lead to the file.
+pub(super) fn cluster_label(path: &Path) -> String {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    // The file itself is replaced when it is written, so a symlink counts only among its folders.
+    let resolved = path
+        .ancestors()
+        .skip(1)
+        .find_map(|folder| Some(folder.canonicalize().ok()?.join(path.strip_prefix(folder).ok()?)));
+    let hash = Sha256::digest(resolved.as_ref().unwrap_or(&path).as_os_str().as_encoded_bytes());
+    let hash: String = hash.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+    let stem = path.file_stem().unwrap_or_default().to_string_lossy();
+    let name: String = stem.chars().filter(char::is_ascii_alphanumeric).take(32).collect();
+    format!("{name}-{hash}")
 }
 
 /// Waits until a node answers at one of the file's addresses. Returns the addresses, beginning with that one. Says once
@@ -91,15 +113,27 @@ pub(super) async fn find_cluster(
     }
 }
 
+/// True if the file exists, and a connected node has written it, as far as the file says. Membership would not do, since
+/// a killed scheduler stays a member for a while.
+pub(super) fn is_written_by_member(path: &Path, mesh: &Mesh) -> bool {
+    let content = read_text(path).ok().and_then(|text| serde_json::from_str::<Content>(&text).ok());
+    let is_connected = |node: String| mesh.peers().iter().any(|peer| peer.hex() == node);
+    content.is_some_and(|content| content.node.is_none_or(is_connected))
+}
+
 /// The addresses in the file, at least one, or the reason why there are none.
 fn read(path: &Path) -> Result<Vec<String>, String> {
+    parse_content(&read_text(path)?)
+}
+
+fn read_text(path: &Path) -> Result<String, String> {
     let file = File::open(path).map_err(|error| match error.kind() {
         ErrorKind::NotFound => "there is no such file yet".to_owned(),
         _ => format!("it cannot be read: {error}"),
     })?;
     let mut text = String::new();
     file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(|error| format!("it cannot be read: {error}"))?;
-    parse_content(&text)
+    Ok(text)
 }
 
 /// As [`read`], for the text of the file.
@@ -170,15 +204,16 @@ mod tests {
     fn the_file_is_json_with_addresses() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("scheduler.json");
-        let _written = WrittenFile::write(&path, [&addr(8786)]).unwrap();
-        assert_eq!(std::fs::read_to_string(&path).unwrap(), "{\"addresses\":[\"/ip4/127.0.0.1/tcp/8786\"]}\n");
+        let _written = WrittenFile::write(&path, NodeId::default(), [&addr(8786)]).unwrap();
+        let expected = format!("{{\"addresses\":[\"/ip4/127.0.0.1/tcp/8786\"],\"node\":\"{}\"}}\n", "00".repeat(32));
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), expected);
     }
 
     #[test]
     fn the_file_ends_with_its_scheduler() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("scheduler.json");
-        drop(WrittenFile::write(&path, [&addr(8786)]).unwrap());
+        drop(WrittenFile::write(&path, NodeId::default(), [&addr(8786)]).unwrap());
         assert!(!path.exists());
     }
 
@@ -186,8 +221,8 @@ mod tests {
     fn the_file_of_the_next_scheduler_stays() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("scheduler.json");
-        let first = WrittenFile::write(&path, [&addr(1)]).unwrap();
-        let _second = WrittenFile::write(&path, [&addr(2)]).unwrap();
+        let first = WrittenFile::write(&path, NodeId::default(), [&addr(1)]).unwrap();
+        let _second = WrittenFile::write(&path, NodeId::default(), [&addr(2)]).unwrap();
         drop(first);
         assert_eq!(read(&path), Ok(vec![addr(2).to_string()]));
     }
@@ -212,10 +247,10 @@ mod tests {
     async fn a_stale_file_is_read_again_until_the_next_scheduler_has_written_it() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("scheduler.json");
-        let _stale = WrittenFile::write(&path, [&stranger()]).unwrap();
+        let _stale = WrittenFile::write(&path, NodeId::default(), [&stranger()]).unwrap();
         let begin = async {
             let node = scheduler().await;
-            let written = WrittenFile::write(&path, &node.listen_addrs()).unwrap();
+            let written = WrittenFile::write(&path, NodeId::default(), &node.listen_addrs()).unwrap();
             (node, written)
         };
         let connect = insecure();

@@ -17,6 +17,7 @@ use super::dashboard::DashboardOptions;
 use super::memory::MemoryOptions;
 use super::parse::{parse_addrs, parse_record_limit, parse_resources};
 use super::running::{Ended, SchedulerFileUse, TimeLimits, is_loopback, serve_until_stopped};
+use super::scheduler_file::cluster_label;
 use super::ticket_text::addresses;
 use super::traces::TraceOptions;
 use super::{CliError, block_on, eprint_line};
@@ -31,7 +32,8 @@ pub(super) struct NodeOptions {
     role: Option<RoleOption>,
 
     /// The directory in which a node that may schedule keeps its identity, its part of the cluster's log and the
-    /// addresses of other nodes. The default is in ~/.local/state/starling, by the machine and the port of --listen.
+    /// addresses of other nodes. The default is in ~/.local/state/starling, by the machine, the port of --listen and the
+    /// scheduler file.
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
 
@@ -130,19 +132,20 @@ pub(super) enum RoleOption {
 pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<Ended, CliError> {
     let file = ConfigFile::load(options.connection.config.as_deref())?;
     let mut config = node_config(options, &file)?;
+    let scheduler_file = scheduler_file(options, &file, &config)?;
+    let mut mesh = MeshOptions::default();
     // A directory that was named may be on a volume that moves between machines. The default one belongs to this
-    // machine.
+    // machine, and to one cluster.
     if options.data_dir.is_none() && file.data_dir.is_none() {
         config.data_dir = config.data_dir.map(DataDir::of_machine);
+        mesh = mesh.default_data_dir_of(scheduler_file.as_ref().map(|file| cluster_label(file.path())));
     }
-    let mut mesh = MeshOptions::default();
     if let Some(count) = options.peers_max.or(file.peers_max) {
         mesh = mesh.peers_max(count.get());
     }
     let python = python(options, &file, &config)?.filter(|_| config.role.runs_tasks());
     let preload = if options.preload.is_empty() { &file.preload } else { &options.preload };
     let _hosting = python.and_then(|python| host_python(python, preload, &mut config));
-    let scheduler_file = scheduler_file(options, &file, &config)?;
     let dashboard = options.dashboard.plan(&file, &config)?;
     let traces = options.traces.plan(&file)?;
     block_on(async {

@@ -25,7 +25,7 @@ from starling import errors
 from starling._client.session import Session
 from starling._protocol import call_format, oom, pinned_results, task_keys, wire
 from starling._protocol.wire import Connection, Frame, Received, Value
-from starling._worker import heap, lifeline, profiler
+from starling._worker import heap, job_signals, lifeline, profiler
 from starling._worker.events import to_node
 from starling._worker.prefetch import Call, PrefetchBuffer
 from starling._worker.shared_arrays import shared_arrays
@@ -176,12 +176,15 @@ class Slot:
         self._running[thread] = number
         # Until the function is known, the time goes into loading it with its arguments.
         _called[thread] = call_format.load_call
+        if job_signals.received and len(self._running) == 1:
+            job_signals.received.clear()
         try:
             if plugin_host.observers and (key := task_keys.key_of(call, inputs)) is not None:
                 with plugin_host.observed(key):
                     return _run(number, call, inputs, thread)
             return _run(number, call, inputs, thread)
         except BaseException as error:
+            job_signals.end_process_if_received()
             return raised_frame(number, error, call_format.name_of(_called[thread])), -1
         finally:
             del self._running[thread], _called[thread]
@@ -362,6 +365,7 @@ def serve(connection: Connection) -> None:
     global _slot
     _slot = Slot(connection)
     os.register_at_fork(after_in_child=_slot.forked)
+    job_signals.install()
     # The node may end while a task runs.
     with contextlib.suppress(BrokenPipeError, ConnectionResetError):
         _slot.serve()

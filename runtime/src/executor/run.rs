@@ -85,7 +85,7 @@ fn compute(execution: &Execution, store: &Store, name: &mut &'static str) -> Res
 
 /// The arguments of a task: its payload, and its inputs in the store.
 pub(super) fn args_of(execution: &Execution, store: &Store) -> Result<TaskArgs, FailureCause> {
-    let inputs = execution.inputs.iter().enumerate().map(|(at, &input)| {
+    let mut inputs = execution.inputs.iter().enumerate().map(|(at, &input)| {
         let missing = || FailureCause::Codec { message: format!("input {input} is not in the store") };
         let value = match execution.part.filter(|part| part.covers(at)) {
             Some(part) => store.get_part(input, part.index)?,
@@ -93,7 +93,10 @@ pub(super) fn args_of(execution: &Execution, store: &Store) -> Result<TaskArgs, 
         };
         value.ok_or_else(missing)
     });
-    TaskArgs::new(&execution.payload, inputs.collect::<Result<Vec<Value>, _>>()?)
+    let values = inputs.by_ref().collect::<Result<Vec<Value>, _>>();
+    // After a failure the store learns of all lost inputs, so that they are computed again together.
+    inputs.for_each(drop);
+    TaskArgs::new(&execution.payload, values?)
 }
 
 /// The encoding, if it is small enough to be sent with the report that the task has ended.

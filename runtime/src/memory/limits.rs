@@ -97,15 +97,19 @@ pub(super) fn machine_bytes(root: &Path) -> Option<u64> {
 pub(super) fn own_bytes(root: &Path) -> Option<u64> {
     let limits = os::read_kernel_file(root.join("proc/self/limits"))?;
     let status = os::read_kernel_file(root.join("proc/self/status")).unwrap_or_default();
-    let soft = |name: &str| {
-        let line = limits.lines().find_map(|line| line.strip_prefix(name))?;
-        line.split_whitespace().next()?.parse::<u64>().ok()
-    };
+    let soft = |name| soft_limit(&limits, name);
     let resident = kib_after(&status, "VmRSS:").unwrap_or(0);
     let unused = |name: &str| kib_after(&status, name).unwrap_or(0).saturating_sub(resident);
     let space = soft("Max address space").map(|bytes| bytes.saturating_sub(unused("VmSize:")));
     let data = soft("Max data size").map(|bytes| bytes.saturating_sub(unused("VmData:")));
     [space, data, soft("Max resident set")].into_iter().flatten().min()
+}
+
+/// A soft limit in the text of `/proc/self/limits`; `None` if it is unlimited. A service may not be allowed the system
+/// call.
+pub(crate) fn soft_limit(limits: &str, name: &str) -> Option<u64> {
+    let line = limits.lines().find_map(|line| line.strip_prefix(name))?;
+    line.split_whitespace().next()?.parse().ok()
 }
 
 /// The least limit of the process's control groups and of their parents, in bytes.

@@ -1,6 +1,8 @@
 //! Watches a worker's memory, has the store spill outputs, and tells the worker when to pause. `limits` finds out how
-//! much memory there is, and `task_processes` counts the processes that run tasks for the worker.
+//! much memory there is, `address_space` keeps the process within `ulimit`, and `task_processes` counts the processes
+//! that run tasks for the worker.
 
+mod address_space;
 mod limits;
 mod task_processes;
 
@@ -10,10 +12,12 @@ use std::time::{Duration, Instant};
 
 use starling_core::wire::WorkerStatus;
 
-pub(crate) use self::limits::kib_after;
+use self::address_space::AddressSpace;
+pub(crate) use self::address_space::address_space_left;
 #[cfg(target_os = "linux")]
 pub(crate) use self::limits::limiting_group;
 pub use self::limits::{Limit, LimitedBy, SystemLimits};
+pub(crate) use self::limits::{kib_after, soft_limit};
 #[doc(hidden)]
 pub use self::task_processes::{TaskProcessMemory, WorkerUse};
 use crate::os;
@@ -140,6 +144,7 @@ fn excess(Thresholds { target, spill, .. }: Thresholds, process: u64, managed: u
 pub async fn watch(store: Arc<Store>, counts_process: bool, report: impl Fn(WorkerStatus) + Send) {
     let mut pressure = store.thresholds().map(Pressure::new);
     let counts_process = counts_process && pressure.is_some();
+    let address_space = store.spill_directory().and_then(|_| AddressSpace::of_process());
     let mut reported = WorkerStatus::default();
     let mut reported_at = Instant::now();
     loop {
@@ -161,9 +166,12 @@ pub async fn watch(store: Arc<Store>, counts_process: bool, report: impl Fn(Work
             let freed = store.spilled_bytes_total();
             let decision = pressure.sample(MemorySample { at, managed, process, freed });
             store.set_other_bytes(process.map_or(0, |process| process.saturating_sub(managed)));
-            store.relieve(decision.excess, decision.is_short);
+            let shortage = address_space.as_ref().and_then(|space| Some(space.shortage(address_space_left()?)));
+            store.set_lacks_address_space(shortage.as_ref().is_some_and(|shortage| shortage.is_short));
+            let excess = shortage.map_or(0, |shortage| shortage.excess.min(managed));
+            store.relieve(decision.excess.max(excess), decision.is_short);
             status.paused = decision.paused;
-            if status == reported {
+            if status == reported && address_space.is_none() {
                 let Thresholds { limit, target, spill, pause, refuse } = pressure.thresholds;
                 let lowest = [target, spill, pause, refuse].into_iter().fold(limit, u64::min);
                 let room = lowest.saturating_sub(process.unwrap_or(managed));
@@ -187,6 +195,16 @@ pub(crate) fn resident_bytes() -> Option<u64> {
     }
     // `statm` has the same figures in pages, but not the size of a page.
     resident_in(&os::read_kernel_file("/proc/self/status")?, shared::mapped_bytes())
+}
+
+/// As [`resident_bytes`], but shared memory counts once even if several workers of this process have mapped it.
+pub(crate) fn distinct_resident_bytes() -> Option<u64> {
+    if os::is_portable() {
+        return os::usage::own_bytes();
+    }
+    let status = os::read_kernel_file("/proc/self/status")?;
+    let (mapped, distinct) = (shared::mapped_bytes(), shared::distinct_mapped_bytes());
+    Some(resident_in(&status, mapped)?.saturating_sub(mapped.saturating_sub(distinct)))
 }
 
 /// The resident bytes by the text of `/proc/self/status`. `mapped` bytes are in shared memory, which is in use before

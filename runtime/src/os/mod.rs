@@ -19,6 +19,7 @@ mod huge_pages;
 #[cfg(target_os = "linux")]
 mod memfd;
 pub(crate) mod shared_file;
+pub mod signals;
 pub mod sockets;
 pub(crate) mod usage;
 
@@ -61,6 +62,19 @@ pub fn open_files_max(hard_limit: u64) -> u64 {
     /// macOS reports no hard limit, but may refuse more than this.
     const OPEN_MAX: u64 = 10_240;
     if is_portable() { hard_limit.min(OPEN_MAX) } else { hard_limit }
+}
+
+/// Has glibc's allocator keep to two arenas if `ulimit` limits the address space. It would reserve 64 MiB for each
+/// thread, up to eight times for each core.
+pub fn limit_malloc_arenas() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    if crate::memory::address_space_left().is_some() {
+        // SAFETY: this sets a parameter of the allocator, under the allocator's own lock.
+        #[allow(unsafe_code)]
+        unsafe {
+            libc::mallopt(libc::M_ARENA_MAX, 2);
+        }
+    }
 }
 
 /// `PIPE_BUF`: a pipe takes up to so many bytes whole or not at all.

@@ -15,6 +15,7 @@ use super::{huge_pages, memfd};
 
 /// Creates an empty file, to which the caller writes at least `nbytes` bytes.
 pub(crate) fn create(nbytes: usize) -> io::Result<File> {
+    super::signals::survive_file_size_limit();
     return_on_linux!(memfd::create().inspect(|file| huge_pages::allocate(file, nbytes)));
     tempfile::tempfile().map_err(|error| {
         let folder = std::env::temp_dir();

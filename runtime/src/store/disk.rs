@@ -15,7 +15,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,6 +25,7 @@ use bytes::Bytes;
 use crc32fast::Hasher;
 use parking_lot::Mutex;
 
+use super::split_file::{SplitFile, extent_bytes};
 use crate::parts::PartsLayout;
 use crate::value::shared::{self, ALIGNMENT, SegmentPool};
 use crate::value::{CodecError, Encoded, Value};
@@ -45,7 +46,9 @@ const TAIL_BYTES: u64 = 8;
 pub(super) struct SpillDirectory {
     directory: PathBuf,
     /// The locked file, which tells other nodes that this directory is in use.
-    _lock: File,
+    lock: Mutex<File>,
+    /// The largest size of one file, in bytes.
+    extent_bytes: u64,
     /// The largest number of bytes in files.
     limit: u64,
     /// The number of bytes in files, those in the trash included.
@@ -104,20 +107,9 @@ impl SpillDirectory {
     /// Makes a directory in `parent` for files of up to `limit` bytes together, and removes the directories that ended
     /// nodes of the same user have left there.
     pub(super) fn create(parent: &Path, limit: u64, segments: &Arc<SegmentPool>) -> io::Result<Arc<SpillDirectory>> {
-        fs::create_dir_all(parent)?;
-        let name = format!("{PREFIX}{:016x}", rand::random::<u64>());
-        // The directory gets its name once it is locked, so that no other node takes it for a left-over.
-        let unnamed = parent.join(format!(".{name}"));
-        DirBuilder::new().mode(0o700).create(&unnamed)?;
-        let named = parent.join(&name);
-        let lock = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(unnamed.join(LOCK))
-            .and_then(|lock| lock.lock().map(|()| lock))
-            .and_then(|lock| fs::rename(&unnamed, &named).map(|()| lock))
-            .inspect_err(|_| drop(fs::remove_dir_all(&unnamed)))?;
+        crate::os::signals::survive_file_size_limit();
+        let named = parent.join(format!("{PREFIX}{:016x}", rand::random::<u64>()));
+        let lock = create_locked(&named)?;
         remove_leftovers(parent, &named);
         if is_in_memory(&named) {
             tracing::warn!(
@@ -128,7 +120,8 @@ impl SpillDirectory {
         }
         Ok(Arc::new(SpillDirectory {
             directory: named,
-            _lock: lock,
+            lock: Mutex::new(lock),
+            extent_bytes: extent_bytes(),
             limit,
             used: AtomicU64::new(0),
             next_number: AtomicU64::new(0),
@@ -157,13 +150,31 @@ impl SpillDirectory {
     }
 
     /// Creates a file, and returns its number with it.
-    pub(super) fn create_file(&self) -> io::Result<(u64, File)> {
-        if self.closed.load(Ordering::Relaxed) {
-            return Err(io::Error::other("the node is shutting down"));
-        }
+    pub(super) fn create_file(&self) -> io::Result<(u64, SplitFile)> {
+        self.check_open()?;
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(self.path(number))?;
-        Ok((number, file))
+        let create = || SplitFile::create(self.path(number), self.extent_bytes);
+        let file = match create() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.recreate().and_then(|()| create()),
+            created => created,
+        };
+        Ok((number, file?))
+    }
+
+    fn check_open(&self) -> io::Result<()> {
+        if self.closed.load(Ordering::Relaxed) { Err(io::Error::other("the node is shutting down")) } else { Ok(()) }
+    }
+
+    /// Creates the directory again after something has removed it, such as a cleaner of temporary files.
+    fn recreate(&self) -> io::Result<()> {
+        let mut lock = self.lock.lock();
+        self.check_open()?;
+        // Another thread may have been faster.
+        if !self.directory.exists() {
+            *lock = create_locked(&self.directory)?;
+            tracing::warn!(directory = %self.directory.display(), "the spill directory was removed, and is created again");
+        }
+        Ok(())
     }
 
     /// Writes one value to a file of its own.
@@ -186,7 +197,7 @@ impl SpillDirectory {
         let _emptying = self.emptying.lock();
         let trash = std::mem::take(&mut *self.trash.lock());
         for (number, nbytes) in trash {
-            if let Err(error) = fs::remove_file(self.path(number))
+            if let Err(error) = SplitFile::remove(&self.path(number), self.extent_bytes)
                 && !self.closed.load(Ordering::Relaxed)
             {
                 tracing::warn!(path = %self.path(number).display(), %error, "a spilled file cannot be removed");
@@ -197,6 +208,7 @@ impl SpillDirectory {
 
     /// Removes the directory. Reads and writes that are still running fail.
     pub(super) fn close(&self) {
+        let _not_recreated = self.lock.lock();
         self.closed.store(true, Ordering::Relaxed);
         // A file may be created while the directory is being emptied, but only by a thread that had begun before.
         for _ in 0..8 {
@@ -240,6 +252,22 @@ impl SpillDirectory {
             trashed();
         }
     }
+}
+
+/// Creates a directory and its parents. Returns its locked file.
+fn create_locked(directory: &Path) -> io::Result<File> {
+    // The directory gets its name once it is locked, so that no other node takes it for a left-over.
+    let unnamed = directory.with_file_name(format!(".{PREFIX}{:016x}", rand::random::<u64>()));
+    directory.parent().map(fs::create_dir_all).transpose()?;
+    DirBuilder::new().mode(0o700).create(&unnamed)?;
+    OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(unnamed.join(LOCK))
+        .and_then(|lock| lock.lock().map(|()| lock))
+        .and_then(|lock| fs::rename(&unnamed, directory).map(|()| lock))
+        .inspect_err(|_| drop(fs::remove_dir_all(&unnamed)))
 }
 
 /// The default folder for spilled values: the system's temporary directory, unless that is in memory, where spilling
@@ -315,7 +343,7 @@ fn remove_leftovers(parent: &Path, own: &Path) {
 
 /// A file that is being written. It is deleted if it is dropped before [`Writer::finish`].
 pub(super) struct Writer {
-    file: File,
+    file: SplitFile,
     /// The file on disk, whose size is the number of reserved bytes.
     target: SpillFile,
     /// Bytes that are not written yet.
@@ -400,7 +428,7 @@ impl Writer {
             return Ok(());
         }
         self.gathered.clear();
-        self.file.set_len(nbytes)?;
+        self.file.truncate(nbytes)?;
         self.target.disk.give_back(self.target.nbytes - nbytes);
         self.target.nbytes = nbytes;
         Ok(())
@@ -479,7 +507,7 @@ impl OnDisk {
     }
 
     fn open(&self) -> Result<Block, SpillReadError> {
-        let file = File::open(self.path())?;
+        let file = SplitFile::open(self.path(), self.file.disk.extent_bytes)?;
         let mut tail = [0; TAIL_BYTES as usize];
         let tail_at = self.length.checked_sub(TAIL_BYTES).ok_or(SpillReadError::Damaged)?;
         file.read_exact_at(&mut tail, self.offset + tail_at)?;
@@ -510,7 +538,7 @@ impl OnDisk {
 
 /// A block that is being read.
 struct Block {
-    file: File,
+    file: SplitFile,
     /// For the head and each buffer: offset, length and checksum.
     pieces: Vec<(u64, u64, u32)>,
     /// `None` unless its buffers came from shared memory.
@@ -565,7 +593,7 @@ impl Block {
     fn read(&self, number: usize) -> Result<Bytes, SpillReadError> {
         let &(mut at, length, sum) = self.pieces.get(number).ok_or(SpillReadError::Damaged)?;
         let mut crc = Hasher::new();
-        let mut piece = vec![0; length as usize];
+        let mut piece = shared::try_zeroed(length)?;
         for chunk in piece.chunks_mut(CHUNK_BYTES) {
             self.file.read_exact_at(chunk, at)?;
             // A chunk is checked just after it is read, while it is in the processor's cache.

@@ -24,14 +24,17 @@
 //! [`Store::remove`] never waits for the disk.
 //!
 //! The module `config` has the thresholds, `spill` chooses the values that go to disk, `disk` has the files and their
-//! checksums, and `scratch` the temporary files of tasks.
+//! checksums, `split_file` keeps them within `ulimit -f`, `losses` counts those that could not be read, and `scratch`
+//! has the temporary files of tasks.
 
 mod config;
 mod disk;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
+mod losses;
 mod scratch;
 mod spill;
+mod split_file;
 
 #[cfg(test)]
 mod tests;
@@ -42,6 +45,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use dashmap::DashMap;
+use parking_lot::Mutex;
 use starling_core::failure::FailureCause;
 use starling_core::fixed::FixedState;
 use starling_core::ids::TaskId;
@@ -49,6 +53,7 @@ use starling_core::ids::TaskId;
 pub(crate) use self::config::Thresholds;
 pub use self::config::{MemoryConfig, MemoryConfigError};
 use self::disk::{OnDisk, SpillDirectory, SpillReadError, SpillWriteError, default_parent};
+use self::losses::Losses;
 pub use self::scratch::{ScratchBlock, ScratchFile};
 use self::spill::{SPILL_BYTES_MIN, Spill};
 use crate::deep;
@@ -77,6 +82,7 @@ pub struct Store {
     /// `None` without a limit.
     spill: Option<Arc<Spill>>,
     segments: Arc<SegmentPool>,
+    losses: Mutex<Losses>,
 }
 
 struct StoredValue {
@@ -269,7 +275,15 @@ impl Store {
 
     fn with(spill: Option<Arc<Spill>>, segments: Arc<SegmentPool>) -> Store {
         let [nbytes, spilled, task_process_bytes] = [0; 3].map(AtomicU64::new);
-        Store { values: DashMap::default(), nbytes, spilled, task_process_bytes, spill, segments }
+        Store {
+            values: DashMap::default(),
+            nbytes,
+            spilled,
+            task_process_bytes,
+            spill,
+            segments,
+            losses: Mutex::default(),
+        }
     }
 
     /// The shared memory that this node uses again.
@@ -357,7 +371,7 @@ impl Store {
             Some(Ok(value)) => return Ok(Some(value)),
             Some(Err(on_disk)) => on_disk,
         };
-        let value = Value::Encoded(read(task, &place)?);
+        let value = Value::Encoded(self.count_read(task, serial, read(task, &place))?);
         // This handle must not keep the file of a copy that is being given up.
         drop(place);
         self.keep_read(task, serial, &value);
@@ -370,11 +384,30 @@ impl Store {
         match self.use_now(task) {
             None => Ok(None),
             Some(Ok(value)) => Ok(Some(value)),
-            Some(Err((place, _))) => {
-                let part = place.read_part(number).map_err(|error| unreadable(task, &place, error))?;
-                Ok(Some(Value::Encoded(part)))
+            Some(Err((place, serial))) => {
+                let part = place.read_part(number).map_err(|error| unreadable(task, &place, error));
+                Ok(Some(Value::Encoded(self.count_read(task, serial, part)?)))
             }
         }
+    }
+
+    /// Remembers whether an output could be read from disk.
+    fn count_read(&self, task: TaskId, serial: u64, read: Result<Encoded, StoreError>) -> Result<Encoded, StoreError> {
+        match &read {
+            Ok(_) => self.losses.lock().forget(task),
+            Err(error) => {
+                tracing::warn!(%error, "a spilled output is lost");
+                self.losses.lock().add(task, serial);
+            }
+        }
+        read
+    }
+
+    /// True if a task could not read the output of `task` from disk, and computing it again may help. It does not if
+    /// that has failed several times in a row.
+    pub fn should_recompute(&self, task: TaskId) -> bool {
+        let serial = self.values.get(&task).map(|stored| stored.serial);
+        serial.is_some_and(|serial| self.losses.lock().should_recompute(task, serial))
     }
 
     /// The output if it is in memory, otherwise its place on disk and the number of its insertion. Counts as a use.
@@ -496,10 +529,17 @@ impl Store {
     /// straight to disk if `is_short` is true.
     pub(crate) fn relieve(&self, excess: u64, is_short: bool) {
         if let Some(spill) = &self.spill {
-            spill.is_short.store(is_short, Ordering::Relaxed);
+            spill.is_short.store(is_short || spill.lacks_address_space.load(Ordering::Relaxed), Ordering::Relaxed);
             if excess > 0 {
                 spill.request_excess(excess);
             }
+        }
+    }
+
+    /// Has all new outputs go straight to disk from the next [`relieve`](Store::relieve) on, or ends that.
+    pub(crate) fn set_lacks_address_space(&self, lacks: bool) {
+        if let Some(spill) = &self.spill {
+            spill.lacks_address_space.store(lacks, Ordering::Relaxed);
         }
     }
 

@@ -1,14 +1,13 @@
 //! Files for the temporary data of tasks, such as the runs of a sort that is larger than memory. They lie among the
 //! spilled values and within the same limit, and are removed with them if the node crashes.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use super::Store;
 use super::disk::SpillDirectory;
+use super::split_file::SplitFile;
 
 /// A file that is written from its beginning to its end, by one thread at a time. It is deleted when it is dropped.
 pub struct ScratchFile {
@@ -16,7 +15,7 @@ pub struct ScratchFile {
     store: Weak<Store>,
     disk: Arc<SpillDirectory>,
     number: u64,
-    file: File,
+    file: SplitFile,
     nbytes: AtomicU64,
 }
 

@@ -72,6 +72,8 @@ pub(super) struct Spill {
     pub(super) clock: AtomicU64,
     /// True if the system is so short of memory that everything has to go straight to disk.
     pub(super) is_short: AtomicBool,
+    /// True if the process is that short of address space. It implies `is_short`.
+    pub(super) lacks_address_space: AtomicBool,
     /// The bytes that the process uses besides the values, if they count. They leave less room for values.
     pub(super) other_bytes: AtomicU64,
     /// True if a round is requested and has not begun.
@@ -140,6 +142,7 @@ impl Spill {
             disk,
             clock: AtomicU64::new(0),
             is_short: AtomicBool::new(false),
+            lacks_address_space: AtomicBool::new(false),
             other_bytes: AtomicU64::new(0),
             is_requested: AtomicBool::new(false),
             queue: Mutex::new(SpillQueue { compact_at: QUEUE_COMPACTED_MIN, ..SpillQueue::default() }),

@@ -90,6 +90,7 @@ pub(super) struct ClientOptions {
 
 /// Carries out the requests of the Python program until it ends.
 pub(super) fn client(options: &ClientOptions) -> Result<(), CliError> {
+    super::signals::leave_to_parent();
     let companion = Companion::open(options.fd).map_err(HostError::from)?;
     let runtime = start_runtime(io_threads())?;
     let (cluster, hosted, hosting) = match runtime.block_on(cluster(options)) {

@@ -38,7 +38,7 @@ pub(super) struct LaunchOptions {
     #[arg(long, value_name = "NAME")]
     interface: Option<String>,
 
-    /// Leave the cluster gracefully after this time, such as 90s, 30min or 12h.
+    /// Leave the cluster gracefully after this time, such as 90s, 30min or 12h. Running tasks are finished first.
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     lifetime: Option<Duration>,
 

@@ -12,8 +12,8 @@ use tokio::process::{Child, Command};
 use tokio::sync::broadcast;
 use tokio::task::JoinSet;
 
-use super::super::running::{Interrupts, StopSignal};
 use super::super::service_manager::ServiceManager;
+use super::super::signals::{Interrupts, StopSignal, hastens, to_hasten};
 use super::super::{CliError, block_on, eprint_line};
 use super::LaunchError;
 
@@ -24,6 +24,15 @@ const SIGNALS_WAITING: usize = 4;
 
 /// The options that belong to the command as a whole.
 const OF_ALL: [&str; 3] = ["--nworkers", "--name", "--pid-file"];
+
+/// An order for all workers. None of them is SIGINT: a worker may have got that already with all processes of its job,
+/// and would take another one for a second Ctrl-C.
+#[derive(Clone, Copy, Debug)]
+enum StopOrder {
+    AfterTasks,
+    Leave,
+    AtOnce,
+}
 
 /// Starts a worker with each of these lists of arguments, and returns when all have ended. Signals go to all of them.
 /// They get `secret` in their environment.
@@ -39,7 +48,7 @@ pub(super) fn serve(workers: Vec<Vec<OsString>>, secret: Option<&str>) -> Result
         let count = workers.len();
         for args in workers {
             let mut command = Command::new(&program);
-            // The terminal sends Ctrl-C to this process alone, which passes it on once.
+            // The terminal sends Ctrl-C to this process alone.
             command.arg0(&arg0).args(args).stdin(Stdio::piped()).process_group(0).env_remove("NOTIFY_SOCKET");
             command.envs(secret.map(|secret| (SECRET_ENV, secret)));
             let worker = command.spawn().map_err(LaunchError::StartWorker)?;
@@ -52,9 +61,18 @@ pub(super) fn serve(workers: Vec<Vec<OsString>>, secret: Option<&str>) -> Result
             mut signal = interrupts.next_signal() => {
                 manager.say_stopping();
                 let leaving = async {
+                    let mut asked = None;
                     loop {
+                        let order = if hastens(&mut asked, signal) {
+                            StopOrder::AtOnce
+                        } else if signal == StopSignal::Warning {
+                            StopOrder::AfterTasks
+                        } else {
+                            eprint_line(format_args!("the workers are leaving; {}", to_hasten(asked)));
+                            StopOrder::Leave
+                        };
                         // An error means that all have ended.
-                        let _ = stop.send(signal);
+                        let _ = stop.send(order);
                         signal = tokio::select! {
                             failed = ended.as_mut() => return failed,
                             signal = interrupts.next_signal() => signal,
@@ -85,16 +103,20 @@ async fn count_failed(running: &mut JoinSet<std::io::Result<ExitStatus>>) -> usi
 }
 
 /// Gives a worker keep-alives and signals until it has ended.
-async fn follow(mut worker: Child, mut stop: broadcast::Receiver<StopSignal>) -> std::io::Result<ExitStatus> {
+async fn follow(mut worker: Child, mut stop: broadcast::Receiver<StopOrder>) -> std::io::Result<ExitStatus> {
     // It ends with this process, so that the worker does, too.
     let mut lifeline = worker.stdin.take();
     loop {
         tokio::select! {
             status = worker.wait() => return status,
-            signal = stop.recv() => {
-                let signal = match signal {
-                    Ok(StopSignal::CtrlC) => Signal::INT,
-                    Ok(StopSignal::Terminate) | Err(_) => Signal::TERM,
+            order = stop.recv() => {
+                let signal = match order {
+                    Ok(StopOrder::AfterTasks) => Signal::USR1,
+                    Ok(StopOrder::Leave) | Err(_) => Signal::TERM,
+                    Ok(StopOrder::AtOnce) => {
+                        lifeline = None;
+                        continue;
+                    }
                 };
                 let pid = worker.id().and_then(|id| Pid::from_raw(id as i32));
                 // An error means that the worker has just ended.
@@ -158,7 +180,7 @@ mod tests {
     async fn a_worker_that_is_told_to_stop_ends() {
         let worker = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
         let (stop, stopped) = broadcast::channel(1);
-        stop.send(StopSignal::Terminate).unwrap();
+        stop.send(StopOrder::Leave).unwrap();
         assert!(!follow(worker, stopped).await.unwrap().success());
     }
 }

@@ -25,7 +25,8 @@ use self::shell::Ssh;
 use super::config::ConfigFile;
 use super::connection::find_or_make_secret;
 use super::parse::parse_addrs;
-use super::running::{Interrupts, for_others};
+use super::running::for_others;
+use super::signals::Interrupts;
 use super::{CliError, block_on, eprint_line};
 
 /// The options of `node ssh`.

@@ -6,7 +6,7 @@ use ratatui::crossterm::event::{self, Event};
 use tokio::sync::{mpsc, watch};
 
 use super::super::CliError;
-use super::super::running::Interrupts;
+use super::super::signals::Interrupts;
 use super::Seen;
 use super::draw::{Colours, draw};
 use super::view::View;

@@ -10,7 +10,7 @@ mod pool;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::{Arc, LazyLock, Weak};
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use memmap2::Mmap;
 use parking_lot::{Mutex, MutexGuard};
 
 pub use self::pool::{Segment, SegmentPool};
+use crate::memory::soft_limit;
 use crate::os::{self, shared_file};
 
 /// The boundary in bytes at which buffers begin. Arrow wants its columns there.
@@ -35,9 +36,7 @@ const MAPPED_LIMIT: usize = 16 * 1024;
 
 /// The largest number of open files by the text of `/proc/self/limits`. `None` without a limit.
 fn open_files_max(limits: &str) -> Option<usize> {
-    // A service may not be allowed the system call.
-    let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
-    line.split_whitespace().next()?.parse().ok()
+    soft_limit(limits, "Max open files")?.try_into().ok()
 }
 
 /// All and only the memories that are mapped here, by their first address.
@@ -57,6 +56,13 @@ fn mapped() -> MutexGuard<'static, BTreeMap<usize, MappedMemory>> {
 /// The bytes of all memories that are mapped here.
 pub(crate) fn mapped_bytes() -> u64 {
     mapped().values().map(|memory| memory.nbytes as u64).sum()
+}
+
+/// As [`mapped_bytes`], but a memory that is mapped several times counts once. It asks the system about each file.
+pub(crate) fn distinct_mapped_bytes() -> u64 {
+    let files: Vec<Weak<File>> = mapped().values().map(|memory| Arc::downgrade(&memory.file)).collect();
+    let metadata = files.iter().filter_map(|file| file.upgrade()?.metadata().ok());
+    metadata.map(|it| (it.ino(), it.len())).collect::<BTreeMap<_, _>>().values().sum()
 }
 
 /// The place of some bytes in shared memory.
@@ -151,10 +157,18 @@ fn read_in_place(file: Arc<File>, nbytes: u64, segment: Option<Segment>) -> io::
 }
 
 fn copy(file: &File, nbytes: u64) -> io::Result<Bytes> {
-    let nbytes = usize::try_from(nbytes).map_err(|_| io::ErrorKind::OutOfMemory)?;
-    let mut bytes = vec![0; nbytes];
+    let mut bytes = try_zeroed(nbytes)?;
     file.read_exact_at(&mut bytes, 0)?;
     Ok(bytes.into())
+}
+
+/// A buffer of zeros, or an error where `vec!` would end the process, as under `ulimit -v`.
+pub(crate) fn try_zeroed(nbytes: u64) -> io::Result<Vec<u8>> {
+    let nbytes = usize::try_from(nbytes).map_err(|_| io::ErrorKind::OutOfMemory)?;
+    let mut bytes = Vec::new();
+    bytes.try_reserve_exact(nbytes)?;
+    bytes.resize(nbytes, 0);
+    Ok(bytes)
 }
 
 /// A mapping with an entry in [`MAPPED`].
@@ -191,6 +205,8 @@ impl Drop for Mapping {
 pub struct SharedWriter {
     file: File,
     nbytes: u64,
+    /// The bytes behind those in the file, once [`io::Write`] has reached the limit on the size of files.
+    overflow: Vec<u8>,
 }
 
 impl SharedWriter {
@@ -201,7 +217,7 @@ impl SharedWriter {
 
     /// Creates an empty memory to which the caller appends at least `nbytes` bytes. A large one is faster this way.
     pub fn for_at_least(nbytes: usize) -> io::Result<SharedWriter> {
-        Ok(SharedWriter { file: shared_file::create(nbytes)?, nbytes: 0 })
+        Ok(SharedWriter { file: shared_file::create(nbytes)?, nbytes: 0, overflow: Vec::new() })
     }
 
     /// Appends `bytes`. After an error the memory is as it was.
@@ -226,12 +242,18 @@ impl SharedWriter {
 
     /// Ends the writing. From now on nobody can change the memory, this process included.
     pub fn seal(self) -> io::Result<File> {
+        if !self.overflow.is_empty() {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
         shared_file::seal(&self.file)?;
         Ok(self.file)
     }
 
     /// The bytes written, in place, or copied if the system does not seal the memory.
     pub fn finish(self) -> io::Result<Bytes> {
+        if !self.overflow.is_empty() {
+            return self.take_back().map(Bytes::from);
+        }
         match shared_file::seal(&self.file) {
             Ok(()) => open(self.file, u64::MAX),
             Err(error) => {
@@ -245,13 +267,21 @@ impl SharedWriter {
     pub(crate) fn take_back(self) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; self.nbytes as usize];
         self.file.read_exact_at(&mut bytes, 0)?;
+        bytes.extend_from_slice(&self.overflow);
         Ok(bytes)
     }
 }
 
 impl io::Write for SharedWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.append(bytes).map(|()| bytes.len())
+        if self.overflow.is_empty() {
+            match self.append(bytes) {
+                Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {}
+                appended => return appended.map(|()| bytes.len()),
+            }
+        }
+        self.overflow.extend_from_slice(bytes);
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -1,0 +1,54 @@
+//! The message of a node that has resumed the state in its data directory.
+
+use std::path::Path;
+
+use starling_core::ledger::Ledger;
+use starling_core::wire::KeptName;
+
+/// The largest number of names of each kind in the message.
+const NAMES_MAX: usize = 3;
+/// The beginning of the names that the Python package uses for itself.
+const INTERNAL: &str = "starling.";
+
+/// Says what was restored.
+pub(super) fn message(directory: &Path, ledger: &Ledger) -> String {
+    let state = &ledger.coordination;
+    let data_sets = ledger.kept.keys().filter_map(|name| match name {
+        KeptName::DataSet(name) => Some(name.clone()),
+        KeptName::Job(_) => None,
+    });
+    let (internal, data_sets): (Vec<String>, Vec<String>) = data_sets.partition(|name| name.starts_with(INTERNAL));
+    let jobs = ledger.kept.keys().filter_map(|name| match name {
+        KeptName::Job(job) => Some(job.0.to_string()),
+        KeptName::DataSet(_) => None,
+    });
+    let python_actors = internal.iter().filter_map(|name| name.strip_prefix("starling.actor/")).map(str::to_owned);
+    let kinds = [
+        list("uploaded files and plugins", starling_pyhost::stored_plugin_names(state)),
+        list("data sets", data_sets),
+        list("detached jobs", jobs),
+        list("actors", ledger.actors.keys().cloned().chain(python_actors)),
+        list("events that are set", state.set_events().cloned()),
+        list("queues", state.filled_queues().cloned()),
+        list("variables", state.variables().keys().cloned()),
+        list("topics", state.topic_names()),
+        state.has_metadata().then(|| "metadata".to_owned()),
+    ];
+    let restored: Vec<String> = kinds.into_iter().flatten().collect();
+    let directory = directory.display();
+    if restored.is_empty() {
+        return format!("resumed the cluster in {directory}, which has no data sets, jobs or uploaded files");
+    }
+    format!(
+        "resumed the cluster in {directory} with {}; for a new cluster, give another --data-dir",
+        restored.join(", ")
+    )
+}
+
+/// The first names of one kind; `None` if there are none.
+fn list(kind: &str, names: impl IntoIterator<Item = String>) -> Option<String> {
+    let names: Vec<String> = names.into_iter().filter(|name| !name.starts_with(INTERNAL)).collect();
+    let shown: Vec<String> = names.iter().take(NAMES_MAX).map(|name| format!("{name:?}")).collect();
+    let more = if names.len() > NAMES_MAX { format!(" and {} more", names.len() - NAMES_MAX) } else { String::new() };
+    (!names.is_empty()).then(|| format!("{kind} ({}{more})", shown.join(", ")))
+}

@@ -1,0 +1,94 @@
+//! The signals by which people, service managers and batch systems stop a command.
+
+use std::future::poll_fn;
+use std::task::Poll;
+
+use rustix::process::Signal;
+use starling_runtime::os::signals::{is_ignored, survive};
+use tokio::signal::unix::{self, SignalKind};
+
+use super::CliError;
+
+/// The signals with which batch systems announce the end of a job's time.
+const WARNINGS: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::XCPU];
+
+/// A signal that asks a program to stop, from the weakest to the strongest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum StopSignal {
+    /// SIGUSR1, SIGUSR2 or SIGXCPU. The job will be ended later.
+    Warning,
+    /// SIGTERM or SIGHUP. Service managers and batch systems send them, some of them several times.
+    Terminate,
+    /// SIGINT. A person sends it.
+    CtrlC,
+}
+
+/// The signals that stop a command.
+pub(super) struct Interrupts(Vec<(unix::Signal, StopSignal)>);
+
+impl Interrupts {
+    /// Installs the handlers. The signals then no longer end the process by themselves.
+    pub(super) fn listen() -> Result<Interrupts, CliError> {
+        let interrupt = if is_unattended_lsf_job() { StopSignal::Terminate } else { StopSignal::CtrlC };
+        let others = WARNINGS.map(|signal| (signal, StopSignal::Warning)).into_iter();
+        let others = others.chain([(Signal::HUP, StopSignal::Terminate)]).filter(|(signal, _)| !is_ignored(*signal));
+        let all = [(Signal::INT, interrupt), (Signal::TERM, StopSignal::Terminate)].into_iter().chain(others);
+        let listening =
+            all.map(|(signal, meaning)| Ok((unix::signal(SignalKind::from_raw(signal.as_raw()))?, meaning)));
+        listening.collect::<Result<_, _>>().map(Interrupts).map_err(CliError::Signals)
+    }
+
+    pub(super) async fn next(&mut self) {
+        self.next_signal().await;
+    }
+
+    pub(super) async fn next_signal(&mut self) -> StopSignal {
+        poll_fn(|context| {
+            let mut signals = self.0.iter_mut();
+            let received =
+                signals.find_map(|(signal, meaning)| signal.poll_recv(context).is_ready().then_some(*meaning));
+            received.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+}
+
+/// LSF ends a job by SIGINT to all its processes, and a wrapper such as `timeout` repeats that.
+fn is_unattended_lsf_job() -> bool {
+    std::env::var_os("LSB_JOBID").is_some() && std::fs::File::open("/dev/tty").is_err()
+}
+
+/// Keeps this process alive when all processes of its job are interrupted or warned. For one that ends with its parent.
+pub(super) fn leave_to_parent() {
+    WARNINGS.into_iter().chain([Signal::INT, Signal::HUP]).for_each(survive);
+}
+
+/// True if a signal has a leaving node stop at once. Only a second Ctrl-C does. Whoever sends the first one, or SIGTERM,
+/// may not know that the node is leaving. `asked` is the strongest signal that has come before.
+pub(super) fn hastens(asked: &mut Option<StopSignal>, signal: StopSignal) -> bool {
+    let was_pressed = *asked == Some(StopSignal::CtrlC);
+    *asked = (*asked).max(Some(signal));
+    was_pressed && signal == StopSignal::CtrlC
+}
+
+/// Says how a person can have a leaving node stop at once. `asked` is the strongest signal that has come before.
+pub(super) fn to_hasten(asked: Option<StopSignal>) -> &'static str {
+    if asked == Some(StopSignal::CtrlC) {
+        "press Ctrl-C again to stop at once"
+    } else {
+        "press Ctrl-C twice to stop at once"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_second_ctrl_c_hastens_a_node() {
+        use StopSignal::{CtrlC, Terminate, Warning};
+        let mut asked = None;
+        let hastened = [Terminate, Terminate, CtrlC, Warning, CtrlC].map(|signal| hastens(&mut asked, signal));
+        assert_eq!(hastened, [false, false, false, false, true]);
+    }
+}

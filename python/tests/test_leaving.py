@@ -1,0 +1,171 @@
+"""Workers at the end of their lifetime, and under the signals of batch systems and terminals."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from nodes import Nodes
+from waiting import PATIENCE, until
+
+from starling import Client, wait
+
+PYTHON = ("--python", sys.executable)
+
+
+def wait_at_gate(folder: Path, nbytes: int = 1) -> bytes:
+    with (folder / "runs").open("a") as runs:
+        runs.write("x")
+    until((folder / "gate").exists)
+    return bytes(nbytes)
+
+
+def wait_in_program(folder: Path) -> int:
+    script = "echo >>runs; until [ -e gate ]; do sleep 0.05; done"
+    return subprocess.run(["sh", "-c", script], cwd=folder, check=True).returncode
+
+
+def has_said(nodes: Nodes, name: str, text: str, times: int = 1) -> None:
+    until(lambda: (nodes.folder / f"{name}.log").read_text().count(text) >= times)
+
+
+def signal_job(first: int, number: int) -> None:
+    """Signals a process and all its descendants."""
+    listed = subprocess.run(["ps", "-A", "-o", "pid=,ppid="], capture_output=True, text=True, check=True).stdout
+    parents = {int(pid): int(parent) for pid, parent in map(str.split, listed.splitlines())}
+    job = [first]
+    for parent in job:
+        job += [pid for pid in parents if parents[pid] == parent]
+    for pid in job:
+        try:
+            os.kill(pid, number)
+        except ProcessLookupError:
+            assert pid != first
+
+
+@pytest.fixture
+def joined(nodes: Nodes) -> Iterator[Client]:
+    with nodes.client() as client:
+        yield client
+
+
+def test_the_only_worker_finishes_its_task_after_its_lifetime_and_begins_no_other(
+    nodes: Nodes, joined: Client, tmp_path: Path
+) -> None:
+    running = joined.submit(wait_at_gate, tmp_path, 5_000_000, priority=1)
+    queued = joined.map(lambda _: wait_at_gate(tmp_path), range(3))
+    # On a slow machine, the lifetime may be over before the task begins.
+    for seconds in (2, 8, 32):
+        nodes.start_worker("old", options=[*PYTHON, "--lifetime", f"{seconds}s"])
+        until(lambda: (tmp_path / "runs").exists() or nodes.processes["old"].poll() is not None)
+        if (tmp_path / "runs").exists():
+            break
+    has_said(nodes, "old", "the lifetime of this node is over")
+    with pytest.raises(subprocess.TimeoutExpired):
+        nodes.processes["old"].wait(3)
+    (tmp_path / "gate").touch()
+    assert len(running.result(timeout=PATIENCE)) == 5_000_000
+    assert nodes.processes["old"].wait(PATIENCE) == 0
+    assert (tmp_path / "runs").read_text() == "x"
+    nodes.start_worker("new")
+    assert joined.gather(queued) == [b"\0"] * 3
+
+
+@pytest.mark.parametrize("is_terminated", [False, True])
+def test_a_warned_worker_waits_for_its_task_until_sigterm(
+    nodes: Nodes, joined: Client, tmp_path: Path, is_terminated: bool
+) -> None:
+    nodes.start_worker("old")
+    running = joined.submit(wait_at_gate, tmp_path, 1_000_000)
+    until((tmp_path / "runs").exists)
+    for name in ("scheduler", "old"):
+        nodes.processes[name].send_signal(signal.SIGUSR2)
+    has_said(nodes, "old", "leaving")
+    if is_terminated:
+        nodes.processes["old"].terminate()
+        nodes.processes["old"].wait(PATIENCE)
+    nodes.start_worker("new")
+    has_said(nodes, "new", "is ready")
+    (tmp_path / "gate").touch()
+    assert nodes.processes["old"].wait(PATIENCE) == 0
+    assert joined.submit(len, running).result() == 1_000_000
+    assert (tmp_path / "runs").read_text() == "x" * (1 + is_terminated)
+
+
+@pytest.mark.parametrize(
+    ("name", "workers"), [("INT", 1), ("INT", 2), ("HUP", 2), ("USR1", 2), ("USR2", 1), ("XCPU", 1)]
+)
+def test_a_signal_to_all_processes_of_a_job_loses_nothing(
+    nodes: Nodes, joined: Client, tmp_path: Path, name: str, workers: int
+) -> None:
+    nodes.start_worker("old", options=[*PYTHON, *(["--nworkers", "2"] if workers == 2 else [])])
+    joined.wait_for_workers(workers)
+    values = [os.urandom(300_000) for _ in range(4)]
+    scattered = joined.scatter(values)
+    running = [
+        joined.submit(wait_at_gate, tmp_path, workers=[worker], allow_other_workers=True, pure=False)
+        for worker in joined.nthreads()
+    ]
+    until(lambda: (tmp_path / "runs").exists() and len((tmp_path / "runs").read_text()) == workers)
+    nodes.start_worker("new")
+    joined.wait_for_workers(workers + 1)
+    signal_job(nodes.processes["old"].pid, signal.Signals[f"SIG{name}"])
+    has_said(nodes, "old", "leaving, once", workers)
+    (tmp_path / "gate").touch()
+    assert nodes.processes["old"].wait(PATIENCE) == 0
+    assert (joined.gather(running), joined.gather(scattered)) == ([b"\0"] * workers, values)
+    assert (tmp_path / "runs").read_text() == "x" * workers
+
+
+def test_a_task_whose_program_is_interrupted_with_the_job_runs_again(
+    nodes: Nodes, joined: Client, tmp_path: Path
+) -> None:
+    nodes.start_worker("old")
+    running = joined.submit(wait_in_program, tmp_path)
+    until((tmp_path / "runs").exists)
+    nodes.start_worker("new")
+    joined.wait_for_workers(2)
+    signal_job(nodes.processes["old"].pid, signal.SIGINT)
+    until(lambda: running.done() or len((tmp_path / "runs").read_text()) == 2)
+    (tmp_path / "gate").touch()
+    assert running.result() == 0
+
+
+def test_a_second_ctrl_c_stops_several_workers_at_once(nodes: Nodes, joined: Client, tmp_path: Path) -> None:
+    nodes.start_worker("old", options=[*PYTHON, "--nworkers", "2"])
+    running = joined.submit(wait_at_gate, tmp_path)
+    until((tmp_path / "runs").exists)
+    nodes.start_worker("new")
+    joined.wait_for_workers(3)
+    nodes.processes["old"].send_signal(signal.SIGINT)
+    has_said(nodes, "old", "press Ctrl-C again")
+    has_said(nodes, "old", "leaving, once", 2)
+    nodes.processes["old"].send_signal(signal.SIGINT)
+    assert nodes.processes["old"].wait(PATIENCE) == 0
+    has_said(nodes, "old", "stopping at once")
+    assert not running.done()
+
+
+def test_a_worker_under_nohup_stays(nodes: Nodes, joined: Client) -> None:
+    before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    try:
+        nodes.start_worker("kept")
+    finally:
+        signal.signal(signal.SIGHUP, before)
+    joined.wait_for_workers(1)
+    nodes.processes["kept"].send_signal(signal.SIGHUP)
+    assert joined.submit(abs, -1).result(timeout=PATIENCE) == 1
+    assert "leaving" not in (nodes.folder / "kept.log").read_text()
+
+
+def test_a_local_cluster_outlasts_a_warning_to_its_job() -> None:
+    with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
+        wait(kept := client.scatter(7))
+        for number in (signal.SIGUSR1, signal.SIGINT):
+            signal_job(client.submit(os.getppid, pure=False).result(), number)
+        assert client.submit(abs, kept).result() == 7

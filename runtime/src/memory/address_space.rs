@@ -1,0 +1,64 @@
+//! Keeps a process within `ulimit -v` and `ulimit -d`, beyond which an allocation fails and ends it.
+//!
+//! These limits hold for all workers of the process together, and also count memory that is only reserved. So the
+//! workers' own limits do not guarantee that they are kept.
+
+use super::kib_after;
+use super::limits::soft_limit;
+use crate::os::read_kernel_file;
+
+/// The bytes that the process may still map; `None` without a limit.
+pub(crate) fn address_space_left() -> Option<u64> {
+    left_by(&read_kernel_file("/proc/self/limits")?, &read_kernel_file("/proc/self/status")?)
+}
+
+fn left_by(limits: &str, status: &str) -> Option<u64> {
+    let left = |(limit, used)| Some(soft_limit(limits, limit)?.saturating_sub(kib_after(status, used)?));
+    [("Max address space", "VmSize:"), ("Max data size", "VmData:")].into_iter().filter_map(left).min()
+}
+
+/// The address space of a process that has a limit.
+pub(super) struct AddressSpace {
+    left_at_start: u64,
+}
+
+/// The measures against a shortage of address space.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Shortage {
+    /// Bytes to spill.
+    pub(super) excess: u64,
+    /// True if new outputs have to go straight to disk.
+    pub(super) is_short: bool,
+}
+
+impl AddressSpace {
+    /// `None` without a limit.
+    pub(super) fn of_process() -> Option<AddressSpace> {
+        address_space_left().map(|left_at_start| AddressSpace { left_at_start })
+    }
+
+    /// The measures to take while `left` bytes are left. A third of the space is kept for transfers and running tasks.
+    pub(super) fn shortage(&self, left: u64) -> Shortage {
+        let reserve = self.left_at_start / 3;
+        Shortage { excess: reserve.saturating_sub(left), is_short: left < reserve / 2 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_nearer_of_both_limits_counts() {
+        let status = "VmSize:\t 3 kB\nVmData:\t 1 kB\n";
+        let left = |space, data| left_by(&format!("Max data size  {data}  x\nMax address space  {space}  x\n"), status);
+        assert_eq!(left("unlimited", "unlimited"), None);
+        assert_eq!((left("8192", "unlimited"), left("8192", "2048")), (Some(5120), Some(1024)));
+    }
+
+    #[test]
+    fn outputs_spill_in_the_last_third_and_bypass_memory_in_the_last_sixth() {
+        let shortages = [300, 200, 100].map(|left| AddressSpace { left_at_start: 900 }.shortage(left));
+        assert_eq!(shortages.map(|it| (it.excess, it.is_short)), [(0, false), (100, false), (200, true)]);
+    }
+}

@@ -1,0 +1,62 @@
+//! Counts how often the spilled outputs of tasks were lost, so that a disk that keeps nothing causes no endless loop.
+
+use starling_core::fixed::FixedMap;
+use starling_core::ids::TaskId;
+
+/// The number of times in a row that an output is computed again.
+const LOSSES_MAX: u8 = 3;
+/// The number of outputs at which all counts are forgotten.
+const OUTPUTS_MAX: usize = 1 << 20;
+
+/// The outputs whose last read from disk has failed.
+#[derive(Default)]
+pub(super) struct Losses(FixedMap<TaskId, Loss>);
+
+struct Loss {
+    /// The number of the insertion that was lost last.
+    serial: u64,
+    count: u8,
+}
+
+impl Losses {
+    /// Counts a failed read. Each insertion counts once.
+    pub(super) fn add(&mut self, task: TaskId, serial: u64) {
+        if self.0.len() >= OUTPUTS_MAX {
+            self.0.clear();
+        }
+        let loss = self.0.entry(task).or_insert(Loss { serial, count: 1 });
+        if loss.serial != serial {
+            *loss = Loss { serial, count: loss.count.saturating_add(1) };
+        }
+    }
+
+    /// Forgets the losses of an output that could be read.
+    pub(super) fn forget(&mut self, task: TaskId) {
+        self.0.remove(&task);
+    }
+
+    /// True if this insertion was lost, and the output is worth another try.
+    pub(super) fn should_recompute(&self, task: TaskId, serial: u64) -> bool {
+        self.0.get(&task).is_some_and(|loss| loss.serial == serial && loss.count <= LOSSES_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_core::ids::JobId;
+
+    use super::*;
+
+    #[test]
+    fn an_output_that_is_lost_each_time_is_given_up() {
+        let (mut losses, task) = (Losses::default(), TaskId::new(JobId(0), 0));
+        let tries = [1, 1, 2, 3, 4].map(|serial| {
+            losses.add(task, serial);
+            losses.should_recompute(task, serial)
+        });
+        assert_eq!(tries, [true, true, true, true, false]);
+        losses.forget(task);
+        losses.add(task, 5);
+        assert!(losses.should_recompute(task, 5) && !losses.should_recompute(task, 6));
+    }
+}
