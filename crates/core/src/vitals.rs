@@ -12,7 +12,7 @@ pub struct WorkerVitals {
     /// The worker's name.
     pub name: String,
     /// The resident memory of the node's process, and of the processes that it has started, such as those of Python
-    /// tasks. Workers that share a process, as in an embedded cluster, each give the memory of the whole process.
+    /// tasks. Workers that share a process, as in an embedded cluster, each give their part of it.
     pub process_bytes: u64,
     /// The CPU time of the same processes since the last question, in percent of one core. A question within half
     /// a second of another one gets the same figure.

@@ -12,6 +12,8 @@ pub(crate) const PROTOCOL: u32 = 4;
 pub(crate) const HEADER_BYTES: usize = 16;
 /// The largest body in bytes.
 pub(crate) const BODY_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// In place of the number of descriptors: the body is longer, since `ulimit -f` has kept its value out of shared memory.
+const LONG_BODY: u8 = 2;
 /// The flag of a `Submit` of whose end the client need not hear.
 pub(crate) const SILENT: u16 = 1;
 
@@ -152,7 +154,8 @@ impl Header {
         let mut bytes = [0; HEADER_BYTES];
         bytes[..4].copy_from_slice(&(self.length as u32).to_le_bytes());
         bytes[4] = self.kind as u8;
-        bytes[5] = self.has_descriptor.into();
+        let is_long = self.length > BODY_BYTES_MAX && !self.has_descriptor;
+        bytes[5] = if is_long { LONG_BODY } else { self.has_descriptor.into() };
         Header::set_flags(&mut bytes, self.flags);
         bytes[8..].copy_from_slice(&self.number.to_le_bytes());
         bytes
@@ -172,10 +175,10 @@ impl Header {
         let (kind, descriptors) = (bytes.get_u8(), bytes.get_u8());
         let (flags, number) = (bytes.get_u16_le(), bytes.get_u64_le());
         let kind = Kind::of(kind).ok_or_else(|| HostError::Protocol(format!("a message of kind {kind}")))?;
-        if length > BODY_BYTES_MAX {
+        if length > BODY_BYTES_MAX && descriptors != LONG_BODY {
             return Err(HostError::Protocol(format!("a message of {length} bytes")));
         }
-        Ok(Some(Header { length, kind, has_descriptor: descriptors > 0, flags, number }))
+        Ok(Some(Header { length, kind, has_descriptor: descriptors > 0 && descriptors != LONG_BODY, flags, number }))
     }
 }
 
@@ -233,7 +236,7 @@ mod tests {
     #[test]
     fn a_body_that_is_too_long_is_refused() {
         let header =
-            Header { length: BODY_BYTES_MAX + 1, kind: Kind::Hello, has_descriptor: false, flags: 0, number: 0 };
+            Header { length: BODY_BYTES_MAX + 1, kind: Kind::Hello, has_descriptor: true, flags: 0, number: 0 };
         assert!(matches!(Header::decode(&header.encode()), Err(HostError::Protocol(_))));
     }
 

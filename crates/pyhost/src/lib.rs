@@ -43,4 +43,5 @@ use starling_actors as _;
 
 pub use error::HostError;
 pub use interpreter::{Interpreter, beside_program, python_of};
+pub use plugins::registry::stored_plugin_names;
 pub use pool::{AddedSlots, Hosting, host};

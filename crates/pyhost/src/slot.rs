@@ -106,6 +106,7 @@ impl Slot {
             .process_group(0)
             .spawn()
             .map_err(|source| HostError::Start { python: interpreter.path.clone(), source })?;
+        starling_runtime::processes::attribute(child.id(), worker.node);
         let process = Arc::new(Process::new(child, closed, Arc::clone(worker)).profiled_by(profiles).held_by(lifeline));
         let (ahead, PrefetchFiles { memory, tickets }) = Ahead::new(&process)?;
         let files = vec![

@@ -96,6 +96,11 @@ impl FrameReader {
             None
         };
         self.received.advance(HEADER_BYTES);
+        if length > BODY_BYTES_MAX {
+            let rest = BytesMut::from(&self.received[length..]);
+            let body = std::mem::replace(&mut self.received, rest).freeze().slice(..length);
+            return Ok(Some(Frame { kind, flags, number, body, descriptor }));
+        }
         // A copy, so that a small value does not keep a large chunk in memory.
         let body = Bytes::copy_from_slice(&self.received[..length]);
         self.received.advance(length);
@@ -140,7 +145,8 @@ pub(crate) fn append(
         None => None,
     };
     let length = frames.len() - start - HEADER_BYTES;
-    if length > BODY_BYTES_MAX {
+    let is_unshared = value.is_some() && descriptor.is_none() && body.len() <= BODY_BYTES_MAX;
+    if length > if is_unshared { u32::MAX as usize } else { BODY_BYTES_MAX } {
         frames.truncate(start);
         return Err(io::Error::new(ErrorKind::InvalidData, format!("a message of {length} bytes is too long")));
     }
@@ -207,6 +213,7 @@ impl FrameWriter {
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         let written = self.socket.write_all(&self.gathered);
         self.gathered.clear();
+        self.gathered.shrink_to(BODY_BYTES_MAX);
         written
     }
 

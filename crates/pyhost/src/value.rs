@@ -119,7 +119,14 @@ impl PyValue {
         write_lengths(&self.pieces, body);
         let (memory, offsets) = match self.in_place() {
             Some((place, offsets)) if let Ok(memory) = file_of(&place) => (memory, offsets),
-            _ => self.copied()?,
+            _ => match self.copied() {
+                // `ulimit -f` applies to shared memory, too.
+                Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+                    self.pieces.iter().for_each(|piece| body.extend_from_slice(piece));
+                    return Ok(None);
+                }
+                copied => copied?,
+            },
         };
         offsets.iter().for_each(|offset| body.extend_from_slice(&offset.to_le_bytes()));
         let rest = self.pieces.iter().zip(offsets).filter(|(_, offset)| *offset == IN_BODY);

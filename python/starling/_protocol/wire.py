@@ -81,6 +81,10 @@ HEADER: Final = struct.Struct("<IBBHQ")
 _HEADER_BYTES: Final = HEADER.size
 BODY_MAX: Final = 32 * 1024 * 1024
 """The largest body of a frame in bytes."""
+_LONG_BODY: Final = 2
+"""In place of the number of descriptors: the body is longer, since `ulimit -f` has kept its value out of shared
+memory."""
+_LONG_BODY_MAX: Final = 2**32 - 1
 SHARED_MIN: Final = 256 * 1024
 """From this size on, a value goes through shared memory and not through the socket."""
 _ONE_PIECE: Final = struct.Struct("<IQ")
@@ -346,8 +350,8 @@ def _has_frame(data: bytearray) -> bool:
     """True if the first frame is complete, or can be refused already."""
     if len(data) < _HEADER_BYTES:
         return False
-    length: int = HEADER.unpack_from(data)[0]
-    return _HEADER_BYTES + length <= len(data) or length > BODY_MAX
+    length, _, descriptors, _, _ = HEADER.unpack_from(data)
+    return bool(_HEADER_BYTES + length <= len(data) or (length > BODY_MAX and descriptors != _LONG_BODY))
 
 
 def _frames(data: bytes, descriptors: deque[int]) -> tuple[list[Frame], int]:
@@ -356,7 +360,9 @@ def _frames(data: bytes, descriptors: deque[int]) -> tuple[list[Frame], int]:
     at, end = 0, len(data)
     while (body := at + _HEADER_BYTES) <= end:
         length, kind, has_descriptor, flags, number = HEADER.unpack_from(data, at)
-        if length > BODY_MAX:
+        if has_descriptor == _LONG_BODY:
+            has_descriptor = 0
+        elif length > BODY_MAX:
             raise ProtocolError(f"a message of {length} bytes came, and the limit is {BODY_MAX}")
         if body + length > end:
             break
@@ -415,7 +421,15 @@ def encode(pieces: Sequence[Buffer], share: _Share = share) -> tuple[bytes, int]
     head = struct.pack(f"<I{len(pieces)}Q", len(pieces), *lengths)
     if sum(lengths) < SHARED_MIN:
         return b"".join([head, *pieces]), -1
-    offsets, descriptor = share(pieces)
+    try:
+        offsets, descriptor = share(pieces)
+    except OSError as error:
+        if error.errno != errno.EFBIG:
+            raise
+        if sum(lengths) > _LONG_BODY_MAX - BODY_MAX:
+            advice = "raise the limit on the size of files (ulimit -f), or split the value"
+            raise ValueError(f"a value of {sum(lengths)} bytes does not fit into shared memory: {advice}") from None
+        return b"".join([head, *pieces]), -1
     beside = (piece for piece, offset in zip(pieces, offsets, strict=True) if offset == IN_BODY)
     return b"".join([head, pack_numbers(offsets), *beside]), descriptor
 
@@ -429,7 +443,9 @@ def value_frame(
     block, descriptor = encode(pieces, share)
     length = len(before) + len(block)
     if length > BODY_MAX:
-        raise _too_long(length)
+        if descriptor >= 0 or len(before) > BODY_MAX:
+            raise _too_long(length)
+        return b"".join([HEADER.pack(length, kind, _LONG_BODY, flags, number), before, block]), -1
     return HEADER.pack(length, kind, descriptor >= 0, flags, number) + before + block, descriptor
 
 

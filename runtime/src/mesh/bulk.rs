@@ -383,6 +383,7 @@ async fn write_answer(
 ) -> io::Result<()> {
     blocks.write_header(&BlockHeader { task, shape: value.as_ref().map(BlockShape::of) }).await?;
     if let Some(value) = value {
+        let _sending = shared.traffic.begin_sending();
         blocks.write_value(&value, shared.limits.shared_bytes_min).await?;
         shared.traffic.add_sent(value.nbytes());
     }

@@ -548,6 +548,12 @@ impl Mesh {
         drop(tokio::time::timeout(SHUTDOWN_STEP, shared.tasks.wait()).await);
     }
 
+    /// True while another node or a client fetches a block from this node.
+    #[doc(hidden)]
+    pub fn is_sending(&self) -> bool {
+        self.shared().traffic.is_sending()
+    }
+
     fn shared(&self) -> &Arc<MeshShared> {
         &self.handle.shared
     }

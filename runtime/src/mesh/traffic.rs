@@ -15,6 +15,8 @@ const NODES_MAX: usize = 4096;
 pub(crate) struct BlockTraffic {
     fetched: Mutex<BTreeMap<NodeId, Arc<AtomicU64>>>,
     sent: AtomicU64,
+    /// Has a further reference for each block that is being sent.
+    sending: Arc<()>,
 }
 
 impl BlockTraffic {
@@ -28,6 +30,15 @@ impl BlockTraffic {
             }
         }
         Arc::clone(fetched.entry(node).or_default())
+    }
+
+    /// Counts a block as being sent, until the result is dropped.
+    pub(crate) fn begin_sending(&self) -> Arc<()> {
+        Arc::clone(&self.sending)
+    }
+
+    pub(crate) fn is_sending(&self) -> bool {
+        Arc::strong_count(&self.sending) > 1
     }
 
     /// Counts a block that another node gets.

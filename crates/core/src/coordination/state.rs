@@ -56,6 +56,31 @@ impl Coordination {
         self.last_number = self.last_number.max(number);
     }
 
+    /// The names of the events that are set.
+    pub fn set_events(&self) -> impl Iterator<Item = &String> {
+        self.set.iter()
+    }
+
+    /// The names of the queues that have values.
+    pub fn filled_queues(&self) -> impl Iterator<Item = &String> {
+        self.queues.keys()
+    }
+
+    /// The encoded values of the variables, by name.
+    pub fn variables(&self) -> &BTreeMap<String, Bytes> {
+        &self.variables
+    }
+
+    /// The names of the topics with logged events.
+    pub fn topic_names(&self) -> Vec<String> {
+        self.topics.names()
+    }
+
+    /// True if some metadata is stored.
+    pub fn has_metadata(&self) -> bool {
+        self.metadata.nbytes() > 0
+    }
+
     /// Returns true if a change can be carried out now, and false if it has to wait.
     ///
     /// # Errors

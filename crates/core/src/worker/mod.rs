@@ -48,10 +48,12 @@
 //!   workers; `seek`: the registry, both for other nodes and for inputs that the named holders do not have; `run`: the
 //!   running tasks; `limits`: time, resources and memory; `failover`: the loss of the scheduler, and the report to the
 //!   next one; `pins`: outputs that stand for state on this worker; `ready`: the order of ready tasks.
+//! - `give_back`: tasks that the worker returns unasked.
 //! - `invariants`: the conditions that hold between events.
 
 mod failover;
 mod fetch;
+mod give_back;
 mod inputs;
 mod invariants;
 mod limits;
@@ -396,6 +398,8 @@ pub struct Worker {
     unlist_at: Option<Time>,
     /// True if the node was asked to leave. That cannot be undone.
     wants_to_leave: bool,
+    /// True if the worker begins no further task.
+    is_draining: bool,
     /// The time of the last event.
     now: Time,
 }
@@ -436,6 +440,7 @@ impl Worker {
             registrations: 0,
             unlist_at: None,
             wants_to_leave: false,
+            is_draining: false,
             now: Time(0),
         }
     }
@@ -480,6 +485,7 @@ impl Worker {
                 effects.push(Effect::ToScheduler(FromWorker::Leaving));
             }
         }
+        self.give_back_if_draining(effects);
         // Giving back one task may withdraw others. This is a loop and no recursion, because chains may be long.
         while let Some(task) = self.withdrawn.pop() {
             self.give_up_if_nowhere(task, effects);

@@ -181,7 +181,7 @@ impl Worker {
     }
 
     /// Removes a task of this attempt from the threads, and frees its slot and resources.
-    fn take_off(&mut self, task: TaskId, attempt: Attempt) -> Option<RunningTask> {
+    pub(super) fn take_off(&mut self, task: TaskId, attempt: Attempt) -> Option<RunningTask> {
         if self.running.get(&task).is_none_or(|running| running.attempt != attempt) {
             return None;
         }

@@ -7,9 +7,10 @@ use futures::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
 use starling_client::coordination::{CoordinationError, Variable};
 use starling_client::{Cluster, PythonAnswerer};
+use starling_core::coordination::Coordination;
 use starling_core::ids::NodeId;
 use starling_runtime::mesh::Role;
-use starling_runtime::value::Buffer;
+use starling_runtime::value::{Buffer, Encoded};
 
 use super::Plugin;
 use crate::requests::{Answer, Request};
@@ -66,6 +67,13 @@ pub(crate) struct Entry {
 /// The registered plugins.
 pub(crate) async fn entries(cluster: &Cluster) -> Result<Vec<Entry>, CoordinationError> {
     Ok(Registry::read(cluster).await?.entries)
+}
+
+/// The names of the plugins and uploads in the state of a ledger.
+pub fn stored_plugin_names(state: &Coordination) -> Vec<String> {
+    let encoded = state.variables().get(NAME).and_then(|bytes| postcard::from_bytes::<Encoded>(bytes).ok());
+    let registry: Registry = encoded.and_then(|encoded| encoded.decode().ok()).unwrap_or_default();
+    registry.entries.into_iter().map(|entry| entry.plugin.name).collect()
 }
 
 /// True if a client may be about to change the registry.
