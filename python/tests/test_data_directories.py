@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 import time
 from collections.abc import Iterator
@@ -124,3 +125,52 @@ def test_a_worker_that_outlives_its_scheduler_works_only_for_one_with_the_same_f
             assert nodes.processes["worker"].wait(PATIENCE) == 1
             assert "belongs to another cluster" in log.read_text()
             assert not future.done()
+
+
+@pytest.mark.parametrize("has_fixed_ports", [False, True])
+def test_standbys_follow_the_cluster_that_they_join(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, has_fixed_ports: bool
+) -> None:
+    monkeypatch.delenv("XDG_STATE_HOME", raising=False)
+    nodes.kill("scheduler")
+    first = nodes.address
+    listen = {"a": "/ip4/127.0.0.1/tcp/0", "b": "/ip4/127.0.0.1/tcp/0"}
+
+    def was_here(file: str | None) -> bool:
+        """Runs two standbys, and with a file the first scheduler. Returns whether the cluster had left a mark."""
+        role = ["--role", "scheduler", "--no-dashboard", "--listen"]
+        logs = {}
+        if file:
+            logs["first"] = nodes.start("first", [*role, first, "--scheduler-file", str(nodes.folder / file)])
+        for name, address in listen.items():
+            options = [*role, address, "--join", first]
+            # A new standby needs a cluster to join.
+            logs[name] = nodes.start(name, [*options, "--death-timeout", f"{PATIENCE}s"])
+        until(lambda: all(" is ready" in log.read_text() for log in logs.values()))
+        addresses = {name: logs[name].read_text().split("listening on ")[1].split()[0] for name in listen}
+        if has_fixed_ports:
+            listen.update(addresses)
+        nodes.address = addresses["a"]
+        with nodes.client() as client:
+            event = Event("mark", client=client)
+            was_set = event.is_set()
+            until(lambda: len(json.loads(nodes.run("status", "--json"))["voters"]) == 3)
+            event.set()
+        for name, log in logs.items():
+            nodes.kill(name)
+            assert "another cluster" not in log.read_text()
+        return was_set
+
+    if has_fixed_ports:
+        # This run finds free ports.
+        was_here("ports.json")
+    assert [was_here(file) for file in ("1.json", "2.json", "1.json", "2.json")] == [False, False, True, True]
+    directories = set(nodes.folder.rglob("quorum"))
+    assert not was_here("3.json")
+    assert directories < set(nodes.folder.rglob("quorum"))
+    directories = set(nodes.folder.rglob("quorum"))
+    # Without ports of their own, they would not find each other.
+    if has_fixed_ports:
+        assert was_here(None)
+    assert was_here("3.json")
+    assert directories == set(nodes.folder.rglob("quorum"))

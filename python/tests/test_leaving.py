@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,9 +14,11 @@ import pytest
 from nodes import Nodes
 from waiting import PATIENCE, until
 
-from starling import Client, wait
+from starling import Client, secede, wait, worker_client
 
 PYTHON = ("--python", sys.executable)
+BEYOND_TIME_LIMIT = 70
+"""More seconds than a leaving worker waits without a running task."""
 
 
 def wait_at_gate(folder: Path, nbytes: int = 1) -> bytes:
@@ -169,3 +172,105 @@ def test_a_local_cluster_outlasts_a_warning_to_its_job() -> None:
         for number in (signal.SIGUSR1, signal.SIGINT):
             signal_job(client.submit(os.getppid, pure=False).result(), number)
         assert client.submit(abs, kept).result() == 7
+
+
+def work_seceded(folder: Path) -> int:
+    secede()
+    return len(wait_at_gate(folder))
+
+
+def wait_for_child(folder: Path, child_folder: Path, is_seceded: bool = False) -> int:
+    wait_at_gate(folder)
+    if is_seceded:
+        secede()
+    with worker_client() as client:
+        return len(client.submit(wait_at_gate, child_folder).result())
+
+
+def warn(nodes: Nodes, name: str) -> None:
+    nodes.processes[name].send_signal(signal.SIGUSR1)
+    has_said(nodes, name, "leaving, once")
+
+
+@pytest.mark.parametrize("seconds", [4, pytest.param(BEYOND_TIME_LIMIT, marks=pytest.mark.full_program)])
+def test_the_only_worker_finishes_a_seceded_task(nodes: Nodes, joined: Client, tmp_path: Path, seconds: int) -> None:
+    nodes.start_worker("old")
+    running = joined.submit(work_seceded, tmp_path)
+    until((tmp_path / "runs").exists)
+    warn(nodes, "old")
+    with pytest.raises(subprocess.TimeoutExpired):
+        nodes.processes["old"].wait(seconds)
+    (tmp_path / "gate").touch()
+    assert running.result(timeout=PATIENCE) == 1
+    assert nodes.processes["old"].wait(PATIENCE) == 0
+
+
+@pytest.mark.full_program
+@pytest.mark.parametrize("is_seceded", [False, True])
+def test_the_only_worker_gives_up_a_task_whose_child_nobody_runs(
+    nodes: Nodes, joined: Client, tmp_path: Path, is_seceded: bool
+) -> None:
+    nodes.start_worker("old")
+    wait(kept := joined.submit(bytes, 500_000))
+    parent = joined.submit(wait_for_child, tmp_path, tmp_path, is_seceded)
+    until((tmp_path / "runs").exists)
+    warn(nodes, "old")
+    # The worker logs its line just before it stops beginning tasks.
+    time.sleep(1)
+    (tmp_path / "gate").touch()
+    assert nodes.processes["old"].wait(PATIENCE) == 0
+    assert not parent.done()
+    nodes.start_worker("new")
+    assert (parent.result(timeout=PATIENCE), len(kept.result())) == (1, 500_000)
+
+
+@pytest.mark.full_program
+@pytest.mark.parametrize("leaving", [["old"], ["old", "other"]], ids="+".join)
+def test_a_parent_waits_for_its_child_on_another_worker_beyond_the_time_limit(
+    nodes: Nodes, joined: Client, tmp_path: Path, leaving: list[str]
+) -> None:
+    (child := tmp_path / "child").mkdir()
+    nodes.start_worker("old")
+    parent = joined.submit(wait_for_child, tmp_path, child)
+    until((tmp_path / "runs").exists)
+    warn(nodes, "old")
+    nodes.start_worker("other")
+    has_said(nodes, "other", "is ready")
+    (tmp_path / "gate").touch()
+    until((child / "runs").exists)
+    for name in leaving[1:]:
+        warn(nodes, name)
+    with pytest.raises(subprocess.TimeoutExpired):
+        nodes.processes["old"].wait(BEYOND_TIME_LIMIT)
+    (child / "gate").touch()
+    assert parent.result(timeout=PATIENCE) == 1
+    assert [nodes.processes[name].wait(PATIENCE) for name in leaving] == [0] * len(leaving)
+    assert [(folder / "runs").read_text() for folder in (tmp_path, child)] == ["x", "x"]
+
+
+def actions_in_child() -> str:
+    """The signals that a forked child blocks or does not treat as usual."""
+    reading, writing = os.pipe()
+    if (pid := os.fork()) == 0:
+        usual = (signal.SIG_DFL, signal.SIG_IGN, signal.default_int_handler)
+        caught = {number for number in signal.valid_signals() if signal.getsignal(number) not in (*usual, None)}
+        os.write(writing, repr(sorted(caught | signal.pthread_sigmask(signal.SIG_BLOCK, []))).encode())
+        os._exit(0)
+    os.waitpid(pid, 0)
+    os.close(writing)
+    with open(reading) as pipe:
+        return pipe.read()
+
+
+def signal_new_child(number: int) -> int:
+    if (pid := os.fork()) == 0:
+        time.sleep(PATIENCE)
+        os._exit(0)
+    os.kill(pid, number)
+    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+
+
+def test_a_forked_child_has_the_usual_signal_actions(nodes: Nodes, joined: Client) -> None:
+    nodes.start_worker("worker")
+    assert joined.submit(actions_in_child).result() == "[]"
+    assert joined.submit(signal_new_child, signal.SIGUSR1).result() == -signal.SIGUSR1

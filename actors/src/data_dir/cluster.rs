@@ -44,7 +44,7 @@ impl ClusterLabel {
         whole_file::write_private(&directory.join(FILE), format!("{}\n", self.text()).as_bytes())
     }
 
-    fn own(&self, usual: &Path) -> PathBuf {
+    pub(super) fn own(&self, usual: &Path) -> PathBuf {
         let mut own = usual.as_os_str().to_owned();
         own.push(format!("-{}", self.text()));
         own.into()
@@ -55,6 +55,6 @@ fn owner(directory: &Path) -> Option<String> {
     std::fs::read_to_string(directory.join(FILE)).ok().map(|label| label.trim().to_owned())
 }
 
-fn has_state(directory: &Path) -> bool {
+pub(super) fn has_state(directory: &Path) -> bool {
     directory.join("quorum").exists()
 }

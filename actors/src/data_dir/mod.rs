@@ -4,13 +4,14 @@
 mod cluster;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
+pub(crate) mod joining;
 mod machine;
 pub(crate) mod peers;
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use starling_client::DataError;
 use starling_runtime::mesh::identity::Keypair;
@@ -18,6 +19,7 @@ use starling_runtime::whole_file;
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::cluster::ClusterLabel;
+use self::joining::RunningCluster;
 
 /// The place of a node's data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +46,23 @@ impl DataDir {
             DataDir::FirstFree(base) => DataDir::FirstFree(base),
         }
     }
+
+    /// True if a node with this default directory might resume stored state.
+    pub(crate) fn has_state_for(&self, label: &ClusterLabel) -> bool {
+        self.candidates(Some(label), None).iter().any(|path| cluster::has_state(path))
+    }
+
+    /// The directories that may be used, the preferred one first. Only a default directory has a `label`.
+    fn candidates(&self, label: Option<&ClusterLabel>, running: Option<&RunningCluster>) -> Vec<PathBuf> {
+        let usual = match self {
+            DataDir::At(path) => vec![path.clone()],
+            DataDir::FirstFree(base) => (1..=FOLDERS_MAX).map(|number| base.join(number.to_string())).collect(),
+        };
+        match label {
+            Some(label) => joining::candidates(label, &usual, running),
+            None => usual,
+        }
+    }
 }
 
 /// The longest wait for a directory that is in use.
@@ -52,6 +71,10 @@ pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The largest number of folders that are tried.
 const FOLDERS_MAX: u32 = 256;
+/// The name of the locked file. Its modification time is that of the last start with a quorum.
+const LOCK_FILE: &str = "lock";
+/// The name of the file with the node's key pair.
+const IDENTITY_FILE: &str = "identity";
 
 /// A directory that no other node can use before this value is dropped.
 #[derive(Debug)]
@@ -60,14 +83,14 @@ pub(crate) struct ClaimedDirectory {
     /// The node's identity, made at the first use of the directory.
     pub(crate) keypair: Keypair,
     /// The locked file.
-    _lock: File,
+    lock: File,
 }
 
 impl ClaimedDirectory {
     /// Reserves a default directory for the cluster that is about to store its state there.
     pub(crate) fn reserve_for(&self, cluster: &ClusterLabel) {
         // The disk may be full, which does not keep a node from resuming.
-        if let Err(error) = cluster.mark(&self.path) {
+        if let Err(error) = cluster.mark(&self.path).and_then(|()| self.lock.set_modified(SystemTime::now())) {
             tracing::warn!(directory = %self.path.display(), %error, "another cluster may resume this data directory");
         }
     }
@@ -78,10 +101,11 @@ impl ClaimedDirectory {
 pub(crate) async fn claim_soon(
     directory: &DataDir,
     cluster: Option<&ClusterLabel>,
+    running: Option<&RunningCluster>,
 ) -> Result<ClaimedDirectory, DataError> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
-        match claim(directory, cluster) {
+        match claim(directory, cluster, running) {
             Err(DataError::InUse(_)) if Instant::now() < deadline => sleep(LOCK_RETRY_INTERVAL).await,
             outcome => return outcome,
         }
@@ -89,21 +113,20 @@ pub(crate) async fn claim_soon(
 }
 
 /// Claims a directory, and creates it if it does not exist.
-fn claim(directory: &DataDir, cluster: Option<&ClusterLabel>) -> Result<ClaimedDirectory, DataError> {
+fn claim(
+    directory: &DataDir,
+    cluster: Option<&ClusterLabel>,
+    running: Option<&RunningCluster>,
+) -> Result<ClaimedDirectory, DataError> {
+    let folders = directory.candidates(cluster, running);
     match directory {
         DataDir::At(path) => {
-            let own = cluster.and_then(|cluster| cluster.candidates(vec![path.clone()]).next());
-            let path = own.as_ref().unwrap_or(path);
+            let path = folders.first().unwrap_or(path);
             claimed(path, lock(path)?)
         }
         DataDir::FirstFree(base) => {
             let mut last = DataError::InUse(base.clone());
             let machine = machine::name();
-            let numbered: Vec<PathBuf> = (1..=FOLDERS_MAX).map(|number| base.join(number.to_string())).collect();
-            let folders = match cluster {
-                Some(cluster) => cluster.candidates(numbered),
-                None => Box::new(numbered.into_iter()),
-            };
             for folder in folders {
                 match lock(&folder) {
                     Err(error @ DataError::InUse(_)) => last = error,
@@ -118,12 +141,12 @@ fn claim(directory: &DataDir, cluster: Option<&ClusterLabel>) -> Result<ClaimedD
 }
 
 fn claimed(directory: &Path, lock: File) -> Result<ClaimedDirectory, DataError> {
-    Ok(ClaimedDirectory { keypair: identity(directory)?, path: directory.to_owned(), _lock: lock })
+    Ok(ClaimedDirectory { keypair: identity(directory)?, path: directory.to_owned(), lock })
 }
 
 /// Locks a directory, and creates it if it does not exist.
 pub(crate) fn lock(directory: &Path) -> Result<File, DataError> {
-    let path = directory.join("lock");
+    let path = directory.join(LOCK_FILE);
     let failed = |source| DataError::Io { path: path.clone(), source };
     let mut builder = DirBuilder::new();
     builder.recursive(true);
@@ -140,7 +163,7 @@ pub(crate) fn lock(directory: &Path) -> Result<File, DataError> {
 
 /// Reads the identity from a directory, and makes one if there is none.
 fn identity(directory: &Path) -> Result<Keypair, DataError> {
-    let path = directory.join("identity");
+    let path = directory.join(IDENTITY_FILE);
     let failed = |source| DataError::Io { path: path.clone(), source };
     match std::fs::read(&path) {
         Ok(bytes) => Keypair::from_protobuf_encoding(&bytes).map_err(|_| DataError::Identity(path.clone())),
@@ -159,7 +182,7 @@ mod tests {
     use super::*;
 
     fn claim(directory: &DataDir) -> Result<ClaimedDirectory, DataError> {
-        super::claim(directory, None)
+        super::claim(directory, None, None)
     }
 
     #[test]

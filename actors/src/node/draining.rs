@@ -2,12 +2,17 @@
 //!
 //! The scheduler lets its last worker go at once. A draining worker ignores that while it is busy, and asks again at
 //! intervals. So it also hands its outputs to a successor that has joined meanwhile.
+//!
+//! A suspended task on the last worker may wait for a task that nobody will start. It gets only the time limit, which
+//! begins when no other worker runs a task.
 
 use std::time::Duration;
 
+use starling_client::Scope;
+use starling_core::explain::Why;
 use starling_core::worker::Worker;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::worker_actor::WorkerInput;
 use super::{LeaveHandle, Node};
@@ -16,60 +21,121 @@ use super::{LeaveHandle, Node};
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
 /// The time for which the last worker keeps its outputs after its last task or transfer, so that clients get them.
 const LINGER: Duration = Duration::from_secs(2);
+/// The time for which a worker counts as the last one after it was let go. The answers to its requests may be late.
+const LAST_WORKER_FOR: Duration = Duration::from_secs(10);
+/// The time between two checks for running tasks on other workers, and the longest time of one.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The largest number of tasks in one such check.
+const CHECKED_TASKS_MAX: usize = 1_024;
 
 /// An order for the worker's actor.
 pub(crate) enum DrainStep {
-    /// Begins no further task, and asks to leave. Answered by whether tasks are running.
-    Ask { hold: Hold, is_running: oneshot::Sender<bool> },
+    /// Begins no further task, and asks to leave.
+    Ask { hold: Hold, activity: oneshot::Sender<Activity> },
     /// Leaves as soon as the scheduler allows it.
     End,
+}
+
+/// The state of a draining worker's tasks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Activity {
+    /// There are none.
+    Idle,
+    /// All are suspended, and no worker starts further tasks.
+    Stalled,
+    /// One runs, or is suspended while another worker could run the tasks that it waits for.
+    Running,
 }
 
 /// The reasons for which a worker stays although the scheduler lets it go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hold {
-    None,
     Tasks,
     TasksAndOutputs,
 }
 
-impl Hold {
-    /// Suspended tasks do not hold the last worker, since nobody could run the tasks that they wait for.
-    pub(super) fn keeps(self, worker: &Worker) -> bool {
-        match self {
-            Hold::None => false,
-            Hold::Tasks => worker.is_busy(),
-            Hold::TasksAndOutputs => worker.is_busy() || !worker.has_what().is_empty(),
+/// The part of a drain that the worker's actor keeps.
+#[derive(Default)]
+pub(super) struct DrainState {
+    /// `None` if the worker leaves as soon as the scheduler allows it.
+    pub(super) hold: Option<Hold>,
+    /// The last time at which the scheduler let the worker go.
+    let_go_at: Option<Instant>,
+}
+
+impl DrainState {
+    /// Records that the scheduler lets the worker go. Returns true if the worker stays.
+    pub(super) fn declines_leave(&mut self, worker: &Worker) -> bool {
+        self.let_go_at = Some(Instant::now());
+        let has_outputs = || !worker.has_what().is_empty();
+        self.hold.is_some_and(|hold| worker.executing_len() > 0 || hold == Hold::TasksAndOutputs && has_outputs())
+    }
+
+    pub(super) fn activity(&self, worker: &Worker) -> Activity {
+        let is_last = self.let_go_at.is_some_and(|at| at.elapsed() < LAST_WORKER_FOR);
+        match worker.executing_len() {
+            0 => Activity::Idle,
+            _ if is_last && !worker.is_busy() => Activity::Stalled,
+            _ => Activity::Running,
         }
     }
 }
 
 impl Node {
     /// As [`retire`](Node::retire), but running tasks are finished even if this is the last worker, and `time_limit`
-    /// counts from their end.
-    pub async fn retire_after_tasks(&self, time_limit: Duration) -> bool {
+    /// counts from their end. On the last worker, tasks that have given up their slots count as running only while
+    /// `has_seceded_work` returns true.
+    pub async fn retire_after_tasks(&self, time_limit: Duration, has_seceded_work: fn() -> bool) -> bool {
         let Some(leaving) = &self.parts().leaving else { return false };
         tokio::select! {
             is_let_go = self.let_go(leaving) => is_let_go,
-            () = self.drain(leaving, time_limit) => false,
+            () = self.drain(leaving, time_limit, has_seceded_work) => false,
         }
     }
 
     /// Asks to leave, until no task has run for `time_limit`.
-    async fn drain(&self, leaving: &LeaveHandle, time_limit: Duration) {
+    async fn drain(&self, leaving: &LeaveHandle, time_limit: Duration, has_seceded_work: fn() -> bool) {
         let (mut ran_at, mut sent_at, mut sent_bytes) = (Instant::now(), Instant::now(), self.mesh().sent_bytes());
+        let (mut before, mut checked_at) = (Activity::Running, Instant::now());
         while ran_at.elapsed() < time_limit {
             if self.mesh().is_sending() || sent_bytes != self.mesh().sent_bytes() {
                 (sent_at, sent_bytes) = (Instant::now(), self.mesh().sent_bytes());
             }
-            let hold = if ran_at.max(sent_at).elapsed() < LINGER { Hold::TasksAndOutputs } else { Hold::Tasks };
-            let (is_running, answer) = oneshot::channel();
-            leaving.inbox.push(WorkerInput::Drain(DrainStep::Ask { hold, is_running }));
-            let is_running = answer.await.unwrap_or(false);
+            let lingers = before != Activity::Idle || ran_at.max(sent_at).elapsed() < LINGER;
+            let hold = if lingers { Hold::TasksAndOutputs } else { Hold::Tasks };
+            let (activity, answer) = oneshot::channel();
+            leaving.inbox.push(WorkerInput::Drain(DrainStep::Ask { hold, activity }));
+            let activity = answer.await.unwrap_or(Activity::Idle);
             sleep(ASK_INTERVAL).await;
-            if is_running {
+            let has_run = match activity {
+                Activity::Running => true,
+                Activity::Idle => before != Activity::Idle,
+                Activity::Stalled if has_seceded_work() => true,
+                Activity::Stalled if checked_at.elapsed() < CHECK_INTERVAL => false,
+                Activity::Stalled => {
+                    let others_run = timeout(CHECK_INTERVAL, Box::pin(self.others_run_tasks())).await;
+                    checked_at = Instant::now();
+                    matches!(others_run, Ok(Some(true)))
+                }
+            };
+            if has_run {
                 ran_at = Instant::now();
             }
+            before = activity;
         }
+    }
+
+    /// Whether another worker, which may be draining too, has a task that is not suspended. `None` if the scheduler
+    /// does not tell.
+    async fn others_run_tasks(&self) -> Option<bool> {
+        let cluster = self.cluster().await.ok()?;
+        let mut processing = cluster.processing(Scope::All).await.ok()?;
+        processing.remove(&self.id());
+        for (task, _) in processing.into_values().flatten().take(CHECKED_TASKS_MAX) {
+            if matches!(cluster.explain_task(task).await.ok()?.why, Why::Processing { is_suspended: false, .. }) {
+                return Some(true);
+            }
+        }
+        Some(false)
     }
 }

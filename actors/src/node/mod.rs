@@ -5,6 +5,7 @@
 
 mod actor_host;
 mod coordination_actor;
+mod default_directory;
 mod directory_actor;
 mod dismissal;
 mod draining;

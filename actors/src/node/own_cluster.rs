@@ -8,6 +8,7 @@ use starling_link::LinkRefusal;
 use starling_runtime::mesh::Mesh;
 use tokio::time::{Instant, sleep};
 
+use crate::data_dir::joining::founding;
 use crate::node_config::JoinedByFile;
 
 /// The longest wait for a scheduler that leads already to write its file.
@@ -18,7 +19,6 @@ const READ_INTERVAL: Duration = Duration::from_millis(100);
 /// Checks that the leader of the term `next` belongs to the worker's cluster, in which it has worked in the term `last`.
 /// A cluster that was founded anew is still the same if it has the same scheduler file.
 pub(super) async fn check(file: &JoinedByFile, mesh: &Mesh, last: Term, next: Term) -> Result<(), LinkRefusal> {
-    let founding = |term: Term| term.0 - term.number();
     let deadline = Instant::now() + WRITE_TIMEOUT;
     while founding(last) != founding(next) && !(file.is_written_by_member)(&file.path, mesh) {
         if Instant::now() >= deadline {

@@ -36,8 +36,8 @@ use super::tally::ExecutionTally;
 use super::vitals::VitalsTeller;
 use super::worker_actor::WorkerActor;
 use super::worker_loop::WorkerLoop;
-use super::{LeaveHandle, Node, NodeParts, limits, worker_actor};
-use crate::data_dir::{self, ClaimedDirectory, peers};
+use super::{LeaveHandle, Node, NodeParts, default_directory, limits, worker_actor};
+use crate::data_dir::{ClaimedDirectory, peers};
 use crate::node_config::{MeshOptions, NTHREADS_MAX, NodeConfig, NodeRole, Stopped};
 use starling_client::NodeClient;
 use starling_client::NodeError;
@@ -74,7 +74,7 @@ impl Node {
         starling_runtime::os::signals::survive_file_size_limit();
         let store = if config.role.runs_tasks() { Store::start(&config.memory)? } else { Store::unlimited() };
         let claimed = match config.data_dir.as_ref().filter(|_| config.role.may_lead()) {
-            Some(directory) => Some(data_dir::claim_soon(directory, options.cluster.as_ref()).await?),
+            Some(directory) => Some(Box::pin(default_directory::claim(directory, &config, &options)).await?),
             None => None,
         };
         let mesh_config = MeshConfig {
@@ -143,6 +143,9 @@ impl Node {
         } else {
             None
         };
+        if let (Some(claimed), Some(member), Some(_)) = (&claimed, &quorum_member, &options.cluster) {
+            tasks.push(spawn(default_directory::record_founding(claimed.path.clone(), member.quorum.clone())));
+        }
         let has_resumed = quorum_member.as_ref().is_some_and(|quorum_member| !quorum_member.quorum.is_new());
         let inboxes = match &quorum_member {
             Some(quorum_member) => {

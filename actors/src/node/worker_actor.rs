@@ -22,7 +22,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use super::actor_host::NodeActor;
-use super::draining::{DrainStep, Hold};
+use super::draining::{DrainState, DrainStep};
 use super::registry_actor::{self, Locator};
 use super::spans::WorkerSpans;
 use starling_link::background::spawn_on;
@@ -77,8 +77,8 @@ pub(crate) struct WorkerActor {
     runtime: Handle,
     /// Notified when the scheduler has let this worker go.
     leave: Arc<Notify>,
-    /// The reasons for which the worker stays nevertheless.
-    hold: Hold,
+    /// Decides whether the worker stays nevertheless.
+    draining: DrainState,
     /// `None` while there is no scheduler.
     outbox: Option<Outbox<FromWorker>>,
     /// The last known state of the worker's memory and threads.
@@ -120,7 +120,7 @@ impl WorkerActor {
             mesh,
             runtime,
             leave: Arc::default(),
-            hold: Hold::None,
+            draining: DrainState::default(),
             outbox: None,
             status: WorkerStatus::default(),
             effects: Vec::new(),
@@ -158,12 +158,12 @@ impl WorkerActor {
     }
 
     fn drain(&mut self, step: DrainStep) {
-        let DrainStep::Ask { hold, is_running } = step else { return self.hold = Hold::None };
-        self.hold = hold;
+        let DrainStep::Ask { hold, activity } = step else { return self.draining.hold = None };
+        self.draining.hold = Some(hold);
         self.machine.drain(&mut self.effects);
         self.event(Event::LeaveWanted);
         // An error means that nobody waits any longer.
-        let _ = is_running.send(self.machine.executing_len() > 0);
+        let _ = activity.send(self.draining.activity(&self.machine));
     }
 
     /// The time of a group of events, since reading the clock costs as much as a small event.
@@ -312,7 +312,7 @@ impl WorkerActor {
                     self.failed(task, attempt, FailureCause::Cancelled);
                 }
             }
-            Effect::Leave if self.hold.keeps(&self.machine) => {}
+            Effect::Leave if self.draining.declines_leave(&self.machine) => {}
             Effect::Leave => self.leave.notify_one(),
             Effect::Seek { task, attempt } => self.seek(task, attempt),
             Effect::List { task, holding } => {

@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use starling_actors::{ConnectOptions, MeshOptions, Node, NodeConfig, NodeRole, Stopped};
+use starling_pyhost::has_seceded_work;
 use starling_runtime::command::command_name;
 use starling_runtime::mesh::Multiaddr;
 use starling_runtime::secret::ClusterSecret;
@@ -324,7 +325,7 @@ async fn leave(node: Node, manager: &ServiceManager, mut asked: watch::Receiver<
                 tokio::select! {
                     biased;
                     _ = asked.wait_for(|signal| *signal > Some(StopSignal::Warning)) => {}
-                    is_let_go = node.retire_after_tasks(RETIRE_TIMEOUT) => return is_let_go,
+                    is_let_go = node.retire_after_tasks(RETIRE_TIMEOUT, has_seceded_work) => return is_let_go,
                 }
                 node.retire(RETIRE_TIMEOUT).await
             };

@@ -29,6 +29,9 @@ pub(crate) const NOT_FOR_TASKS: u16 = 8;
 /// The flag of a `Waits` during which no other task may begin in the process.
 pub(crate) const KEEPS_PROCESS: u16 = 16;
 
+/// The flag of a `Waits` after which the task goes on working, and of its `GoesOn`.
+pub(crate) const SECEDES: u16 = 32;
+
 /// The kind of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {

@@ -34,6 +34,7 @@ use crate::prefetch::PrefetchFiles;
 use crate::process::{Lifeline, Process, TaskState};
 use crate::profile::ProfileSocket;
 use crate::router::Router;
+use crate::seceded::OpenWaits;
 use crate::session::{Session, Whereabouts};
 use crate::setup::SetUpCall;
 use crate::socket::{FrameReader, FrameWriter, Received, task_frames};
@@ -393,8 +394,7 @@ impl Slot {
 
     /// Waits for the end of a task.
     fn outcome(&mut self, task: u64, host: Option<&PythonHost>) -> Result<Outcome, HostError> {
-        // The number of the task's threads that wait for others.
-        let mut waiting = 0_usize;
+        let mut waits = OpenWaits::default();
         loop {
             let early = self.early.iter().position(|frame| frame.number <= task);
             let frame = match early.and_then(|at| self.early.remove(at)) {
@@ -412,14 +412,14 @@ impl Slot {
                     self.early.push_back(frame);
                 }
                 Kind::Waits => {
-                    waiting += 1;
+                    waits.open(frame.flags);
                     if self.state == TaskState::Runs {
                         self.wait(frame.flags, host);
                     }
                 }
                 Kind::GoesOn => {
-                    waiting = waiting.saturating_sub(1);
-                    if waiting == 0 {
+                    waits.close(frame.flags);
+                    if waits.is_empty() {
                         self.enter(TaskState::Runs);
                         if let Some(host) = host {
                             host.take_back(self);

@@ -76,6 +76,8 @@ NOT_FOR_TASKS: Final = 8
 """The flag of a WAITS for something else than tasks, such as a lock."""
 KEEPS_PROCESS: Final = 16
 """The flag of a WAITS during which no other task may begin in this process."""
+SECEDES: Final = 32
+"""The flag of a WAITS after which the task goes on working, and of its GOES_ON."""
 
 HEADER: Final = struct.Struct("<IBBHQ")
 _HEADER_BYTES: Final = HEADER.size

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
-from typing import Final
+import threading
+from typing import Any, Final
 
 from starling import _os
 
@@ -12,15 +13,37 @@ _SIGNALS: Final = (signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2,
 
 received: list[int] = []
 """The last of these signals since the running task began, if there was one."""
+_usual: dict[int, Any] = {}
+"""The actions that `install` has replaced."""
+_forking = threading.local()
 
 
 def install() -> None:
     """Catches the signals for which the user's code has not chosen an action. They are not ignored, because the
-    programs that tasks start would inherit that."""
+    programs that tasks start would inherit that. Forked children get the usual actions back."""
     for number in _SIGNALS:
         if signal.getsignal(number) in (signal.SIG_DFL, signal.default_int_handler):
-            signal.signal(number, _record)
+            _usual[number] = signal.signal(number, _record)
             signal.siginterrupt(number, False)
+    os.register_at_fork(before=_block, after_in_parent=_unblock, after_in_child=_restore)
+
+
+def _block() -> None:
+    """Delays the signals during a fork, since one that is sent to the child before `_restore` would be lost."""
+    _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
+
+
+def _unblock() -> None:
+    signal.pthread_sigmask(signal.SIG_SETMASK, _forking.mask)
+
+
+def _restore() -> None:
+    # The thread that has forked is the child's main thread, so it may set actions.
+    received.clear()
+    for number, action in _usual.items():
+        if signal.getsignal(number) is _record:
+            signal.signal(number, action)
+    _unblock()
 
 
 def _record(number: int, _frame: object) -> None:

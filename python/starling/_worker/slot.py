@@ -245,7 +245,7 @@ class Slot:
         self._connection.wake()
 
         def goes_on() -> None:
-            self._connection.put(wire.GOES_ON, task)
+            self._connection.put(wire.GOES_ON, task, flags=flags & wire.SECEDES)
             self._connection.wake()
 
         return goes_on

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from starling._client.session import Task
+from starling._protocol import wire
 from starling.client import Client, get_client
 from starling.future import futures_of
 
@@ -40,7 +41,7 @@ def secede() -> None:
     if before_waiting is None:
         raise ValueError("no task runs here: call secede in a task")
     rejoin()
-    _place.take_back = before_waiting(0)
+    _place.take_back = before_waiting(wire.SECEDES)
 
 
 def rejoin() -> None:
