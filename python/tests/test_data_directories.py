@@ -127,7 +127,7 @@ def test_a_worker_that_outlives_its_scheduler_works_only_for_one_with_the_same_f
             assert not future.done()
 
 
-@pytest.mark.parametrize("has_fixed_ports", [False, True])
+@pytest.mark.parametrize("has_fixed_ports", [False, pytest.param(True, marks=pytest.mark.full_program)])
 def test_standbys_follow_the_cluster_that_they_join(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, has_fixed_ports: bool
 ) -> None:
@@ -135,6 +135,10 @@ def test_standbys_follow_the_cluster_that_they_join(
     nodes.kill("scheduler")
     first = nodes.address
     listen = {"a": "/ip4/127.0.0.1/tcp/0", "b": "/ip4/127.0.0.1/tcp/0"}
+
+    def has_three_voters() -> bool:
+        said = nodes.run("status", "--output", "json")
+        return said.startswith("{") and len(json.loads(said.splitlines()[0])["voters"]) == 3
 
     def was_here(file: str | None) -> bool:
         """Runs two standbys, and with a file the first scheduler. Returns whether the cluster had left a mark."""
@@ -144,17 +148,16 @@ def test_standbys_follow_the_cluster_that_they_join(
             logs["first"] = nodes.start("first", [*role, first, "--scheduler-file", str(nodes.folder / file)])
         for name, address in listen.items():
             options = [*role, address, "--join", first]
-            # A new standby needs a cluster to join.
             logs[name] = nodes.start(name, [*options, "--death-timeout", f"{PATIENCE}s"])
         until(lambda: all(" is ready" in log.read_text() for log in logs.values()))
         addresses = {name: logs[name].read_text().split("listening on ")[1].split()[0] for name in listen}
         if has_fixed_ports:
             listen.update(addresses)
         nodes.address = addresses["a"]
+        until(has_three_voters)
         with nodes.client() as client:
             event = Event("mark", client=client)
             was_set = event.is_set()
-            until(lambda: len(json.loads(nodes.run("status", "--json"))["voters"]) == 3)
             event.set()
         for name, log in logs.items():
             nodes.kill(name)
