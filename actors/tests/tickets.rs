@@ -7,6 +7,7 @@ use std::time::Duration;
 use starling_actors::{
     AccessError, Cluster, ConnectOptions, DataDir, Node, NodeConfig, NodeRole, RotateOptions, Stopped,
 };
+use starling_core::protocol::{ClientMessage, ClientReply};
 use starling_core::wire::{FromClient, KeptName, ToClient};
 use starling_link::{Hello, LinkRefusal, MessageReceiver, Welcome, encode_one, frame_with};
 use starling_macros::task;
@@ -79,31 +80,36 @@ async fn the_leader_closes_the_link_of_a_viewer_that_sends_more_than_questions()
     assert_eq!(kept[0].result().await.unwrap(), 42);
     let viewer = connect(&ticket(&node, TicketRole::Viewer)).await;
 
-    let is_answered = async |message: FromClient| {
+    let is_answered = async |message: ClientMessage| {
         let mut link = Hello::Client { name: "viewer".into() }.open(viewer.mesh(), node.id()).await.unwrap();
         let welcome: Welcome = postcard::from_bytes(&link.rx.recv().await.unwrap()).unwrap();
         let term = welcome.term().unwrap();
-        for message in [message, FromClient::Jobs { token: 2 }] {
+        for message in [message, FromClient::Jobs { token: 2 }.into()] {
             // The link may be closed already.
             let _ = link.tx.send(frame_with(term, &message).unwrap()).await;
         }
-        let mut answers = MessageReceiver::<ToClient>::new(link.rx, term);
+        let mut answers = MessageReceiver::<ClientReply>::new(link.rx, term);
         while let Some(answers) = answers.recv(node.id()).await.unwrap() {
-            if answers.iter().any(|answer| !matches!(answer, ToClient::Worker { .. })) {
+            if answers.iter().any(|answer| !matches!(answer, ClientReply::Released(ToClient::Worker { .. }))) {
                 return true;
             }
         }
         false
     };
-    assert!(within(is_answered(FromClient::Explain { token: 1, task: kept[0].task() })).await);
+    assert!(within(is_answered(FromClient::Explain { token: 1, task: kept[0].task() }.into())).await);
     for message in [
         FromClient::OpenJob { name: "mine".into(), token: 1 },
         FromClient::Resume { token: 1, job: owner.job(), name: "mine".into() },
         FromClient::Watch { tasks: vec![kept[0].task()] },
         FromClient::Forget { token: 1, name: KeptName::Job(job) },
-        FromClient::cancel_any_job(1, job),
-        FromClient::shrink(vec![node.id()]),
-    ] {
+    ]
+    .map(ClientMessage::from)
+    .into_iter()
+    .chain([
+        ClientMessage::CancelAnyJob { token: 1, job },
+        ClientMessage::Shrink { nodes: vec![node.id()] },
+        ClientMessage::FireAndForget { tasks: vec![kept[0].task()] },
+    ]) {
         assert!(!within(is_answered(message.clone())).await, "{message:?}");
     }
     for hello in [Hello::Directory, Hello::Actors, Hello::Python, Hello::Registry, Hello::Quorum] {

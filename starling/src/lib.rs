@@ -117,7 +117,15 @@ pub use starling_cli as cli;
 pub use starling_collections::{Bag, BagError, bag, csv, files, stackexchange};
 #[cfg(feature = "frame")]
 pub use starling_collections::{frame, functions};
-pub use starling_core as core;
+/// The released modules of the scheduler's and the worker's inside. Later ones are not exported, so that their types can
+/// grow.
+#[doc(hidden)]
+pub mod core {
+    pub use starling_core::{
+        coordination, directory, election, explain, failure, fixed, graph, ids, label, ledger, order, query, record,
+        registry, scaling, scheduler, share, spec, task_state, task_stream, vitals, wire, worker,
+    };
+}
 pub use starling_core::failure::{FailureCause, TaskFailure};
 pub use starling_core::graph::GraphError;
 pub use starling_core::ids::JobId;

@@ -6,7 +6,10 @@
 //! agreed state is known.
 
 use starling_core::ids::Term;
+use starling_core::protocol::LedgerEntry;
+use starling_link::question::check_every_node_speaks;
 use starling_quorum::Quorum;
+use starling_runtime::mesh::Mesh;
 
 /// A term in which this node leads.
 #[derive(Clone)]
@@ -17,7 +20,27 @@ pub(crate) struct LeaderTerm {
     pub(crate) quorum: Quorum,
 }
 
+/// The reason why the ledger has not taken an entry.
+pub(crate) struct NotLogged {
+    pub(crate) problem: String,
+    /// True if the quorum may still agree on the entry.
+    pub(crate) was_proposed: bool,
+}
+
 impl LeaderTerm {
+    /// Proposes an entry in a form that all voters can read. The first entry that only a later protocol can express is
+    /// proposed only if every node speaks that.
+    pub(crate) async fn log(&self, mesh: &Mesh, entry: &LedgerEntry) -> Result<(), NotLogged> {
+        let readable = entry.readable_in(&self.quorum.ledger());
+        if readable.is_none() {
+            let voters = self.quorum.view().borrow().voters.to_vec();
+            let checked = check_every_node_speaks(mesh, voters, entry.protocol()).await;
+            checked.map_err(|error| NotLogged { problem: error.to_string(), was_proposed: false })?;
+        }
+        let proposed = self.quorum.propose(readable.unwrap_or_else(|| entry.clone())).await;
+        proposed.map_err(|error| NotLogged { problem: error.to_string(), was_proposed: true })
+    }
+
     /// True if this node may speak as the leader at this moment.
     pub(crate) fn still_leads(&self) -> bool {
         self.quorum.still_leads() == Some(self.of_quorum)

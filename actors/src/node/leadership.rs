@@ -4,11 +4,10 @@
 //! contents of the ledger, and tells the mesh. A node that ceases to lead, or cannot be sure to, has them end it.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use starling_core::ids::{JobId, NodeId, Term};
-use starling_core::ledger::{Entry, Ledger};
+use starling_core::ledger::Entry;
 use starling_core::record::Header;
 use starling_core::scheduler::{self, Scheduler};
 use starling_quorum::{ProposeError, View};
@@ -142,8 +141,8 @@ impl Leadership {
                 term: leader_term.clone(),
                 header,
                 recording,
-                kept: kept(&ledger),
-                labels: ledger.labels.values().cloned().collect(),
+                mesh: self.mesh.clone(),
+                restored: ledger.restored(),
                 expected,
                 recovery_timeout,
             },
@@ -196,10 +195,6 @@ impl Leadership {
 
 fn runs_worker(member: &Member) -> bool {
     matches!(member.info.role, Role::Worker | Role::Auto)
-}
-
-fn kept(ledger: &Ledger) -> Vec<Arc<starling_core::ledger::KeptEntry>> {
-    ledger.kept.values().cloned().collect()
 }
 
 /// Starts the recording. If that fails, the scheduler works without one.

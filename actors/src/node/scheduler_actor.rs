@@ -6,15 +6,14 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::Hash;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use starling_core::ids::{ClientId, JobId, NodeId, Term, Time, WorkerId};
-use starling_core::ledger::{Entry, KeptEntry, KeptLabels};
+use starling_core::protocol::{ClientMessage, ClientReply, Input, LedgerEntry, Outputs, WorkerMessage, WorkerOrder};
 use starling_core::record::Header;
-use starling_core::scheduler::{Effects, Event, Scheduler, TICK_US};
-use starling_core::wire::{FromClient, FromWorker, Inventory, KeptName, ToClient, ToWorker, WorkerInfo};
+use starling_core::scheduler::{Scheduler, TICK_US};
+use starling_core::wire::{FromClient, FromWorker, Inventory, KeptName, WorkerInfo};
 use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::{Access, Link, Mesh, Offence};
 use starling_runtime::recorder::{Recorder, Recording};
@@ -24,13 +23,13 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::actor_host::NodeActor;
-use super::leader_term::LeaderTerm;
+use super::leader_term::{LeaderTerm, NotLogged};
 use super::loss_bursts::LossBursts;
 use super::serving;
 use super::spans::SchedulerSpans;
 use crate::node_config::NTHREADS_MAX;
 use starling_link::background::spawn_on;
-use starling_link::{Outbox, Welcome, forbidden_to_viewers};
+use starling_link::{Decoding, Encoding, Outbox, Welcome, forbidden_to_viewers};
 
 /// The time in which a client may come back after its link was lost, as long as its node is alive.
 const CLIENT_GRACE: Duration = Duration::from_secs(15);
@@ -42,17 +41,22 @@ pub(crate) enum SchedulerInput {
     /// This node has ceased to lead.
     EndTerm,
     /// The quorum has taken an entry into the ledger in this term, or has not, for this reason.
-    Logged { term: Term, entry: Entry, outcome: Result<(), String> },
+    Logged { term: Term, entry: LedgerEntry, outcome: Result<(), NotLogged> },
     /// A worker has opened a link, and its first message was valid.
-    WorkerLink { info: WorkerInfo, outbox: Outbox<ToWorker>, welcome: oneshot::Sender<(WorkerId, Term)> },
+    WorkerLink {
+        info: WorkerInfo,
+        protocol: u32,
+        outbox: Outbox<WorkerOrder>,
+        welcome: oneshot::Sender<(WorkerId, Term)>,
+    },
     /// Messages from a worker, in order.
-    FromWorker { worker: WorkerId, messages: Vec<FromWorker> },
+    FromWorker { worker: WorkerId, messages: Vec<WorkerMessage> },
     /// A worker's link is closed. The mesh itself closes that of a silent node.
     WorkerLinkClosed { worker: WorkerId, is_silent: bool },
     /// A client, which runs on `node`, has opened a link.
-    ClientLink { node: NodeId, outbox: Outbox<ToClient>, welcome: oneshot::Sender<(ClientId, Term)> },
+    ClientLink { node: NodeId, outbox: Outbox<ClientReply>, welcome: oneshot::Sender<(ClientId, Term)> },
     /// Messages from a client, in order.
-    FromClient { client: ClientId, messages: Vec<FromClient> },
+    FromClient { client: ClientId, messages: Vec<ClientMessage> },
     /// A client's link is closed.
     ClientLinkClosed { client: ClientId },
     /// Membership has declared a node down. If `is_gone` is true, the node has ended and its clients do not come back.
@@ -64,10 +68,9 @@ pub(crate) struct SchedulerTerm {
     pub(crate) term: LeaderTerm,
     pub(crate) header: Header,
     pub(crate) recording: Option<Recording>,
-    /// The detached jobs and data sets of the ledger.
-    pub(crate) kept: Vec<Arc<KeptEntry>>,
-    /// The labels of their tasks.
-    pub(crate) labels: Vec<Arc<KeptLabels>>,
+    pub(crate) mesh: Mesh,
+    /// The contents of the ledger.
+    pub(crate) restored: Vec<Input>,
     /// The nodes whose workers will probably register.
     pub(crate) expected: Vec<NodeId>,
     /// The longest time that the scheduler waits for them.
@@ -93,7 +96,7 @@ pub(crate) struct SchedulerActor {
     /// The id of the next client. No id is used twice.
     next_client: u32,
     /// Reused for each event.
-    effects: Effects,
+    effects: Outputs,
 }
 
 /// The actor's state while its node leads.
@@ -104,6 +107,7 @@ struct LeadingScheduler {
     _recording: Option<Recording>,
     spans: Option<SchedulerSpans>,
     term: LeaderTerm,
+    mesh: Mesh,
     /// Jobs and data sets that the ledger did not take in time, as their clients were told. The quorum may still agree
     /// on them.
     refused_keeps: Vec<RefusedKeep>,
@@ -122,15 +126,15 @@ struct RefusedKeep {
 
 struct WorkerLink {
     node: NodeId,
-    outbox: Outbox<ToWorker>,
+    outbox: Outbox<WorkerOrder>,
     /// Messages that are about to go into the outbox. Empty between inputs.
-    unsent: Vec<ToWorker>,
+    unsent: Vec<WorkerOrder>,
 }
 
 struct ClientLink {
     node: NodeId,
-    outbox: Outbox<ToClient>,
-    unsent: Vec<ToClient>,
+    outbox: Outbox<ClientReply>,
+    unsent: Vec<ClientReply>,
 }
 
 /// The largest number of refused jobs and data sets that the actor remembers.
@@ -157,13 +161,13 @@ impl SchedulerActor {
             disconnected: Vec::new(),
             next_worker: 0,
             next_client: 0,
-            effects: Effects::default(),
+            effects: Outputs::default(),
         }
     }
 
     fn begin_term(&mut self, begin: SchedulerTerm) {
         self.end_term();
-        let SchedulerTerm { term, header, recording, kept, labels, expected, recovery_timeout } = begin;
+        let SchedulerTerm { term, header, recording, mesh, restored, expected, recovery_timeout } = begin;
         // Ids of an earlier scheduler must not name workers of this one.
         self.next_worker = self.next_worker.max(WorkerId::first_of(term.id).0);
         self.started = Instant::now();
@@ -174,15 +178,11 @@ impl SchedulerActor {
             _recording: recording,
             spans: self.spans.clone().map(|spans| SchedulerSpans::new(spans, self.started)),
             term,
+            mesh,
             refused_keeps: Vec::new(),
             recovery,
         });
-        for kept in kept {
-            self.event(Event::Restored(kept));
-        }
-        for labels in labels {
-            self.event(Event::RestoredLabels(labels));
-        }
+        restored.into_iter().for_each(|input| self.event(input));
         self.end_recovery_if_complete();
     }
 
@@ -192,7 +192,7 @@ impl SchedulerActor {
         self.workers.drain().for_each(|(_, link)| link.outbox.close());
         self.clients.drain().for_each(|(_, link)| link.outbox.close());
         self.disconnected.clear();
-        self.effects = Effects::default();
+        self.effects = Outputs::default();
     }
 
     /// The time of a group of events, since reading the clock costs as much as a small event.
@@ -200,21 +200,21 @@ impl SchedulerActor {
         Time(self.started.elapsed().as_micros() as u64)
     }
 
-    fn event(&mut self, event: Event) {
+    fn event(&mut self, event: Input) {
         self.event_at(self.now(), event);
     }
 
-    fn event_at(&mut self, now: Time, event: Event) {
+    fn event_at(&mut self, now: Time, event: Input) {
         let Some(leading) = &mut self.leading else { return };
         if let Some(recorder) = &leading.recorder {
-            recorder.record(now, &event);
+            recorder.record_input(now, &event);
         }
         let Some(spans) = &mut leading.spans else {
-            return leading.machine.handle(now, event, &mut self.effects);
+            return leading.machine.apply(now, event, &mut self.effects);
         };
         let (to_workers, to_clients) = (self.effects.to_workers.len(), self.effects.to_clients.len());
         spans.event(now, &event);
-        leading.machine.handle(now, event, &mut self.effects);
+        leading.machine.apply(now, event, &mut self.effects);
         spans.effects(now, &self.effects.to_workers[to_workers..], &self.effects.to_clients[to_clients..]);
     }
 
@@ -222,10 +222,8 @@ impl SchedulerActor {
         if let Some(link) = self.workers.remove(&worker) {
             tracing::warn!(worker = worker.number(), node = %link.node, reason, "worker lost");
             link.outbox.close();
-            if self.bursts.continues_burst(Instant::now(), is_silent) {
-                self.event(Event::FromWorker { worker, message: FromWorker::LOST_WITHOUT_BLAME });
-            }
-            self.event(Event::WorkerLost { worker });
+            let blames_tasks = !self.bursts.continues_burst(Instant::now(), is_silent);
+            self.event(Input::WorkerLost { worker, blames_tasks });
         }
     }
 
@@ -233,7 +231,7 @@ impl SchedulerActor {
         if let Some(link) = self.clients.remove(&client) {
             link.outbox.close();
         }
-        self.event(Event::ClientLost { client });
+        self.event(Input::ClientLost { client });
     }
 
     /// Ends the recovery once all expected workers have reported, or when its time is over.
@@ -251,7 +249,7 @@ impl SchedulerActor {
         if let Some(leading) = &mut self.leading {
             leading.recovery = None;
         }
-        self.event(Event::Recovered);
+        self.event(Input::Recovered);
     }
 
     fn stop_waiting_for(&mut self, node: NodeId) {
@@ -286,7 +284,8 @@ impl SchedulerActor {
             tracing::warn!(term = leading.term.id.number(), "this node may have lost its quorum: it closes all links");
         }
         for entry in unsent.to_log {
-            self.event(Event::NotLogged { entry, problem: "the scheduler may have lost its quorum".to_owned() });
+            let problem = "the scheduler may have lost its quorum".to_owned();
+            self.event(Input::NotLogged { entry, problem, was_proposed: false });
         }
         let until = Instant::now() + CLIENT_GRACE;
         for (client, link) in self.clients.drain() {
@@ -295,12 +294,11 @@ impl SchedulerActor {
         }
         let workers: Vec<(WorkerId, WorkerLink)> = self.workers.drain().collect();
         for (worker, link) in workers {
-            self.event(Event::FromWorker { worker, message: FromWorker::LOST_WITHOUT_BLAME });
             link.outbox.close();
-            self.event(Event::WorkerLost { worker });
+            self.event(Input::WorkerLost { worker, blames_tasks: false });
         }
         // All links are closed, so nobody could receive these effects.
-        self.effects = Effects::default();
+        self.effects = Outputs { warnings: std::mem::take(&mut self.effects.warnings), ..Outputs::default() };
     }
 
     /// True if this node may speak as the leader at this moment.
@@ -326,7 +324,7 @@ impl SchedulerActor {
         for it in refused_keeps.iter_mut().filter(|it| !it.is_leaving) {
             if ledger.kept.get(&it.name).is_some_and(|there| there.job == it.job) {
                 it.is_leaving = true;
-                self.effects.to_log.push(Entry::Forget(it.name.clone()));
+                self.effects.to_log.push(LedgerEntry::Forget(it.name.clone()));
             }
         }
     }
@@ -338,11 +336,11 @@ impl SchedulerActor {
             return;
         }
         let entries = std::mem::take(&mut self.effects.to_log);
-        let (term, quorum, inbox) = (leading.term.id, leading.term.quorum.clone(), self.inbox.clone());
+        let (term, mesh, inbox) = (leading.term.clone(), leading.mesh.clone(), self.inbox.clone());
         spawn_on(&self.runtime, async move {
             for entry in entries {
-                let outcome = quorum.propose(entry.clone()).await.map_err(|error| error.to_string());
-                inbox.push(SchedulerInput::Logged { term, entry, outcome });
+                let outcome = term.log(&mesh, &entry).await;
+                inbox.push(SchedulerInput::Logged { term: term.id, entry, outcome });
             }
         });
     }
@@ -366,7 +364,7 @@ impl NodeActor for SchedulerActor {
             self.disconnected.extract_if(.., |(until, ..)| *until <= now).map(|(_, client, _)| client).collect();
         gone.into_iter().for_each(|client| self.lose_client(client));
         self.forget_refused_keeps();
-        self.event(Event::Tick);
+        self.event(Input::Tick);
     }
 
     fn input(&mut self, input: SchedulerInput) {
@@ -376,15 +374,15 @@ impl NodeActor for SchedulerActor {
             SchedulerInput::Logged { term, entry, outcome } => {
                 let Some(leading) = self.leading.as_mut().filter(|leading| leading.term.id == term) else { return };
                 match (&entry, &outcome) {
-                    (Entry::Keep(kept), Err(_)) if leading.refused_keeps.len() < REFUSED_KEEPS_MAX => {
+                    (LedgerEntry::Keep(kept), Err(_)) if leading.refused_keeps.len() < REFUSED_KEEPS_MAX => {
                         leading.refused_keeps.push(RefusedKeep {
                             name: kept.name.clone(),
                             job: kept.job,
                             is_leaving: false,
                         });
                     }
-                    (Entry::Forget(name), Ok(())) => leading.refused_keeps.retain(|it| it.name != *name),
-                    (Entry::Forget(name), Err(_)) => {
+                    (LedgerEntry::Forget(name), Ok(())) => leading.refused_keeps.retain(|it| it.name != *name),
+                    (LedgerEntry::Forget(name), Err(_)) => {
                         leading
                             .refused_keeps
                             .iter_mut()
@@ -394,11 +392,11 @@ impl NodeActor for SchedulerActor {
                     _ => {}
                 }
                 self.event(match outcome {
-                    Ok(()) => Event::Logged(entry),
-                    Err(problem) => Event::NotLogged { entry, problem },
+                    Ok(()) => Input::Logged(entry),
+                    Err(NotLogged { problem, was_proposed }) => Input::NotLogged { entry, problem, was_proposed },
                 });
             }
-            SchedulerInput::WorkerLink { info, outbox, welcome } => {
+            SchedulerInput::WorkerLink { info, protocol, outbox, welcome } => {
                 let Some(term) = self.leading.as_ref().map(|leading| leading.term.id) else { return };
                 let worker = WorkerId(self.next_worker);
                 // An error means that the worker has gone, and its link with it.
@@ -408,13 +406,16 @@ impl NodeActor for SchedulerActor {
                 self.next_worker += 1;
                 tracing::info!(worker = worker.number(), node = %info.node, name = %info.name, nthreads = info.nthreads, "worker joined");
                 self.workers.insert(worker, WorkerLink { node: info.node, outbox, unsent: Vec::new() });
-                self.event(Event::WorkerJoined { worker, info });
+                self.event(Input::WorkerJoined { worker, info, protocol });
             }
             SchedulerInput::FromWorker { worker, messages } => {
                 let now = self.now();
                 for message in messages {
-                    let is_all = matches!(&message, FromWorker::Inventory(Inventory { is_last: true, .. }));
-                    self.event_at(now, Event::FromWorker { worker, message });
+                    let is_all = matches!(
+                        &message,
+                        WorkerMessage::Released(FromWorker::Inventory(Inventory { is_last: true, .. }))
+                    );
+                    self.event_at(now, Input::FromWorker { worker, message });
                     if let Some(node) = self.workers.get(&worker).map(|link| link.node).filter(|_| is_all) {
                         self.stop_waiting_for(node);
                     }
@@ -431,12 +432,12 @@ impl NodeActor for SchedulerActor {
                 }
                 self.next_client += 1;
                 self.clients.insert(client, ClientLink { node, outbox, unsent: Vec::new() });
-                self.event(Event::ClientJoined { client });
+                self.event(Input::ClientJoined { client });
             }
             SchedulerInput::FromClient { client, messages } => {
                 let now = self.now();
                 for message in messages {
-                    self.event_at(now, Event::FromClient { client, message });
+                    self.event_at(now, Input::FromClient { client, message });
                 }
             }
             SchedulerInput::ClientLinkClosed { client } => {
@@ -471,6 +472,7 @@ impl NodeActor for SchedulerActor {
                 self.input(SchedulerInput::ClientLinkClosed { client });
             }
         }
+        self.effects.warnings.drain(..).for_each(|warning| tracing::warn!(warning));
         self.log();
     }
 }
@@ -480,14 +482,14 @@ trait BatchedLink<M> {
     fn parts(&mut self) -> (&Outbox<M>, &mut Vec<M>);
 }
 
-impl BatchedLink<ToWorker> for WorkerLink {
-    fn parts(&mut self) -> (&Outbox<ToWorker>, &mut Vec<ToWorker>) {
+impl BatchedLink<WorkerOrder> for WorkerLink {
+    fn parts(&mut self) -> (&Outbox<WorkerOrder>, &mut Vec<WorkerOrder>) {
         (&self.outbox, &mut self.unsent)
     }
 }
 
-impl BatchedLink<ToClient> for ClientLink {
-    fn parts(&mut self) -> (&Outbox<ToClient>, &mut Vec<ToClient>) {
+impl BatchedLink<ClientReply> for ClientLink {
+    fn parts(&mut self) -> (&Outbox<ClientReply>, &mut Vec<ClientReply>) {
         (&self.outbox, &mut self.unsent)
     }
 }
@@ -521,15 +523,26 @@ fn send_grouped<K: Copy + Eq + Hash, M: Serialize + Send + 'static>(
 
 /// Serves a worker's link until it is closed.
 pub(crate) async fn serve_worker(link: Link, mut info: WorkerInfo, mesh: &Mesh, inbox: Inbox<SchedulerInput>) {
-    let node = link.peer;
+    let (node, protocol) = (link.peer, link.protocol());
     serving::pace_registration(&link).await;
     info.nthreads = info.nthreads.clamp(1, NTHREADS_MAX);
     let outbox = Outbox::new();
     let (welcome, worker) = oneshot::channel();
-    inbox.extend_when_free([SchedulerInput::WorkerLink { info, outbox: outbox.clone(), welcome }]).await;
+    inbox.extend_when_free([SchedulerInput::WorkerLink { info, protocol, outbox: outbox.clone(), welcome }]).await;
     let Ok((worker, term)) = worker.await else { return };
-    let input = |messages| SchedulerInput::FromWorker { worker, messages };
-    serving::serve(link, term, Welcome::Worker { worker, term }, &outbox, &inbox, |_| false, input).await;
+    let input = |messages| Some(SchedulerInput::FromWorker { worker, messages });
+    let codec = (Encoding::of_protocol(protocol), Decoding::of_protocol(protocol));
+    serving::serve_while_allowed(
+        link,
+        codec,
+        term,
+        Welcome::Worker { worker, term },
+        &outbox,
+        &inbox,
+        |_| false,
+        input,
+    )
+    .await;
     inbox.push(SchedulerInput::WorkerLinkClosed { worker, is_silent: mesh.member(node).is_none() });
 }
 
@@ -544,7 +557,7 @@ pub(crate) async fn serve_client(link: Link, mut name: String, inbox: Inbox<Sche
     tracing::info!(client = client.0, peer = %link.peer, name, "client connected");
     let kinds = Tasks::linked().infos();
     let (account, is_viewer) = (link.rx.account().clone(), link.access() < Access::Client);
-    let input = |messages: Vec<FromClient>| {
+    let input = |messages: Vec<ClientMessage>| {
         if is_viewer && let Some(action) = messages.iter().find_map(forbidden_to_viewers) {
             account
                 .report(Offence::Refused, &format_args!("a viewer ticket does not allow {action}: the link is closed"));
@@ -552,8 +565,10 @@ pub(crate) async fn serve_client(link: Link, mut name: String, inbox: Inbox<Sche
         }
         Some(SchedulerInput::FromClient { client, messages })
     };
+    let codec = (Encoding::of_protocol(link.protocol()), Decoding::of_protocol(link.protocol()));
     serving::serve_while_allowed(
         link,
+        codec,
         term,
         Welcome::Client { client, term, kinds },
         &outbox,
@@ -566,15 +581,19 @@ pub(crate) async fn serve_client(link: Link, mut name: String, inbox: Inbox<Sche
 }
 
 /// True for the small messages of a client that cause much work or a large answer, and that no task waits for.
-fn is_question(message: &FromClient) -> bool {
+fn is_question(message: &ClientMessage) -> bool {
     matches!(
         message,
-        FromClient::OpenJob { .. }
-            | FromClient::Jobs { .. }
-            | FromClient::Kept { .. }
-            | FromClient::Query { .. }
-            | FromClient::Explain { .. }
-            | FromClient::TaskStream { .. }
-            | FromClient::Rebalance { .. }
+        ClientMessage::Shares { .. }
+            | ClientMessage::Demand { .. }
+            | ClientMessage::Released(
+                FromClient::OpenJob { .. }
+                    | FromClient::Jobs { .. }
+                    | FromClient::Kept { .. }
+                    | FromClient::Query { .. }
+                    | FromClient::Explain { .. }
+                    | FromClient::TaskStream { .. }
+                    | FromClient::Rebalance { .. }
+            )
     )
 }

@@ -6,7 +6,7 @@ use starling_core::ids::Term;
 use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::{Budget, Link};
 
-use starling_link::{MessageReceiver, Outbox, Welcome, encode_one, next_messages};
+use starling_link::{Decoding, Encoding, MessageReceiver, Outbox, Welcome, encode_one, next_messages};
 
 /// The number of requests that a new link to an actor costs.
 const REGISTRATION_UNITS: usize = 20;
@@ -31,12 +31,14 @@ pub(super) async fn serve<Said, Heard, I>(
     Said: Serialize + Send + 'static,
     Heard: DeserializeOwned,
 {
-    serve_while_allowed(link, term, welcome, outbox, inbox, is_question, |messages| Some(input(messages))).await;
+    let codec = (Encoding::plain(), Decoding::plain());
+    serve_while_allowed(link, codec, term, welcome, outbox, inbox, is_question, |messages| Some(input(messages))).await;
 }
 
-/// As [`serve`], and closes the link when `input` refuses messages.
+/// As [`serve`], in this encoding, and closes the link when `input` refuses messages.
 pub(super) async fn serve_while_allowed<Said, Heard, I>(
     link: Link,
+    (encoding, decoding): (Encoding<Said>, Decoding<Heard>),
     term: Term,
     welcome: Welcome,
     outbox: &Outbox<Said>,
@@ -51,9 +53,9 @@ pub(super) async fn serve_while_allowed<Said, Heard, I>(
     // The message may name all tasks, and the link may last long.
     drop(welcome);
     if link.tx.send(frame).await.is_ok() {
-        outbox.start(link.tx, term);
+        outbox.start_in(encoding, link.tx, term);
         let account = link.rx.account().clone();
-        let mut messages = MessageReceiver::new(link.rx, term);
+        let mut messages = MessageReceiver::new_in(decoding, link.rx, term);
         while let Some(messages) = next_messages(&mut messages, link.peer).await {
             let questions = messages.iter().filter(|message| is_question(message)).count();
             if questions > 0 {

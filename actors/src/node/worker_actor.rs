@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use starling_core::failure::FailureCause;
 use starling_core::fixed::{FixedMap, FixedSet};
 use starling_core::ids::{Attempt, NodeId, TaskId, Time, WorkerId};
+use starling_core::protocol::{WorkerEffect, WorkerEffects, WorkerEvent, WorkerMessage, WorkerOrder};
 use starling_core::registry::Holding;
-use starling_core::wire::{FromWorker, ToWorker, WorkerStatus};
+use starling_core::wire::{FromWorker, WorkerStatus};
 use starling_core::worker::{Effect, Event, Execution, Outcome, PinChange, TICK_US, Worker};
 use starling_runtime::deep::on_deep_stack;
 use starling_runtime::executor::Executor;
@@ -42,9 +43,9 @@ const SOUGHT_AT_MAX: usize = 4;
 /// The inputs of [`WorkerActor`].
 pub(crate) enum WorkerInput {
     /// The worker is registered at a scheduler, which gets its messages by this outbox.
-    Registered { outbox: Outbox<FromWorker> },
+    Registered { outbox: Outbox<WorkerMessage> },
     /// Messages from the scheduler, in order.
-    FromScheduler(Vec<ToWorker>),
+    FromScheduler(Vec<WorkerOrder>),
     /// An event of the machine, such as the end of an execution or a fetch.
     Event(Event),
     /// An output begins or ceases to stand for state on this node.
@@ -75,14 +76,14 @@ pub(crate) struct WorkerActor {
     /// Notified when the scheduler has let this worker go.
     leave: Arc<Notify>,
     /// `None` while there is no scheduler.
-    outbox: Option<Outbox<FromWorker>>,
+    outbox: Option<Outbox<WorkerMessage>>,
     /// The last known state of the worker's memory and threads.
     status: WorkerStatus,
     /// The effects of the last events. The list is reused.
-    effects: Vec<Effect>,
+    effects: WorkerEffects,
     /// An empty list that takes the place of `effects` while these are performed.
-    spare: Vec<Effect>,
-    to_scheduler: Vec<FromWorker>,
+    spare: WorkerEffects,
+    to_scheduler: Vec<WorkerMessage>,
     /// True if a message in `to_scheduler` must not wait for others.
     is_urgent: bool,
     /// True while a [`WorkerInput::Flush`] is due.
@@ -117,8 +118,8 @@ impl WorkerActor {
             leave: Arc::default(),
             outbox: None,
             status: WorkerStatus::default(),
-            effects: Vec::new(),
-            spare: Vec::new(),
+            effects: WorkerEffects::default(),
+            spare: WorkerEffects::default(),
             to_scheduler: Vec::new(),
             is_urgent: false,
             is_flush_due: false,
@@ -144,7 +145,7 @@ impl WorkerActor {
         if let Some(spans) = &mut self.spans {
             spans.event(now, &event);
         }
-        self.machine.handle(now, event, &mut self.effects);
+        self.machine.apply(now, WorkerEvent::Released(event), &mut self.effects);
     }
 
     /// The time of a group of events, since reading the clock costs as much as a small event.
@@ -273,9 +274,9 @@ impl WorkerActor {
         match effect {
             Effect::ToScheduler(message) => {
                 self.is_urgent |= !matches!(message, FromWorker::Finished { .. }) || !self.is_tiny();
-                self.to_scheduler.push(message);
+                self.to_scheduler.push(message.into());
             }
-            Effect::ToSchedulerSoon(message) => self.to_scheduler.push(message),
+            Effect::ToSchedulerSoon(message) => self.to_scheduler.push(message.into()),
             Effect::Fetch { from, node, tasks } => self.fetch(from, node, tasks),
             Effect::Execute(execution) => self.execute(execution),
             Effect::TakeBack { task, attempt } => {
@@ -381,12 +382,12 @@ impl NodeActor for WorkerActor {
             WorkerInput::FromScheduler(messages) => {
                 let now = self.now();
                 for message in messages {
-                    self.machine.handle(now, Event::FromScheduler(message), &mut self.effects);
+                    self.machine.apply(now, WorkerEvent::FromScheduler(message), &mut self.effects);
                 }
             }
             WorkerInput::Event(Event::Status(status)) => self.on_status(status),
             WorkerInput::Event(event) => self.event(event),
-            WorkerInput::Pin(change) => self.machine.change_pin(change, &mut self.effects),
+            WorkerInput::Pin(change) => self.machine.apply(self.now(), WorkerEvent::Pin(change), &mut self.effects),
             WorkerInput::Put { task, value, answer } => {
                 // An error means that the peer waits no longer.
                 let _ = answer.send(self.put(task, value));
@@ -410,10 +411,16 @@ impl NodeActor for WorkerActor {
         let mut effects = std::mem::take(&mut self.spare);
         let mut freed = Vec::new();
         // Performing an effect may produce further ones.
-        while !self.effects.is_empty() {
+        while !self.effects.0.is_empty() {
             std::mem::swap(&mut effects, &mut self.effects);
-            for effect in effects.drain(..) {
-                self.perform_one(effect, &mut freed);
+            for effect in effects.0.drain(..) {
+                match effect {
+                    WorkerEffect::Released(effect) => self.perform_one(effect, &mut freed),
+                    WorkerEffect::ToScheduler(message) => {
+                        self.is_urgent = true;
+                        self.to_scheduler.push(message);
+                    }
+                }
             }
         }
         self.spare = effects;

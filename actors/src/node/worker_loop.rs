@@ -16,7 +16,8 @@ use super::worker_actor;
 use crate::node_config::Stopped;
 use starling_client::{NodeClient, NodeError, RegistrationListener};
 use starling_link::{
-    Hello, Leaders, LinkRefusal, MessageReceiver, Outbox, Welcome, join_any, kinds_to_compare, next_messages,
+    Decoding, Encoding, Hello, Leaders, LinkRefusal, MessageReceiver, Outbox, Welcome, join_any, kinds_to_compare,
+    next_messages,
 };
 
 /// The longest time of one search for a scheduler, after one was lost.
@@ -187,10 +188,11 @@ impl WorkerLoop {
     async fn serve(&self, RegisteredLink { link, term }: RegisteredLink) {
         use worker_actor::WorkerInput;
         let outbox = Outbox::new();
-        outbox.start(link.tx, term);
+        let protocol = link.protocol();
+        outbox.start_in(Encoding::of_protocol(protocol), link.tx, term);
         self.inbox.extend_when_free([WorkerInput::Registered { outbox: outbox.clone() }]).await;
         self.registered.send_replace(true);
-        let mut messages = MessageReceiver::new(link.rx, term);
+        let mut messages = MessageReceiver::new_in(Decoding::of_protocol(protocol), link.rx, term);
         let reading = async {
             while let Some(messages) = next_messages(&mut messages, link.peer).await {
                 self.inbox.extend_when_free([WorkerInput::FromScheduler(messages)]).await;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use futures::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use starling_core::ids::{JobId, NodeId, TaskId, Term};
+use starling_core::protocol::ClientMessage;
 use starling_core::wire::FromClient;
 use starling_link::{Hello, Welcome, encode_one, frame_with};
 use starling_runtime::mesh::{Link, Mesh, Multiaddr};
@@ -155,7 +156,7 @@ impl FaultyMember {
     async fn repeat(&self, message: impl Fn(u64) -> FromClient) -> Option<()> {
         let (link, term) = self.register().await?;
         for number in 0.. {
-            link.tx.send(frame_with(term, &message(number)).ok()?).await.ok()?;
+            link.tx.send(frame_with(term, &ClientMessage::Released(message(number))).ok()?).await.ok()?;
         }
         None
     }

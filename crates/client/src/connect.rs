@@ -8,6 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use starling_core::directory::NodeInfo;
 use starling_core::ids::{JobId, NodeId, Term};
+use starling_core::protocol::{ClientMessage, ClientReply};
 use starling_core::wire::{FromClient, ToClient};
 use starling_remote::Actors;
 use starling_runtime::command::command_name;
@@ -21,8 +22,8 @@ use super::cluster_error::ClusterError;
 use super::job::{Connection, EmbeddedNodes, JobClient, NO_JOB};
 use starling_link::background::spawn;
 use starling_link::{
-    DirectoryLink, Hello, LeaderRoute, Leaders, LinkRefusal, MessageReceiver, Welcome, frame_with, remote_actors,
-    why_nobody_leads,
+    Decoding, DirectoryLink, Encoding, Hello, LeaderRoute, Leaders, LinkRefusal, MessageReceiver, Welcome, frame_in,
+    remote_actors, why_nobody_leads,
 };
 
 /// The longest time in which the scheduler has to open a job.
@@ -91,13 +92,14 @@ pub(super) async fn open(
     let mut connected = connected;
     let for_tasks = matches!(hold, MeshHold::Nodes);
     if for_tasks {
-        connected.send(&FromClient::ForTasks).await.map_err(lost)?;
+        connected.send(FromClient::ForTasks).await.map_err(lost)?;
     }
     let open = FromClient::OpenJob { name: name.clone(), token: 0 };
     let (job, early) = connected.open_job(mesh, open).await.map_err(lost)?;
 
     let kinds = kinds.into_iter().map(|kind| kind.kind).collect();
     let client = JobClient::new(job, mesh.clone(), actors.clone(), kinds, matches!(hold, MeshHold::Own { .. }));
+    client.set_protocol(connected.protocol);
     client.handle(early);
     let route =
         LeaderRoute { mesh: mesh.clone(), leaders: leaders.clone(), search_timeout, runtime: Handle::current() };
@@ -146,25 +148,30 @@ async fn no_scheduler(mesh: &Mesh, at: &str, error: Option<MeshError>) -> Cluste
 struct SchedulerLink {
     peer: NodeId,
     term: Term,
+    protocol: u32,
     tx: LinkSender,
-    messages: MessageReceiver<ToClient>,
+    messages: MessageReceiver<ClientReply>,
 }
 
 impl SchedulerLink {
     fn new(link: Link, term: Term) -> SchedulerLink {
-        SchedulerLink { peer: link.peer, term, tx: link.tx, messages: MessageReceiver::new(link.rx, term) }
+        let protocol = link.protocol();
+        let messages = MessageReceiver::new_in(Decoding::of_protocol(protocol), link.rx, term);
+        SchedulerLink { peer: link.peer, term, protocol, tx: link.tx, messages }
     }
 
-    async fn send(&self, message: &FromClient) -> Result<(), String> {
-        let frame = frame_with(self.term, message).map_err(|error| error.to_string())?;
+    /// Sends a message, unless the scheduler's protocol lacks it.
+    async fn send(&self, message: impl Into<ClientMessage>) -> Result<(), String> {
+        let frame = frame_in(&Encoding::of_protocol(self.protocol), self.term, message.into());
+        let Some(frame) = frame.map_err(|error| error.to_string())? else { return Ok(()) };
         self.tx.send(frame).await.map_err(|error| error.to_string())
     }
 
     /// Opens or resumes a job. Returns the job's id, and the messages about workers that came before the answer.
     /// A viewer has no job, and gets these messages by an empty question.
-    async fn open_job(&mut self, mesh: &Mesh, message: FromClient) -> Result<(JobId, Vec<ToClient>), String> {
+    async fn open_job(&mut self, mesh: &Mesh, message: FromClient) -> Result<(JobId, Vec<ClientReply>), String> {
         let is_viewer = mesh.access() == Access::Viewer;
-        self.send(&if is_viewer { FromClient::WhoHas { token: 0, tasks: Vec::new() } } else { message }).await?;
+        self.send(if is_viewer { FromClient::WhoHas { token: 0, tasks: Vec::new() } } else { message }).await?;
         let opened = timeout(JOB_TIMEOUT, job_opened(&mut self.messages, self.peer)).await.ok().flatten();
         opened.ok_or_else(|| "it did not open a job".to_owned())
     }
@@ -202,9 +209,9 @@ impl JobLink {
 
     /// Serves both directions of a link until it is closed. Returns the reason, or `None` if the client is gone.
     async fn serve(&self, connected: SchedulerLink) -> Option<String> {
-        let SchedulerLink { peer, term, tx, mut messages } = connected;
+        let SchedulerLink { peer, term, protocol, tx, mut messages } = connected;
         let closing = tx.clone();
-        let sending = JobClient::send_queued(Weak::clone(&self.client), tx, term);
+        let sending = JobClient::send_queued(Weak::clone(&self.client), tx, term, protocol);
         let sending = spawn(lose_on_panic(Weak::clone(&self.client), sending.boxed()));
         let reading = async {
             loop {
@@ -257,16 +264,17 @@ impl JobLink {
 
     async fn resume(&self, mut connected: SchedulerLink) -> Result<Option<SchedulerLink>, String> {
         if self.for_tasks {
-            connected.send(&FromClient::ForTasks).await?;
+            connected.send(FromClient::ForTasks).await?;
         }
         if let Some(offer) = self.client.upgrade().and_then(|client| client.offer_to_resend()) {
-            connected.send(&offer).await?;
+            connected.send(offer).await?;
         }
         let resume = FromClient::Resume { token: 0, job: self.job, name: self.name.clone() };
         let (_, early) = connected.open_job(&self.route.mesh, resume).await?;
         let Some(client) = self.client.upgrade() else { return Ok(None) };
+        client.set_protocol(connected.protocol);
         for message in client.resume(early) {
-            connected.send(&message).await?;
+            connected.send(message).await?;
         }
         Ok(Some(connected))
     }
@@ -274,14 +282,14 @@ impl JobLink {
 
 /// Waits for the answer to the request for a job. Returns the job's id, and the messages about workers that came
 /// before.
-async fn job_opened(messages: &mut MessageReceiver<ToClient>, peer: NodeId) -> Option<(JobId, Vec<ToClient>)> {
+async fn job_opened(messages: &mut MessageReceiver<ClientReply>, peer: NodeId) -> Option<(JobId, Vec<ClientReply>)> {
     let mut early = Vec::new();
     loop {
         let mut opened = None;
         for message in messages.recv(peer).await.ok()?? {
             match message {
-                ToClient::JobOpened { job, .. } => opened = Some(job),
-                ToClient::WhoHas { token: 0, .. } => opened = Some(NO_JOB),
+                ClientReply::Released(ToClient::JobOpened { job, .. }) => opened = Some(job),
+                ClientReply::Released(ToClient::WhoHas { token: 0, .. }) => opened = Some(NO_JOB),
                 other => early.push(other),
             }
         }

@@ -11,9 +11,9 @@ use crate::coordination::{Coordinator, FromSession, SessionId};
 use crate::directory::{ActorSpec, Directory, FromNode, NodeInfo, Placement, Restart};
 use crate::ids::{Attempt, ClientId, JobId, KindId, NodeId, TaskId, Term, Time, WorkerId};
 use crate::ledger::{Entry, Ledger};
+use crate::protocol::{ClientMessage, Envelope, Input, Outputs, V11, WorkerMessage, WorkerOrder};
 use crate::record::{Encoder, Header, Item, Reader};
 use crate::registry::{Delta, Digest, Registry};
-use crate::scheduler::Event;
 use crate::spec::{Amount, TaskOptions, TaskSpec};
 use crate::wire::{Assignment, FromClient, FromWorker, InputAt, KindInfo, Priority, ToWorker, WorkerInfo};
 use crate::worker::{Effect, Outcome, Worker};
@@ -33,10 +33,10 @@ fn task(index: u32) -> TaskId {
 #[derive(Serialize, Deserialize)]
 enum SchedulerStep {
     WorkerJoins(u8, WorkerInfo),
-    Worker(u8, FromWorker),
+    Worker(u8, WorkerMessage),
     WorkerLost(u8),
     ClientJoins(u8),
-    Client(u8, FromClient),
+    Client(u8, ClientMessage),
     ClientLost(u8),
     /// The worker of the oldest assignment finishes it, with an output of this size.
     Finish(u64),
@@ -59,36 +59,40 @@ fn header(has_ledger: bool) -> Header {
     Header { config, term, first_job, has_ledger, started_unix_ms: 0 }
 }
 
-fn run_scheduler(bytes: &[u8], mut observe: impl FnMut(Time, &Event)) {
+fn run_scheduler(bytes: &[u8], mut observe: impl FnMut(Time, &Input)) {
     let Some((first, steps)) = bytes.split_first() else { return };
-    let (mut machine, mut effects, mut now) = (header(first % 2 == 1).scheduler(), scheduler::Effects::default(), 0);
+    let (mut machine, mut effects, mut now) = (header(first % 2 == 1).scheduler(), Outputs::default(), 0);
     let (worker_id, client_id) = (|number: u8| WorkerId(number.into()), |number: u8| ClientId(number.into()));
     for step in sequence(steps) {
         let event = match step {
-            SchedulerStep::WorkerJoins(id, info) => Event::WorkerJoined { worker: worker_id(id), info },
-            SchedulerStep::Worker(id, message) => Event::FromWorker { worker: worker_id(id), message },
-            SchedulerStep::WorkerLost(id) => Event::WorkerLost { worker: worker_id(id) },
-            SchedulerStep::ClientJoins(id) => Event::ClientJoined { client: client_id(id) },
-            SchedulerStep::Client(id, message) => Event::FromClient { client: client_id(id), message },
-            SchedulerStep::ClientLost(id) => Event::ClientLost { client: client_id(id) },
+            SchedulerStep::WorkerJoins(id, info) => Input::WorkerJoined { worker: worker_id(id), info, protocol: V11 },
+            SchedulerStep::Worker(id, message) => Input::FromWorker { worker: worker_id(id), message },
+            SchedulerStep::WorkerLost(id) => Input::WorkerLost { worker: worker_id(id), blames_tasks: true },
+            SchedulerStep::ClientJoins(id) => Input::ClientJoined { client: client_id(id) },
+            SchedulerStep::Client(id, message) => Input::FromClient { client: client_id(id), message },
+            SchedulerStep::ClientLost(id) => Input::ClientLost { client: client_id(id) },
             SchedulerStep::Finish(nbytes) => {
-                let mut assignments = effects.to_workers.extract_if(.., |sent| matches!(sent.1, ToWorker::Compute(_)));
-                let Some((worker, ToWorker::Compute(Assignment { task, attempt, .. }))) = assignments.next() else {
+                let mut assignments = effects
+                    .to_workers
+                    .extract_if(.., |sent| matches!(sent.1, WorkerOrder::Released(ToWorker::Compute(_))));
+                let Some((worker, WorkerOrder::Released(ToWorker::Compute(Assignment { task, attempt, .. })))) =
+                    assignments.next()
+                else {
                     continue;
                 };
                 let message = FromWorker::Finished { task, attempt, nbytes, run_us: nbytes, inline: None };
-                Event::FromWorker { worker, message }
+                Input::FromWorker { worker, message: message.into() }
             }
             SchedulerStep::Logged if effects.to_log.is_empty() => continue,
-            SchedulerStep::Logged => Event::Logged(effects.to_log.remove(0)),
-            SchedulerStep::Recovered => Event::Recovered,
+            SchedulerStep::Logged => Input::Logged(effects.to_log.remove(0)),
+            SchedulerStep::Recovered => Input::Recovered,
             SchedulerStep::Wait(units) => {
                 now += u64::from(units) * WAIT_US;
-                Event::Tick
+                Input::Tick
             }
         };
         observe(Time(now), &event);
-        machine.handle(Time(now), event, &mut effects);
+        machine.apply(Time(now), event, &mut effects);
         machine.check_invariants();
     }
 }
@@ -116,7 +120,7 @@ fn scheduler_sessions() -> Vec<Vec<u8>> {
     let others: Vec<_> = of_clients.chain(of_workers).collect();
     let mut samples = Vec::new();
     for (first, [open, submit]) in (0..).zip(beginnings) {
-        let start = [ClientJoins(0), joins(0), joins(1), Client(0, open), Client(0, submit), Recovered];
+        let start = [ClientJoins(0), joins(0), joins(1), Client(0, open.into()), Client(0, submit.into()), Recovered];
         let run = [Finish(10), Finish(1 << 30), Logged, Wait(1), Finish(10), WorkerLost(0), Finish(10), ClientLost(0)];
         let sound: Vec<_> = start.into_iter().chain(run).collect();
         samples.extend(sessions(&sound, &others).into_iter().map(|steps| [vec![first], steps].concat()));
@@ -129,7 +133,9 @@ decoder!(
     "scheduler",
     scheduler_sessions().iter().map(|session| {
         let mut events = Vec::new();
-        run_scheduler(session, |now, event| events.push(Item::Event(now, event.clone())));
+        run_scheduler(session, |now, input| {
+            events.extend(input.clone().into_v10().map(|event| Item::Event(now, event)))
+        });
         record_of(&header(false), &events)
     })
 );

@@ -97,7 +97,9 @@ pub struct Ledger {
 }
 
 /// Reads the last field of an encoded value, or returns its default if the bytes end before it.
-fn read_or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(bytes: D) -> Result<T, D::Error> {
+pub(crate) fn read_or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    bytes: D,
+) -> Result<T, D::Error> {
     Ok(T::deserialize(bytes).unwrap_or_default())
 }
 

@@ -1,6 +1,6 @@
 //! The pure part of Starling: the decisions of a cluster, without clock, network or threads.
 //!
-//! [`scheduler::Scheduler`] and [`worker::Worker`] are deterministic machines: `handle(now, event, &mut effects)` takes
+//! [`scheduler::Scheduler`] and [`worker::Worker`] are deterministic machines: `apply(now, event, &mut effects)` takes
 //! an event and appends effects, and the same events give the same effects. Time, identity and randomness are
 //! arguments. This crate has no clock, no async runtime, no threads and no maps in random order; its `clippy.toml` and
 //! `Cargo.toml` enforce that.
@@ -9,7 +9,8 @@
 //! - [`spec`]: the description of a task ([`spec::TaskSpec`]).
 //! - [`graph`]: a named task graph, checked before it is sent; [`order`]: the order in which tasks should run.
 //! - [`label`]: names that tasks go by in place of their function's.
-//! - [`wire`]: the messages between client, scheduler and worker, and the protocol's version.
+//! - [`wire`]: the released messages between client, scheduler and worker, and the protocol's version; [`protocol`]:
+//!   the envelopes around them, which have all later messages.
 //! - [`failure`]: the reasons why a task has no result; [`explain`]: the reasons why it does not run.
 //! - [`task_state`]: the states of a task; [`task_stream`]: the tasks that ran, with worker and time.
 //! - [`ledger`]: the state that a quorum of nodes keeps for later schedulers; [`election`]: the choice of voters and
@@ -27,7 +28,6 @@ pub mod coordination;
 pub mod directory;
 pub mod election;
 pub mod explain;
-mod extension;
 pub mod failure;
 pub mod fixed;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -37,6 +37,7 @@ pub mod ids;
 pub mod label;
 pub mod ledger;
 pub mod order;
+pub mod protocol;
 pub mod query;
 pub mod record;
 pub mod registry;

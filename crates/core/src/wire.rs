@@ -3,6 +3,9 @@
 //! Messages travel in batches (`Vec`s of these types). They are postcard-encoded when they leave the process, and moved
 //! as they are when they do not. The machines ignore or refuse a message that they did not expect, and never assert on
 //! one.
+//!
+//! These types are released, and do not grow. Since protocol 11, links carry them inside envelopes that have the later
+//! messages.
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,9 +25,7 @@ use crate::task_stream::StreamPage;
 
 /// The version of the messages between nodes. A node also speaks the version before, with a peer that is not upgraded
 /// yet. Nodes that are further apart refuse each other at admission.
-///
-/// Recordings contain messages, so a later version only adds variants at the end of enums.
-pub const PROTOCOL_VERSION: u32 = 10;
+pub const PROTOCOL_VERSION: u32 = 11;
 
 /// The largest encoded result, in bytes, that is sent with the task's completion. Larger results are fetched from their
 /// worker.
@@ -84,9 +85,8 @@ pub enum FromClient {
     },
     /// Reports values that the client has put on workers. They count as outputs that the client wants.
     ///
-    /// Without any values, it says that this client may be able to send its values again. The scheduler then asks for
-    /// a needed value that no worker has by [`ToClient::Recomputing`], and tasks wait for it. The answer is this message
-    /// with the value's index, and without holders if the client does not have the value either.
+    /// Without any values, it says that this client may be able to send its values again when the scheduler asks for them
+    /// by [`ToClient::Recomputing`].
     Scattered {
         /// The values' job.
         job: JobId,

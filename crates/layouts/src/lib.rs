@@ -26,7 +26,7 @@ pub fn assert_layouts(name: &str, layouts: impl IntoIterator<Item = BTreeSet<Str
     let present = layouts.into_iter().flatten().collect();
     let updated = update(&text, &present, PROTOCOL_VERSION).unwrap_or_else(|broken| {
         panic!(
-            "nodes of the previous protocol need these layouts of {}. Restore them and append a variant instead, or \
+            "nodes of the previous protocol need these layouts of {}. Restore them and add a variant to an envelope instead, or \
              edit the file if only names have changed:\n{}",
             path.display(),
             broken.join("\n")

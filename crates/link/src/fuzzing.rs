@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 use starling_core::ids::{NodeId, Term};
+use starling_core::protocol::{ClientReply, V11};
 use starling_core::wire::ToClient;
 use starling_core::{coordination, directory};
 use starling_fuzzing::{decoder, encode, invent_encoded, round_trip};
 use starling_runtime::mesh::AccessReport;
 
 use crate::message_receiver::{strip_term, take_messages};
-use crate::{DashboardAddress, DataReport, Hello, LogLine, NodeStatus, Welcome, WorkerVitals};
+use crate::{DashboardAddress, DataReport, Decoding, Hello, LogLine, NodeStatus, Welcome, WorkerVitals};
 
 decoder!(greetings, "nodes", [invent_encoded::<Hello>(), invent_encoded::<Welcome>()].concat());
 
@@ -51,7 +52,6 @@ decoder!(
 
 fn answers_of_leaders(bytes: &[u8]) {
     match round_trip(bytes) {
-        Some(ToClient::Report { report, .. }) => drop((report.as_demand(), report.as_shares())),
         Some(ToClient::Failed { failure, .. }) => drop(failure.to_string()),
         Some(ToClient::Explained { explanation, .. }) => drop(explanation.to_string()),
         _ => {}
@@ -60,14 +60,19 @@ fn answers_of_leaders(bytes: &[u8]) {
     round_trip::<directory::ToNode>(bytes);
 }
 
-decoder!(frames, "nodes", invent_encoded::<ToClient>().chunks(3).map(|it| [encode(&Term(1)), it.concat()].concat()));
+decoder!(frames, "nodes", {
+    let messages = [invent_encoded::<ToClient>(), invent_encoded::<ClientReply>()].concat();
+    messages.chunks(3).map(|it| [encode(&Term(1)), it.concat()].concat()).collect::<Vec<_>>()
+});
 
 fn frames(bytes: &[u8]) {
     let peer = NodeId::default();
-    let Ok(mut rest) = strip_term(&Bytes::copy_from_slice(bytes), Term(1), peer) else { return };
-    while !rest.is_empty() {
-        let before = rest.len();
-        let Ok(messages) = take_messages::<ToClient>(&mut rest, peer) else { return };
-        assert!(!messages.is_empty() && rest.len() + messages.len() <= before);
+    for decoding in [10, V11].map(Decoding::<ClientReply>::of_protocol) {
+        let Ok(mut rest) = strip_term(&Bytes::copy_from_slice(bytes), Term(1), peer) else { return };
+        while !rest.is_empty() {
+            let before = rest.len();
+            let Ok(messages) = take_messages(&decoding, &mut rest, peer) else { break };
+            assert!(!messages.is_empty() && rest.len() + messages.len() <= before);
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod background;
 mod built_in;
+mod codec;
 mod dashboard_address;
 mod data_report;
 mod directory_link;
@@ -21,6 +22,7 @@ pub mod question;
 mod viewers;
 
 pub use self::built_in::kinds_to_compare;
+pub use self::codec::{Decoding, Encoding};
 pub use self::dashboard_address::{DashboardAddress, ServedDashboard, socket_addr};
 pub use self::data_report::DataReport;
 pub use self::directory_link::{ActorSpawner, DirectoryLink};
@@ -33,7 +35,7 @@ pub use self::no_leader::why_nobody_leads;
 pub use self::no_outputs::NoOutputs;
 pub use self::node_log::{LogLine, NodeLog};
 pub use self::node_status::{MemberStatus, NodeStatus, QuorumStatus};
-pub use self::outbox::{Outbox, frame_with};
+pub use self::outbox::{Outbox, frame_in, frame_with};
 pub use self::viewers::forbidden_to_viewers;
 pub use starling_core::vitals::WorkerVitals;
 

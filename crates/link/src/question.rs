@@ -1,15 +1,17 @@
 //! Questions that any node answers, also without a scheduler. The first message of a link is the question, and one
 //! message is the answer.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use starling_core::ids::NodeId;
 use starling_runtime::mesh::{
-    AccessReport, Budget, Link, LinkError, LinkReceiver, LinkSender, Mesh, MeshError, Offence,
+    AccessReport, Budget, Link, LinkError, LinkReceiver, LinkSender, Mesh, MeshError, Offence, Role,
 };
 use tokio::time::timeout;
 
@@ -17,6 +19,8 @@ use crate::{Hello, encode_one};
 
 /// The longest wait for an answer that the node has at hand.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The largest number of nodes that are asked for their protocol at a time.
+const ASKED_MAX: usize = 32;
 /// The largest piece of a long message, in bytes.
 const PIECE_BYTES: usize = 4 * 1024 * 1024;
 /// The largest long message, in bytes: as much as a block.
@@ -86,17 +90,38 @@ pub async fn ask_within<T: DeserializeOwned>(
 
 /// The latest protocol that a node speaks.
 pub async fn protocol_of(mesh: &Mesh, node: NodeId) -> Result<u32, MeshError> {
-    let protocol = match ask::<AccessReport>(mesh, node, &Hello::Access).await {
-        Err(MeshError::EarlierProtocol { protocol, .. }) => protocol,
-        answer => return answer.map(|report| report.protocol),
+    Ok(ask::<AccessReport>(mesh, node, &Hello::Access).await?.protocol)
+}
+
+/// A node that may not be able to read what a later protocol writes.
+#[derive(Debug, thiserror::Error)]
+pub enum NotSpoken {
+    /// The node is not upgraded yet.
+    #[error("node {0} speaks protocol {1}: upgrade it")]
+    Earlier(NodeId, u32),
+    /// The node has not answered.
+    #[error("the protocol of node {0} is not known: {1}")]
+    Unknown(NodeId, #[source] MeshError),
+}
+
+/// Fails unless all members other than clients speak this protocol, and so do `others`, such as voters that are down.
+/// Asks each of them.
+pub async fn check_every_node_speaks(mesh: &Mesh, others: Vec<NodeId>, protocol: u32) -> Result<(), NotSpoken> {
+    let members = mesh.members().into_iter().filter(|member| member.info.role != Role::Client);
+    let mut nodes: BTreeSet<NodeId> = members.map(|member| member.node).collect();
+    nodes.extend(&others);
+    nodes.remove(&mesh.node());
+    let others = &others;
+    let check = move |node| async move {
+        match protocol_of(mesh, node).await {
+            Ok(spoken) if spoken >= protocol => Ok(()),
+            Ok(spoken) => Err(NotSpoken::Earlier(node, spoken)),
+            // A member may leave while it is asked.
+            Err(_) if mesh.member(node).is_none() && !others.contains(&node) => Ok(()),
+            Err(error) => Err(NotSpoken::Unknown(node, error)),
+        }
     };
-    if mesh.peers().contains(&node) {
-        return Ok(protocol);
-    }
-    // The earlier protocol may be that of a relay. A node that does not know the question refuses it.
-    let hello = encode_one(&Hello::Access).map_err(|error| MeshError::Protocol { node, why: error.to_string() })?;
-    let answer = first_frame(&mut mesh.open_link(node, hello).await?, ANSWER_TIMEOUT).await?;
-    Ok(postcard::from_bytes::<AccessReport>(&answer).map_or(protocol, |report| report.protocol))
+    stream::iter(nodes).map(check).buffer_unordered(ASKED_MAX).try_collect().await
 }
 
 #[inline(never)]

@@ -1,10 +1,23 @@
 //! What the holder of a viewer ticket may send to the scheduler. A viewer has no job, and only asks questions.
 
+use starling_core::protocol::ClientMessage;
 use starling_core::wire::FromClient;
 
 /// The action of a message that a viewer may not send, for errors. `None` for one that changes no task and reveals no
 /// result.
-pub fn forbidden_to_viewers(message: &FromClient) -> Option<&'static str> {
+pub fn forbidden_to_viewers(message: &ClientMessage) -> Option<&'static str> {
+    match message {
+        ClientMessage::Released(message) => released_action(message),
+        ClientMessage::Shares { .. } | ClientMessage::Demand { .. } => None,
+        ClientMessage::Shrink { .. } => Some("retire"),
+        ClientMessage::CancelAnyJob { .. } => Some("cancel"),
+        ClientMessage::SetWeight { .. } | ClientMessage::OfferResend { .. } | ClientMessage::FireAndForget { .. } => {
+            Some("submit")
+        }
+    }
+}
+
+fn released_action(message: &FromClient) -> Option<&'static str> {
     match message {
         FromClient::WhoHas { .. }
         | FromClient::Query { .. }
@@ -23,7 +36,6 @@ pub fn forbidden_to_viewers(message: &FromClient) -> Option<&'static str> {
         // The answers to both may contain a result.
         FromClient::Watch { .. } | FromClient::Unreachable { .. } => Some("result"),
         FromClient::Cancel { .. } | FromClient::CancelJob { .. } => Some("cancel"),
-        FromClient::Replicate { .. } if message.as_cancel_any_job().is_some() => Some("cancel"),
         FromClient::Replicate { .. } => Some("replicate"),
         FromClient::Release { .. } => Some("release"),
         FromClient::Retry { .. } => Some("retry"),

@@ -4,7 +4,7 @@ use std::io::Cursor;
 
 use bytes::Bytes;
 use starling_core::ids::NodeId;
-use starling_core::ledger::Ledger;
+use starling_core::protocol::LedgerState;
 use tokio::time::Instant;
 
 use crate::raft::{AppendRequest, AppendResponse, LogId, RaftSnapshot, SnapshotRequest, SnapshotResponse, Vote};
@@ -131,7 +131,7 @@ impl QuorumShared {
             return Ok(QuorumAnswer::Snapshot(SnapshotResponse { vote: piece.vote }));
         }
         let bytes = std::mem::take(&mut *incoming).bytes;
-        if postcard::from_bytes::<Ledger>(&bytes).is_err() {
+        if postcard::from_bytes::<LedgerState>(&bytes).is_err() {
             return Err(QuorumRefusal::Malformed);
         }
         let snapshot = RaftSnapshot { meta: piece.meta, snapshot: Box::new(Cursor::new(bytes)) };

@@ -2,7 +2,7 @@
 
 use openraft::{CommittedLeaderId, EntryPayload};
 use starling_core::ids::NodeId;
-use starling_core::ledger::{Entry, Ledger};
+use starling_core::protocol::{LedgerEntry, LedgerState};
 use starling_fuzzing::{decoder, encode, invent, invent_encoded, sequence};
 
 use crate::disk::{Disk, Memory};
@@ -19,7 +19,7 @@ fn log_id(index: u64) -> LogId {
 
 /// A log entry with each kind of content, from index 1 on.
 fn entries() -> Vec<RaftEntry> {
-    let payloads = invent::<Entry>().into_iter().step_by(8).map(EntryPayload::Normal);
+    let payloads = invent::<LedgerEntry>().into_iter().step_by(8).map(EntryPayload::Normal);
     (1..).zip(payloads).map(|(index, payload)| RaftEntry { log_id: log_id(index), payload }).collect()
 }
 
@@ -39,7 +39,7 @@ fn messages(bytes: &[u8]) {
 }
 
 decoder!(files, "nodes", {
-    let mut ledger = Ledger::default();
+    let mut ledger = LedgerState::default();
     invent().into_iter().step_by(8).for_each(|entry| ledger.apply(entry));
     let meta = SnapshotMeta { last_log_id: Some(log_id(0)), ..SnapshotMeta::default() };
     let vote = encode(&(FORMAT, NODE, Some([0_u8; 16]), Some(Vote::new(1, NODE)), Some(1_u64)));
@@ -55,7 +55,7 @@ fn files(bytes: &[u8]) {
 }
 
 /// Opens files with valid checksums. The input has the records of `vote` and `snapshot`, and then those of `log`.
-fn open(bytes: &[u8]) -> Option<Ledger> {
+fn open(bytes: &[u8]) -> Option<LedgerState> {
     let mut records = sequence::<&[u8]>(bytes).filter_map(record::frame);
     let mut disk = Memory::new();
     disk.replace(VOTE, &records.next()?).ok()?;

@@ -1,6 +1,6 @@
 //! The messages between voters against their golden file.
 
-use starling_core::ledger::Ledger;
+use starling_core::protocol::LedgerState;
 use starling_layouts::{assert_layouts, layout_of};
 
 use crate::wire;
@@ -12,7 +12,7 @@ fn messages_keep_their_layouts() {
         layout_of::<wire::RequestEnvelope>(),
         layout_of::<wire::QuorumAnswer>(),
         // The bytes of a snapshot.
-        layout_of::<Ledger>(),
+        layout_of::<LedgerState>(),
     ];
     assert_layouts("quorum", layouts);
 }

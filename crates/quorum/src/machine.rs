@@ -6,7 +6,7 @@ use std::sync::Arc;
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, StorageIOError};
 use parking_lot::{Mutex, MutexGuard};
-use starling_core::ledger::Ledger;
+use starling_core::protocol::LedgerState;
 use tokio::sync::watch;
 
 use crate::error::QuorumError;
@@ -22,7 +22,7 @@ pub(crate) struct AppliedLedger {
 
 #[derive(Clone, Default)]
 struct AppliedState {
-    ledger: Arc<Ledger>,
+    ledger: Arc<LedgerState>,
     last: Option<LogId>,
     membership: StoredMembership,
     snapshot: Option<(SnapshotMeta, Arc<Vec<u8>>)>,
@@ -42,7 +42,7 @@ impl AppliedLedger {
         Ok(AppliedLedger { state: Mutex::new(state), count })
     }
 
-    pub(crate) fn ledger(&self) -> Arc<Ledger> {
+    pub(crate) fn ledger(&self) -> Arc<LedgerState> {
         Arc::clone(&self.state().ledger)
     }
 

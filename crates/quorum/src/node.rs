@@ -11,7 +11,8 @@ use openraft::error::{ClientWriteError, RaftError};
 use parking_lot::Mutex;
 use starling_core::election::Rank;
 use starling_core::ids::{NodeId, Term};
-use starling_core::ledger::{self, ENTRY_BYTES_MAX, Ledger};
+use starling_core::ledger::ENTRY_BYTES_MAX;
+use starling_core::protocol::{LedgerEntry, LedgerState};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -223,7 +224,7 @@ impl Quorum {
     }
 
     /// The ledger with all entries that this node has applied. Only a leader's ledger surely has all agreed entries.
-    pub fn ledger(&self) -> Arc<Ledger> {
+    pub fn ledger(&self) -> Arc<LedgerState> {
         self.shared.applied.ledger()
     }
 
@@ -239,11 +240,11 @@ impl Quorum {
     ///
     /// # Errors
     /// [`ProposeError`] says for each case whether the entry may still be added.
-    pub async fn propose(&self, entry: ledger::Entry) -> Result<(), ProposeError> {
-        self.proposing(entry).await
+    pub async fn propose(&self, entry: impl Into<LedgerEntry>) -> Result<(), ProposeError> {
+        self.proposing(entry.into()).await
     }
 
-    async fn add(&self, entry: ledger::Entry) -> Result<(), ProposeError> {
+    async fn add(&self, entry: LedgerEntry) -> Result<(), ProposeError> {
         let shared = &self.shared;
         let bytes = postcard::experimental::serialized_size(&entry).unwrap_or(usize::MAX);
         if bytes > ENTRY_BYTES_MAX {
@@ -324,7 +325,7 @@ impl Quorum {
     }
 
     #[inline(never)]
-    fn proposing(&self, entry: ledger::Entry) -> BoxFuture<'_, Result<(), ProposeError>> {
+    fn proposing(&self, entry: LedgerEntry) -> BoxFuture<'_, Result<(), ProposeError>> {
         Box::pin(self.add(entry))
     }
 }

@@ -3,12 +3,12 @@
 use std::io::Cursor;
 
 use starling_core::ids::NodeId;
-use starling_core::ledger;
+use starling_core::protocol::LedgerEntry;
 
 openraft::declare_raft_types!(
     /// The types of Starling's Raft. A term has one leader (openraft's feature `single-term-leader`).
     pub(crate) Types:
-        D = ledger::Entry,
+        D = LedgerEntry,
         R = (),
         NodeId = NodeId,
         Node = openraft::EmptyNode,

@@ -6,6 +6,7 @@ One thread reads the connection. It is the one that runs the callbacks of :meth:
 from __future__ import annotations
 
 import contextlib
+import functools
 import itertools
 import json
 import os
@@ -13,7 +14,9 @@ import queue
 import re
 import select
 import struct
+import sys
 import threading
+import warnings
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -37,6 +40,8 @@ _ENDS: Final = (wire.VALUE, wire.ENDED, wire.FAILED)
 _TOKEN: Final = re.compile("(?![0-9]{12})[0-9a-f]{12}|[0-9]{15}")
 """A piece of a hash, of a UUID or of an object's id, and not a date with its time."""
 _OUTSIDE_OF_TASKS: Final = contextlib.nullcontext()
+_FIRED_MAX: Final = 100_000
+"""The largest number of tasks in one request to fire and forget."""
 _SCATTERED_MIN: Final = 1024 * 1024
 """From this size on, a call's arguments go to a worker by themselves, and not through the scheduler."""
 
@@ -52,6 +57,14 @@ def has_token(key: Any) -> bool:
 def with_suffix(key: Any, suffix: str) -> Any:
     """The key with a longer name. The keys of one collection keep a common one."""
     return (with_suffix(key[0], suffix), *key[1:]) if type(key) is tuple and key else f"{key}-{suffix}"
+
+
+def _show_warning(text: str) -> None:
+    try:
+        warnings.warn(text, RuntimeWarning, stacklevel=1)
+    except RuntimeWarning:
+        # The program has made warnings errors, but no caller could catch one on the thread that reads.
+        print(f"RuntimeWarning: {text}", file=sys.stderr)
 
 
 class _Latch:
@@ -381,6 +394,10 @@ class Session:
         goes on."""
         self.has_submitted = False
         """True once the client has submitted a call."""
+        # The unfinished fire-and-forget tasks, which stay to be found by their keys.
+        self._fired: set[Task] = set()
+        self.has_fired = False
+        """True once the client has tasks that outlive it."""
         self.no_sql_reason: str | None = None
         """Why the program cannot run queries, and what to do about it. None if it can, or has not said."""
         self.keys = TaskKeys()
@@ -580,6 +597,19 @@ class Session:
                 task.status, task._value, task.failure = PENDING, None, None
         self.ask("retry", tasks=[task.number for task in tasks])
 
+    def fire_and_forget(self, tasks: Sequence[Task]) -> None:
+        """Has the cluster run tasks to their end. Returns once that no longer depends on this process."""
+        tasks = [task for task in tasks if task.status == PENDING]
+        for task in tasks:
+            self._fired.add(task)
+            task.when_done(functools.partial(self._fired.discard, task))
+        numbers = [task.number for task in tasks]
+        for start in range(0, len(numbers), _FIRED_MAX):
+            self.has_fired = True
+            Question(self, "fire_and_forget", {"tasks": numbers[start : start + _FIRED_MAX]}).ask()
+        if numbers:
+            self._connection.wait_until_written()
+
     def restart(self, timeout: float | None) -> None:
         """Has the cluster drop all tasks, which then count as cancelled, and replace its processes."""
         with self._lock:
@@ -662,6 +692,8 @@ class Session:
                 elif kind == wire.ANSWER and (question := self._asked.pop(number, None)):
                     question._arrive(body)
                     callbacks.append(question._return)
+                elif kind == wire.WARNING:
+                    callbacks.append(functools.partial(_show_warning, body.decode(errors="replace")))
                 elif descriptor >= 0:
                     os.close(descriptor)
         for callback in callbacks:

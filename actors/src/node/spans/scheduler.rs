@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Instant;
 
 use starling_core::ids::{Attempt, ClientId, JobId, TaskId, Time, WorkerId};
-use starling_core::scheduler::Event;
+use starling_core::protocol::{ClientMessage, ClientReply, Input, WorkerMessage, WorkerOrder};
 use starling_core::spec::TaskSpec;
 use starling_core::wire::{FromClient, FromWorker, ToClient, ToWorker};
 use starling_runtime::spans::{Fact, Span, Spans, Subject, UnixClock};
@@ -73,28 +73,28 @@ impl SchedulerSpans {
     }
 
     /// Sees an event before the machine does.
-    pub(crate) fn event(&mut self, now: Time, event: &Event) {
+    pub(crate) fn event(&mut self, now: Time, event: &Input) {
         match event {
-            Event::WorkerJoined { worker, info } => drop(self.workers.insert(*worker, info.name.clone())),
-            Event::WorkerLost { worker } => self.lose(now, *worker),
-            Event::FromWorker { worker, message } if *message == FromWorker::LOST_WITHOUT_BLAME => {
-                self.lose(now, *worker)
+            Input::WorkerJoined { worker, info, .. } => drop(self.workers.insert(*worker, info.name.clone())),
+            Input::WorkerLost { worker, .. } => self.lose(now, *worker),
+            Input::FromWorker { message: WorkerMessage::ProcessEnded { task, attempt, message, .. }, .. } => {
+                self.end(now, *task, *attempt, End::Failed(format!("was given up: {message}")));
             }
-            Event::FromClient { message, .. } => match message {
+            Input::FromClient { message: ClientMessage::Released(message), .. } => match message {
                 FromClient::OpenJob { name, .. } => self.opening = Some(name.clone()),
                 // The earlier scheduler has added the job's span.
                 FromClient::Resume { job, name, .. } => self.open(now, *job, name.clone(), true),
                 FromClient::Submit { job, tasks, .. } => self.submit(now, *job, tasks),
                 _ => {}
             },
-            Event::FromWorker { message, .. } => match message {
+            Input::FromWorker { message: WorkerMessage::Released(message), .. } => match message {
                 FromWorker::Finished { task, attempt, nbytes, .. } => {
                     self.end(now, *task, *attempt, End::Finished(*nbytes));
                 }
                 FromWorker::Failed { task, attempt, failure } => {
                     self.end(now, *task, *attempt, End::Failed(failure.cause.to_string()));
                 }
-                FromWorker::InputsMissing { task, attempt, .. } if message.as_pin().is_none() => {
+                FromWorker::InputsMissing { task, attempt, .. } => {
                     self.end(now, *task, *attempt, End::Withdrawn("inputs missing"));
                 }
                 FromWorker::StealAnswer { task, attempt, given: true } => {
@@ -110,17 +110,17 @@ impl SchedulerSpans {
     pub(crate) fn effects(
         &mut self,
         now: Time,
-        to_workers: &[(WorkerId, ToWorker)],
-        to_clients: &[(ClientId, ToClient)],
+        to_workers: &[(WorkerId, WorkerOrder)],
+        to_clients: &[(ClientId, ClientReply)],
     ) {
         for (_, message) in to_clients {
-            if let ToClient::JobOpened { job, .. } = message
+            if let ClientReply::Released(ToClient::JobOpened { job, .. }) = message
                 && let Some(name) = self.opening.take()
             {
                 self.open(now, *job, name, false);
             }
         }
-        for (worker, message) in to_workers {
+        for (worker, WorkerOrder::Released(message)) in to_workers {
             match message {
                 ToWorker::Compute(assignment) => {
                     let (task, attempt) = (assignment.task, assignment.attempt);
@@ -224,6 +224,7 @@ impl SchedulerSpans {
 mod tests {
     use bytes::Bytes;
     use starling_core::ids::{KindId, Term};
+    use starling_core::protocol::V11;
     use starling_core::spec::TaskOptions;
     use starling_core::wire::{Assignment, Priority, WorkerInfo};
     use starling_runtime::spans::WaitingSpans;
@@ -239,11 +240,16 @@ mod tests {
     fn assigned() -> (SchedulerSpans, WaitingSpans) {
         let (spans, waiting) = Spans::queue();
         let mut spans = SchedulerSpans::new(spans, Instant::now());
-        let from_client = |message| Event::FromClient { client: ClientId(1), message };
+        let from_client =
+            |message| Input::FromClient { client: ClientId(1), message: ClientMessage::Released(message) };
         let info = WorkerInfo { name: "alpha".to_owned(), ..WorkerInfo::default() };
-        spans.event(Time(0), &Event::WorkerJoined { worker: WORKER, info });
+        spans.event(Time(0), &Input::WorkerJoined { worker: WORKER, info, protocol: V11 });
         spans.event(Time(10), &from_client(FromClient::OpenJob { name: "nightly".to_owned(), token: 1 }));
-        spans.effects(Time(10), &[], &[(ClientId(1), ToClient::JobOpened { token: 1, job: JOB, term: Term(1) })]);
+        spans.effects(
+            Time(10),
+            &[],
+            &[(ClientId(1), ToClient::JobOpened { token: 1, job: JOB, term: Term(1) }.into())],
+        );
         let kind = KindId(5);
         let task = TaskSpec {
             task: TASK,
@@ -258,7 +264,7 @@ mod tests {
         (spans, waiting)
     }
 
-    fn compute(attempt: Attempt) -> ToWorker {
+    fn compute(attempt: Attempt) -> WorkerOrder {
         ToWorker::Compute(Assignment {
             task: TASK,
             attempt,
@@ -272,11 +278,12 @@ mod tests {
             requirements: None,
             part: None,
         })
+        .into()
     }
 
-    fn finished(attempt: Attempt) -> Event {
+    fn finished(attempt: Attempt) -> Input {
         let message = FromWorker::Finished { task: TASK, attempt, nbytes: 64, run_us: 5, inline: None };
-        Event::FromWorker { worker: WORKER, message }
+        Input::FromWorker { worker: WORKER, message: message.into() }
     }
 
     /// The spans after that of the job.
@@ -314,14 +321,14 @@ mod tests {
     #[tokio::test]
     async fn a_lost_worker_fails_the_try() {
         let (mut spans, waiting) = assigned();
-        spans.event(Time(90), &Event::WorkerLost { worker: WORKER });
+        spans.event(Time(90), &Input::WorkerLost { worker: WORKER, blames_tasks: true });
         assert_eq!(tries(spans, waiting).await[0].failure.as_deref(), Some("its worker was lost"));
     }
 
     #[tokio::test]
     async fn a_later_try_begins_with_its_assignment() {
         let (mut spans, waiting) = assigned();
-        spans.event(Time(50), &Event::WorkerLost { worker: WORKER });
+        spans.event(Time(50), &Input::WorkerLost { worker: WORKER, blames_tasks: true });
         spans.effects(Time(60), &[(WORKER, compute(Attempt(2)))], &[]);
         spans.event(Time(90), &finished(Attempt(2)));
         let tries = tries(spans, waiting).await;

@@ -522,7 +522,13 @@ impl Cluster {
         self.client.mesh()
     }
 
-    /// Leaves the cluster. Futures that still exist fail from then on, and an embedded cluster ends. Does nothing on a
+    /// Has `listener` show the cluster's warnings in place of the log. It must not block, and returns false if it could not.
+    #[doc(hidden)]
+    pub fn listen_for_warnings(&self, listener: impl Fn(&str) -> bool + Send + Sync + 'static) {
+        self.client.listen_for_warnings(Box::new(listener));
+    }
+
+    /// Leaves the cluster, once that has taken the [fire-and-forget](Cluster::fire_and_forget) tasks. Futures that still exist fail from then on, and an embedded cluster ends. Does nothing on a
     /// handle from [`Cluster::current`], which belongs to the node.
     pub async fn shutdown(self) {
         self.leaving().await;
@@ -537,6 +543,7 @@ impl Cluster {
         if !self.client.owns_mesh() {
             return;
         }
+        self.client.hand_over_fired().await;
         self.client.lose("the client was shut down");
         self.client.mesh().shutdown().await;
         if let Some(nodes) = self.embedded() {

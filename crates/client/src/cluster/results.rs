@@ -153,9 +153,10 @@ impl Cluster {
         self.client.retry(futures.iter().map(|future| future.task()).collect::<Vec<TaskId>>())
     }
 
-    /// Lets a task run to its end without a future. A failure is logged. The task still belongs to this client, and is
-    /// cancelled when the client leaves. [`Cluster::submit_detached`] is for tasks that have to outlive it. A task that
-    /// was submitted by [`Cluster::current`] belongs to the node, and goes on after the task that has submitted it.
+    /// Lets a task run to its end without a future, even if this client leaves. Its inputs are kept until then, and a
+    /// failure is logged. Does not wait: [`Cluster::shutdown`] waits until the scheduler has the task, and so does
+    /// dropping the last handle outside of the tasks of a multi-threaded runtime. A cluster inside this process ends with
+    /// its client. [`Cluster::submit_detached`] is for tasks whose results are needed later.
     ///
     /// # Errors
     /// [`ClientError::ForeignFuture`] if the future is not of this client's job. Tasks of detached jobs and data sets

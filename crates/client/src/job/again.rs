@@ -1,14 +1,11 @@
-//! Runs a client's failed tasks again, lets tasks run to their end without a future, and drops all of the client's
-//! tasks.
-
-use std::io::Write;
+//! Runs a client's failed tasks again, and drops all of the client's tasks.
 
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::ids::TaskId;
-use starling_core::wire::{FromClient, ResultAt, ToClient};
-use starling_runtime::task::{ClientError, FutureStatus};
+use starling_core::protocol::ClientMessage;
+use starling_core::wire::{FromClient, ToClient};
+use starling_runtime::task::ClientError;
 use tokio::sync::oneshot;
-use tracing::subscriber::NoSubscriber;
 
 use super::asking::another_answer;
 use super::sending::Queued;
@@ -28,7 +25,7 @@ impl JobClient {
                     entry.outcome = None;
                 }
             }
-            let message = FromClient::Retry { token, tasks: tasks.to_vec() };
+            let message = ClientMessage::from(FromClient::Retry { token, tasks: tasks.to_vec() });
             // Nobody waits for the answer. But the question is recorded, so that it is asked again over the next link
             // until it is answered.
             let (answer, _) = oneshot::channel();
@@ -38,18 +35,6 @@ impl JobClient {
         drop(state);
         self.queued.notify_one();
         Ok(())
-    }
-
-    /// Lets a task of this job run to its end, even if its futures are dropped.
-    pub(crate) fn fire_and_forget(&self, task: TaskId) {
-        let mut state = self.lock();
-        match state.tasks.get(&task.index).map(|entry| &entry.outcome) {
-            Some(None) => {
-                state.fired.insert(task.index, (task, false));
-            }
-            Some(Some(Err(error))) => report_fired_failure(task, error),
-            Some(Some(Ok(_))) | None => {}
-        }
     }
 
     /// Cancels all tasks of this client, and has the cluster drop their outputs. Resolves when that is done.
@@ -82,17 +67,6 @@ impl JobClient {
     }
 }
 
-/// Reports the failure of a task that was fired and forgotten. Nobody waits for the task, so the failure is also
-/// written to stderr if the program logs nothing.
-fn report_fired_failure(task: TaskId, error: &ClientError) {
-    tracing::error!(%task, %error, "a fire-and-forget task has failed");
-    let is_failure = FutureStatus::of::<()>(Some(Err(error))) == FutureStatus::Error;
-    if is_failure && tracing::dispatcher::get_default(|subscriber| subscriber.is::<NoSubscriber>()) {
-        // If this fails, nobody can be told.
-        let _ = writeln!(std::io::stderr(), "a fire-and-forget task has failed: {error}");
-    }
-}
-
 impl JobState {
     /// The reason why a task cannot be an argument. It could not be submitted, or a restart has dropped it. `None` if
     /// the task can be one.
@@ -116,22 +90,6 @@ impl JobState {
     pub(super) fn finish_retry(&mut self, token: u64) {
         if !self.retrying.is_empty() {
             self.retrying.retain(|_, of| *of != token);
-        }
-    }
-
-    /// Records that the futures of a task are dropped. Returns true if the task has to run to its end nevertheless.
-    pub(super) fn keeps_running(&mut self, index: u32) -> bool {
-        self.fired.get_mut(&index).map(|(_, is_dropped)| *is_dropped = true).is_some()
-    }
-
-    /// Records that a task has ended. If it was fired and forgotten, the result is released.
-    pub(super) fn end_fired(&mut self, index: u32, outcome: &Result<ResultAt, ClientError>) {
-        let Some((task, is_dropped)) = self.fired.remove(&index) else { return };
-        if let Err(error) = outcome {
-            report_fired_failure(task, error);
-        }
-        if is_dropped {
-            self.let_go(task);
         }
     }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use futures::future::BoxFuture;
 use starling_core::explain::Explanation;
 use starling_core::ids::{NodeId, TaskId, WorkerId};
+use starling_core::protocol::{ClientMessage, ClientReply};
 use starling_core::wire::{FromClient, ToClient, WorkerInfo};
 use starling_runtime::task::ClientError;
 use tokio::sync::oneshot;
@@ -35,18 +36,23 @@ impl Drop for QuestionGuard<'_> {
 }
 
 impl JobClient {
-    /// Sends a question with a token, and waits for its answer.
+    /// As [`JobClient::request`], for a released question with a released answer.
     pub(super) async fn ask(&self, message: impl FnOnce(u64) -> FromClient) -> Result<ToClient, ClientError> {
+        released(self.request(|token| message(token).into()).await?)
+    }
+
+    /// Sends a question with a token, and waits for its answer.
+    pub(super) async fn request(&self, message: impl FnOnce(u64) -> ClientMessage) -> Result<ClientReply, ClientError> {
         let token = self.lock().next_token();
         self.asking(token, message(token)).await
     }
 
     #[inline(never)]
-    fn asking(&self, token: u64, message: FromClient) -> BoxFuture<'_, Result<ToClient, ClientError>> {
+    fn asking(&self, token: u64, message: ClientMessage) -> BoxFuture<'_, Result<ClientReply, ClientError>> {
         Box::pin(self.ask_with(token, message))
     }
 
-    async fn ask_with(&self, token: u64, message: FromClient) -> Result<ToClient, ClientError> {
+    async fn ask_with(&self, token: u64, message: ClientMessage) -> Result<ClientReply, ClientError> {
         self.check_allowed(&message)?;
         let (answer, answered) = oneshot::channel();
         let guard = {
@@ -112,7 +118,7 @@ impl JobClient {
 
     /// Lets workers leave if that loses nothing. Does not wait.
     pub(crate) fn shrink(&self, nodes: Vec<NodeId>) {
-        self.queue_messages([FromClient::shrink(nodes)]);
+        self.queue_messages([ClientMessage::Shrink { nodes }]);
     }
 
     /// Finds workers, each by its name or by the beginning of its node's id.
@@ -141,19 +147,19 @@ impl JobClient {
         let all: Vec<u32> = state.tasks.keys().copied().filter(|index| *index < UNSENT_FROM).collect();
         state.give_up(all.into_iter());
         if state.is_far_ahead() {
-            state.urgent = Some(message.clone());
+            state.urgent = Some(message.clone().into());
         }
         drop(state);
         self.queue_messages([message]);
     }
 
     /// Queues messages that have no answer. A viewer's orders are left out: it has no tasks to cancel.
-    pub(super) fn queue_messages(&self, messages: impl IntoIterator<Item = FromClient>) {
+    pub(super) fn queue_messages(&self, messages: impl IntoIterator<Item: Into<ClientMessage>>) {
         let mut state = self.lock();
         if state.check_not_lost().is_err() {
             return;
         }
-        let allowed = messages.into_iter().filter(|message| self.check_allowed(message).is_ok());
+        let allowed = messages.into_iter().map(Into::into).filter(|message| self.check_allowed(message).is_ok());
         state.queue.extend(allowed.map(Queued::Message));
         drop(state);
         self.queued.notify_one();
@@ -182,6 +188,10 @@ impl MovedOutputs {
         let MovedOutputs { outputs, problem } = self;
         if problem.is_empty() { Ok(outputs) } else { Err(ClientError::NotDone { moved: outputs, problem }) }
     }
+}
+
+pub(super) fn released(reply: ClientReply) -> Result<ToClient, ClientError> {
+    if let ClientReply::Released(answer) = reply { Ok(answer) } else { Err(another_answer()) }
 }
 
 /// The error after an answer of the wrong kind. That is a fault of the scheduler, whose other messages cannot be relied

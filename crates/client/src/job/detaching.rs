@@ -11,6 +11,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use starling_core::ids::{JobId, TaskId};
+use starling_core::protocol::ClientMessage::{self, Released};
 use starling_core::spec::TaskSpec;
 use starling_core::wire::{FromClient, KeptName, SubmitError};
 use starling_runtime::task::{CallParts, ClientError, Graph, GraphParts, Input};
@@ -125,7 +126,7 @@ impl JobState {
         specs.iter_mut().for_each(|spec| spec.options.wanted = true);
         let token = self.next_token();
         let (reply, outcome) = oneshot::channel();
-        self.queue.push_back(Queued::Message(FromClient::OpenJob { name: name.clone(), token }));
+        self.queue.push_back(Queued::Message(Released(FromClient::OpenJob { name: name.clone(), token })));
         self.detaching.push(Detaching { name, specs, wanted, stage: DetachStage::Opening { token }, reply });
         Ok(outcome)
     }
@@ -146,7 +147,12 @@ impl JobState {
         for tasks in pieces(self.detaching[at].specs.clone().into_iter()) {
             let token = self.next_token();
             unaccepted.insert(token);
-            self.queue.push_back(Queued::Message(FromClient::Submit { job, token, kinds: Vec::new(), tasks }));
+            self.queue.push_back(Queued::Message(Released(FromClient::Submit {
+                job,
+                token,
+                kinds: Vec::new(),
+                tasks,
+            })));
         }
         self.detaching[at].stage = DetachStage::Submitting { job, unaccepted };
         self.keep_if_submitted(at);
@@ -173,7 +179,7 @@ impl JobState {
         let detaching = &mut self.detaching[at];
         detaching.stage = DetachStage::Keeping { job, token };
         let (name, wanted) = (KeptName::Job(job), detaching.wanted.clone());
-        self.queue.push_back(Queued::Message(FromClient::Keep { token, name, job, wanted }));
+        self.queue.push_back(Queued::Message(Released(FromClient::Keep { token, name, job, wanted })));
     }
 
     /// Handles the refusal of a piece. Returns the error if the piece belongs to the client's own job.
@@ -210,10 +216,10 @@ impl JobState {
         match stage {
             DetachStage::Submitting { job, unaccepted } => {
                 self.given_up.extend(unaccepted);
-                self.queue.push_back(Queued::Message(FromClient::CancelJob { job }));
+                self.queue.push_back(Queued::Message(Released(FromClient::CancelJob { job })));
             }
             DetachStage::Keeping { job, .. } if outcome.is_err() => {
-                self.queue.push_back(Queued::Message(FromClient::CancelJob { job }));
+                self.queue.push_back(Queued::Message(Released(FromClient::CancelJob { job })));
             }
             DetachStage::Opening { .. } | DetachStage::Keeping { .. } => {}
         }
@@ -228,11 +234,11 @@ impl JobState {
     }
 
     /// The messages that restore the unfinished detached jobs over a new link.
-    pub(super) fn restore_detaching(&mut self) -> Vec<FromClient> {
+    pub(super) fn restore_detaching(&mut self) -> Vec<ClientMessage> {
         let answers = &self.answers;
         self.queue.retain(|queued| match queued {
-            Queued::Message(FromClient::OpenJob { .. } | FromClient::Submit { .. }) => false,
-            Queued::Message(FromClient::Keep { token, .. }) => answers.contains_key(token),
+            Queued::Message(Released(FromClient::OpenJob { .. } | FromClient::Submit { .. })) => false,
+            Queued::Message(Released(FromClient::Keep { token, .. })) => answers.contains_key(token),
             _ => true,
         });
         self.given_up.clear();
@@ -242,7 +248,7 @@ impl JobState {
             let (name, specs) = (name.clone(), specs.clone());
             match *stage {
                 DetachStage::Opening { token } => {
-                    self.queue.push_back(Queued::Message(FromClient::OpenJob { name, token }));
+                    self.queue.push_back(Queued::Message(Released(FromClient::OpenJob { name, token })));
                 }
                 DetachStage::Submitting { job, .. } | DetachStage::Keeping { job, .. } => {
                     let unaccepted = self.restore_detached(job, name, specs, &mut messages);
@@ -259,17 +265,24 @@ impl JobState {
         job: JobId,
         name: String,
         specs: Vec<TaskSpec>,
-        messages: &mut Vec<FromClient>,
+        messages: &mut Vec<ClientMessage>,
     ) -> BTreeSet<u64> {
         let end = specs.len() as u32;
-        messages.push(FromClient::Resume { token: self.next_token(), job, name });
+        messages.push(Released(FromClient::Resume { token: self.next_token(), job, name }));
         messages.extend(self.weight_message(job));
         let mut unaccepted = BTreeSet::new();
         // There is always a last piece, which is empty and marks the end.
         for (tasks, end) in pieces(specs.into_iter()).map(|tasks| (tasks, None)).chain([(Vec::new(), Some(end))]) {
             let token = self.next_token();
             unaccepted.insert(token);
-            messages.push(FromClient::Restore { job, token, tasks, values: Vec::new(), failed: Vec::new(), end });
+            messages.push(Released(FromClient::Restore {
+                job,
+                token,
+                tasks,
+                values: Vec::new(),
+                failed: Vec::new(),
+                end,
+            }));
         }
         unaccepted
     }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::ids::{TaskId, WorkerId};
+use starling_core::protocol::ClientMessage::Released;
 use starling_core::wire::{FromClient, ResultAt};
 use starling_runtime::task::ClientError;
 use starling_runtime::value::{Encoded, Value};
@@ -81,11 +82,13 @@ impl JobClient {
                     continue;
                 }
                 entry.outcome = None;
-                state.queue.push_back(Queued::Message(FromClient::Unreachable { task, holders: holders.to_vec() }));
+                state
+                    .queue
+                    .push_back(Queued::Message(Released(FromClient::Unreachable { task, holders: holders.to_vec() })));
                 if origin == FutureOrigin::Kept {
                     // The scheduler ignores the first message if the task was forgotten meanwhile, but always answers
                     // this one.
-                    state.queue.push_back(Queued::Message(FromClient::Watch { tasks: vec![task] }));
+                    state.queue.push_back(Queued::Message(Released(FromClient::Watch { tasks: vec![task] })));
                 }
             }
             self.queued.notify_one();

@@ -3,7 +3,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::JobClient;
+use super::{JobClient, leaving};
 
 /// A reference-counted handle on a client. Only this crate compiles the code that drops a client. With an `Arc` of the
 /// client, every program that drops a `Cluster` would compile it.
@@ -14,29 +14,38 @@ pub(crate) struct ClientHandle(Arc<dyn AnyClient>);
 trait AnyClient: Send + Sync {
     fn client(&self) -> &JobClient;
 
-    fn shared(self: Arc<Self>) -> Arc<JobClient>;
+    fn shared(&self) -> Arc<JobClient>;
 }
 
-impl AnyClient for JobClient {
+/// The client of a handle and its clones. The program may end when the last of them is dropped.
+struct HeldClient(Arc<JobClient>);
+
+impl AnyClient for HeldClient {
     fn client(&self) -> &JobClient {
-        self
+        &self.0
     }
 
-    fn shared(self: Arc<Self>) -> Arc<JobClient> {
-        self
+    fn shared(&self) -> Arc<JobClient> {
+        Arc::clone(&self.0)
+    }
+}
+
+impl Drop for HeldClient {
+    fn drop(&mut self) {
+        leaving::hand_over(&self.0);
     }
 }
 
 impl ClientHandle {
     /// The client with its type.
     pub(crate) fn shared(&self) -> Arc<JobClient> {
-        Arc::clone(&self.0).shared()
+        self.0.shared()
     }
 }
 
 impl From<Arc<JobClient>> for ClientHandle {
     fn from(client: Arc<JobClient>) -> ClientHandle {
-        ClientHandle(client)
+        ClientHandle(Arc::new(HeldClient(client)))
     }
 }
 

@@ -11,23 +11,41 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 use starling_link::background::spawn_on;
 
+use super::JobClient;
+use super::fired::HAND_OVER_TIMEOUT;
+
 /// The longest delay of a program's end. Telling the others takes some milliseconds, unless nobody answers.
 const HELD_UP_MAX: Duration = Duration::from_millis(300);
 
-/// Tells the other nodes that the client leaves, and ends its mesh. Runs on the runtime of its links.
+/// Tells the other nodes that the client leaves, and ends its mesh.
+pub(super) fn take_leave(mesh: Mesh, runtime: &Handle) {
+    run_before_exit(runtime, HELD_UP_MAX, async move { mesh.shutdown().await });
+}
+
+/// Has the cluster take the fire-and-forget tasks of a client that may leave now.
+pub(super) fn hand_over(client: &JobClient) {
+    if client.owns_mesh()
+        && client.task_to_hand_over().is_some()
+        && let Some(route) = client.route()
+    {
+        run_before_exit(&route.runtime, HAND_OVER_TIMEOUT, client.hand_over_fired());
+    }
+}
+
+/// Runs `work` on the runtime of the client's links.
 ///
 /// A program that returns from `main` drops its handles, then its runtime, and then ends. So outside of the runtime's
-/// tasks this waits until the others are told. Inside of a task it does not wait, since the runtime goes on.
-pub(super) fn take_leave(mesh: Mesh, runtime: &Handle) {
+/// tasks this waits for the work. Inside of a task it does not wait, since the runtime goes on.
+fn run_before_exit(runtime: &Handle, time_limit: Duration, work: impl Future<Output = ()> + Send + 'static) {
     let (done, is_done) = mpsc::sync_channel::<()>(1);
     // If the runtime has ended, the task is dropped at once, and the mesh closes.
     spawn_on(runtime, async move {
-        mesh.shutdown().await;
+        work.await;
         drop(done);
     });
     let is_served_by_others = runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
     if is_served_by_others && tokio::task::try_id().is_none() {
         // Both errors mean that there is nothing to wait for.
-        let _ = is_done.recv_timeout(HELD_UP_MAX);
+        let _ = is_done.recv_timeout(time_limit);
     }
 }

@@ -7,7 +7,8 @@
 //! After a link is lost, another one is opened to the current leader ([`connect`](crate::connect)). The job
 //! continues there (`resuming`), and everything of it that may still be needed is sent again (`open_graph`).
 //!
-//! Work that outlives the client is submitted as a job of its own (`detaching`), or kept from this job (`keeping`).
+//! Work that outlives the client is submitted as a job of its own (`detaching`), kept from this job (`keeping`), or
+//! fired and forgotten (`fired`).
 //!
 //! Besides `link` and `locked`, this folder imports `node_client` for a task of its own that is itself a client
 //! (`borrowing`).
@@ -17,6 +18,7 @@ mod asking;
 mod borrowing;
 mod detaching;
 mod fetching;
+mod fired;
 mod gathering;
 mod hold;
 mod keeping;
@@ -35,6 +37,7 @@ mod streaming;
 #[cfg(test)]
 mod tests;
 mod viewing;
+mod warnings;
 mod workers;
 
 use std::any::Any;
@@ -48,9 +51,10 @@ use smallvec::SmallVec;
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::fixed::FixedMap;
 use starling_core::ids::{JobId, KindId, NodeId, TaskId, WorkerId};
+use starling_core::protocol::{ClientMessage, ClientReply};
 use starling_core::share::Weight;
 use starling_core::spec::TaskSpec;
-use starling_core::wire::{FromClient, ResultAt, SubmitError, ToClient, WorkerInfo};
+use starling_core::wire::{ResultAt, SubmitError, ToClient, WorkerInfo};
 use starling_remote::Actors;
 use starling_runtime::mesh::{Access, Mesh};
 use starling_runtime::slots::Slots;
@@ -79,6 +83,7 @@ use self::listening::Listening;
 use self::open_graph::OpenGraph;
 use self::resending::Resending;
 use self::sending::Queued;
+use self::warnings::WarningListener;
 
 /// The largest number of ids in one message.
 const IDS_MAX: usize = 64 * 1024;
@@ -111,6 +116,8 @@ pub struct JobClient {
     own: Weak<JobClient>,
     /// The tasks and nodes that end with the client.
     connection: OnceLock<Connection>,
+    /// Gets the warnings for the client's user.
+    warning_listener: OnceLock<WarningListener>,
     /// Data that collections keep for this client.
     slots: Slots,
 }
@@ -144,7 +151,11 @@ struct JobState {
     unsent: u32,
     queue: VecDeque<Queued>,
     /// A message that goes before the queue.
-    urgent: Option<FromClient>,
+    urgent: Option<ClientMessage>,
+    /// True if the current scheduler speaks a protocol without fire-and-forget tasks.
+    is_scheduler_old: bool,
+    /// True once the user was warned of that.
+    has_warned_of_old: bool,
     /// The weight that the program has set.
     weight: Option<Weight>,
     tasks: FixedMap<u32, TaskEntry>,
@@ -195,8 +206,8 @@ struct JobState {
 
 /// A question that waits for its answer.
 struct Question {
-    message: FromClient,
-    answer: oneshot::Sender<ToClient>,
+    message: ClientMessage,
+    answer: oneshot::Sender<ClientReply>,
 }
 
 /// A task whose outcome is wanted.
@@ -228,6 +239,7 @@ impl JobClient {
             asking: Semaphore::new(seeking::ASKING_MAX),
             own: own.clone(),
             connection: OnceLock::new(),
+            warning_listener: OnceLock::new(),
             slots: Slots::default(),
         })
     }
@@ -420,11 +432,23 @@ impl JobClient {
     }
 
     /// Handles messages of the scheduler.
-    pub(crate) fn handle(&self, messages: Vec<ToClient>) {
+    pub(crate) fn handle(&self, messages: Vec<impl Into<ClientReply>>) {
         let mut rejected = None;
+        let mut warnings = Vec::new();
         let mut are_workers_others = false;
         let mut state = self.lock();
-        for message in messages {
+        for reply in messages.into_iter().map(Into::into) {
+            let message = match reply {
+                ClientReply::Released(message) => message,
+                ClientReply::Shares { token, .. } | ClientReply::Demand { token, .. } => {
+                    state.answer(token, reply);
+                    continue;
+                }
+                ClientReply::Warning { text } => {
+                    warnings.push(text);
+                    continue;
+                }
+            };
             match message {
                 ToClient::Finished { task, result, .. } => {
                     state.settle_watched(task, &Ok(result.clone()));
@@ -473,9 +497,7 @@ impl JobClient {
                 | ToClient::TaskStream { token, .. }
                 | ToClient::Done { token, .. } => {
                     state.finish_retry(token);
-                    if let Some(question) = state.answers.remove(&token) {
-                        state.notifications.answer(question.answer, message);
-                    }
+                    state.answer(token, message.into());
                 }
                 ToClient::Worker { worker, info } => {
                     state.missing_nodes.remove(&info.node);
@@ -494,6 +516,7 @@ impl JobClient {
         }
         let is_any_queued = !state.queue.is_empty();
         drop(state);
+        warnings.iter().for_each(|text| self.warn(text));
         if are_workers_others {
             self.workers_changed.notify_waiters();
         }
@@ -549,6 +572,12 @@ impl Notifies for JobState {
 impl JobState {
     fn check_not_lost(&self) -> Result<(), ClientError> {
         self.lost.as_ref().map_or(Ok(()), |lost| Err(ClientError::SchedulerLost(lost.clone())))
+    }
+
+    fn answer(&mut self, token: u64, reply: ClientReply) {
+        if let Some(question) = self.answers.remove(&token) {
+            self.notifications.answer(question.answer, reply);
+        }
     }
 
     fn next_index(&mut self) -> u32 {

@@ -11,11 +11,12 @@ use bytes::Bytes;
 use starling_core::failure::TaskFailure;
 use starling_core::fixed::{FixedMap, FixedSet};
 use starling_core::ids::{JobId, TaskId, Term};
+use starling_core::protocol::ClientMessage::{self, Released};
 use starling_core::spec::TaskSpec;
-use starling_core::wire::FromClient;
+use starling_core::wire::{FromClient, PROTOCOL_VERSION};
 
 use super::IDS_MAX;
-use starling_link::frame_with;
+use starling_link::{Decoding, frame_with};
 
 /// The least size in bytes at which unneeded messages are dropped. Otherwise that happens when the size has doubled.
 const LOOKED_THROUGH_MIN: usize = 32 * 1024 * 1024;
@@ -39,6 +40,8 @@ pub(super) struct OpenGraph {
 #[derive(Debug)]
 struct SentMessage {
     frame: Bytes,
+    /// The protocol of the link that it was encoded for.
+    protocol: u32,
     /// The numbers of its tasks or values; `None` if there may be gaps between them.
     indices: Option<Range<u32>>,
 }
@@ -60,9 +63,9 @@ struct NeededTasks {
 impl OpenGraph {
     /// Stores a submission or scattered values, in the frame in which they are sent. Their numbers follow those of the
     /// last message, and are below `end`.
-    pub(super) fn push(&mut self, frame: Bytes, end: u32) {
+    pub(super) fn push(&mut self, frame: Bytes, protocol: u32, end: u32) {
         let indices = Some(std::mem::replace(&mut self.end, end)..end);
-        self.store(SentMessage { frame, indices });
+        self.store(SentMessage { frame, protocol, indices });
     }
 
     fn store(&mut self, message: SentMessage) {
@@ -86,18 +89,18 @@ impl OpenGraph {
         self.sent.clear();
         self.bytes = 0;
         let term = Term::default();
-        let mut keep = |message: &FromClient| {
+        let mut keep = |message: FromClient| {
             // A message that was decoded can be encoded again.
-            if let Ok(frame) = frame_with(term, message) {
-                self.store(SentMessage { frame, indices: None });
+            if let Ok(frame) = frame_with(term, &Released(message)) {
+                self.store(SentMessage { frame, protocol: PROTOCOL_VERSION, indices: None });
             }
         };
         let values: Vec<_> = values.into_iter().map(|(index, nbytes)| (index, nbytes, Vec::new())).collect();
         if !values.is_empty() {
-            keep(&FromClient::Scattered { job, values });
+            keep(FromClient::Scattered { job, values });
         }
         for tasks in pieces(tasks.into_iter()) {
-            keep(&FromClient::Submit { job, token: 0, kinds: Vec::new(), tasks });
+            keep(FromClient::Submit { job, token: 0, kinds: Vec::new(), tasks });
         }
         self.look_at = (2 * self.bytes).max(LOOKED_THROUGH_MIN);
     }
@@ -139,12 +142,13 @@ impl OpenGraph {
         let mut needed = NeededTasks::default();
         let mut inputs: FixedSet<u32> = FixedSet::default();
         let is_needed = |index: u32, inputs: &FixedSet<u32>| is_held(index) || inputs.contains(&index);
-        for SentMessage { frame, indices } in self.sent.iter().rev() {
+        for SentMessage { frame, protocol, indices } in self.sent.iter().rev() {
             if indices.clone().is_some_and(|mut indices| !indices.any(|index| is_needed(index, &inputs))) {
                 continue;
             }
-            match postcard::take_from_bytes::<Term>(frame).and_then(|(_, rest)| postcard::from_bytes(rest)) {
-                Ok(FromClient::Submit { tasks, .. }) => {
+            let decoding = Decoding::<ClientMessage>::of_protocol(*protocol);
+            match postcard::take_from_bytes::<Term>(frame).and_then(|(_, rest)| decoding.first(rest)) {
+                Ok(Released(FromClient::Submit { tasks, .. })) => {
                     for spec in tasks.into_iter().rev() {
                         if is_needed(spec.task.index, &inputs) {
                             inputs.extend(&spec.inputs);
@@ -152,7 +156,7 @@ impl OpenGraph {
                         }
                     }
                 }
-                Ok(FromClient::Scattered { values, .. }) => {
+                Ok(Released(FromClient::Scattered { values, .. })) => {
                     let values = values.into_iter().map(|(index, nbytes, _)| (index, nbytes));
                     needed.values.extend(values.filter(|(index, _)| is_needed(*index, &inputs)));
                 }
@@ -183,6 +187,7 @@ pub(super) fn pieces(tasks: impl Iterator<Item = TaskSpec>) -> impl Iterator<Ite
 mod tests {
     use starling_core::failure::FailureCause;
     use starling_core::ids::{KindId, TaskId};
+    use starling_core::protocol::ClientMessage::{self, Released};
     use starling_core::spec::TaskOptions;
 
     use super::*;
@@ -202,12 +207,13 @@ mod tests {
     fn submit(graph: &mut OpenGraph, tasks: Vec<TaskSpec>) {
         let end = tasks.last().unwrap().task.index + 1;
         let message = FromClient::Submit { job: JOB, token: 1, kinds: Vec::new(), tasks };
-        graph.push(frame_with(Term(9), &message).unwrap(), end);
+        // A job may have used links of both protocols.
+        graph.push(frame_with(Term(9), &message).unwrap(), 10, end);
     }
 
     fn scatter(graph: &mut OpenGraph, index: u32) {
         let message = FromClient::Scattered { job: JOB, values: vec![(index, 10, Vec::new())] };
-        graph.push(frame_with(Term(9), &message).unwrap(), index + 1);
+        graph.push(frame_with(Term(9), &Released(message)).unwrap(), PROTOCOL_VERSION, index + 1);
     }
 
     /// The tasks with their `wanted` option, the values, the failures, the end, and the released tasks.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use starling_core::ids::{JobId, TaskId, WorkerId};
+use starling_core::protocol::{ClientMessage, ClientReply};
 use starling_core::query::{FunctionProgress, JobGraph, NbytesOf, Query, Report, WorkerReport};
 use starling_core::scaling::Demand;
 use starling_core::share::JobShare;
@@ -100,12 +101,18 @@ impl JobClient {
     }
 
     pub(crate) async fn demand(&self, target: Duration) -> Result<Demand, ClientError> {
-        let query = Query::demand(target.as_micros().try_into().unwrap_or(u64::MAX));
-        self.query(query).await?.as_demand().ok_or_else(another_answer)
+        let target_us = target.as_micros().try_into().unwrap_or(u64::MAX);
+        match self.request(|token| ClientMessage::Demand { token, target_us }).await? {
+            ClientReply::Demand { demand, .. } => Ok(*demand),
+            _ => Err(another_answer()),
+        }
     }
 
     pub(crate) async fn shares(&self) -> Result<Vec<JobShare>, ClientError> {
-        self.query(Query::SHARES).await?.as_shares().ok_or_else(another_answer)
+        match self.request(|token| ClientMessage::Shares { token }).await? {
+            ClientReply::Shares { shares, .. } => Ok(shares),
+            _ => Err(another_answer()),
+        }
     }
 
     pub(crate) async fn worker_reports(&self) -> Result<Vec<WorkerReport>, ClientError> {

@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::fixed::{FixedMap, FixedSet};
 use starling_core::ids::{JobId, TaskId, WorkerId};
+use starling_core::protocol::ClientMessage::{self, Released};
 use starling_core::wire::{FromClient, ResultAt};
 use starling_link::background::spawn_on;
 use starling_runtime::task::ClientError;
@@ -90,6 +91,11 @@ impl Resending {
         self.values.insert(index, Arc::downgrade(value));
     }
 
+    /// True if the scheduler waits for a value that no worker has taken yet.
+    pub(super) fn is_sending(&self) -> bool {
+        !self.asked.is_empty()
+    }
+
     fn get(&self, index: u32) -> Option<Arc<ResendableValue>> {
         self.values.get(&index)?.upgrade()
     }
@@ -146,12 +152,12 @@ impl JobClient {
         (task, value)
     }
 
-    fn offer(&self) -> FromClient {
-        FromClient::Scattered { job: self.job, values: Vec::new() }
+    fn offer(&self) -> ClientMessage {
+        ClientMessage::OfferResend { job: self.job }
     }
 
     /// The message that tells a scheduler that this client sends values again, if it does.
-    pub(crate) fn offer_to_resend(&self) -> Option<FromClient> {
+    pub(crate) fn offer_to_resend(&self) -> Option<ClientMessage> {
         self.lock().resending.is_offered.then(|| self.offer())
     }
 
@@ -234,14 +240,14 @@ impl JobClient {
 impl JobState {
     fn answer_resent(&mut self, task: TaskId, nbytes: u64, holders: Vec<WorkerId>) {
         let values = vec![(task.index, nbytes, holders)];
-        self.queue.push_back(Queued::Message(FromClient::Scattered { job: task.job, values }));
+        self.queue.push_back(Queued::Message(Released(FromClient::Scattered { job: task.job, values })));
     }
 
     /// Forgets what the last scheduler has asked for. The next one asks for what it lacks.
     pub(super) fn forget_resending(&mut self, job: JobId) {
         self.resending.link += 1;
         self.resending.asked.clear();
-        let is_answer = |queued: &Queued| matches!(queued, Queued::Message(FromClient::Scattered { values, .. }) if !values.is_empty());
+        let is_answer = |queued: &Queued| matches!(queued, Queued::Message(Released(FromClient::Scattered { .. })));
         self.queue.retain(|queued| !is_answer(queued));
         // The scheduler takes it that the client knows where it has put a value. It has just forgotten that.
         let unreported = self.queue.iter().filter_map(|queued| match queued {
@@ -249,6 +255,6 @@ impl JobState {
             _ => None,
         });
         let questions: Vec<_> = unreported.map(|task| FromClient::Unreachable { task, holders: Vec::new() }).collect();
-        self.queue.extend(questions.into_iter().map(Queued::Message));
+        self.queue.extend(questions.into_iter().map(Released).map(Queued::Message));
     }
 }

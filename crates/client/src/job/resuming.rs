@@ -5,7 +5,8 @@ use std::collections::HashSet;
 use starling_core::failure::TaskFailure;
 use starling_core::fixed::FixedMap;
 use starling_core::ids::TaskId;
-use starling_core::wire::{FromClient, ResultAt, ToClient};
+use starling_core::protocol::{ClientMessage, ClientReply};
+use starling_core::wire::{FromClient, ResultAt};
 use starling_runtime::task::ClientError;
 
 use super::sending::Queued;
@@ -14,7 +15,7 @@ use super::{IDS_MAX, JobClient, JobState, UNSENT_FROM};
 impl JobClient {
     /// The first messages for a new link, over which the job was resumed. `early` has the messages that came before the
     /// job was open.
-    pub(crate) fn resume(&self, early: Vec<ToClient>) -> Vec<FromClient> {
+    pub(crate) fn resume(&self, early: Vec<ClientReply>) -> Vec<ClientMessage> {
         let messages = {
             let mut state = self.lock();
             // On the new link these ids may belong to other workers.
@@ -22,13 +23,14 @@ impl JobClient {
             state.missing_nodes.extend(there.into_values().map(|info| info.node));
             state.forget_locations();
             state.forget_resending(self.job);
-            let mut messages: Vec<FromClient> = state.labels.take_all().into_iter().collect();
+            let mut messages: Vec<ClientMessage> = state.labels.take_all().into_iter().map(Into::into).collect();
             messages.extend(state.weight_message(self.job));
             if !self.is_viewer {
-                messages.extend(state.restore_messages(self.job));
+                messages.extend(state.restore_messages(self.job).into_iter().map(Into::into));
+                messages.extend(state.fired_messages());
             }
             messages.extend(state.restore_detaching());
-            messages.extend(state.watch_messages());
+            messages.extend(state.watch_messages().into_iter().map(Into::into));
             state.requeue_questions();
             messages
         };

@@ -4,13 +4,14 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use starling_core::ids::{TaskId, Term, WorkerId};
+use starling_core::protocol::ClientMessage;
 use starling_core::spec::TaskSpec;
 use starling_core::wire::FromClient;
 use starling_runtime::mesh::{LinkError, LinkSender};
 use tokio::sync::oneshot;
 
 use super::{IDS_MAX, JobClient, JobState};
-use starling_link::frame_with;
+use starling_link::{Encoding, frame_in};
 
 /// The largest number of tasks in one submission.
 const SUBMIT_TASKS: usize = 2048;
@@ -33,7 +34,7 @@ pub(super) enum Queued {
         index: u32,
         placed: oneshot::Receiver<Option<(Vec<WorkerId>, u64)>>,
     },
-    Message(FromClient),
+    Message(ClientMessage),
 }
 
 /// The next step of [`JobClient::send_queued`].
@@ -53,7 +54,7 @@ impl JobState {
 impl JobClient {
     /// Sends the queue over a link of this term, until the link is closed or the client is dropped. Keeps the client
     /// alive only while it sends.
-    pub(crate) async fn send_queued(client: Weak<JobClient>, link: LinkSender, term: Term) {
+    pub(crate) async fn send_queued(client: Weak<JobClient>, link: LinkSender, term: Term, protocol: u32) {
         loop {
             let Some(this) = client.upgrade() else { return };
             if link.is_closed() {
@@ -70,7 +71,7 @@ impl JobClient {
                     }
                 }
                 NextToSend::Send(queue) => {
-                    let mut sending = QueueSender { client: &this, link: &link, term, failure: None };
+                    let mut sending = QueueSender { client: &this, link: &link, term, protocol, failure: None };
                     sending.send_all(queue).await;
                     if let Some(failure) = sending.failure {
                         return this.could_not_send(&failure);
@@ -103,7 +104,7 @@ impl JobClient {
             return NextToSend::Wait;
         }
         let count = state.queue.len().min(TAKEN_MAX);
-        let labels = state.labels.take_unsent().map(Queued::Message);
+        let labels = state.labels.take_unsent().map(|labels| Queued::Message(labels.into()));
         NextToSend::Send(labels.into_iter().chain(state.queue.drain(..count)).collect())
     }
 }
@@ -114,6 +115,7 @@ struct QueueSender<'a> {
     client: &'a JobClient,
     link: &'a LinkSender,
     term: Term,
+    protocol: u32,
     failure: Option<SendError>,
 }
 
@@ -144,13 +146,13 @@ impl QueueSender<'_> {
                     bytes = 0;
                     let (holders, nbytes) = placed.await.unwrap_or_default().unwrap_or_default();
                     let values = vec![(index, nbytes, holders)];
-                    self.send_kept(&FromClient::Scattered { job: self.client.job, values }, index + 1).await;
+                    self.send_kept(FromClient::Scattered { job: self.client.job, values }, index + 1).await;
                 }
                 Queued::Message(message) => {
                     self.send_released(&mut released).await;
                     self.send_tasks(&mut tasks).await;
                     bytes = 0;
-                    self.send(&message).await;
+                    self.send(message).await;
                 }
             }
         }
@@ -169,31 +171,33 @@ impl QueueSender<'_> {
             token
         };
         let (job, tasks) = (self.client.job, std::mem::take(tasks));
-        self.send_kept(&FromClient::Submit { job, token, kinds: Vec::new(), tasks }, end).await;
+        self.send_kept(FromClient::Submit { job, token, kinds: Vec::new(), tasks }, end).await;
     }
 
     async fn send_released(&mut self, released: &mut Vec<TaskId>) {
         for tasks in std::mem::take(released).chunks(IDS_MAX) {
-            self.send(&FromClient::Release { tasks: tasks.to_vec() }).await;
+            self.send(FromClient::Release { tasks: tasks.to_vec() }.into()).await;
         }
     }
 
     /// Sends a message that may have to be sent again. Then all tasks and scattered values below `end` were sent.
-    async fn send_kept(&mut self, message: &FromClient, end: u32) {
-        match frame_with(self.term, message) {
-            Ok(frame) => {
-                self.client.lock().open_graph.push(frame.clone(), end);
-                self.send_frame(frame).await;
-            }
-            Err(error) => self.fail(error.into()),
+    async fn send_kept(&mut self, message: FromClient, end: u32) {
+        if let Some(frame) = self.encode(message.into()) {
+            self.client.lock().open_graph.push(frame.clone(), self.protocol, end);
+            self.send_frame(frame).await;
         }
     }
 
-    async fn send(&mut self, message: &FromClient) {
-        match frame_with(self.term, message) {
-            Ok(frame) => self.send_frame(frame).await,
-            Err(error) => self.fail(error.into()),
+    async fn send(&mut self, message: ClientMessage) {
+        if let Some(frame) = self.encode(message) {
+            self.send_frame(frame).await;
         }
+    }
+
+    /// `None` after an error, or if the scheduler's protocol lacks the message.
+    fn encode(&mut self, message: ClientMessage) -> Option<Bytes> {
+        let frame = frame_in(&Encoding::of_protocol(self.protocol), self.term, message);
+        frame.map_err(|error| self.fail(error.into())).ok()?
     }
 
     async fn send_frame(&mut self, frame: Bytes) {

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use starling_core::ids::JobId;
+use starling_core::protocol::{ClientMessage, ClientReply};
 use starling_core::share::Weight;
-use starling_core::wire::{FromClient, KeptName, ToClient};
+use starling_core::wire::{KeptName, ToClient};
 use starling_runtime::task::ClientError;
 
 use super::asking::another_answer;
@@ -21,7 +22,7 @@ impl JobClient {
         }
         let mut state = self.lock();
         state.weight = Some(weight);
-        state.queue.push_back(Queued::Message(FromClient::set_weight(self.job, weight)));
+        state.queue.push_back(Queued::Message(ClientMessage::SetWeight { job: self.job, weight }));
         drop(state);
         self.queued.notify_one();
     }
@@ -30,8 +31,10 @@ impl JobClient {
     pub(crate) async fn cancel_any_job(&self, job: JobId) -> Result<Option<u64>, ClientError> {
         let forgotten = self.forget_if_unfinished(job).await?;
         loop {
-            let answer = self.ask(|token| FromClient::cancel_any_job(token, job)).await?;
-            let ToClient::Done { moved: cancelled, problem, .. } = answer else { return Err(another_answer()) };
+            let answer = self.request(|token| ClientMessage::CancelAnyJob { token, job }).await?;
+            let ClientReply::Released(ToClient::Done { moved: cancelled, problem, .. }) = answer else {
+                return Err(another_answer());
+            };
             if cancelled > 0 && forgotten.is_none() {
                 // The job may have been detached or restored in between.
                 self.forget(KeptName::Job(job)).await?;
@@ -57,7 +60,7 @@ impl JobClient {
 
 impl JobState {
     /// The message that gives a job the client's weight, if one was set.
-    pub(super) fn weight_message(&self, job: JobId) -> Option<FromClient> {
-        self.weight.map(|weight| FromClient::set_weight(job, weight))
+    pub(super) fn weight_message(&self, job: JobId) -> Option<ClientMessage> {
+        self.weight.map(|weight| ClientMessage::SetWeight { job, weight })
     }
 }

@@ -2,12 +2,13 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use starling_core::protocol::{ClientMessage, ClientReply};
 use starling_core::task_stream::StreamPage;
 use starling_core::wire::{FromClient, ToClient};
 use starling_runtime::task::ClientError;
 use tokio::sync::oneshot;
 
-use super::asking::another_answer;
+use super::asking::{another_answer, released};
 use super::sending::Queued;
 use super::{JobClient, Question};
 
@@ -18,7 +19,7 @@ pub(crate) struct Recordings(AtomicUsize);
 /// A page of recorded tasks that the scheduler was asked for.
 pub(crate) struct PendingPage {
     token: u64,
-    answer: oneshot::Receiver<ToClient>,
+    answer: oneshot::Receiver<ClientReply>,
 }
 
 impl JobClient {
@@ -29,7 +30,7 @@ impl JobClient {
         let mut state = self.lock();
         state.check_not_lost()?;
         let token = state.next_token();
-        let message = FromClient::TaskStream { token, since };
+        let message = ClientMessage::from(FromClient::TaskStream { token, since });
         state.answers.insert(token, Question { message: message.clone(), answer });
         state.queue.push_back(Queued::Message(message));
         drop(state);
@@ -38,7 +39,7 @@ impl JobClient {
     }
 
     pub(crate) async fn task_stream_page(&self, page: PendingPage) -> Result<StreamPage, ClientError> {
-        match page.answer.await.map_err(|_| self.scheduler_lost())? {
+        match released(page.answer.await.map_err(|_| self.scheduler_lost())?)? {
             ToClient::TaskStream { page, .. } => Ok(*page),
             _ => Err(another_answer()),
         }

@@ -2,7 +2,7 @@
 //! calls fail here, at once.
 
 use starling_core::ids::JobId;
-use starling_core::wire::FromClient;
+use starling_core::protocol::ClientMessage;
 use starling_link::forbidden_to_viewers;
 use starling_runtime::task::ClientError;
 
@@ -22,7 +22,7 @@ impl JobClient {
     }
 
     /// Fails if this client may not send the message.
-    pub(super) fn check_allowed(&self, message: &FromClient) -> Result<(), ClientError> {
+    pub(super) fn check_allowed(&self, message: &ClientMessage) -> Result<(), ClientError> {
         forbidden_to_viewers(message).map_or(Ok(()), |name| self.check_not_viewer(name))
     }
 }

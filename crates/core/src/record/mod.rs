@@ -31,6 +31,7 @@ use smallvec::SmallVec;
 
 use crate::fixed::FixedMap;
 use crate::ids::{Attempt, ClientId, JobId, KindId, TaskId, Term, Time, WorkerId};
+use crate::protocol::{ClientMessage, Envelope, Input, WorkerMessage};
 use crate::scheduler::{Config, Event, Scheduler};
 use crate::spec::{TaskOptions, TaskSpec};
 use crate::wire::{FromClient, FromWorker, INLINE_RESULT_BYTES_MAX, KindInfo, PROTOCOL_VERSION};
@@ -113,6 +114,20 @@ pub enum Item {
     Event(Time, Event),
     /// The record ended at this time.
     Ended(Time, Ending),
+}
+
+/// As [`Item`], in the current protocol.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum InputItem {
+    Input(Time, Input),
+    Ended(Time, Ending),
+}
+
+/// An item in the form in which it was written.
+enum WrittenItem {
+    Released(Item),
+    Input(Time, Input),
 }
 
 /// The reason why a record cannot be read further. Items that were read before the error are valid.
@@ -201,11 +216,39 @@ impl Encoder {
     /// Appends an event. If the event does not fit, this appends and returns the reason why the record ends. Nothing is
     /// appended after an end.
     pub fn record(&mut self, now: Time, event: &Event) -> Option<Ending> {
+        self.append_entry(now, |encoder| {
+            let short = match event {
+                Event::FromClient { client, message } => encoder.client_entry(*client, message),
+                Event::FromWorker { worker, message } => encoder.worker_entry(*worker, message),
+                _ => None,
+            };
+            short.unwrap_or(RecordEntry::Other(Cow::Borrowed(event)))
+        })
+    }
+
+    /// As [`Encoder::record`], in the current protocol.
+    #[doc(hidden)]
+    pub fn record_input(&mut self, now: Time, input: &Input) -> Option<Ending> {
+        self.append_entry(now, |encoder| {
+            let short = match input {
+                Input::FromClient { client, message: ClientMessage::Released(message) } => {
+                    encoder.client_entry(*client, message)
+                }
+                Input::FromWorker { worker, message: WorkerMessage::Released(message) } => {
+                    encoder.worker_entry(*worker, message)
+                }
+                _ => None,
+            };
+            short.unwrap_or(RecordEntry::Input(Cow::Borrowed(input)))
+        })
+    }
+
+    fn append_entry<'a>(&mut self, now: Time, entry: impl FnOnce(&Encoder) -> RecordEntry<'a>) -> Option<Ending> {
         if self.has_ended {
             return None;
         }
         let before = self.bytes.len();
-        let entry = self.entry(event);
+        let entry = entry(self);
         append(&mut self.bytes, &(now.0.wrapping_sub(self.previous.0), entry));
         let ending = if self.bytes.len() - before > BLOCK_BYTES_MAX - BLOCK_BYTES {
             Ending::TooLarge
@@ -278,41 +321,40 @@ impl Encoder {
         self.bytes.extend_from_slice(&[0; BLOCK_HEAD_BYTES]);
     }
 
-    /// Converts an event to its written form, without bytes that no decision depends on, and in a short form if it is
-    /// frequent.
-    fn entry<'a>(&self, event: &'a Event) -> RecordEntry<'a> {
-        match event {
-            Event::FromClient { client, message: FromClient::Submit { job, token, kinds, tasks } } => {
+    /// The short form of a frequent message, without bytes that no decision depends on.
+    fn client_entry<'a>(&self, client: ClientId, message: &'a FromClient) -> Option<RecordEntry<'a>> {
+        match message {
+            FromClient::Submit { job, token, kinds, tasks } => {
                 let mut ids = TaskIdCoder { first_job: self.first_job, next: TaskId::new(*job, 0) };
-                RecordEntry::Submit {
-                    client: *client,
+                Some(RecordEntry::Submit {
+                    client,
                     job: job.0.wrapping_sub(self.first_job.0),
                     token: *token,
                     kinds: Cow::Borrowed(kinds),
                     tasks: tasks.iter().map(|spec| self.spec(&mut ids, spec)).collect(),
-                }
+                })
             }
-            Event::FromClient { client, message: FromClient::Release { tasks } } => {
+            FromClient::Release { tasks } => {
                 let mut ids = TaskIdCoder { first_job: self.first_job, next: TaskId::new(self.first_job, 0) };
-                let tasks = tasks.iter().map(|task| ids.encode(*task)).collect();
-                RecordEntry::Release { client: *client, tasks }
+                Some(RecordEntry::Release { client, tasks: tasks.iter().map(|task| ids.encode(*task)).collect() })
             }
-            Event::FromWorker { worker, message: FromWorker::Finished { task, attempt, nbytes, run_us, inline } }
-                if !task.is_part() =>
-            {
-                RecordEntry::Finished {
-                    worker: *worker,
-                    job: task.job.0.wrapping_sub(self.first_job.0),
-                    index: task.index,
-                    attempt: *attempt,
-                    nbytes: *nbytes,
-                    run_us: *run_us,
-                    // The scheduler ignores a longer result.
-                    has_inline: inline.as_ref().is_some_and(|bytes| bytes.len() <= INLINE_RESULT_BYTES_MAX),
-                }
-            }
-            other => RecordEntry::Other(Cow::Borrowed(other)),
+            _ => None,
         }
+    }
+
+    /// As [`Encoder::client_entry`].
+    fn worker_entry(&self, worker: WorkerId, message: &FromWorker) -> Option<RecordEntry<'static>> {
+        let FromWorker::Finished { task, attempt, nbytes, run_us, inline } = message else { return None };
+        (!task.is_part()).then(|| RecordEntry::Finished {
+            worker,
+            job: task.job.0.wrapping_sub(self.first_job.0),
+            index: task.index,
+            attempt: *attempt,
+            nbytes: *nbytes,
+            run_us: *run_us,
+            // The scheduler ignores a longer result.
+            has_inline: inline.as_ref().is_some_and(|bytes| bytes.len() <= INLINE_RESULT_BYTES_MAX),
+        })
     }
 
     fn spec(&self, ids: &mut TaskIdCoder, spec: &TaskSpec) -> RecordedTask {
@@ -356,7 +398,7 @@ fn append<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
 #[derive(Debug, Serialize, Deserialize)]
 enum RecordEntry<'a> {
     Ended(Ending),
-    /// An event that has no short form.
+    /// A released event that has no short form.
     Other(Cow<'a, Event>),
     Submit {
         client: ClientId,
@@ -379,6 +421,8 @@ enum RecordEntry<'a> {
         run_us: u64,
         has_inline: bool,
     },
+    /// An input that has no short form. Since protocol 11.
+    Input(Cow<'a, Input>),
 }
 
 /// A submitted task as it is written.
@@ -451,6 +495,8 @@ impl TaskIdCoder {
 }
 
 /// Reads a record: first the header, then the items. The iterator ends after an error or the record's end.
+///
+/// It leaves out events that [`Event`] cannot express, such as those of fire-and-forget tasks. `node replay` reads all.
 #[derive(Debug)]
 pub struct Reader<R> {
     bytes: R,
@@ -517,9 +563,28 @@ impl<R: Read> Reader<R> {
         &self.header
     }
 
-    fn read(&mut self) -> Result<Option<Item>, ReadError> {
+    /// As the iterator, in the current protocol.
+    #[doc(hidden)]
+    pub fn next_input(&mut self) -> Option<Result<InputItem, ReadError>> {
+        Some(self.next_written()?.map(|item| match item {
+            WrittenItem::Released(Item::Event(now, event)) => InputItem::Input(now, Input::from_v10(event)),
+            WrittenItem::Released(Item::Ended(now, ending)) => InputItem::Ended(now, ending),
+            WrittenItem::Input(now, input) => InputItem::Input(now, input),
+        }))
+    }
+
+    fn next_written(&mut self) -> Option<Result<WrittenItem, ReadError>> {
+        if self.is_over {
+            return None;
+        }
+        let item = self.read().transpose();
+        self.is_over = !matches!(item, Some(Ok(WrittenItem::Released(Item::Event(..)) | WrittenItem::Input(..))));
+        item
+    }
+
+    fn read(&mut self) -> Result<Option<WrittenItem>, ReadError> {
         if let Some(version) = self.earlier_protocol.take() {
-            return Ok(Some(Item::Event(Time(0), Event::OfProtocol(version))));
+            return Ok(Some(WrittenItem::Released(Item::Event(Time(0), Event::OfProtocol(version)))));
         }
         if self.at == self.block.len() {
             match read_block(&mut self.bytes, &mut self.block, self.next_begins)? {
@@ -536,18 +601,16 @@ impl<R: Read> Reader<R> {
         self.at = self.block.len() - rest.len();
         let now = Time(self.previous.0.wrapping_add(passed));
         self.previous = now;
-        Ok(Some(match entry {
-            RecordEntry::Ended(ending) => Item::Ended(now, ending),
-            entry => Item::Event(now, self.event(entry)?),
-        }))
+        self.item(now, entry).map(Some)
     }
 
-    /// Converts an entry back to its event.
-    fn event(&self, entry: RecordEntry<'_>) -> Result<Event, ReadError> {
+    /// Converts an entry back to its item.
+    fn item(&self, now: Time, entry: RecordEntry<'_>) -> Result<WrittenItem, ReadError> {
         let first_job = self.header.first_job;
         let job_at = |job: u32| JobId(first_job.0.wrapping_add(job));
-        Ok(match entry {
-            RecordEntry::Ended(_) => return Err(self.damaged("it has an end marker instead of an event")),
+        let event = match entry {
+            RecordEntry::Ended(ending) => return Ok(WrittenItem::Released(Item::Ended(now, ending))),
+            RecordEntry::Input(input) => return Ok(WrittenItem::Input(now, input.into_owned())),
             RecordEntry::Other(event) => event.into_owned(),
             RecordEntry::Submit { client, job, token, kinds, tasks } => {
                 let job = job_at(job);
@@ -566,7 +629,8 @@ impl<R: Read> Reader<R> {
                 let inline = has_inline.then(Bytes::new);
                 Event::FromWorker { worker, message: FromWorker::Finished { task, attempt, nbytes, run_us, inline } }
             }
-        })
+        };
+        Ok(WrittenItem::Released(Item::Event(now, event)))
     }
 
     fn spec(&self, ids: &mut TaskIdCoder, spec: RecordedTask) -> Result<TaskSpec, ReadError> {
@@ -596,12 +660,17 @@ impl<R: Read> Iterator for Reader<R> {
     type Item = Result<Item, ReadError>;
 
     fn next(&mut self) -> Option<Result<Item, ReadError>> {
-        if self.is_over {
-            return None;
+        loop {
+            match self.next_written()? {
+                Ok(WrittenItem::Released(item)) => return Some(Ok(item)),
+                Ok(WrittenItem::Input(now, input)) => {
+                    if let Some(event) = input.into_v10() {
+                        return Some(Ok(Item::Event(now, event)));
+                    }
+                }
+                Err(error) => return Some(Err(error)),
+            }
         }
-        let item = self.read().transpose();
-        self.is_over = !matches!(item, Some(Ok(Item::Event(..))));
-        item
     }
 }
 

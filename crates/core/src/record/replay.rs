@@ -5,6 +5,7 @@ use std::fmt;
 
 use crate::failure::TaskFailure;
 use crate::ids::{Attempt, ClientId, JobId, NodeId, TaskId, Time, WorkerId};
+use crate::protocol::{ClientMessage, Envelope, Input, Outputs, WorkerMessage};
 use crate::scheduler::{Effects, Event, Scheduler, TaskState};
 use crate::spec::TaskSpec;
 use crate::wire::{FromClient, FromWorker, Inventory, ToClient, ToWorker};
@@ -18,6 +19,8 @@ const FAILURES_MAX: usize = 1000;
 #[derive(Debug)]
 pub struct Replay {
     scheduler: Scheduler,
+    /// Empty between events.
+    outputs: Outputs,
     effects: Effects,
     summary: Summary,
     watched: Option<WatchedTask>,
@@ -111,6 +114,7 @@ impl Replay {
     pub fn new(header: &Header) -> Replay {
         Replay {
             scheduler: header.scheduler(),
+            outputs: Outputs::default(),
             effects: Effects::default(),
             summary: Summary::default(),
             watched: None,
@@ -151,18 +155,25 @@ impl Replay {
 
     /// Gives the scheduler its next event. Returns a description if the event concerns the watched task.
     pub fn step(&mut self, now: Time, event: Event) -> Option<Moment> {
+        self.step_input(now, Input::from_v10(event))
+    }
+
+    /// As [`Replay::step`], in the current protocol.
+    #[doc(hidden)]
+    pub fn step_input(&mut self, now: Time, event: Input) -> Option<Moment> {
         let position = self.watched.as_ref().map(|watched| self.position(watched.task));
         let cause = self.watched.as_ref().map(|watched| (event.names(watched.task), self.describe(&event)));
         self.note_event(now, &event);
         self.note_spec(&event);
         let opened = opened(&event);
-        if matches!(event, Event::ClientLost { .. }) {
+        if matches!(event, Input::ClientLost { .. }) {
             // The client's jobs are closed with it.
             self.count_submitted();
         }
         self.effects.to_workers.clear();
         self.effects.to_clients.clear();
-        self.scheduler.handle(now, event, &mut self.effects);
+        self.scheduler.apply(now, event, &mut self.outputs);
+        self.outputs.drain_into_v10(&mut self.effects);
         self.note_effects(opened);
         let (before, (is_named, cause)) = (position?, cause?);
         self.moment(now, before, is_named, cause)
@@ -192,12 +203,12 @@ impl Replay {
     }
 
     /// Counts the event, while the scheduler is still in the state before it.
-    fn note_event(&mut self, now: Time, event: &Event) {
+    fn note_event(&mut self, now: Time, event: &Input) {
         let summary = &mut self.summary;
-        summary.events += u64::from(!matches!(event, Event::OfProtocol(_)));
+        summary.events += u64::from(!matches!(event, Input::OfProtocol(_)));
         summary.last = now;
         match event {
-            Event::WorkerJoined { worker, info } => {
+            Input::WorkerJoined { worker, info, .. } => {
                 // The scheduler ignores a second worker with the same id.
                 summary.workers.entry(*worker).or_insert_with(|| WorkerSummary {
                     name: info.name.clone(),
@@ -209,25 +220,29 @@ impl Replay {
                     run_us: 0,
                 });
             }
-            Event::WorkerLost { worker } => {
+            Input::WorkerLost { worker, .. } => {
                 if let Some(worker) = summary.workers.get_mut(worker) {
                     worker.lost.get_or_insert(now);
                 }
             }
-            Event::ClientJoined { .. } => summary.clients.0 += 1,
-            Event::ClientLost { .. } => summary.clients.1 += 1,
-            Event::FromWorker { worker, message: FromWorker::Finished { task, attempt, run_us, .. } }
-                if self.scheduler.processing_on(*task) == Some((*worker, *attempt)) =>
-            {
+            Input::ClientJoined { .. } => summary.clients.0 += 1,
+            Input::ClientLost { .. } => summary.clients.1 += 1,
+            Input::FromWorker {
+                worker,
+                message: WorkerMessage::Released(FromWorker::Finished { task, attempt, run_us, .. }),
+            } if self.scheduler.processing_on(*task) == Some((*worker, *attempt)) => {
                 summary.attempts.1 += 1;
                 if let Some(worker) = summary.workers.get_mut(worker) {
                     worker.finished += 1;
                     worker.run_us = worker.run_us.saturating_add(*run_us);
                 }
             }
-            Event::FromWorker { worker, message: FromWorker::Failed { task, attempt, .. } }
-                if self.scheduler.processing_on(*task) == Some((*worker, *attempt)) =>
-            {
+            Input::FromWorker {
+                worker,
+                message:
+                    WorkerMessage::Released(FromWorker::Failed { task, attempt, .. })
+                    | WorkerMessage::ProcessEnded { task, attempt, .. },
+            } if self.scheduler.processing_on(*task) == Some((*worker, *attempt)) => {
                 summary.attempts.2 += 1;
             }
             _ => {}
@@ -235,9 +250,11 @@ impl Replay {
     }
 
     /// Remembers the name of the watched task's function.
-    fn note_spec(&mut self, event: &Event) {
+    fn note_spec(&mut self, event: &Input) {
         let Some(watched) = &mut self.watched else { return };
-        let Event::FromClient { message: FromClient::Submit { tasks, .. }, .. } = event else { return };
+        let Input::FromClient { message: ClientMessage::Released(FromClient::Submit { tasks, .. }), .. } = event else {
+            return;
+        };
         if let Some(spec) = find_spec(tasks, watched.task) {
             let name = self.scheduler.name_of(spec.kind);
             watched.kind_name = if name.is_empty() { "unknown".to_owned() } else { name };
@@ -324,37 +341,43 @@ impl Replay {
     }
 
     /// Describes an event in words.
-    fn describe(&self, event: &Event) -> String {
+    fn describe(&self, event: &Input) -> String {
         match event {
-            Event::Tick => "time passed".to_owned(),
-            Event::OfProtocol(version) => format!("the record is of protocol {version}"),
-            Event::Restored(kept) => format!("the ledger keeps {}", kept.name),
-            Event::Recovered => "the recovery is over".to_owned(),
-            Event::Logged(_) => "the ledger has recorded an entry".to_owned(),
-            Event::NotLogged { problem, .. } => format!("the ledger has not recorded an entry: {problem}"),
-            Event::RestoredLabels(labels) => format!("the ledger has labels for {}", labels.name),
-            Event::WorkerJoined { worker, info } if info.name.is_empty() => {
+            Input::Tick => "time passed".to_owned(),
+            Input::OfProtocol(version) => format!("the record is of protocol {version}"),
+            Input::Restored(kept) => format!("the ledger keeps {}", kept.name),
+            Input::RestoredFired(fired) => format!("the ledger has fire-and-forget tasks of {}", fired.name),
+            Input::Recovered => "the recovery is over".to_owned(),
+            Input::Logged(_) => "the ledger has recorded an entry".to_owned(),
+            Input::NotLogged { problem, .. } => format!("the ledger has not recorded an entry: {problem}"),
+            Input::RestoredLabels { labels, .. } => format!("the ledger has labels for {}", labels.name),
+            Input::WorkerJoined { worker, info, .. } if info.name.is_empty() => {
                 format!("worker {} joined", worker.number())
             }
-            Event::WorkerJoined { worker, info } => format!("{} (worker {}) joined", info.name, worker.number()),
-            Event::WorkerLost { worker } => format!("{} was lost", self.worker_name(*worker)),
-            Event::FromWorker { worker, message } => {
+            Input::WorkerJoined { worker, info, .. } => format!("{} (worker {}) joined", info.name, worker.number()),
+            Input::WorkerLost { worker, blames_tasks: true } => format!("{} was lost", self.worker_name(*worker)),
+            Input::WorkerLost { worker, .. } => format!("{} was lost together with others", self.worker_name(*worker)),
+            Input::FromWorker { worker, message } => {
                 format!("{} says: {}", self.worker_name(*worker), describe_from_worker(message))
             }
-            Event::ClientJoined { client } => format!("client {} connected", client.0),
-            Event::ClientLost { client } => format!("client {} is gone", client.0),
-            Event::FromClient { client, message } => {
+            Input::ClientJoined { client } => format!("client {} connected", client.0),
+            Input::ClientLost { client } => format!("client {} is gone", client.0),
+            Input::FromClient { client, message } => {
                 format!("client {} {}", client.0, describe_from_client(message))
             }
         }
     }
 }
 
-impl Event {
+impl Input {
     /// True if the event names this task.
     fn names(&self, task: TaskId) -> bool {
         match self {
-            Event::FromWorker { message, .. } => match message {
+            Input::FromWorker {
+                message: WorkerMessage::Pin { task: named, .. } | WorkerMessage::ProcessEnded { task: named, .. },
+                ..
+            } => *named == task,
+            Input::FromWorker { message: WorkerMessage::Released(message), .. } => match message {
                 FromWorker::Finished { task: named, .. }
                 | FromWorker::Failed { task: named, .. }
                 | FromWorker::InputsMissing { task: named, .. }
@@ -369,8 +392,9 @@ impl Event {
                 }
                 FromWorker::Status(_) | FromWorker::Leaving | FromWorker::Stopping { .. } => false,
             },
-            Event::FromClient { message, .. } => match message {
-                _ if let Some((_, job)) = message.as_cancel_any_job() => job == task.job,
+            Input::FromClient { message: ClientMessage::CancelAnyJob { job, .. }, .. } => *job == task.job,
+            Input::FromClient { message: ClientMessage::FireAndForget { tasks }, .. } => tasks.contains(&task),
+            Input::FromClient { message: ClientMessage::Released(message), .. } => match message {
                 FromClient::Submit { tasks, .. } => find_spec(tasks, task).is_some(),
                 FromClient::Restore { job, tasks, values, .. } => {
                     find_spec(tasks, task).is_some()
@@ -401,19 +425,20 @@ impl Event {
                 | FromClient::Labels { .. }
                 | FromClient::Retire { .. } => false,
             },
-            Event::Tick
-            | Event::OfProtocol(_)
-            | Event::WorkerJoined { .. }
-            | Event::WorkerLost { .. }
-            | Event::ClientJoined { .. }
-            | Event::ClientLost { .. }
-            | Event::Recovered
-            | Event::Logged(_)
-            | Event::NotLogged { .. } => false,
-            Event::RestoredLabels(labels) => {
+            Input::Tick
+            | Input::FromClient { .. }
+            | Input::OfProtocol(_)
+            | Input::WorkerJoined { .. }
+            | Input::WorkerLost { .. }
+            | Input::ClientJoined { .. }
+            | Input::ClientLost { .. }
+            | Input::Recovered
+            | Input::Logged(_)
+            | Input::NotLogged { .. } => false,
+            Input::RestoredLabels { labels, .. } => {
                 labels.job == task.job && labels.tasks.iter().any(|(index, _)| *index == task.index)
             }
-            Event::Restored(kept) => {
+            Input::Restored(kept) | Input::RestoredFired(kept) => {
                 kept.job == task.job && kept.tasks.iter().any(|spec| spec.task.index == task.index)
             }
         }
@@ -424,21 +449,28 @@ fn find_spec(tasks: &[TaskSpec], task: TaskId) -> Option<&TaskSpec> {
     tasks.iter().find(|spec| spec.task == task)
 }
 
-fn opened(event: &Event) -> Option<(ClientId, String)> {
+fn opened(event: &Input) -> Option<(ClientId, String)> {
     match event {
-        Event::FromClient { client, message: FromClient::OpenJob { name, .. } | FromClient::Resume { name, .. } } => {
-            Some((*client, name.clone()))
-        }
+        Input::FromClient {
+            client,
+            message: ClientMessage::Released(FromClient::OpenJob { name, .. } | FromClient::Resume { name, .. }),
+        } => Some((*client, name.clone())),
         _ => None,
     }
 }
 
-fn describe_from_worker(message: &FromWorker) -> String {
+fn describe_from_worker(message: &WorkerMessage) -> String {
     match message {
-        _ if message.is_lost_without_blame() => "is lost together with others".to_owned(),
-        _ if let Some((task, kind)) = message.as_pin() => {
-            format!("has {} {task}", kind.map_or("unpinned", |_| "pinned"))
+        WorkerMessage::Released(message) => describe_released_report(message),
+        WorkerMessage::Pin { task, kind } => format!("has {} {task}", kind.map_or("unpinned", |_| "pinned")),
+        WorkerMessage::ProcessEnded { task, attempt, message, .. } => {
+            format!("{task} was given up: {message}, attempt {}", attempt.number())
         }
+    }
+}
+
+fn describe_released_report(message: &FromWorker) -> String {
+    match message {
         FromWorker::Finished { task, attempt, nbytes, run_us, .. } => {
             let millis = Millis(*run_us);
             format!("{task} has finished, attempt {}, after {millis}: {nbytes} bytes", attempt.number())
@@ -474,13 +506,21 @@ fn describe_from_worker(message: &FromWorker) -> String {
     }
 }
 
-fn describe_from_client(message: &FromClient) -> String {
+fn describe_from_client(message: &ClientMessage) -> String {
     match message {
-        _ if let Some(nodes) = message.as_shrink() => format!("scales down by {}", counted(nodes.len(), "worker")),
-        _ if let Some((job, weight)) = message.as_set_weight() => {
-            format!("gave job {} the weight {}", job.0, weight.get())
-        }
-        _ if let Some((_, job)) = message.as_cancel_any_job() => format!("cancelled job {}", job.0),
+        ClientMessage::Released(message) => describe_released_message(message),
+        ClientMessage::Shrink { nodes } => format!("scales down by {}", counted(nodes.len(), "worker")),
+        ClientMessage::SetWeight { job, weight } => format!("gave job {} the weight {}", job.0, weight.get()),
+        ClientMessage::CancelAnyJob { job, .. } => format!("cancelled job {}", job.0),
+        ClientMessage::Shares { .. } => "asked for the shares of jobs".to_owned(),
+        ClientMessage::Demand { .. } => "asked for the demand for workers".to_owned(),
+        ClientMessage::OfferResend { .. } => "offers to send its values again".to_owned(),
+        ClientMessage::FireAndForget { tasks } => format!("fired and forgot {}", counted(tasks.len(), "task")),
+    }
+}
+
+fn describe_released_message(message: &FromClient) -> String {
+    match message {
         FromClient::OpenJob { name, .. } => format!("opened a job, {name}"),
         FromClient::Submit { job, tasks, .. } => format!("submitted {} of job {}", counted(tasks.len(), "task"), job.0),
         FromClient::Resume { job, name, .. } => format!("resumed job {}, {name}", job.0),

@@ -565,3 +565,31 @@ fn a_replay_names_the_label_of_its_task() {
     }
     assert_eq!(replay.kind_name(), "load");
 }
+
+#[test]
+fn inputs_of_protocol_11_replay_and_the_released_iterator_leaves_them_out() {
+    use crate::protocol::{ClientMessage, Input};
+    let (client, job) = (ClientId(0), header().first_job);
+    let (task, options) = (TaskId::new(job, 0), TaskOptions::default());
+    let tasks = vec![TaskSpec { task, kind: kinds()[0].kind, payload: data(20), inputs: SmallVec::new(), options }];
+    let from_client = |message| Input::FromClient { client, message };
+    let mut encoder = Encoder::new(&header(), u64::MAX);
+    for input in [
+        Input::ClientJoined { client },
+        from_client(FromClient::OpenJob { name: "job".into(), token: 0 }.into()),
+        from_client(FromClient::Submit { job, token: 1, kinds: Vec::new(), tasks }.into()),
+        from_client(ClientMessage::FireAndForget { tasks: vec![task] }),
+        Input::ClientLost { client },
+    ] {
+        assert_eq!(encoder.record_input(Time(1), &input), None);
+    }
+    let mut bytes = Vec::new();
+    encoder.take(&mut bytes);
+    assert!(!bytes.windows(DATA.len()).any(|window| window == DATA));
+    assert_eq!(Reader::open(&bytes[..]).unwrap().map(Result::unwrap).count(), 4);
+    let (mut reader, mut replay) = (Reader::open(&bytes[..]).unwrap(), Replay::new(&header()));
+    while let Some(InputItem::Input(now, input)) = reader.next_input().transpose().unwrap() {
+        replay.step_input(now, input);
+    }
+    assert_eq!((replay.summary().events, replay.scheduler().state(task)), (5, TaskState::NoWorker));
+}

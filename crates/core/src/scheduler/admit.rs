@@ -18,11 +18,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::fixed::FixedMap;
 use crate::ids::{ClientId, JobId, TaskId};
+use crate::protocol::ClientMessage::{self, Released};
+use crate::protocol::Outputs;
 use crate::wire::{FromClient, SubmitError, ToClient};
 
 use super::board::Board;
 use super::record::JobTable;
-use super::{Effects, Scheduler, StateCounts, TaskState};
+use super::{Scheduler, StateCounts, TaskState};
 
 /// The largest number of tasks in a client's backlog. Further submissions are refused.
 const BACKLOG_TASKS_MAX: usize = 1_000_000;
@@ -30,7 +32,7 @@ const BACKLOG_TASKS_MAX: usize = 1_000_000;
 /// The messages that a client has sent beyond the limit, in order.
 #[derive(Debug, Default)]
 struct Backlog {
-    messages: VecDeque<FromClient>,
+    messages: VecDeque<ClientMessage>,
     /// The number of tasks that the messages name.
     tasks: usize,
     /// For each task of an earlier submission, the number of times that the messages name it as an input.
@@ -40,25 +42,25 @@ struct Backlog {
 }
 
 /// The number of known tasks that a message adds.
-fn new_tasks_in(message: &FromClient) -> usize {
+fn new_tasks_in(message: &ClientMessage) -> usize {
     match message {
-        FromClient::Submit { tasks, .. } => tasks.len(),
-        FromClient::Scattered { values, .. } => values.len(),
+        Released(FromClient::Submit { tasks, .. }) => tasks.len(),
+        Released(FromClient::Scattered { values, .. }) => values.len(),
         _ => 0,
     }
 }
 
-fn tasks_in(message: &FromClient) -> usize {
+fn tasks_in(message: &ClientMessage) -> usize {
     match message {
-        FromClient::Release { tasks } => tasks.len(),
+        Released(FromClient::Release { tasks }) | ClientMessage::FireAndForget { tasks } => tasks.len(),
         _ => new_tasks_in(message),
     }
 }
 
 /// The inputs that belong to earlier submissions. An input that is named twice appears twice.
-fn earlier_inputs(message: &FromClient) -> impl Iterator<Item = TaskId> + '_ {
+fn earlier_inputs(message: &ClientMessage) -> impl Iterator<Item = TaskId> + '_ {
     let submission = match message {
-        FromClient::Submit { job, tasks, .. } => tasks.first().map(|first| (*job, first.task.index, tasks)),
+        Released(FromClient::Submit { job, tasks, .. }) => tasks.first().map(|first| (*job, first.task.index, tasks)),
         _ => None,
     };
     submission.into_iter().flat_map(|(job, first, tasks)| {
@@ -76,7 +78,7 @@ impl Backlog {
         self.tasks.saturating_add(self.given_up.len()).saturating_add(tasks) <= BACKLOG_TASKS_MAX
     }
 
-    fn push(&mut self, message: FromClient) {
+    fn push(&mut self, message: ClientMessage) {
         self.tasks += tasks_in(&message);
         for input in earlier_inputs(&message) {
             *self.inputs.entry(input).or_default() += 1;
@@ -84,7 +86,7 @@ impl Backlog {
         self.messages.push_back(message);
     }
 
-    fn pop(&mut self) -> Option<FromClient> {
+    fn pop(&mut self) -> Option<ClientMessage> {
         let message = self.messages.pop_front()?;
         self.tasks -= tasks_in(&message);
         for input in earlier_inputs(&message) {
@@ -100,8 +102,8 @@ impl Backlog {
 
     /// Removes and returns the cancelled tasks of a submission. The caller cancels them once the submission is
     /// accepted.
-    fn take_given_up(&mut self, message: &FromClient) -> Vec<TaskId> {
-        let FromClient::Submit { tasks, .. } = message else { return Vec::new() };
+    fn take_given_up(&mut self, message: &ClientMessage) -> Vec<TaskId> {
+        let Released(FromClient::Submit { tasks, .. }) = message else { return Vec::new() };
         let Some((first, last)) = tasks.first().zip(tasks.last()) else { return Vec::new() };
         if first.task > last.task {
             return Vec::new();
@@ -116,7 +118,7 @@ impl Backlog {
     /// True if one of the submissions contains this task.
     fn holds(&self, task: TaskId) -> bool {
         self.messages.iter().any(|message| match message {
-            FromClient::Submit { tasks, .. } => {
+            Released(FromClient::Submit { tasks, .. }) => {
                 let ends = tasks.first().zip(tasks.last());
                 ends.is_some_and(|(first, last)| (first.task..=last.task).contains(&task))
             }
@@ -186,9 +188,9 @@ impl Scheduler {
     pub(super) fn put_off(
         &mut self,
         client: ClientId,
-        message: FromClient,
-        effects: &mut Effects,
-    ) -> Option<FromClient> {
+        message: ClientMessage,
+        effects: &mut Outputs,
+    ) -> Option<ClientMessage> {
         let more = new_tasks_in(&message);
         let must_wait = self.must_wait(client, more);
         let backlog = self.admission.backlogs.entry(client).or_default();
@@ -200,7 +202,7 @@ impl Scheduler {
             if backlog.is_empty() {
                 self.admission.backlogs.remove(&client);
             }
-            if let FromClient::Submit { token, .. } = message {
+            if let Released(FromClient::Submit { token, .. }) = message {
                 let error = SubmitError::TooManyTasks { tasks_max: self.admission.tasks_max };
                 effects.tell_client(client, ToClient::Rejected { token, error });
             }
@@ -222,7 +224,7 @@ impl Scheduler {
         let is_later = |task: &TaskId| is_to_come(jobs, *task) || backlog.inputs.contains_key(task);
         let (later, now): (Vec<TaskId>, Vec<TaskId>) = tasks.into_iter().partition(is_later);
         if !later.is_empty() {
-            backlog.push(FromClient::Release { tasks: later });
+            backlog.push(Released(FromClient::Release { tasks: later }));
         }
         now
     }
@@ -239,8 +241,34 @@ impl Scheduler {
         tasks
     }
 
+    /// Splits the tasks that a client fires and forgets: returns those that are known. The others follow their
+    /// submissions through the backlog.
+    pub(super) fn fire_later(&mut self, client: ClientId, mut tasks: Vec<TaskId>) -> Vec<TaskId> {
+        if let Some(backlog) =
+            self.admission.backlogs.get_mut(&client).filter(|backlog| backlog.has_room_for(tasks.len()))
+        {
+            let later: Vec<TaskId> = tasks.extract_if(.., |task| is_to_come(&self.board.jobs, *task)).collect();
+            if !later.is_empty() {
+                backlog.push(ClientMessage::FireAndForget { tasks: later });
+            }
+        }
+        tasks
+    }
+
+    /// Accepts the whole backlog of a client that is gone, if it has fire-and-forget tasks. The other tasks are released
+    /// in the same event.
+    pub(super) fn admit_fired_backlog(&mut self, client: ClientId, effects: &mut Outputs) {
+        let fires = |message: &ClientMessage| matches!(message, ClientMessage::FireAndForget { .. });
+        if self.admission.backlogs.get(&client).is_some_and(|backlog| backlog.messages.iter().any(fires))
+            && let Some(backlog) = self.admission.backlogs.remove(&client)
+        {
+            backlog.messages.into_iter().for_each(|message| self.take_one(client, message, effects));
+            self.on_cancel(client, backlog.given_up.into_iter().collect(), effects);
+        }
+    }
+
     /// Accepts messages from the backlogs while there is room for their tasks, or nothing else to do.
-    pub(super) fn admit_backlogs(&mut self, effects: &mut Effects) {
+    pub(super) fn admit_backlogs(&mut self, effects: &mut Outputs) {
         while let Some((client, more)) = self.next_in_backlogs() {
             if more > 0 && self.must_wait(client, more) {
                 return;
@@ -275,13 +303,17 @@ impl Scheduler {
         }
     }
 
-    fn take_one(&mut self, client: ClientId, message: FromClient, effects: &mut Effects) {
+    /// Handles a message that may wait in a backlog.
+    pub(super) fn take_one(&mut self, client: ClientId, message: ClientMessage, effects: &mut Outputs) {
         match message {
-            FromClient::Submit { job, token, kinds, tasks } => {
+            Released(FromClient::Submit { job, token, kinds, tasks }) => {
                 self.on_submit(client, job, token, &kinds, tasks, effects);
             }
-            FromClient::Scattered { job, values } => self.on_scattered(client, job, values, effects),
-            FromClient::Release { tasks } => tasks.into_iter().for_each(|task| self.board.on_release(client, task)),
+            Released(FromClient::Scattered { job, values }) => self.on_scattered(client, job, values, effects),
+            Released(FromClient::Release { tasks }) => {
+                tasks.into_iter().for_each(|task| self.board.on_release(client, task))
+            }
+            ClientMessage::FireAndForget { tasks } => self.on_fire_and_forget(client, tasks, effects),
             _ => {}
         }
     }
@@ -313,10 +345,10 @@ impl Scheduler {
 
     /// Drops the backlog of a client that is gone, and frees the values that it has scattered. Only the workers know of
     /// these.
-    pub(super) fn drop_backlog(&mut self, client: ClientId, effects: &mut Effects) {
+    pub(super) fn drop_backlog(&mut self, client: ClientId, effects: &mut Outputs) {
         let Some(backlog) = self.admission.backlogs.remove(&client) else { return };
         for message in backlog.messages {
-            let FromClient::Scattered { job, values } = message else { continue };
+            let Released(FromClient::Scattered { job, values }) = message else { continue };
             for (index, _, workers) in values {
                 let task = TaskId::new(job, index);
                 if !self.board.is_of(client, job) || !is_to_come(&self.board.jobs, task) {
@@ -336,11 +368,11 @@ impl Scheduler {
         let mut others = Backlog::default();
         for message in backlog.messages {
             match message {
-                FromClient::Submit { job, .. } if job == job_id => {}
-                FromClient::Scattered { job, values } if job == job_id => self.orphan_values(job_id, values),
-                FromClient::Release { mut tasks } => {
+                Released(FromClient::Submit { job, .. }) if job == job_id => {}
+                Released(FromClient::Scattered { job, values }) if job == job_id => self.orphan_values(job_id, values),
+                Released(FromClient::Release { mut tasks }) => {
                     tasks.retain(|task| task.job != job_id);
-                    others.push(FromClient::Release { tasks });
+                    others.push(Released(FromClient::Release { tasks }));
                 }
                 other => others.push(other),
             }
@@ -353,7 +385,7 @@ impl Scheduler {
 
     /// Accepts all messages in the backlog of a client whose job is about to be cancelled, so that their tasks are
     /// cancelled with the rest.
-    pub(super) fn cancel_backlog(&mut self, client: ClientId, job_id: JobId, effects: &mut Effects) {
+    pub(super) fn cancel_backlog(&mut self, client: ClientId, job_id: JobId, effects: &mut Outputs) {
         let Some(backlog) = self.admission.backlogs.remove(&client) else { return };
         for message in backlog.messages {
             // The messages are accepted in order, so that the indices continue.

@@ -5,9 +5,9 @@
 //! these inputs fails, is taken back or is lost.
 
 use crate::ids::TaskId;
+use crate::protocol::Outputs;
 use crate::wire::ToWorker;
 
-use super::Effects;
 use super::board::Board;
 use super::pool::PoolSlot;
 use super::record::{ProcessingPhase, StateData};
@@ -24,7 +24,7 @@ const BYTES_ELSEWHERE_MAX: u64 = 64 * 1024;
 impl Board {
     /// Sends the dependents of tasks that were just sent, and tasks that could not be sent ahead earlier for lack of
     /// room.
-    pub(super) fn send_ahead(&mut self, effects: &mut Effects) {
+    pub(super) fn send_ahead(&mut self, effects: &mut Outputs) {
         self.follow_sent(effects);
         while let Some(slot) = self.due.with_room_ahead.pop() {
             while self.pool.has_room_ahead(slot) {
@@ -36,7 +36,7 @@ impl Board {
         }
     }
 
-    fn follow_sent(&mut self, effects: &mut Effects) {
+    fn follow_sent(&mut self, effects: &mut Outputs) {
         while let Some((task, slot)) = self.due.ahead.pop() {
             let Some(record) = self.jobs.get(task) else { continue };
             if record.dependents.len() > DEPENDENTS_MAX {
@@ -49,7 +49,7 @@ impl Board {
     }
 
     /// Sends a waiting task to a worker if that worker computes all its unfinished inputs.
-    fn try_ahead(&mut self, task: TaskId, slot: PoolSlot, effects: &mut Effects) {
+    fn try_ahead(&mut self, task: TaskId, slot: PoolSlot, effects: &mut Outputs) {
         if !self.may_send_ahead {
             return;
         }
@@ -59,7 +59,7 @@ impl Board {
         }
         if self.pool.has_room_ahead(slot) {
             self.send(task, slot, unfinished, effects);
-        } else if let Some(worker) = self.pool.get_mut(slot).filter(|worker| worker.is_open()) {
+        } else if let Some(worker) = self.pool.get_mut(slot).filter(|worker| worker.takes_tasks()) {
             worker.ahead_later.push_back(task);
         }
     }
@@ -72,7 +72,8 @@ impl Board {
         if unfinished == 0 || record.inputs.len() > INPUTS_MAX || !self.runs_freely_at(record.class, slot) {
             return None;
         }
-        if self.pinned_worker(task).is_some_and(|pinned| pinned != slot) {
+        // A task that has failed before gets its worker only when it is ready.
+        if self.failures.has_failed(task) || self.pinned_worker(task).is_some_and(|pinned| pinned != slot) {
             return None;
         }
         let mut bytes_elsewhere = 0_u64;
@@ -96,7 +97,7 @@ impl Board {
 
     /// Takes back the tasks that were sent ahead of a task which is no longer computed there, and those that were sent
     /// ahead of them.
-    pub(super) fn recall_dependents(&mut self, task: TaskId, effects: &mut Effects) {
+    pub(super) fn recall_dependents(&mut self, task: TaskId, effects: &mut Outputs) {
         let mut stack = vec![task];
         while let Some(task) = stack.pop() {
             let Some(job) = self.jobs.job(task.job) else { continue };
@@ -117,7 +118,7 @@ impl Board {
 
     /// Takes back a task that was sent ahead, so that it waits for its inputs again. Returns false if it was not sent
     /// ahead.
-    fn recall(&mut self, task: TaskId, effects: &mut Effects) -> bool {
+    fn recall(&mut self, task: TaskId, effects: &mut Outputs) -> bool {
         let Some(record) = self.jobs.get(task) else { return false };
         let StateData::Processing {
             worker,

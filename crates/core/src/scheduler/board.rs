@@ -6,6 +6,7 @@ use crate::ids::{Attempt, TaskId, Time};
 
 use super::Config;
 use super::classes::{ClassId, Classes};
+use super::failures::Failures;
 use super::job_queues::JobQueues;
 use super::kinds::Kinds;
 use super::pins::Pins;
@@ -30,6 +31,7 @@ pub(super) struct Board {
     pub(super) pool: WorkerPool,
     pub(super) classes: Classes,
     pub(super) pins: Pins,
+    pub(super) failures: Failures,
     /// All and only the tasks in state queued at the roots.
     pub(super) roots: JobQueues,
     pub(super) contenders: Contenders,
@@ -80,6 +82,7 @@ impl Board {
             pool: WorkerPool::new(config.saturation_us.max(1)),
             classes: Classes::default(),
             pins: Pins::default(),
+            failures: Failures::default(),
             roots: JobQueues::default(),
             contenders: Contenders::default(),
             parked: ReadyQueue::default(),

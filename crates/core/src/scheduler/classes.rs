@@ -2,16 +2,18 @@
 //!
 //! Tasks without requirements are in class [`ClassId::ANY`] and are not handled here. If no worker has room for a task
 //! of another class, it waits in the queue of its class, because it would hold up the tasks in a shared queue. A
-//! class that needs only capabilities uses the shared queues as long as every worker has them.
+//! class that needs only capabilities uses the shared queues as long as every worker has them. A class may also exclude
+//! the workers on which its tasks have [failed](super::failures).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::ids::WorkerId;
 use crate::spec::{NAME_BYTES_MAX, REQUIREMENTS_MAX, Requirements};
 use crate::wire::WorkerInfo;
 
 use super::job_queues::JobQueues;
-use super::pool::PoolSlot;
+use super::pool::{PoolSlot, PoolWorker, WorkerPool};
 use super::rules::Rules;
 
 /// The id of a distinct set of requirements.
@@ -27,6 +29,8 @@ impl ClassId {
 #[derive(Debug)]
 pub(super) struct Class {
     pub(super) requirements: Arc<Requirements>,
+    /// The workers that are excluded whatever the requirements say, in ascending order.
+    pub(super) avoided: Vec<WorkerId>,
     /// The required workers that may be prefixes of ids: no worker had such a name when the class was created.
     id_prefixes: Vec<String>,
     /// The number of records of this class.
@@ -50,6 +54,15 @@ impl Class {
         }
     }
 
+    /// The workers that would be eligible if only these were there.
+    pub(super) fn eligible_among(&self, is_there: impl Fn(PoolSlot) -> bool) -> impl Iterator<Item = PoolSlot> {
+        let has_named = self.named.iter().any(|slot| is_there(*slot));
+        let takes_others =
+            self.requirements.workers.is_empty() || (self.requirements.allow_other_workers && !has_named);
+        let workers = if takes_others { &self.others } else { &self.named };
+        workers.iter().copied().filter(move |slot| is_there(*slot))
+    }
+
     /// True if this worker may run tasks of this class.
     pub(super) fn is_eligible(&self, slot: PoolSlot) -> bool {
         self.eligible().binary_search(&slot).is_ok()
@@ -64,10 +77,10 @@ impl Class {
         self.others.len() == workers && self.requirements.are_only_capabilities()
     }
 
-    fn add_worker(&mut self, slot: PoolSlot, info: &WorkerInfo) {
+    fn add_worker(&mut self, slot: PoolSlot, PoolWorker { id, info, .. }: &PoolWorker) {
         let needs = &self.requirements.resources;
         let has_all = needs.iter().all(|(name, needed)| info.resources.get(name).is_some_and(|has| has >= needed));
-        if has_all {
+        if has_all && !self.avoided.contains(id) {
             let list = if self.is_named(info) { &mut self.named } else { &mut self.others };
             if let Err(place) = list.binary_search(&slot) {
                 list.insert(place, slot);
@@ -115,7 +128,7 @@ pub(super) struct Classes {
     /// The classes, indexed by id minus 1.
     classes: Vec<Option<Box<Class>>>,
     free: Vec<ClassId>,
-    index: BTreeMap<Arc<Requirements>, ClassId>,
+    index: BTreeMap<(Arc<Requirements>, Vec<WorkerId>), ClassId>,
     /// The classes whose queue is not empty.
     waiting: BTreeSet<ClassId>,
 }
@@ -149,19 +162,33 @@ impl Classes {
         self.waiting.is_empty()
     }
 
-    /// Counts one more task with these requirements and returns its class. `workers` are all registered workers.
-    pub(super) fn enter<'a>(
+    /// Counts one more task with these requirements and returns its class.
+    pub(super) fn enter(
         &mut self,
         requirements: &Option<Arc<Requirements>>,
         rules: Rules,
-        workers: impl Iterator<Item = (PoolSlot, &'a WorkerInfo)>,
+        pool: &WorkerPool,
     ) -> ClassId {
-        let Some(requirements) = requirements.as_ref().filter(|requirements| !is_empty(requirements)) else {
+        requirements
+            .clone()
+            .map_or(ClassId::ANY, |requirements| self.enter_avoiding(requirements, Vec::new(), rules, pool))
+    }
+
+    /// As [`Classes::enter`], for a task that must not run on these workers, which are in ascending order.
+    pub(super) fn enter_avoiding(
+        &mut self,
+        requirements: Arc<Requirements>,
+        avoided: Vec<WorkerId>,
+        rules: Rules,
+        pool: &WorkerPool,
+    ) -> ClassId {
+        if is_empty(&requirements) && avoided.is_empty() {
             return ClassId::ANY;
-        };
-        let id = match self.index.get(requirements) {
+        }
+        let key = (requirements, avoided);
+        let id = match self.index.get(&key) {
             Some(id) => *id,
-            None => self.add(requirements, rules, &workers.collect::<Vec<_>>()),
+            None => self.add(key, rules, pool),
         };
         if let Some(class) = self.get_mut(id) {
             class.tasks += 1;
@@ -169,23 +196,25 @@ impl Classes {
         id
     }
 
-    fn add(&mut self, requirements: &Arc<Requirements>, rules: Rules, workers: &[(PoolSlot, &WorkerInfo)]) -> ClassId {
-        let is_taken = |name: &str| rules.prefers_names && workers.iter().any(|(_, info)| has_name(info, name));
+    fn add(&mut self, key: (Arc<Requirements>, Vec<WorkerId>), rules: Rules, pool: &WorkerPool) -> ClassId {
+        let (requirements, avoided) = &key;
+        let is_taken = |name: &str| rules.prefers_names && pool.iter().any(|(_, worker)| has_name(&worker.info, name));
         let id_prefixes = requirements.workers.iter().filter(|name| !name.is_empty() && !is_taken(name));
         let mut class = Class {
             requirements: Arc::clone(requirements),
+            avoided: avoided.clone(),
             id_prefixes: id_prefixes.cloned().collect(),
             tasks: 0,
             named: Vec::new(),
             others: Vec::new(),
             queue: JobQueues::default(),
         };
-        workers.iter().for_each(|(slot, info)| class.add_worker(*slot, info));
+        pool.iter().for_each(|(slot, worker)| class.add_worker(slot, worker));
         let id = self.free.pop().unwrap_or_else(|| {
             self.classes.push(None);
             ClassId(self.classes.len() as u32)
         });
-        self.index.insert(Arc::clone(requirements), id);
+        self.index.insert(key, id);
         if let Some(place) = self.classes.get_mut(id.0 as usize - 1) {
             *place = Some(Box::new(class));
         }
@@ -199,8 +228,8 @@ impl Classes {
         if class.tasks > 0 {
             return;
         }
-        let requirements = Arc::clone(&class.requirements);
-        self.index.remove(&requirements);
+        let key = (Arc::clone(&class.requirements), std::mem::take(&mut class.avoided));
+        self.index.remove(&key);
         self.waiting.remove(&id);
         if let Some(place) = self.classes.get_mut(id.0 as usize - 1) {
             *place = None;
@@ -208,8 +237,8 @@ impl Classes {
         self.free.push(id);
     }
 
-    pub(super) fn add_worker(&mut self, slot: PoolSlot, info: &WorkerInfo) {
-        self.classes.iter_mut().flatten().for_each(|class| class.add_worker(slot, info));
+    pub(super) fn add_worker(&mut self, slot: PoolSlot, worker: &PoolWorker) {
+        self.classes.iter_mut().flatten().for_each(|class| class.add_worker(slot, worker));
     }
 
     pub(super) fn remove_worker(&mut self, slot: PoolSlot) {
@@ -241,7 +270,7 @@ impl Classes {
     pub(super) fn check(&self, tasks: &BTreeMap<ClassId, u64>) {
         for (id, class) in self.iter() {
             assert_eq!(class.tasks, tasks.get(&id).copied().unwrap_or(0), "{id:?} counts its tasks wrongly");
-            assert_eq!(self.index.get(&class.requirements), Some(&id));
+            assert_eq!(self.index.get(&(Arc::clone(&class.requirements), class.avoided.clone())), Some(&id));
             assert_eq!(self.waiting.contains(&id), !class.queue.is_empty());
         }
         assert_eq!(self.iter().count(), self.index.len());

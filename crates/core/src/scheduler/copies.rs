@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use smallvec::SmallVec;
 
 use crate::ids::{TaskId, Time};
+use crate::protocol::Outputs;
 
+use super::Scheduler;
 use super::board::Board;
 use super::record::{SchedulerTask, StateData};
-use super::{Effects, Scheduler};
 
 /// The number of outputs that one event, and one tick, looks at.
 const LOOKED_AT_MAX: (usize, usize) = (16, 1_024);
@@ -82,7 +83,7 @@ impl Scheduler {
     }
 
     /// Looks at waiting outputs. Called at each tick.
-    pub(super) fn look_at_refused(&mut self, effects: &mut Effects) {
+    pub(super) fn look_at_refused(&mut self, effects: &mut Outputs) {
         if self.copies.is_empty() {
             return;
         }
@@ -93,13 +94,13 @@ impl Scheduler {
     }
 
     /// Has missing copies made, for a few outputs.
-    pub(super) fn keep_up_copies(&mut self, effects: &mut Effects) {
+    pub(super) fn keep_up_copies(&mut self, effects: &mut Outputs) {
         if !self.copies.short.is_empty() {
             self.keep_up(LOOKED_AT_MAX.0, effects);
         }
     }
 
-    fn keep_up(&mut self, looked_at_max: usize, effects: &mut Effects) {
+    fn keep_up(&mut self, looked_at_max: usize, effects: &mut Outputs) {
         for _ in 0..looked_at_max {
             let Some(task) = self.copies.short.pop_first() else { return };
             for _ in 0..self.copies_lacking(task) {

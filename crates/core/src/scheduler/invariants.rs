@@ -38,7 +38,7 @@ impl Scheduler {
         let kept = self.kept_outputs.jobs();
         for (id, job) in self.board.jobs.iter() {
             let has_client = self.clients.get(&job.client).is_some_and(|jobs| jobs.contains(&id));
-            let is_in_between = kept.contains(&id) || self.recovery.awaits(id);
+            let is_in_between = kept.contains(&id) || job.fired > 0 || self.recovery.awaits(id);
             assert!(has_client || job.client == NOBODY && is_in_between, "{id:?} is of no client");
             self.check_job(id, job, &mut sums);
         }
@@ -57,6 +57,7 @@ impl Scheduler {
             }
         }
         self.board.check_classes(&sums);
+        self.board.check_failures();
         self.moves.check();
         self.check_copies();
         self.check_labels();
@@ -85,6 +86,8 @@ impl Scheduler {
         }
         assert_eq!(counts, job.counts, "the states are counted wrongly");
         assert_eq!(live, job.len());
+        let fired = job.iter().filter(|(_, record)| record.is_fired).count();
+        assert_eq!(fired, job.fired as usize, "the fire-and-forget tasks are counted wrongly");
         let claimed_us: u64 = job.iter().map(|(_, record)| u64::from(record.state.claim_us())).sum();
         assert_eq!(claimed_us, job.usage.claimed_us, "the claims are counted wrongly");
         let contends = self.board.rules.shares_threads && counts.get(TaskState::Queued) > 0;
@@ -187,6 +190,7 @@ impl Scheduler {
                 assert_eq!(record.waiters, 0, "{task} has failed and is waited for");
             }
         }
+        assert!(!record.is_fired || record.state.is_pending(), "{task} has ended and is still needed for its own sake");
         assert!(!record.announced || (record.wanted && record.state.is_memory()), "{task} was announced and is gone");
         assert!(record.is_computable() || !record.state.is_pending() || matches!(record.state, StateData::AtClient));
     }

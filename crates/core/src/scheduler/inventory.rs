@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 use smallvec::SmallVec;
 
 use crate::ids::{Attempt, JobId, TaskId, Time, WorkerId};
+use crate::protocol::Outputs;
 use crate::wire::{Inventory, StillRunning, ToWorker};
 
+use super::Scheduler;
 use super::board::Board;
 use super::pool::{NBYTES_MAX, PoolSlot};
 use super::record::{NOBODY, StateData};
-use super::{Effects, Scheduler};
 
 /// The time that orphans are kept after the recovery, in microseconds.
 pub(super) const ORPHANS_US: u64 = 30_000_000;
@@ -110,7 +111,7 @@ pub(super) enum ClaimedWork {
 }
 
 impl Scheduler {
-    pub(super) fn on_inventory(&mut self, slot: PoolSlot, inventory: Inventory, effects: &mut Effects) {
+    pub(super) fn on_inventory(&mut self, slot: PoolSlot, inventory: Inventory, effects: &mut Outputs) {
         for (task, attempt, nbytes) in inventory.outputs {
             self.on_held(slot, task, attempt, nbytes.min(NBYTES_MAX), effects);
         }
@@ -151,7 +152,7 @@ impl Scheduler {
         task: TaskId,
         attempt: Attempt,
         nbytes: u64,
-        effects: &mut Effects,
+        effects: &mut Outputs,
     ) {
         if self.board.jobs.get(task).is_none() && self.may_be_wanted(task) {
             return self.orphans.add(task, Orphan { slot, attempt, nbytes });
@@ -172,7 +173,7 @@ impl Scheduler {
     }
 
     /// Uses an output of an earlier attempt for a task that was to be computed.
-    fn take_in(&mut self, task: TaskId, slot: PoolSlot, attempt: Attempt, nbytes: u64, effects: &mut Effects) {
+    fn take_in(&mut self, task: TaskId, slot: PoolSlot, attempt: Attempt, nbytes: u64, effects: &mut Outputs) {
         self.transition(task, StateData::Memory { nbytes, holders: [slot].into_iter().collect() }, effects);
         if let Some(record) = self.board.jobs.get_mut(task) {
             // The record names the attempt that computed the output. The highest attempt given out is remembered apart,
@@ -187,7 +188,7 @@ impl Scheduler {
         self.move_away_if_retiring(slot, task, effects);
     }
 
-    fn on_still_running(&mut self, slot: PoolSlot, running: StillRunning, effects: &mut Effects) {
+    fn on_still_running(&mut self, slot: PoolSlot, running: StillRunning, effects: &mut Outputs) {
         let StillRunning { task, attempt, is_suspended } = running;
         let Some(record) = self.board.jobs.get(task) else {
             if self.may_be_wanted(task) {
@@ -211,7 +212,7 @@ impl Scheduler {
 
     /// Removes and returns the orphans of a task that is about to be restored. Of several outputs the one of the last
     /// attempt is taken, because others may have seen it.
-    pub(super) fn claim(&mut self, task: TaskId, effects: &mut Effects) -> Option<ClaimedWork> {
+    pub(super) fn claim(&mut self, task: TaskId, effects: &mut Outputs) -> Option<ClaimedWork> {
         if self.orphans.is_empty() {
             return None;
         }
@@ -247,14 +248,14 @@ impl Scheduler {
     }
 
     /// Drops the orphans of a closed job, unless its client may come again. Then they wait like all others.
-    pub(super) fn leave_orphans_of(&mut self, job: JobId, effects: &mut Effects) {
+    pub(super) fn leave_orphans_of(&mut self, job: JobId, effects: &mut Outputs) {
         if !self.is_early() {
             self.drop_orphans_of(job, effects);
         }
     }
 
     /// Drops the orphans of a job that nobody will ask for.
-    pub(super) fn drop_orphans_of(&mut self, job: JobId, effects: &mut Effects) {
+    pub(super) fn drop_orphans_of(&mut self, job: JobId, effects: &mut Outputs) {
         if self.orphans.is_empty() {
             return;
         }
@@ -265,7 +266,7 @@ impl Scheduler {
     }
 
     /// Drops the orphans that nobody has asked for in time.
-    pub(super) fn drop_old_orphans(&mut self, effects: &mut Effects) {
+    pub(super) fn drop_old_orphans(&mut self, effects: &mut Outputs) {
         if self.orphans.is_empty() || self.is_early() || self.board.now < self.orphans.look_at {
             return;
         }
@@ -277,7 +278,7 @@ impl Scheduler {
         self.drop_orphans(outputs, running, effects);
     }
 
-    fn drop_orphans(&mut self, outputs: Vec<TaskId>, running: Vec<TaskId>, effects: &mut Effects) {
+    fn drop_orphans(&mut self, outputs: Vec<TaskId>, running: Vec<TaskId>, effects: &mut Outputs) {
         for task in outputs {
             for orphan in self.orphans.outputs.remove(&task).unwrap_or_default() {
                 self.board.tell_to_free(orphan.slot, task, effects);
@@ -293,7 +294,7 @@ impl Scheduler {
 
 impl Board {
     /// Frees or cancels claimed work that turned out to be useless.
-    pub(super) fn give_up_claim(&mut self, task: TaskId, claim: Option<ClaimedWork>, effects: &mut Effects) {
+    pub(super) fn give_up_claim(&mut self, task: TaskId, claim: Option<ClaimedWork>, effects: &mut Outputs) {
         match claim {
             Some(ClaimedWork::Held { holders, .. }) => {
                 holders.into_iter().for_each(|slot| self.tell_to_free(slot, task, effects));
@@ -303,7 +304,7 @@ impl Board {
         }
     }
 
-    fn tell_to_cancel(&self, slot: PoolSlot, task: TaskId, attempt: Attempt, effects: &mut Effects) {
+    fn tell_to_cancel(&self, slot: PoolSlot, task: TaskId, attempt: Attempt, effects: &mut Outputs) {
         if let Some(worker) = self.pool.get(slot) {
             effects.tell_worker(worker.id, ToWorker::Cancel { task, attempt });
         }

@@ -8,14 +8,16 @@ use smallvec::SmallVec;
 
 use crate::failure::{FailureCause, TaskFailure};
 use crate::ids::{ClientId, JobId, TaskId};
-use crate::ledger::{ENTRY_BYTES_MAX, Entry, KEPT_MAX, KeptEntry};
+use crate::ledger::{ENTRY_BYTES_MAX, KEPT_MAX, KeptEntry};
+use crate::protocol::{LedgerEntry, Outputs};
 use crate::spec::{NAME_BYTES_MAX, TaskOptions, TaskSpec};
 use crate::task_state::TaskState;
 use crate::wire::{JobSummary, KeptName, KeptSet, ResultAt, ToClient};
 
+use super::Scheduler;
 use super::board::Board;
+use super::fired::warn_not_logged;
 use super::record::{Job, NOBODY, SchedulerTask, StateData};
-use super::{Effects, Scheduler};
 
 /// The largest number of kept tasks that all clients together may watch.
 const WATCHED_MAX: usize = 1_000_000;
@@ -96,13 +98,17 @@ impl KeptOutputs {
         self.reserved = Some(JOBS_RESERVED);
     }
 
+    pub(super) fn has_ledger(&self) -> bool {
+        self.reserved.is_some()
+    }
+
     pub(super) fn sets_of(&self, job: JobId) -> SetsOfJob<'_> {
         let of_job = self.kept.values().filter(|kept| kept.job == job);
         of_job.map(|kept| (Arc::clone(&kept.set), &kept.places)).collect()
     }
 
     /// Sends an entry to the ledger, and lets the client wait for the result.
-    fn ask(&mut self, waiter: LedgerWaiter, entry: Option<Entry>, effects: &mut Effects) {
+    fn ask(&mut self, waiter: LedgerWaiter, entry: Option<LedgerEntry>, effects: &mut Outputs) {
         if self.waiters.len() >= WAITERS_MAX {
             let problem = format!("{WAITERS_MAX} requests wait for the ledger: try again later");
             return effects.tell_client(waiter.client, done(waiter.token, problem));
@@ -118,15 +124,15 @@ impl KeptOutputs {
         }
     }
 
-    pub(super) fn on_forget(&mut self, client: ClientId, token: u64, name: KeptName, effects: &mut Effects) {
+    pub(super) fn on_forget(&mut self, client: ClientId, token: u64, name: KeptName, effects: &mut Outputs) {
         if !self.kept.contains_key(&name) {
             return effects.tell_client(client, done(token, format!("there is no {name}")));
         }
         let waiter = LedgerWaiter { client, token, name: name.clone(), is_forget: true };
-        self.ask(waiter, Some(Entry::Forget(name)), effects);
+        self.ask(waiter, Some(LedgerEntry::Forget(name)), effects);
     }
 
-    fn answer(&mut self, name: &KeptName, is_forget: bool, problem: &str, effects: &mut Effects) {
+    fn answer(&mut self, name: &KeptName, is_forget: bool, problem: &str, effects: &mut Outputs) {
         let is_meant = |waiter: &mut LedgerWaiter| waiter.name == *name && waiter.is_forget == is_forget;
         for waiter in self.waiters.extract_if(.., is_meant) {
             effects.tell_client(waiter.client, done(waiter.token, problem.to_owned()));
@@ -156,7 +162,7 @@ impl KeptOutputs {
     }
 
     /// Sends a message to the clients that watch a task.
-    pub(super) fn tell_watchers(&self, task: TaskId, message: &ToClient, effects: &mut Effects) {
+    pub(super) fn tell_watchers(&self, task: TaskId, message: &ToClient, effects: &mut Outputs) {
         for client in self.watchers.get(&task).into_iter().flatten() {
             effects.tell_client(*client, message.clone());
         }
@@ -175,7 +181,7 @@ impl Scheduler {
         name: KeptName,
         job: JobId,
         wanted: Vec<u32>,
-        effects: &mut Effects,
+        effects: &mut Outputs,
     ) {
         // A client whose connection was lost before the answer sends the request again.
         let same = self.kept_outputs.kept.get(&name).filter(|kept| kept.job == job && kept.wanted == wanted);
@@ -196,7 +202,7 @@ impl Scheduler {
                 if self.kept_outputs.waiters.len() < WAITERS_MAX {
                     self.keep(name, job, wanted, values, effects);
                 }
-                self.kept_outputs.ask(waiter, Some(Entry::Keep(Arc::new(kept))), effects);
+                self.kept_outputs.ask(waiter, Some(LedgerEntry::Keep(Arc::new(kept))), effects);
             }
             Err(problem) => effects.tell_client(client, done(token, problem)),
         }
@@ -232,33 +238,7 @@ impl Scheduler {
         if self.kept_outputs.kept.len() >= KEPT_MAX {
             return Err(format!("{KEPT_MAX} jobs and data sets are kept already: forget some first"));
         }
-        let mut tasks = Vec::new();
-        let mut values = Vec::new();
-        let mut bytes = wanted.len() * 5 + job.name.len();
-        for index in
-            ancestors(job, wanted).ok_or_else(|| format!("{name} names a task that job {} does not have", id.0))?
-        {
-            let Some(record) = job.get(index) else { continue };
-            if record.kept_names == u8::MAX {
-                return Err(format!("task {} is kept under {} names already", TaskId::new(id, index), u8::MAX));
-            }
-            if record.is_computable() {
-                let spec = self.board.spec_of(TaskId::new(id, index), record);
-                bytes += entry_bytes(&spec);
-                tasks.push(spec);
-            } else {
-                let nbytes = if let StateData::Memory { nbytes, .. } = record.state { nbytes } else { 0 };
-                bytes += 16;
-                values.push((index, nbytes));
-            }
-            if bytes > ENTRY_BYTES_MAX / 2 {
-                let max = ENTRY_BYTES_MAX / 2;
-                return Err(format!(
-                    "what is needed to compute {name} again takes more than {max} bytes: scatter large arguments"
-                ));
-            }
-        }
-        Ok(KeptEntry { name: name.clone(), job: id, label: job.name.clone(), tasks, values, wanted: wanted.to_vec() })
+        self.board.ledger_entry(name, id, job, wanted)
     }
 
     /// Keeps these outputs, and those of the values that are in memory.
@@ -268,7 +248,7 @@ impl Scheduler {
         job: JobId,
         wanted: Vec<u32>,
         mut values: Vec<u32>,
-        effects: &mut Effects,
+        effects: &mut Outputs,
     ) {
         let jobs = &self.board.jobs;
         values.retain(|index| jobs.get(TaskId::new(job, *index)).is_some_and(|record| record.state.is_memory()));
@@ -291,7 +271,7 @@ impl Scheduler {
     }
 
     /// Stops keeping the outputs under this name.
-    fn unkeep(&mut self, name: &KeptName, effects: &mut Effects) {
+    fn unkeep(&mut self, name: &KeptName, effects: &mut Outputs) {
         let Some(kept) = self.kept_outputs.kept.remove(name) else { return };
         let job = kept.job;
         for index in kept.distinct() {
@@ -310,29 +290,41 @@ impl Scheduler {
             }
             self.kept_outputs.watchers.remove(&task);
         }
-        let is_of_nobody =
-            self.board.jobs.job(job).is_some_and(|job| job.client == NOBODY) && !self.recovery.awaits(job);
-        if is_of_nobody && self.kept_outputs.names_of(job).next().is_none() {
-            self.close_job(job, effects);
+        self.close_if_abandoned(job, effects);
+    }
+
+    /// True if a job has kept or fire-and-forget tasks.
+    fn outlives_client(&self, id: JobId) -> bool {
+        self.board.jobs.job(id).is_some_and(|job| job.fired > 0) || self.kept_outputs.names_of(id).next().is_some()
+    }
+
+    /// Closes a job that has neither a client nor tasks that outlive one.
+    pub(super) fn close_if_abandoned(&mut self, id: JobId, effects: &mut Outputs) {
+        let is_of_nobody = self.board.jobs.job(id).is_some_and(|job| job.client == NOBODY) && !self.recovery.awaits(id);
+        if is_of_nobody && !self.outlives_client(id) {
+            self.close_job(id, effects);
         }
     }
 
     /// Handles an entry that a quorum has recorded in the ledger.
-    pub(super) fn on_logged(&mut self, entry: &Entry, effects: &mut Effects) {
+    pub(super) fn on_logged(&mut self, entry: &LedgerEntry, effects: &mut Outputs) {
         match entry {
             // These entries belong to other machines, or nobody waits for them.
-            Entry::Founded(_)
-            | Entry::JobsBelow(_)
-            | Entry::Coordinate(_)
-            | Entry::Actor(_)
-            | Entry::ForgetActor(_)
-            | Entry::Label(_) => {}
-            Entry::Keep(kept) => {
+            LedgerEntry::Founded(_)
+            | LedgerEntry::JobsBelow(_)
+            | LedgerEntry::Coordinate(_)
+            | LedgerEntry::Actor(_)
+            | LedgerEntry::ForgetActor(_)
+            | LedgerEntry::Label(_)
+            | LedgerEntry::WeightedLabel(..)
+            | LedgerEntry::FiredEnded(..) => {}
+            LedgerEntry::Fired(fired) => self.on_fired_logged(fired),
+            LedgerEntry::Keep(kept) => {
                 self.kept_outputs.set_logged(&kept.name);
                 self.kept_outputs.answer(&kept.name, false, "", effects);
                 self.log_labels(kept, effects);
             }
-            Entry::Forget(name) => {
+            LedgerEntry::Forget(name) => {
                 // If no client has asked for this, the entry removes a name that entered the ledger although it had
                 // been given up. Tasks that are about to be kept under the same name stay.
                 let is_requested =
@@ -346,29 +338,47 @@ impl Scheduler {
     }
 
     /// Handles an entry that was not recorded in the ledger, or of which that is not known.
-    pub(super) fn on_not_logged(&mut self, entry: &Entry, problem: &str, effects: &mut Effects) {
+    pub(super) fn on_not_logged(
+        &mut self,
+        entry: &LedgerEntry,
+        problem: &str,
+        was_proposed: bool,
+        effects: &mut Outputs,
+    ) {
         match entry {
             // Without their labels, kept tasks go by the names of their functions.
-            Entry::Founded(_) | Entry::Coordinate(_) | Entry::Actor(_) | Entry::ForgetActor(_) | Entry::Label(_) => {}
+            LedgerEntry::Founded(_)
+            | LedgerEntry::Coordinate(_)
+            | LedgerEntry::Actor(_)
+            | LedgerEntry::ForgetActor(_)
+            | LedgerEntry::Label(_)
+            | LedgerEntry::WeightedLabel(..) => {}
+            LedgerEntry::Fired(fired) => {
+                warn_not_logged(fired.job, problem, effects);
+                if was_proposed {
+                    self.on_fired_logged(fired);
+                }
+            }
+            LedgerEntry::FiredEnded(job, ended) => self.on_fired_ends_not_logged(*job, ended),
             // The next job reserves ids again.
-            Entry::JobsBelow(_) => {
+            LedgerEntry::JobsBelow(_) => {
                 self.kept_outputs.reserved =
                     self.kept_outputs.reserved.map(|reserved| reserved.saturating_sub(JOBS_RESERVED));
             }
-            Entry::Keep(kept) => {
+            LedgerEntry::Keep(kept) => {
                 // A name that was requested again and is in the ledger stays.
                 if self.kept_outputs.kept.get(&kept.name).is_some_and(|kept| !kept.is_logged) {
                     self.unkeep(&kept.name, effects);
                 }
                 self.kept_outputs.answer(&kept.name, false, problem, effects);
             }
-            Entry::Forget(name) => self.kept_outputs.answer(name, true, problem, effects),
+            LedgerEntry::Forget(name) => self.kept_outputs.answer(name, true, problem, effects),
         }
     }
 
-    /// Handles a client that has left its job. Kept tasks of the job go on, and the others are dropped.
-    pub(super) fn leave_job(&mut self, id: JobId, effects: &mut Effects) {
-        if self.kept_outputs.names_of(id).next().is_none() {
+    /// Handles a client that has left its job. Kept and fire-and-forget tasks go on, and the others are dropped.
+    pub(super) fn leave_job(&mut self, id: JobId, effects: &mut Outputs) {
+        if !self.outlives_client(id) {
             return self.close_job(id, effects);
         }
         self.give_up_restoring(id);
@@ -383,10 +393,11 @@ impl Scheduler {
             }
         }
         self.require_values_anew(id, effects);
+        self.log_fired(id, effects);
     }
 
     /// Lets a client watch kept tasks, and tells it the outcome of those that have ended.
-    pub(super) fn on_watch(&mut self, client: ClientId, tasks: &[TaskId], effects: &mut Effects) {
+    pub(super) fn on_watch(&mut self, client: ClientId, tasks: &[TaskId], effects: &mut Outputs) {
         for &task in tasks {
             let record = self.board.jobs.get(task).filter(|record| record.kept_names > 0);
             let Some(record) = record.filter(|_| self.kept_outputs.watchers.len() < WATCHED_MAX) else {
@@ -413,7 +424,7 @@ impl Scheduler {
         }
     }
 
-    pub(super) fn tell_watchers_where(&self, task: TaskId, effects: &mut Effects) {
+    pub(super) fn tell_watchers_where(&self, task: TaskId, effects: &mut Outputs) {
         if self.kept_outputs.watchers.is_empty() {
             return;
         }
@@ -425,13 +436,13 @@ impl Scheduler {
     }
 
     /// Has the ledger reserve job ids before they are used.
-    pub(super) fn reserve_jobs(&mut self, effects: &mut Effects) {
+    pub(super) fn reserve_jobs(&mut self, effects: &mut Outputs) {
         let handed_out = self.board.jobs.handed_out() as u32;
         let Some(reserved) = self.kept_outputs.reserved else { return };
         if reserved.saturating_sub(handed_out) < JOBS_RESERVED / 2 {
             let more = reserved.saturating_add(JOBS_RESERVED);
             self.kept_outputs.reserved = Some(more);
-            effects.to_log.push(Entry::JobsBelow(self.board.jobs.id_after(more)));
+            effects.to_log.push(LedgerEntry::JobsBelow(self.board.jobs.id_after(more)));
         }
     }
 
@@ -474,6 +485,44 @@ impl Scheduler {
 }
 
 impl Board {
+    /// Describes the `wanted` tasks of a job, and all that they need. The error says for people why they do not fit into
+    /// the ledger.
+    pub(super) fn ledger_entry(
+        &self,
+        name: &KeptName,
+        id: JobId,
+        job: &Job,
+        wanted: &[u32],
+    ) -> Result<KeptEntry, String> {
+        let mut tasks = Vec::new();
+        let mut values = Vec::new();
+        let mut bytes = wanted.len() * 5 + job.name.len();
+        for index in
+            ancestors(job, wanted).ok_or_else(|| format!("{name} names a task that job {} does not have", id.0))?
+        {
+            let Some(record) = job.get(index) else { continue };
+            if record.kept_names == u8::MAX {
+                return Err(format!("task {} is kept under {} names already", TaskId::new(id, index), u8::MAX));
+            }
+            if record.is_computable() {
+                let spec = self.spec_of(TaskId::new(id, index), record);
+                bytes += entry_bytes(&spec);
+                tasks.push(spec);
+            } else {
+                let nbytes = if let StateData::Memory { nbytes, .. } = record.state { nbytes } else { 0 };
+                bytes += 16;
+                values.push((index, nbytes));
+            }
+            if bytes > ENTRY_BYTES_MAX / 2 {
+                let max = ENTRY_BYTES_MAX / 2;
+                return Err(format!(
+                    "what is needed to compute {name} again takes more than {max} bytes: scatter large arguments"
+                ));
+            }
+        }
+        Ok(KeptEntry { name: name.clone(), job: id, label: job.name.clone(), tasks, values, wanted: wanted.to_vec() })
+    }
+
     /// Describes a task as its client would submit it.
     fn spec_of(&self, task: TaskId, record: &SchedulerTask) -> TaskSpec {
         let class = self.classes.get(record.class);

@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use crate::ids::{ClientId, JobId, KindId};
 use crate::label::{LABELS_MAX, Label};
-use crate::ledger::{Entry, KeptEntry, KeptLabels};
+use crate::ledger::{KeptEntry, KeptLabels};
+use crate::protocol::{LedgerEntry, Outputs};
 use crate::share::Weight;
 
+use super::Scheduler;
 use super::board::Board;
 use super::kinds::is_label;
-use super::{Effects, Scheduler};
 
 /// The numbers of the labels that clients have introduced.
 #[derive(Debug, Default)]
@@ -52,7 +53,7 @@ impl Scheduler {
     }
 
     /// Has the ledger remember the labels of tasks that it keeps, and their job's weight.
-    pub(super) fn log_labels(&self, kept: &KeptEntry, effects: &mut Effects) {
+    pub(super) fn log_labels(&self, kept: &KeptEntry, effects: &mut Outputs) {
         let Some(job) = self.board.jobs.job(kept.job) else { return };
         let mut places: BTreeMap<u32, u32> = BTreeMap::new();
         let (mut labels, mut tasks) = (Vec::new(), Vec::new());
@@ -65,21 +66,24 @@ impl Scheduler {
             });
             tasks.push((index, place));
         }
-        labels.extend((job.usage.weight != Weight::default()).then(|| Label::weight(job.usage.weight)));
-        if !labels.is_empty() {
-            let labels = KeptLabels { name: kept.name.clone(), job: kept.job, labels, tasks };
-            effects.to_log.push(Entry::Label(Arc::new(labels)));
+        let has_labels = !labels.is_empty();
+        let labels = Arc::new(KeptLabels { name: kept.name.clone(), job: kept.job, labels, tasks });
+        if job.usage.weight != Weight::default() {
+            effects.to_log.push(LedgerEntry::WeightedLabel(labels, job.usage.weight));
+        } else if has_labels {
+            effects.to_log.push(LedgerEntry::Label(labels));
         }
     }
 
     /// Introduces the labels of kept tasks from the ledger. Returns the labels' ids by the tasks' indices, and the
     /// numbers that the caller has to let go once the tasks are taken up.
     pub(super) fn hold_kept_labels(&mut self, kept: &KeptEntry) -> (BTreeMap<u32, KindId>, Vec<u32>) {
-        let Some(known) = self.recovery.labels.remove(&kept.name).filter(|known| known.job == kept.job) else {
+        let Some((known, weight)) = self.recovery.labels.remove(&kept.name).filter(|known| known.0.job == kept.job)
+        else {
             return Default::default();
         };
         // A client that has come back knows the weight better.
-        if let Some(weight) = known.labels.last().and_then(Label::as_weight)
+        if let Some(weight) = weight
             && let Some(job) = self.board.jobs.job_mut(kept.job).filter(|_| !self.recovery.awaits(kept.job))
         {
             job.usage.weight = weight;

@@ -10,11 +10,12 @@ use std::sync::Arc;
 
 use crate::fixed::FixedMap;
 use crate::ids::{JobId, TaskId, Time, WorkerId};
+use crate::protocol::Outputs;
 use crate::wire::{INLINE_RESULT_BYTES_MAX, KeptSet, ListedOutput, ToWorker};
 
+use super::Scheduler;
 use super::keep::{KeptPlaces, SetsOfJob};
 use super::record::{SchedulerTask, StateData};
-use super::{Effects, Scheduler};
 
 /// The age from which an output without a name is listed, in microseconds.
 pub(super) const LASTS_US: u64 = 1_000_000;
@@ -66,7 +67,7 @@ impl Scheduler {
     }
 
     /// Tells workers to list outputs. Called at each tick.
-    pub(super) fn tell_listed(&mut self, effects: &mut Effects) {
+    pub(super) fn tell_listed(&mut self, effects: &mut Outputs) {
         let now = self.board.now;
         while let Some((_, task)) = self.listing.later.pop_front_if(|(due, _)| *due <= now) {
             if self.board.jobs.get(task).is_some_and(SchedulerTask::is_looked_for) {

@@ -39,12 +39,13 @@
 //!   labels of their tasks; `classes`: the requirements.
 //! - `shares`: the choice between jobs; `usage`: the threads that a job uses; `job_queues`: ready tasks by job.
 //! - `recover`: jobs that clients resume; `take_up`: the tasks of these jobs; `inventory`: outputs and tasks that
-//!   workers have from before; `keep`: outputs that are kept without a client.
+//!   workers have from before; `keep`: outputs that are kept without a client; `fired`: tasks that outlive their client.
 //! - `submit`: the messages of clients; `admit`: the limit on known tasks; `retry`: failed tasks that run again;
 //!   `resend`: scattered values that their clients send again; `workers`: joining, leaving and the messages of workers.
 //! - `transitions`: the consequences of a change of state; `place`: the choice of a worker; `ahead`: tasks that are
 //!   sent before their inputs; `steal`: tasks that are asked back; `moves`: copies on request, and workers that leave;
 //!   `copies`: the upkeep of replicas; `listing`: the outputs that workers list in the registry.
+//! - `failures`: the workers that retries avoid, and those that are quarantined.
 //! - `stream`: the records of the task stream; `rules`: the rules that differ between protocols.
 //! - `invariants`: the conditions that hold between events.
 
@@ -55,6 +56,8 @@ mod classes;
 mod copies;
 mod demand;
 mod explain;
+mod failures;
+mod fired;
 mod invariants;
 mod inventory;
 mod job_queues;
@@ -94,11 +97,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Attempt, ClientId, JobId, Term, Time, WorkerId};
 use crate::ledger::{Entry, KeptEntry, KeptLabels};
+use crate::protocol::{ClientReply, Envelope, Input, Outputs, WorkerOrder};
 use crate::wire::{FromClient, FromWorker, KindInfo, ToClient, ToWorker, WorkerInfo};
 
 use self::admit::Admission;
 use self::board::Board;
 use self::copies::Copies;
+use self::fired::FiredJobs;
 use self::inventory::Orphans;
 use self::keep::KeptOutputs;
 use self::labels::ClientLabels;
@@ -222,14 +227,14 @@ impl Default for Config {
     }
 }
 
-impl Effects {
-    fn tell_worker(&mut self, worker: WorkerId, message: ToWorker) {
-        self.to_workers.push((worker, message));
+impl Outputs {
+    fn tell_worker(&mut self, worker: WorkerId, message: impl Into<WorkerOrder>) {
+        self.to_workers.push((worker, message.into()));
     }
 
-    fn tell_client(&mut self, client: ClientId, message: ToClient) {
+    fn tell_client(&mut self, client: ClientId, message: impl Into<ClientReply>) {
         if client != NOBODY {
-            self.to_clients.push((client, message));
+            self.to_clients.push((client, message.into()));
         }
     }
 }
@@ -255,8 +260,11 @@ pub struct Scheduler {
     /// The outputs and tasks that workers have of unknown tasks.
     orphans: Orphans,
     kept_outputs: KeptOutputs,
+    fired: FiredJobs,
     resending: Resending,
     stream: StreamRecorder,
+    /// Reused by [`Scheduler::handle`], and empty between events.
+    outputs: Outputs,
     /// The number of events since the last check of the invariants.
     #[cfg(debug_assertions)]
     unchecked: u64,
@@ -279,8 +287,10 @@ impl Scheduler {
             recovery: Recovery::default(),
             orphans: Orphans::default(),
             kept_outputs: KeptOutputs::default(),
+            fired: FiredJobs::default(),
             resending: Resending::default(),
             stream: StreamRecorder::default(),
+            outputs: Outputs::default(),
             #[cfg(debug_assertions)]
             unchecked: 0,
         }
@@ -311,27 +321,50 @@ impl Scheduler {
     /// Handles an event and appends its effects. The cost of a task's event depends neither on the number of tasks nor
     /// on that of workers, only on the number of different requirements that queued tasks have.
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Effects) {
+        let mut outputs = std::mem::take(&mut self.outputs);
+        self.apply(now, Input::from_v10(event), &mut outputs);
+        outputs.drain_into_v10(effects);
+        self.outputs = outputs;
+    }
+
+    /// The latest protocol that all registered workers speak; `None` without workers.
+    #[doc(hidden)]
+    pub fn workers_protocol(&self) -> Option<u32> {
+        self.board.pool.iter().map(|(_, worker)| worker.protocol).min()
+    }
+
+    /// As [`Scheduler::handle`], in the current protocol.
+    #[doc(hidden)]
+    pub fn apply(&mut self, now: Time, input: Input, effects: &mut Outputs) {
         self.board.now = self.board.now.max(now);
-        match event {
-            Event::Tick => {
+        match input {
+            Input::Tick => {
                 self.drop_old_orphans(effects);
                 self.look_at_refused(effects);
                 self.tell_listed(effects);
+                self.log_fired_ends(effects);
+                self.board.review_failures(effects);
             }
-            Event::WorkerJoined { worker, info } => self.on_worker_joined(worker, info, effects),
-            Event::WorkerLost { worker } => self.on_worker_lost(worker, true, effects),
-            Event::FromWorker { worker, message } => self.on_worker_message(worker, message, effects),
-            Event::ClientJoined { client } => self.on_client_joined(client, effects),
-            Event::ClientLost { client } => self.on_client_lost(client, effects),
-            Event::FromClient { client, message } => self.on_client_message(client, message, effects),
-            Event::Restored(kept) => self.on_restored(kept),
-            Event::Recovered => self.on_recovered(effects),
-            Event::Logged(entry) => self.on_logged(&entry, effects),
-            Event::NotLogged { entry, problem } => self.on_not_logged(&entry, &problem, effects),
-            Event::RestoredLabels(labels) => drop(self.recovery.labels.insert(labels.name.clone(), labels)),
-            Event::OfProtocol(version) => self.board.rules = Rules::of_protocol(version),
+            Input::WorkerJoined { worker, info, protocol } => self.on_worker_joined(worker, info, protocol, effects),
+            Input::WorkerLost { worker, blames_tasks } => self.on_worker_lost(worker, blames_tasks, effects),
+            Input::FromWorker { worker, message } => self.on_worker_message(worker, message, effects),
+            Input::ClientJoined { client } => self.on_client_joined(client, effects),
+            Input::ClientLost { client } => self.on_client_lost(client, effects),
+            Input::FromClient { client, message } => self.on_client_message(client, message, effects),
+            Input::Restored(kept) => self.on_restored(kept),
+            Input::RestoredLabels { labels, weight } => {
+                self.recovery.labels.insert(labels.name.clone(), (labels, weight));
+            }
+            Input::RestoredFired(entry) => self.fired.restored.push(entry),
+            Input::Recovered => self.on_recovered(effects),
+            Input::Logged(entry) => self.on_logged(&entry, effects),
+            Input::NotLogged { entry, problem, was_proposed } => {
+                self.on_not_logged(&entry, &problem, was_proposed, effects);
+            }
+            Input::OfProtocol(version) => self.board.rules = Rules::of_protocol(version),
         }
         self.settle(effects);
+        self.close_fired_jobs(effects);
         self.board.place_ready(effects);
         self.board.fill(effects);
         self.admit_backlogs(effects);

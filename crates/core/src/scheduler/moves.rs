@@ -9,12 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use smallvec::SmallVec;
 
 use crate::ids::{ClientId, NodeId, TaskId, WorkerId};
+use crate::protocol::Outputs;
 use crate::wire::{InputAt, ToClient, ToWorker};
 
+use super::Scheduler;
 use super::board::Board;
 use super::pool::{PoolSlot, PoolWorker};
 use super::record::StateData;
-use super::{Effects, Scheduler};
 
 /// The largest number of unanswered requests of one client.
 const REQUESTS_MAX: usize = 1_024;
@@ -103,7 +104,7 @@ impl Moves {
     }
 
     /// Opens a request, which stays open until the caller closes it. Returns `None` if the client has too many.
-    fn open_request(&mut self, client: ClientId, token: u64, effects: &mut Effects) -> Option<u64> {
+    fn open_request(&mut self, client: ClientId, token: u64, effects: &mut Outputs) -> Option<u64> {
         if self.requests.values().filter(|request| request.client == client).count() >= REQUESTS_MAX {
             let problem = format!("{REQUESTS_MAX} requests are in progress: wait for some of them to end");
             effects.tell_client(client, ToClient::Done { token, moved: 0, problem });
@@ -118,7 +119,7 @@ impl Moves {
 
     /// Counts the end of one copy or leaving worker that a request waits for, and answers the request after the last
     /// one.
-    fn close_one(&mut self, id: Option<u64>, outcome: Result<u64, String>, effects: &mut Effects) {
+    fn close_one(&mut self, id: Option<u64>, outcome: Result<u64, String>, effects: &mut Outputs) {
         let Some((id, request)) = id.and_then(|id| self.requests.get_mut(&id).map(|request| (id, request))) else {
             return;
         };
@@ -164,7 +165,7 @@ impl Scheduler {
         from: Option<PoolSlot>,
         request: Option<u64>,
         tried: SmallVec<[PoolSlot; 2]>,
-        effects: &mut Effects,
+        effects: &mut Outputs,
     ) -> bool {
         if self.board.pin_of(task).is_some() {
             return false;
@@ -211,7 +212,7 @@ impl Scheduler {
     }
 
     /// Handles a worker's report that it has a copy.
-    pub(super) fn on_moved(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Effects) {
+    pub(super) fn on_moved(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Outputs) {
         for copy in self.take_moves(task, |copy| copy.to == slot) {
             if let Some(from) = copy.from {
                 self.drop_spare(task, from, effects);
@@ -221,7 +222,7 @@ impl Scheduler {
     }
 
     /// Drops a worker's copy of an output, unless it is the only one.
-    fn drop_spare(&mut self, task: TaskId, from: PoolSlot, effects: &mut Effects) {
+    fn drop_spare(&mut self, task: TaskId, from: PoolSlot, effects: &mut Outputs) {
         let Some(StateData::Memory { holders, .. }) = self.board.jobs.get(task).map(|record| &record.state) else {
             return;
         };
@@ -235,13 +236,13 @@ impl Scheduler {
 
     /// Handles a worker's report that it cannot have a copy. Another worker is asked if the data must move; otherwise
     /// the request fails.
-    pub(super) fn on_not_acquired(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Effects) {
+    pub(super) fn on_not_acquired(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Outputs) {
         for copy in self.take_moves(task, |copy| copy.to == slot) {
             self.try_elsewhere(task, copy, effects);
         }
     }
 
-    fn try_elsewhere(&mut self, task: TaskId, mut copy: Move, effects: &mut Effects) {
+    fn try_elsewhere(&mut self, task: TaskId, mut copy: Move, effects: &mut Outputs) {
         copy.tried.push(copy.to);
         let must_go = copy.from.is_some_and(|from| self.moves.retiring.contains_key(&from));
         match self.board.pool.get(copy.to) {
@@ -268,7 +269,7 @@ impl Scheduler {
     }
 
     /// Ends the copies in progress of an output that is gone.
-    pub(super) fn end_moves(&mut self, task: TaskId, effects: &mut Effects) {
+    pub(super) fn end_moves(&mut self, task: TaskId, effects: &mut Outputs) {
         if self.moves.by_task.is_empty() {
             return;
         }
@@ -278,7 +279,7 @@ impl Scheduler {
     }
 
     /// Ends the copies and requests that concern a worker that is gone.
-    pub(super) fn end_moves_of(&mut self, slot: PoolSlot, effects: &mut Effects) {
+    pub(super) fn end_moves_of(&mut self, slot: PoolSlot, effects: &mut Outputs) {
         for request in self.moves.retiring.remove(&slot).unwrap_or_default() {
             self.moves.close_one(Some(request), Ok(0), effects);
         }
@@ -292,7 +293,7 @@ impl Scheduler {
     }
 
     /// Ends the copies to a worker that accepts no more data. Other workers are asked where the data must move.
-    fn end_moves_to(&mut self, slot: PoolSlot, effects: &mut Effects) {
+    fn end_moves_to(&mut self, slot: PoolSlot, effects: &mut Outputs) {
         for task in self.moves.moved(|copy| copy.to == slot) {
             for copy in self.take_moves(task, |copy| copy.to == slot) {
                 self.try_elsewhere(task, copy, effects);
@@ -331,7 +332,7 @@ impl Scheduler {
         token: u64,
         tasks: Vec<TaskId>,
         copies: u32,
-        effects: &mut Effects,
+        effects: &mut Outputs,
     ) {
         let Some(request) = self.moves.open_request(client, token, effects) else { return };
         for task in tasks {
@@ -350,7 +351,7 @@ impl Scheduler {
     }
 
     /// Moves outputs from the workers that hold the most to those that hold the least, until all hold about the same.
-    pub(super) fn on_rebalance(&mut self, client: ClientId, token: u64, effects: &mut Effects) {
+    pub(super) fn on_rebalance(&mut self, client: ClientId, token: u64, effects: &mut Outputs) {
         let Some(request) = self.moves.open_request(client, token, effects) else { return };
         let mut sizes: BTreeMap<PoolSlot, u64> = self
             .board
@@ -400,7 +401,7 @@ impl Scheduler {
     }
 
     /// Lets workers leave, as a client has asked.
-    pub(super) fn on_retire(&mut self, client: ClientId, token: u64, workers: &[WorkerId], effects: &mut Effects) {
+    pub(super) fn on_retire(&mut self, client: ClientId, token: u64, workers: &[WorkerId], effects: &mut Outputs) {
         let Some(request) = self.moves.open_request(client, token, effects) else { return };
         let mut leaving = Vec::new();
         for worker in workers {
@@ -429,7 +430,7 @@ impl Scheduler {
     }
 
     /// Lets workers leave, as an autoscaler has asked. Tasks may have come since it decided.
-    pub(super) fn on_shrink(&mut self, nodes: Vec<NodeId>, effects: &mut Effects) {
+    pub(super) fn on_shrink(&mut self, nodes: Vec<NodeId>, effects: &mut Outputs) {
         let nodes = BTreeSet::from_iter(nodes);
         let present = self.board.pool.iter().filter(|(_, worker)| !worker.is_retiring);
         let (leaving, staying): (Vec<_>, Vec<_>) = present.partition(|(_, worker)| nodes.contains(&worker.info.node));
@@ -454,7 +455,7 @@ impl Scheduler {
 
     /// Lets a worker leave, as it has asked. If no other worker can take over, it leaves at once, since waiting would
     /// not help.
-    pub(super) fn on_leaving(&mut self, slot: PoolSlot, effects: &mut Effects) {
+    pub(super) fn on_leaving(&mut self, slot: PoolSlot, effects: &mut Outputs) {
         // During a recovery, further workers may still come.
         if self.board.can_retire(slot) || self.recovery.is_under_way {
             if self.mark_retiring(slot, None) {
@@ -466,7 +467,7 @@ impl Scheduler {
     }
 
     /// Lets all workers go after a recovery if all of them want to leave, because nobody can take over from them.
-    pub(super) fn let_last_go(&mut self, effects: &mut Effects) {
+    pub(super) fn let_last_go(&mut self, effects: &mut Outputs) {
         if self.board.pool.iter().all(|(_, worker)| worker.is_retiring) {
             for slot in self.moves.retiring.keys().copied().collect::<Vec<_>>() {
                 for request in self.moves.retiring.remove(&slot).unwrap_or_default() {
@@ -477,7 +478,7 @@ impl Scheduler {
         }
     }
 
-    fn let_go_at_once(&mut self, slot: PoolSlot, effects: &mut Effects) {
+    fn let_go_at_once(&mut self, slot: PoolSlot, effects: &mut Outputs) {
         if let Some(worker) = self.board.pool.get(slot).map(|worker| worker.id) {
             // The worker gets no more data, so that other leaving workers do not move theirs to it.
             self.board.pool.set_retiring(slot, true);
@@ -497,7 +498,7 @@ impl Scheduler {
     }
 
     /// Asks for the tasks that the worker has not begun, and moves its data to other workers.
-    fn clear_out(&mut self, slot: PoolSlot, request: Option<u64>, effects: &mut Effects) {
+    fn clear_out(&mut self, slot: PoolSlot, request: Option<u64>, effects: &mut Outputs) {
         self.board.drain_queue_of(slot);
         self.board.ask_back_all(slot, effects);
         let held =
@@ -509,7 +510,7 @@ impl Scheduler {
     }
 
     /// Moves an output that has come to a leaving worker on to another one.
-    pub(super) fn move_away_if_retiring(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Effects) {
+    pub(super) fn move_away_if_retiring(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Outputs) {
         if self.moves.retiring.contains_key(&slot) {
             self.move_away(task, slot, None, effects);
         }
@@ -517,7 +518,7 @@ impl Scheduler {
 
     /// Copies an output to a worker that stays, and has it dropped here afterwards. Does nothing but drop it if another
     /// worker has it that stays, or that is leaving and will save it.
-    fn move_away(&mut self, task: TaskId, from: PoolSlot, request: Option<u64>, effects: &mut Effects) {
+    fn move_away(&mut self, task: TaskId, from: PoolSlot, request: Option<u64>, effects: &mut Outputs) {
         let Some(StateData::Memory { holders, .. }) = self.board.jobs.get(task).map(|record| &record.state) else {
             return;
         };
@@ -553,7 +554,7 @@ impl Scheduler {
     }
 
     /// Cancels the leave of a worker, which goes on working.
-    fn stop_retiring(&mut self, slot: PoolSlot, reason: &str, effects: &mut Effects) {
+    fn stop_retiring(&mut self, slot: PoolSlot, reason: &str, effects: &mut Outputs) {
         let Some(requests) = self.moves.retiring.remove(&slot) else { return };
         self.board.pool.set_retiring(slot, false);
         self.copies.look_at_starved();
@@ -565,7 +566,7 @@ impl Scheduler {
     }
 
     /// Keeps the leaving workers if no other ones are left, because nobody could take over from them.
-    pub(super) fn keep_last_workers(&mut self, effects: &mut Effects) {
+    pub(super) fn keep_last_workers(&mut self, effects: &mut Outputs) {
         if self.board.pool.iter().any(|(_, worker)| !worker.is_retiring) {
             return;
         }
@@ -575,7 +576,7 @@ impl Scheduler {
     }
 
     /// Lets the leaving workers go that have no tasks and no data left. They get nothing more until they are gone.
-    pub(super) fn let_retired_go(&mut self, effects: &mut Effects) {
+    pub(super) fn let_retired_go(&mut self, effects: &mut Outputs) {
         // Orphans on these workers may be the only copies.
         if self.moves.retiring.is_empty() || !self.orphans.is_empty() {
             return;

@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 
 use crate::ids::TaskId;
+use crate::protocol::Outputs;
 use crate::wire::PinKind;
 
+use super::Scheduler;
 use super::board::Board;
 use super::pool::PoolSlot;
 use super::record::StateData;
-use super::{Effects, Scheduler};
 
 /// The pins that workers have reported. One counts only while its worker holds the output.
 #[derive(Debug, Default)]
@@ -34,7 +35,7 @@ impl Scheduler {
     }
 
     /// Handles the end of a pin. If the output is still needed, it is lost.
-    pub(super) fn on_unpinned(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Effects) {
+    pub(super) fn on_unpinned(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Outputs) {
         let is_lost = self.board.pin_of(task).is_some_and(|(holder, _)| holder == slot);
         let Some(pins) = self.board.pins.by_worker.get_mut(&slot) else { return };
         pins.remove(&task);

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use crate::ids::{Attempt, TaskId};
+use crate::protocol::Outputs;
 use crate::wire::{Assignment, InputAt, Priority, ToWorker};
 
-use super::Effects;
 use super::ahead::DEPENDENTS_MAX;
 use super::board::Board;
 use super::classes::{Class, ClassId};
@@ -46,7 +46,7 @@ pub(super) struct PlacementScratch {
 
 impl Board {
     /// Assigns each task that has become ready to a worker, or queues it.
-    pub(super) fn place_ready(&mut self, effects: &mut Effects) {
+    pub(super) fn place_ready(&mut self, effects: &mut Outputs) {
         // No call below makes further tasks ready.
         let mut ready = std::mem::take(&mut self.due.ready);
         for task in ready.drain(..) {
@@ -57,7 +57,10 @@ impl Board {
         }
     }
 
-    fn place(&mut self, task: TaskId, effects: &mut Effects) {
+    fn place(&mut self, task: TaskId, effects: &mut Outputs) {
+        if self.failures.has_failed(task) && self.jobs.get(task).is_some_and(|record| record.state.is_ready()) {
+            self.avoid_failed_workers(task);
+        }
         let Some(record) = self.jobs.get(task) else { return };
         if !record.state.is_ready() {
             return;
@@ -114,7 +117,7 @@ impl Board {
     }
 
     /// Assigns a task with requirements to an eligible worker, or queues it with its class.
-    fn place_restricted(&mut self, task: TaskId, effects: &mut Effects) {
+    fn place_restricted(&mut self, task: TaskId, effects: &mut Outputs) {
         let Some((class_id, priority)) = self.jobs.get(task).map(|record| (record.class, record.priority)) else {
             return;
         };
@@ -206,7 +209,7 @@ impl Board {
         best
     }
 
-    fn take_from_class(&mut self, class_id: ClassId) -> Option<TaskId> {
+    pub(super) fn take_from_class(&mut self, class_id: ClassId) -> Option<TaskId> {
         let jobs = &self.jobs;
         let class = self.classes.get_mut(class_id)?;
         let entry = class.queue.pop(|task| is_queued(jobs, QueuedAt::Class(class_id), task));
@@ -254,7 +257,7 @@ impl Board {
         let there = |slot: PoolSlot| bytes_at.get(slot.0 as usize).copied().unwrap_or(0);
         let wait_us = |slot: PoolSlot| pool.get(slot).map_or(u64::MAX, |worker| worker.wait_us());
         // A paused or leaving worker is chosen only if there is no other candidate. Another worker then gets the task.
-        let is_closed = |slot: PoolSlot| pool.get(slot).is_none_or(|worker| !worker.is_open());
+        let is_closed = |slot: PoolSlot| pool.get(slot).is_none_or(|worker| !worker.takes_tasks());
         let best = candidates
             .iter()
             .copied()
@@ -284,7 +287,7 @@ impl Board {
     }
 
     /// Assigns queued tasks to workers with room.
-    pub(super) fn fill(&mut self, effects: &mut Effects) {
+    pub(super) fn fill(&mut self, effects: &mut Outputs) {
         while let Some(slot) = self.due.with_room.pop() {
             self.refill(slot, effects);
         }
@@ -303,7 +306,7 @@ impl Board {
         }
     }
 
-    fn refill(&mut self, slot: PoolSlot, effects: &mut Effects) {
+    fn refill(&mut self, slot: PoolSlot, effects: &mut Outputs) {
         while self.pool.get(slot).is_some_and(|worker| worker.room() != WorkerRoom::Full) {
             let Some(task) = self.next_for(slot) else { break };
             self.assign(task, slot, effects);
@@ -359,14 +362,14 @@ impl Board {
 
     /// Sends a task to a worker under a new attempt, or to the worker of its pinned input. The caller has removed it
     /// from its queue.
-    pub(super) fn assign(&mut self, task: TaskId, slot: PoolSlot, effects: &mut Effects) {
+    pub(super) fn assign(&mut self, task: TaskId, slot: PoolSlot, effects: &mut Outputs) {
         let pinned = self.pinned_worker(task).filter(|pinned| *pinned != slot);
         self.pins.may_overbook |= pinned.is_some();
         self.send(task, pinned.unwrap_or(slot), 0, effects);
     }
 
     /// Sends a task to a worker under a new attempt. The worker still computes `unfinished` of its inputs.
-    pub(super) fn send(&mut self, task: TaskId, slot: PoolSlot, unfinished: u32, effects: &mut Effects) {
+    pub(super) fn send(&mut self, task: TaskId, slot: PoolSlot, unfinished: u32, effects: &mut Outputs) {
         let Some(job) = self.jobs.job_mut(task.job) else { return };
         let Some(record) = job.get(task.index) else { return };
         let Some(worker_id) = self.pool.get(slot).map(|worker| worker.id) else { return };

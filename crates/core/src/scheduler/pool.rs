@@ -4,7 +4,8 @@
 //! function, but at least one task more than it has threads, so that a free thread finds its next task there. All other
 //! tasks stay at the scheduler, where they can still go to another worker. Tasks that are sent ahead of their inputs
 //! keep no thread busy until these are finished, so they are counted apart, up to the same bounds. Suspended tasks are
-//! not counted; threads that cancelled tasks still occupy are. A worker that is paused or about to leave has no room.
+//! not counted; threads that cancelled tasks still occupy are. A worker that is paused, quarantined or about to leave
+//! has no room.
 //!
 //! Workers are grouped by their room. The choice of a worker looks at a [`SAMPLE`] of the best group, so that the cost
 //! of placing a task does not grow with the number of workers.
@@ -62,6 +63,8 @@ pub(super) enum WorkerRoom {
 pub(super) struct PoolWorker {
     pub(super) id: WorkerId,
     pub(super) info: WorkerInfo,
+    /// The protocol of the worker's link.
+    pub(super) protocol: u32,
     nthreads: u32,
     /// The amount of work that each thread is given in advance, in microseconds.
     saturation_us: u64,
@@ -85,6 +88,8 @@ pub(super) struct PoolWorker {
     pub(super) status: WorkerStatus,
     /// True if the worker is about to leave.
     pub(super) is_retiring: bool,
+    /// True if the worker gets no tasks for a while because of its [failures](super::failures).
+    pub(super) is_quarantined: bool,
     /// The number of outputs that the worker was told to drop; wraps around.
     pub(super) frees_sent: u32,
     /// The copies that the worker was told to drop while others stay, each with the number of the order, until the
@@ -142,7 +147,7 @@ impl PoolWorker {
         let in_flight = self.busy() as u64;
         let nthreads = u64::from(self.nthreads);
         let in_flight_us = self.occupancy_us - self.ahead_us;
-        if self.status.paused || self.is_retiring {
+        if !self.takes_tasks() {
             WorkerRoom::Full
         } else if in_flight < nthreads {
             WorkerRoom::Idle
@@ -217,6 +222,11 @@ impl PoolWorker {
     }
 
     /// True if the worker may be given tasks at all.
+    pub(super) fn takes_tasks(&self) -> bool {
+        self.is_open() && !self.is_quarantined
+    }
+
+    /// True if the worker may be given outputs to hold.
     pub(super) fn is_open(&self) -> bool {
         !self.status.paused && !self.is_retiring
     }
@@ -317,7 +327,7 @@ impl WorkerPool {
         self.by_id.values().filter_map(|slot| self.get(*slot).map(|worker| (*slot, worker)))
     }
 
-    pub(super) fn insert(&mut self, id: WorkerId, info: WorkerInfo, now: Time) -> PoolSlot {
+    pub(super) fn insert(&mut self, id: WorkerId, info: WorkerInfo, protocol: u32, now: Time) -> PoolSlot {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             PoolSlot(self.slots.len() as u32 - 1)
@@ -328,6 +338,7 @@ impl WorkerPool {
         self.slots[slot.0 as usize] = Some(Box::new(PoolWorker {
             id,
             info,
+            protocol,
             nthreads,
             saturation_us: self.saturation_us,
             processing: Vec::new(),
@@ -340,6 +351,7 @@ impl WorkerPool {
             progress_at: now,
             status: WorkerStatus::default(),
             is_retiring: false,
+            is_quarantined: false,
             frees_sent: 0,
             taken_away: VecDeque::new(),
             used: Resources::new(),
@@ -425,7 +437,7 @@ impl WorkerPool {
     pub(super) fn has_room_ahead(&self, slot: PoolSlot) -> bool {
         self.get(slot).is_some_and(|worker| {
             let nthreads = u64::from(worker.nthreads);
-            worker.is_open()
+            worker.takes_tasks()
                 && worker.ahead_us < self.saturation_us * nthreads
                 && (worker.ahead as u64) < IN_FLIGHT_TASKS_MAX * nthreads
         })
@@ -459,6 +471,12 @@ impl WorkerPool {
     pub(super) fn set_retiring(&mut self, slot: PoolSlot, is_retiring: bool) {
         let Some(worker) = self.get_mut(slot) else { return };
         worker.is_retiring = is_retiring;
+        self.update_room(slot);
+    }
+
+    pub(super) fn set_quarantined(&mut self, slot: PoolSlot, is_quarantined: bool) {
+        let Some(worker) = self.get_mut(slot) else { return };
+        worker.is_quarantined = is_quarantined;
         self.update_room(slot);
     }
 

@@ -151,6 +151,8 @@ pub(super) struct SchedulerTask {
     pub(super) workers_lost: u16,
     /// True if the client holds the result.
     pub(super) wanted: bool,
+    /// True if the task has to run to its end even if nobody holds the result. False once it has ended.
+    pub(super) is_fired: bool,
     /// True if the client was told that the output is finished, and not that it was lost.
     pub(super) announced: bool,
     /// True if a dependent has so few inputs that it may be sent ahead of them.
@@ -189,6 +191,7 @@ impl SchedulerTask {
             retries_left: options.retries,
             workers_lost: 0,
             wanted: options.wanted,
+            is_fired: false,
             announced: false,
             has_followers: false,
             has_lost_pin: false,
@@ -211,7 +214,7 @@ impl SchedulerTask {
 
     /// True if somebody needs the output, now or as soon as it is finished.
     pub(super) fn is_needed(&self) -> bool {
-        self.wanted || self.waiters > 0 || self.kept_names > 0
+        self.wanted || self.waiters > 0 || self.kept_names > 0 || self.is_fired
     }
 
     /// The inputs, each with a function that turns the output's size into the number of bytes that this task takes of
@@ -284,6 +287,10 @@ pub(super) struct Job {
     pub(super) forgotten: KindCounts,
     /// The numbers of the labels that tasks of the job have or had.
     pub(super) labels: BTreeSet<u32>,
+    /// The number of unfinished [fire-and-forget](super::fired) tasks.
+    pub(super) fired: u32,
+    /// The number of their failures that were logged.
+    pub(super) logged_failures: u8,
     pages: Vec<Option<Page>>,
 }
 
@@ -299,6 +306,8 @@ impl Job {
             backlog_at: None,
             forgotten,
             labels: BTreeSet::new(),
+            fired: 0,
+            logged_failures: 0,
             pages: Vec::new(),
         }
     }

@@ -13,12 +13,15 @@ use std::sync::Arc;
 use crate::failure::TaskFailure;
 use crate::ids::{ClientId, JobId, TaskId};
 use crate::ledger::{KeptEntry, KeptLabels};
+use crate::protocol::ClientMessage::{self, Released};
+use crate::protocol::Outputs;
+use crate::share::Weight;
 use crate::spec::TaskSpec;
 use crate::wire::{FromClient, KeptName, SubmitError, ToClient};
 
+use super::Scheduler;
 use super::inventory::ORPHANS_US;
 use super::record::{Job, NOBODY};
-use super::{Effects, Scheduler};
 
 /// The largest number of tasks that a client may restore of one job.
 const RESTORED_TASKS_MAX: usize = 20_000_000;
@@ -49,23 +52,24 @@ impl JobPieces {
 /// Messages that came too early, in order.
 #[derive(Debug, Default)]
 struct DeferredMessages {
-    messages: Vec<(ClientId, FromClient)>,
+    messages: Vec<(ClientId, ClientMessage)>,
     size: usize,
 }
 
 impl DeferredMessages {
     /// Adds a message, or returns it if there are too many.
-    fn push(&mut self, client: ClientId, message: FromClient) -> Result<(), FromClient> {
+    fn push(&mut self, client: ClientId, message: ClientMessage) -> Result<(), ClientMessage> {
         let size = match &message {
-            FromClient::Submit { tasks, .. } => tasks.len(),
-            FromClient::Scattered { values, .. } => values.len(),
-            FromClient::Keep { wanted, .. } => wanted.len(),
-            FromClient::Release { tasks }
-            | FromClient::Cancel { tasks }
-            | FromClient::Watch { tasks }
-            | FromClient::Retry { tasks, .. }
-            | FromClient::WhoHas { tasks, .. }
-            | FromClient::Replicate { tasks, .. } => tasks.len(),
+            Released(FromClient::Submit { tasks, .. }) => tasks.len(),
+            Released(FromClient::Scattered { values, .. }) => values.len(),
+            Released(FromClient::Keep { wanted, .. }) => wanted.len(),
+            Released(FromClient::Release { tasks })
+            | Released(FromClient::Cancel { tasks })
+            | Released(FromClient::Watch { tasks })
+            | Released(FromClient::Retry { tasks, .. })
+            | Released(FromClient::WhoHas { tasks, .. })
+            | Released(FromClient::Replicate { tasks, .. })
+            | ClientMessage::FireAndForget { tasks } => tasks.len(),
             _ => 0,
         };
         if self.size + size >= DEFERRED_MAX {
@@ -97,8 +101,8 @@ pub(super) struct Recovery {
     restoring: BTreeMap<JobId, RestoringJob>,
     /// The kept outputs from the ledger, until they are taken up.
     kept: Vec<Arc<KeptEntry>>,
-    /// The labels of their tasks.
-    pub(super) labels: BTreeMap<KeptName, Arc<KeptLabels>>,
+    /// The labels of their tasks, and the weights of their jobs.
+    pub(super) labels: BTreeMap<KeptName, (Arc<KeptLabels>, Option<Weight>)>,
     /// Messages about kept outputs that came before these were taken up.
     deferred: DeferredMessages,
 }
@@ -130,14 +134,14 @@ impl Scheduler {
     pub(super) fn give_up_restoring(&mut self, job: JobId) {
         let Some(restoring) = self.recovery.restoring.remove(&job) else { return };
         for (_, message) in restoring.deferred.messages {
-            if let FromClient::Scattered { values, .. } = message {
+            if let Released(FromClient::Scattered { values, .. }) = message {
                 self.orphan_values(job, values);
             }
         }
     }
 
     /// Lets a client resume a job that it has opened before.
-    pub(super) fn on_resume(&mut self, client: ClientId, token: u64, job: JobId, name: String, effects: &mut Effects) {
+    pub(super) fn on_resume(&mut self, client: ClientId, token: u64, job: JobId, name: String, effects: &mut Outputs) {
         match self.recovery.client_of(job).or_else(|| self.board.jobs.job(job).map(|job| job.client)) {
             // The job is taken from its earlier connection. Messages of that one no longer count, because the client
             // restores the whole job.
@@ -172,7 +176,7 @@ impl Scheduler {
         token: u64,
         pieces: JobPieces,
         end: Option<u32>,
-        effects: &mut Effects,
+        effects: &mut Outputs,
     ) {
         if let Err(error) = self.check_restored(client, job, &pieces) {
             return effects.tell_client(client, ToClient::Rejected { token, error });
@@ -212,18 +216,24 @@ impl Scheduler {
 
     /// Defers a message if it concerns a job or a name that is not taken up yet. Returns the message if it can be
     /// handled at once.
-    pub(super) fn defer(&mut self, client: ClientId, message: FromClient, effects: &mut Effects) -> Option<FromClient> {
+    pub(super) fn defer(
+        &mut self,
+        client: ClientId,
+        message: ClientMessage,
+        effects: &mut Outputs,
+    ) -> Option<ClientMessage> {
         let awaits = |job: JobId| self.recovery.client_of(job) == Some(client);
         let of_tasks = |tasks: &[TaskId]| tasks.iter().map(|task| task.job).find(|job| awaits(*job));
         let job = match &message {
-            FromClient::Submit { job, .. }
-            | FromClient::Scattered { job, .. }
-            | FromClient::CancelJob { job }
-            | FromClient::Keep { job, .. } => Some(*job).filter(|job| awaits(*job)),
-            FromClient::WhoHas { tasks, .. }
-            | FromClient::Replicate { tasks, .. }
-            | FromClient::Retry { tasks, .. } => of_tasks(tasks),
-            FromClient::Release { tasks } | FromClient::Cancel { tasks } => {
+            Released(FromClient::Submit { job, .. })
+            | Released(FromClient::Scattered { job, .. })
+            | Released(FromClient::CancelJob { job })
+            | Released(FromClient::Keep { job, .. }) => Some(*job).filter(|job| awaits(*job)),
+            Released(FromClient::WhoHas { tasks, .. })
+            | Released(FromClient::Replicate { tasks, .. })
+            | Released(FromClient::Retry { tasks, .. })
+            | ClientMessage::FireAndForget { tasks } => of_tasks(tasks),
+            Released(FromClient::Release { tasks }) | Released(FromClient::Cancel { tasks }) => {
                 let job = of_tasks(tasks);
                 if let Some(first) = job.filter(|first| tasks.iter().any(|task| task.job != *first)) {
                     return self.defer_some(client, first, message, effects);
@@ -231,25 +241,27 @@ impl Scheduler {
                 job
             }
             // The client is told again where the output is.
-            FromClient::Unreachable { task, .. } if awaits(task.job) => return None,
+            Released(FromClient::Unreachable { task, .. }) if awaits(task.job) => return None,
             _ => None,
         };
         let needs_recovery = matches!(
             message,
-            FromClient::Keep { .. }
-                | FromClient::Forget { .. }
-                | FromClient::Kept { .. }
-                | FromClient::Watch { .. }
-                | FromClient::Jobs { .. }
-        ) || message.as_cancel_any_job().is_some()
-            || matches!(&message, FromClient::Query { query, .. } if query.as_demand().is_some());
+            Released(FromClient::Keep { .. })
+                | Released(FromClient::Forget { .. })
+                | Released(FromClient::Kept { .. })
+                | Released(FromClient::Watch { .. })
+                | Released(FromClient::Jobs { .. })
+        ) || matches!(
+            message,
+            ClientMessage::Shrink { .. } | ClientMessage::CancelAnyJob { .. } | ClientMessage::Demand { .. }
+        );
         let deferred = match job {
             Some(job) => self.recovery.restoring.get_mut(&job).map(|restoring| &mut restoring.deferred),
             None if needs_recovery && self.recovery.is_under_way => Some(&mut self.recovery.deferred),
             None => None,
         };
         let Some(deferred) = deferred else { return Some(message) };
-        if let Err(FromClient::Submit { token, .. }) = deferred.push(client, message) {
+        if let Err(Released(FromClient::Submit { token, .. })) = deferred.push(client, message) {
             let error = SubmitError::TooManyTasks { tasks_max: DEFERRED_MAX as u64 };
             effects.tell_client(client, ToClient::Rejected { token, error });
         }
@@ -262,17 +274,17 @@ impl Scheduler {
         &mut self,
         client: ClientId,
         job: JobId,
-        message: FromClient,
-        effects: &mut Effects,
-    ) -> Option<FromClient> {
+        message: ClientMessage,
+        effects: &mut Outputs,
+    ) -> Option<ClientMessage> {
         let (of_job, others) = match message {
-            FromClient::Release { tasks } => {
+            Released(FromClient::Release { tasks }) => {
                 let (of_job, others) = tasks.into_iter().partition(|task| task.job == job);
-                (FromClient::Release { tasks: of_job }, FromClient::Release { tasks: others })
+                (Released(FromClient::Release { tasks: of_job }), Released(FromClient::Release { tasks: others }))
             }
-            FromClient::Cancel { tasks } => {
+            Released(FromClient::Cancel { tasks }) => {
                 let (of_job, others) = tasks.into_iter().partition(|task| task.job == job);
-                (FromClient::Cancel { tasks: of_job }, FromClient::Cancel { tasks: others })
+                (Released(FromClient::Cancel { tasks: of_job }), Released(FromClient::Cancel { tasks: others }))
             }
             other => return Some(other),
         };
@@ -281,7 +293,7 @@ impl Scheduler {
     }
 
     /// Takes up a completely restored job, and handles its deferred messages.
-    fn take_restored(&mut self, job: JobId, effects: &mut Effects) {
+    fn take_restored(&mut self, job: JobId, effects: &mut Outputs) {
         let Some(RestoringJob { client, pieces, end, deferred }) = self.recovery.restoring.remove(&job) else { return };
         if let Some(job) = self.board.jobs.job_mut(job) {
             job.client = client;
@@ -298,7 +310,7 @@ impl Scheduler {
     }
 
     /// Ends the recovery and takes up everything that was gathered.
-    pub(super) fn on_recovered(&mut self, effects: &mut Effects) {
+    pub(super) fn on_recovered(&mut self, effects: &mut Outputs) {
         self.recovery.is_under_way = false;
         self.let_last_go(effects);
         self.orphans.until.0 = self.board.now.0.saturating_add(ORPHANS_US);
@@ -307,6 +319,7 @@ impl Scheduler {
             self.take_up_kept(&kept, effects);
         }
         self.recovery.labels.clear();
+        self.take_up_fired(effects);
         let complete: Vec<JobId> =
             self.recovery.restoring.iter().filter(|(_, job)| job.end.is_some()).map(|(id, _)| *id).collect();
         for job in complete {

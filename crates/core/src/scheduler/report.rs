@@ -13,8 +13,6 @@ impl Board {
     /// Answers a question. The cost is a pass over the worker's tasks or outputs, or over the job's tasks.
     pub(super) fn report(&self, query: &Query) -> Report {
         match *query {
-            _ if let Some(target_us) = query.as_demand() => Report::demand(&self.demand(target_us)),
-            Query::SHARES => Report::shares(&self.shares()),
             Query::HasWhat { worker, job, after } => {
                 let (tasks, more) = page(self.has_what(worker).into_iter(), job, after);
                 let outputs = tasks.into_iter().map(|task| (task, self.nbytes(task).unwrap_or(0))).collect();

@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::ids::{Attempt, ClientId, JobId, TaskId, WorkerId};
+use crate::protocol::Outputs;
 use crate::wire::ToClient;
 
+use super::Scheduler;
 use super::pool::{NBYTES_MAX, PoolSlot};
 use super::record::{KIND_SCATTERED, StateData};
-use super::{Effects, Scheduler};
 
 /// The clients that send values again, and the values to ask them for.
 #[derive(Debug, Default)]
@@ -35,7 +36,7 @@ impl Scheduler {
     }
 
     /// Has a needed output that cannot be computed sent again, or fails it.
-    pub(super) fn require_value(&mut self, task: TaskId, effects: &mut Effects) {
+    pub(super) fn require_value(&mut self, task: TaskId, effects: &mut Outputs) {
         let is_scattered = self.board.jobs.get(task).is_some_and(|record| record.kind == KIND_SCATTERED);
         if is_scattered && self.resender_of(task.job).is_some() {
             self.board.jobs.set_state(task, StateData::AtClient);
@@ -46,7 +47,7 @@ impl Scheduler {
     }
 
     /// Decides again on the missing values of a job whose client has come or gone.
-    pub(super) fn require_values_anew(&mut self, job: JobId, effects: &mut Effects) {
+    pub(super) fn require_values_anew(&mut self, job: JobId, effects: &mut Outputs) {
         let records = self.board.jobs.job(job).into_iter().flat_map(|job| job.iter());
         let missing = records.filter(|(_, record)| matches!(record.state, StateData::AtClient));
         for index in missing.map(|(index, _)| index).collect::<Vec<u32>>() {
@@ -55,7 +56,7 @@ impl Scheduler {
     }
 
     /// Asks for the values that are still missing.
-    pub(super) fn ask_for_values(&mut self, effects: &mut Effects) {
+    pub(super) fn ask_for_values(&mut self, effects: &mut Outputs) {
         let mut due = std::mem::take(&mut self.resending.due);
         due.sort_unstable();
         due.dedup();
@@ -78,7 +79,7 @@ impl Scheduler {
     }
 
     /// Records values that were sent again.
-    pub(super) fn on_resent(&mut self, job: JobId, values: Vec<(u32, u64, Vec<WorkerId>)>, effects: &mut Effects) {
+    pub(super) fn on_resent(&mut self, job: JobId, values: Vec<(u32, u64, Vec<WorkerId>)>, effects: &mut Outputs) {
         for (index, nbytes, workers) in values {
             let task = TaskId::new(job, index);
             if self.board.jobs.get(task).is_some_and(|record| record.kind != KIND_SCATTERED) {

@@ -1,15 +1,16 @@
 //! Failed tasks that run again at a client's request.
 
 use crate::ids::{ClientId, TaskId};
+use crate::protocol::Outputs;
 use crate::wire::ToClient;
 
+use super::Scheduler;
 use super::record::StateData;
-use super::{Effects, Scheduler};
 
 impl Scheduler {
     /// Runs a client's failed tasks again, together with the failed tasks that they need. If these fail again, the
     /// client is told again. Other tasks that failed because of the same input stay failed.
-    pub(super) fn on_retry(&mut self, client: ClientId, token: u64, tasks: Vec<TaskId>, effects: &mut Effects) {
+    pub(super) fn on_retry(&mut self, client: ClientId, token: u64, tasks: Vec<TaskId>, effects: &mut Outputs) {
         let mut failed = Vec::new();
         let mut stack: Vec<TaskId> = tasks.into_iter().filter(|task| self.board.is_of(client, task.job)).collect();
         while let Some(task) = stack.pop() {

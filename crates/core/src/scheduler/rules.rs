@@ -23,6 +23,8 @@ pub(super) struct Rules {
     pub(super) keeps_cancellations: bool,
     /// True if the name of one worker is not taken for a prefix of another one's id.
     pub(super) prefers_names: bool,
+    /// True if retries avoid the workers on which they have failed, and workers that keep failing are quarantined.
+    pub(super) retries_elsewhere: bool,
 }
 
 impl Rules {
@@ -37,6 +39,7 @@ impl Rules {
             admits_by_share: version >= 10,
             keeps_cancellations: version >= 10,
             prefers_names: version >= 10,
+            retries_elsewhere: version >= 11,
         }
     }
 }

@@ -15,11 +15,11 @@ use std::collections::BTreeSet;
 use smallvec::SmallVec;
 
 use crate::ids::{JobId, TaskId, Time};
+use crate::protocol::Outputs;
 use crate::share::{JobShare, Weight};
 use crate::task_state::TaskState;
 use crate::wire::Priority;
 
-use super::Effects;
 use super::board::Board;
 use super::pool::PoolSlot;
 use super::record::{JobTable, QueuedAt, StateData};
@@ -188,7 +188,7 @@ impl Board {
     }
 
     /// Sends the first task of each idle job that has found no room, if it is the job's turn.
-    pub(super) fn overtake(&mut self, effects: &mut Effects) {
+    pub(super) fn overtake(&mut self, effects: &mut Outputs) {
         while let Some(queued) = self.due.overtaking.pop() {
             let Some(slot) = self.worker_to_overtake_at(queued) else { continue };
             let mut candidates = self.candidates(slot);
@@ -218,7 +218,7 @@ impl Board {
             QueuedAt::Roots => self.pool.full(),
         };
         let wait_us = |slot: &PoolSlot| {
-            let worker = self.pool.get(*slot).filter(|it| it.is_open() && self.may_run_at(record.class, *slot))?;
+            let worker = self.pool.get(*slot).filter(|it| it.takes_tasks() && self.may_run_at(record.class, *slot))?;
             let overtakers = worker.overtakers.iter().filter(|task| is_processing(&self.jobs, **task)).count();
             // A task that has run for longer than expected may go on for as long again.
             let wait_us = worker.wait_us().max(self.now.micros_since(worker.progress_at));

@@ -7,9 +7,9 @@
 use smallvec::SmallVec;
 
 use crate::ids::{Attempt, TaskId, Time};
+use crate::protocol::Outputs;
 use crate::wire::ToWorker;
 
-use super::Effects;
 use super::board::Board;
 use super::classes::ClassId;
 use super::place::{FETCH_BYTES_PER_US, FETCH_US};
@@ -51,7 +51,7 @@ impl Stealing {
 
 impl Board {
     /// Asks busy workers for tasks that idle ones could run.
-    pub(super) fn steal(&mut self, effects: &mut Effects) {
+    pub(super) fn steal(&mut self, effects: &mut Outputs) {
         if !self.stealing.is_allowed || !self.pool.is_uneven() || self.now < self.stealing.not_before {
             return;
         }
@@ -69,7 +69,7 @@ impl Board {
 
     /// Asks a worker for up to half of its waiting tasks, as far as moving them pays. The idle workers get them in
     /// turn. Returns false if there was nothing to ask for.
-    fn ask_back(&mut self, victim: PoolSlot, effects: &mut Effects) -> bool {
+    fn ask_back(&mut self, victim: PoolSlot, effects: &mut Outputs) -> bool {
         let Some(worker) = self.pool.get(victim) else { return false };
         let spare = worker.spare();
         // A task that has run for longer than expected may go on for as long again.
@@ -99,7 +99,7 @@ impl Board {
     }
 
     /// Asks a worker for all tasks that it has not begun.
-    pub(super) fn ask_back_all(&mut self, slot: PoolSlot, effects: &mut Effects) {
+    pub(super) fn ask_back_all(&mut self, slot: PoolSlot, effects: &mut Outputs) {
         let Some(worker) = self.pool.get(slot) else { return };
         for task in worker.processing.clone() {
             if self.phase_of(task) == Some(ProcessingPhase::Sent) {
@@ -108,7 +108,7 @@ impl Board {
         }
     }
 
-    fn ask_for(&mut self, task: TaskId, slot: PoolSlot, thief: PoolSlot, effects: &mut Effects) {
+    fn ask_for(&mut self, task: TaskId, slot: PoolSlot, thief: PoolSlot, effects: &mut Outputs) {
         let Some(record) = self.jobs.get(task) else { return };
         let StateData::Processing { expected_us, .. } = record.state else { return };
         let attempt = record.attempt;
@@ -159,7 +159,7 @@ impl Board {
         task: TaskId,
         attempt: Attempt,
         given: bool,
-        effects: &mut Effects,
+        effects: &mut Outputs,
     ) {
         if !self.is_current(slot, task, attempt) {
             return;
@@ -181,9 +181,10 @@ impl Board {
 
     /// Assigns a task that was taken back to the worker that it was asked for. The usual placement might send it back,
     /// since the first worker has room again and holds the inputs.
-    fn hand_over(&mut self, task: TaskId, from: PoolSlot, thief: PoolSlot, effects: &mut Effects) {
+    fn hand_over(&mut self, task: TaskId, from: PoolSlot, thief: PoolSlot, effects: &mut Outputs) {
         let is_ready = self.jobs.get(task).is_some_and(|record| record.state.is_ready());
-        let has_room = self.pool.get(thief).is_some_and(|worker| worker.is_open() && worker.room() != WorkerRoom::Full);
+        let has_room =
+            self.pool.get(thief).is_some_and(|worker| worker.takes_tasks() && worker.room() != WorkerRoom::Full);
         if is_ready && has_room && thief != from && self.may_move(task, thief) {
             self.assign(task, thief, effects);
         }

@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use crate::failure::TaskFailure;
 use crate::ids::{Attempt, ClientId, KindId, TaskId, Term, WorkerId};
 use crate::label::Label;
+use crate::protocol::Outputs;
 use crate::task_stream::{StreamFailure, StreamPage, StreamWorker, TaskOutcome, TaskRecord};
 use crate::wire::ToClient;
 
-use super::Effects;
 use super::board::Board;
 use super::pool::{PoolSlot, PoolWorker};
 
@@ -106,7 +106,7 @@ impl StreamRecorder {
         since: u64,
         term: Term,
         board: &Board,
-        effects: &mut Effects,
+        effects: &mut Outputs,
     ) {
         let ring = &mut self.ring;
         ring.clients.insert(client);

@@ -8,6 +8,7 @@ use crate::failure::{FailureCause, TaskFailure};
 use crate::graph::GraphError;
 use crate::ids::{ClientId, JobId, KindId, TaskId, WorkerId};
 use crate::order::{depth_first, low_memory};
+use crate::protocol::{ClientMessage, ClientReply, Outputs};
 use crate::share::Weight;
 use crate::spec::TaskSpec;
 use crate::wire::{FromClient, KindInfo, Priority, ResultAt, SubmitError, ToClient};
@@ -18,10 +19,10 @@ use super::classes;
 use super::pool::{NBYTES_MAX, PoolSlot};
 use super::record::{Job, QueuedAt, SchedulerTask, StateData};
 use super::recover::JobPieces;
-use super::{Effects, Scheduler, TaskState};
+use super::{Scheduler, TaskState};
 
 impl Scheduler {
-    pub(super) fn on_client_joined(&mut self, client: ClientId, effects: &mut Effects) {
+    pub(super) fn on_client_joined(&mut self, client: ClientId, effects: &mut Outputs) {
         if self.clients.contains_key(&client) {
             return;
         }
@@ -31,7 +32,8 @@ impl Scheduler {
         }
     }
 
-    pub(super) fn on_client_lost(&mut self, client: ClientId, effects: &mut Effects) {
+    pub(super) fn on_client_lost(&mut self, client: ClientId, effects: &mut Outputs) {
+        self.admit_fired_backlog(client, effects);
         self.drop_backlog(client, effects);
         self.moves.drop_requests(client);
         self.kept_outputs.stop_watching(client);
@@ -46,7 +48,7 @@ impl Scheduler {
     }
 
     /// Drops a job with all its tasks. Inputs belong to the same job, so no other job can need them.
-    pub(super) fn close_job(&mut self, job_id: JobId, effects: &mut Effects) {
+    pub(super) fn close_job(&mut self, job_id: JobId, effects: &mut Outputs) {
         let Some(indices) =
             self.board.jobs.job(job_id).map(|job| job.iter().map(|(index, _)| index).collect::<Vec<_>>())
         else {
@@ -58,6 +60,7 @@ impl Scheduler {
                 self.board.attempts.closed = self.board.attempts.closed.max(record.attempt);
                 self.board.classes.leave(record.class);
             }
+            self.board.failures.forget_task(TaskId::new(job_id, index));
             self.board.live -= 1;
         }
         for label in self.board.jobs.close(job_id).into_iter().flat_map(|job| job.labels) {
@@ -68,25 +71,34 @@ impl Scheduler {
         self.leave_orphans_of(job_id, effects);
     }
 
-    pub(super) fn on_client_message(&mut self, client: ClientId, message: FromClient, effects: &mut Effects) {
+    pub(super) fn on_client_message(&mut self, client: ClientId, message: ClientMessage, effects: &mut Outputs) {
         if !self.clients.contains_key(&client) {
             return;
-        }
-        // These two are not deferred, since they matter while the client's job is taken up.
-        if matches!(&message, FromClient::Scattered { values, .. } if values.is_empty()) {
-            self.resending.clients.insert(client);
-            return;
-        }
-        if let Some((job, weight)) = message.as_set_weight() {
-            return self.on_set_weight(client, job, weight);
         }
         let now = if self.recovery.is_idle() { Some(message) } else { self.defer(client, message, effects) };
         let Some(message) = now else { return };
         match message {
-            _ if let Some(nodes) = message.as_shrink() => self.on_shrink(nodes, effects),
-            _ if let Some((token, job)) = message.as_cancel_any_job() => {
-                self.on_cancel_any_job(client, token, job, effects)
+            ClientMessage::Released(message) => self.on_released_message(client, message, effects),
+            ClientMessage::Shrink { nodes } => self.on_shrink(nodes, effects),
+            ClientMessage::SetWeight { job, weight } => self.on_set_weight(client, job, weight),
+            ClientMessage::CancelAnyJob { token, job } => self.on_cancel_any_job(client, token, job, effects),
+            ClientMessage::Shares { token } => {
+                effects.tell_client(client, ClientReply::Shares { token, shares: self.board.shares() });
             }
+            ClientMessage::Demand { token, target_us } => {
+                let demand = Box::new(self.board.demand(target_us));
+                effects.tell_client(client, ClientReply::Demand { token, demand });
+            }
+            ClientMessage::OfferResend { .. } => drop(self.resending.clients.insert(client)),
+            ClientMessage::FireAndForget { tasks } => {
+                let tasks = self.fire_later(client, tasks);
+                self.on_fire_and_forget(client, tasks, effects);
+            }
+        }
+    }
+
+    fn on_released_message(&mut self, client: ClientId, message: FromClient, effects: &mut Outputs) {
+        match message {
             FromClient::OpenJob { name, token } => {
                 let job = self.board.jobs.open(Job::new(client, name));
                 self.clients.entry(client).or_default().push(job);
@@ -96,13 +108,11 @@ impl Scheduler {
             FromClient::Scattered { job, values } if self.are_resent(client, job, &values) => {
                 self.on_resent(job, values, effects);
             }
-            FromClient::Submit { .. } | FromClient::Scattered { .. } => match self.put_off(client, message, effects) {
-                Some(FromClient::Submit { job, token, kinds, tasks }) => {
-                    self.on_submit(client, job, token, &kinds, tasks, effects);
+            FromClient::Submit { .. } | FromClient::Scattered { .. } => {
+                if let Some(message) = self.put_off(client, message.into(), effects) {
+                    self.take_one(client, message, effects);
                 }
-                Some(FromClient::Scattered { job, values }) => self.on_scattered(client, job, values, effects),
-                _ => {}
-            },
+            }
             FromClient::Resume { token, job, name } => self.on_resume(client, token, job, name, effects),
             FromClient::Restore { job, token, tasks, values, failed, end } => {
                 self.on_restore(client, job, token, JobPieces { tasks, values, failed }, end, effects);
@@ -163,7 +173,7 @@ impl Scheduler {
         token: u64,
         kinds: &[KindInfo],
         tasks: Vec<TaskSpec>,
-        effects: &mut Effects,
+        effects: &mut Outputs,
     ) {
         match self.board.check_submission(client, job, kinds, &tasks) {
             Err(error) => effects.tell_client(client, ToClient::Rejected { token, error }),
@@ -174,7 +184,7 @@ impl Scheduler {
         }
     }
 
-    pub(super) fn on_cancel(&mut self, client: ClientId, tasks: Vec<TaskId>, effects: &mut Effects) {
+    pub(super) fn on_cancel(&mut self, client: ClientId, tasks: Vec<TaskId>, effects: &mut Outputs) {
         for task in tasks {
             if self.board.is_of(client, task.job) {
                 self.cancel(task, effects);
@@ -183,7 +193,7 @@ impl Scheduler {
     }
 
     /// Cancels an unfinished task, and with it every task that waits for it.
-    fn cancel(&mut self, task: TaskId, effects: &mut Effects) {
+    fn cancel(&mut self, task: TaskId, effects: &mut Outputs) {
         let Some(record) = self.board.jobs.get(task) else { return };
         if record.state.is_pending() {
             let name = self.board.kinds.name(record.kind);
@@ -199,7 +209,7 @@ impl Scheduler {
         }
     }
 
-    fn on_cancel_any_job(&mut self, client: ClientId, token: u64, job: JobId, effects: &mut Effects) {
+    fn on_cancel_any_job(&mut self, client: ClientId, token: u64, job: JobId, effects: &mut Outputs) {
         let (cancelled, problem) = match self.board.jobs.job(job).map(|job| job.client) {
             None => (0, format!("there is no job {}", job.0)),
             Some(_) if self.recovery.awaits(job) => {
@@ -214,7 +224,7 @@ impl Scheduler {
     }
 
     /// Cancels the unfinished tasks of a job, and returns their number.
-    fn cancel_job(&mut self, job_id: JobId, effects: &mut Effects) -> u64 {
+    fn cancel_job(&mut self, job_id: JobId, effects: &mut Outputs) -> u64 {
         let Some(job) = self.board.jobs.job(job_id) else { return 0 };
         let pending: Vec<u32> =
             job.iter().filter(|(_, record)| record.state.is_pending()).map(|(index, _)| index).collect();
@@ -226,7 +236,7 @@ impl Scheduler {
     }
 
     /// Tells a client that could not fetch an output where else it is, or that it is computed again.
-    fn on_unreachable(&mut self, client: ClientId, task: TaskId, holders: &[WorkerId], effects: &mut Effects) {
+    fn on_unreachable(&mut self, client: ClientId, task: TaskId, holders: &[WorkerId], effects: &mut Outputs) {
         let is_watching = self.kept_outputs.is_watching(client, task);
         if !is_watching && !self.board.is_of(client, task.job) {
             return;
@@ -243,7 +253,7 @@ impl Scheduler {
     }
 
     /// Records the tasks of a checked submission.
-    fn take_submission(&mut self, job_id: JobId, tasks: Vec<TaskSpec>, kinds: &[u32], effects: &mut Effects) {
+    fn take_submission(&mut self, job_id: JobId, tasks: Vec<TaskSpec>, kinds: &[u32], effects: &mut Outputs) {
         kinds.chunk_by(|one, next| one == next).for_each(|same| self.board.note_label(job_id, same[0]));
         let submission = self.submission;
         self.submission = self.submission.wrapping_add(1);
@@ -268,7 +278,7 @@ impl Scheduler {
         self.board.due.unneeded.append(&mut unwanted);
     }
 
-    fn take_task(&mut self, job_id: JobId, spec: TaskSpec, kind: u32, priority: Priority, effects: &mut Effects) {
+    fn take_task(&mut self, job_id: JobId, spec: TaskSpec, kind: u32, priority: Priority, effects: &mut Outputs) {
         let Some(job) = self.board.jobs.job_mut(job_id) else { return };
         let client = job.client;
         let (task, index) = (spec.task, spec.task.index);
@@ -292,8 +302,7 @@ impl Scheduler {
             }
             unfinished += 1;
         }
-        let workers = self.board.pool.iter().map(|(slot, worker)| (slot, &worker.info));
-        let class = self.board.classes.enter(&spec.options.requirements, self.board.rules, workers);
+        let class = self.board.classes.enter(&spec.options.requirements, self.board.rules, &self.board.pool);
         let is_root = spec.inputs.is_empty() && self.board.classes.is_open_to(class, self.board.pool.len());
         let state = match (is_root, self.board.pool.is_empty()) {
             (false, _) => StateData::Waiting { unfinished },
@@ -329,7 +338,7 @@ impl Scheduler {
         client: ClientId,
         job_id: JobId,
         values: Vec<(u32, u64, Vec<WorkerId>)>,
-        effects: &mut Effects,
+        effects: &mut Outputs,
     ) {
         let Some(job) = self.board.jobs.job_mut(job_id).filter(|job| job.client == client) else { return };
         let fits = (u64::from(job.next_index)..).zip(&values).all(|(due, value)| u64::from(value.0) == due);

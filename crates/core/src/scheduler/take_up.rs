@@ -6,9 +6,11 @@ use std::sync::Arc;
 use crate::failure::TaskFailure;
 use crate::ids::{Attempt, JobId, TaskId};
 use crate::ledger::KeptEntry;
+use crate::protocol::Outputs;
 use crate::spec::TaskSpec;
 use crate::wire::{Priority, ResultAt, ToClient};
 
+use super::Scheduler;
 use super::ahead;
 use super::board::Board;
 use super::classes::ClassId;
@@ -17,7 +19,6 @@ use super::pool::PoolSlot;
 use super::record::{Job, KIND_SCATTERED, NOBODY, ProcessingPhase, SchedulerTask, StateData};
 use super::recover::{JobPieces, is_task_of};
 use super::usage::claim_us;
-use super::{Effects, Scheduler};
 
 /// A task or value that is restored.
 #[derive(Debug)]
@@ -49,7 +50,7 @@ impl RestoredItem {
 
 impl Scheduler {
     /// Takes up a job as its client has restored it, and releases all results that the client has not named.
-    pub(super) fn take_up_job(&mut self, job_id: JobId, pieces: JobPieces, end: u32, effects: &mut Effects) {
+    pub(super) fn take_up_job(&mut self, job_id: JobId, pieces: JobPieces, end: u32, effects: &mut Outputs) {
         let JobPieces { tasks, values, failed } = pieces;
         let values = values.into_iter().map(|(index, _)| RestoredItem::Value { index, wanted: true });
         let all: Vec<RestoredItem> = tasks.into_iter().map(RestoredItem::Task).chain(values).collect();
@@ -69,7 +70,15 @@ impl Scheduler {
 
     /// Takes up tasks that the ledger keeps. If this binary lacks a task's function, the task is kept as long as its
     /// output exists.
-    pub(super) fn take_up_kept(&mut self, kept: &KeptEntry, effects: &mut Effects) {
+    pub(super) fn take_up_kept(&mut self, kept: &KeptEntry, effects: &mut Outputs) {
+        self.take_up_entry(kept, effects);
+        let values = kept.values.iter().map(|(index, _)| *index);
+        self.keep(kept.name.clone(), kept.job, kept.wanted.clone(), values.collect(), effects);
+        self.kept_outputs.set_logged(&kept.name);
+    }
+
+    /// Creates the records of an entry's tasks. Those that nobody needs at the end of the event are dropped again.
+    pub(super) fn take_up_entry(&mut self, kept: &KeptEntry, effects: &mut Outputs) {
         if self.board.jobs.job(kept.job).is_none() {
             self.board.jobs.open_as(kept.job, Job::new(NOBODY, kept.label.clone()));
         }
@@ -88,9 +97,6 @@ impl Scheduler {
         let all = tasks.chain(values).collect();
         self.take_up_all(kept.job, all, BTreeMap::new(), effects);
         held.into_iter().for_each(|label| self.board.kinds.let_go(label));
-        let values = kept.values.iter().map(|(index, _)| *index);
-        self.keep(kept.name.clone(), kept.job, kept.wanted.clone(), values.collect(), effects);
-        self.kept_outputs.set_logged(&kept.name);
     }
 
     /// Takes up tasks in the order of their indices, so that each one finds its inputs.
@@ -99,7 +105,7 @@ impl Scheduler {
         job_id: JobId,
         mut all: Vec<RestoredItem>,
         mut failed: BTreeMap<u32, TaskFailure>,
-        effects: &mut Effects,
+        effects: &mut Outputs,
     ) {
         all.sort_by_key(RestoredItem::index);
         all.dedup_by_key(|item| item.index());
@@ -131,7 +137,7 @@ impl Scheduler {
     }
 
     /// Combines a restored task with the record that exists already.
-    fn merge(&mut self, task: TaskId, is_wanted: bool, failure: Option<Arc<TaskFailure>>, effects: &mut Effects) {
+    fn merge(&mut self, task: TaskId, is_wanted: bool, failure: Option<Arc<TaskFailure>>, effects: &mut Outputs) {
         let Some(record) = self.board.jobs.get_mut(task) else { return };
         let was_wanted = record.wanted;
         record.wanted |= is_wanted;
@@ -165,7 +171,7 @@ impl Scheduler {
         spec: TaskSpec,
         priority: Priority,
         failure: Option<Arc<TaskFailure>>,
-        effects: &mut Effects,
+        effects: &mut Outputs,
     ) {
         let (task, index, job_id) = (spec.task, spec.task.index, spec.task.job);
         let Some(job) = self.board.jobs.job(job_id) else { return };
@@ -200,8 +206,7 @@ impl Scheduler {
             }
             unfinished += 1;
         }
-        let workers = self.board.pool.iter().map(|(slot, worker)| (slot, &worker.info));
-        let class = self.board.classes.enter(&spec.options.requirements, self.board.rules, workers);
+        let class = self.board.classes.enter(&spec.options.requirements, self.board.rules, &self.board.pool);
         self.board.live += 1;
         let state = match failure {
             // The client knows of the failure.
@@ -244,7 +249,7 @@ impl Scheduler {
         attempt: Attempt,
         nbytes: u64,
         holders: &[PoolSlot],
-        effects: &mut Effects,
+        effects: &mut Outputs,
     ) {
         let Some(record) = self.board.jobs.get_mut(task) else { return };
         record.attempt = attempt;
@@ -269,7 +274,7 @@ impl Scheduler {
         is_wanted: bool,
         priority: Priority,
         failure: Option<Arc<TaskFailure>>,
-        effects: &mut Effects,
+        effects: &mut Outputs,
     ) {
         let claim = self.claim(task, effects);
         let Some(job) = self.board.jobs.job_mut(task.job) else { return };
@@ -296,7 +301,7 @@ impl Scheduler {
 
 impl Board {
     /// Tells a task's client where the output is, if the client holds the result.
-    pub(super) fn announce(&mut self, task: TaskId, effects: &mut Effects) {
+    pub(super) fn announce(&mut self, task: TaskId, effects: &mut Outputs) {
         let Some(job) = self.jobs.job_mut(task.job) else { return };
         let client = job.client;
         let Some(record) = job.get_mut(task.index).filter(|record| record.wanted) else { return };
@@ -307,7 +312,7 @@ impl Board {
         effects.tell_client(client, ToClient::Finished { task, nbytes: *nbytes, result });
     }
 
-    fn tell_holder(&self, task: TaskId, message: ToClient, effects: &mut Effects) {
+    fn tell_holder(&self, task: TaskId, message: ToClient, effects: &mut Outputs) {
         if let Some(job) = self.jobs.job(task.job)
             && job.get(task.index).is_some_and(|record| record.wanted)
         {

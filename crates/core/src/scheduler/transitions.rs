@@ -6,18 +6,19 @@ use std::sync::Arc;
 
 use crate::failure::{FailureCause, TaskFailure};
 use crate::ids::TaskId;
+use crate::protocol::Outputs;
 use crate::wire::{Priority, ToClient, ToWorker};
 
 use super::board::Board;
 use super::classes::ClassId;
 use super::pool::PoolSlot;
 use super::record::{JobTable, ProcessingPhase, QueuedAt, StateData};
-use super::{Effects, Scheduler, TaskState};
+use super::{Scheduler, TaskState};
 
 impl Scheduler {
     /// Changes a task's state and undoes the effects of the old one: its place in a queue, its assignment, or the
     /// copies in stores. The caller sees to the effects of the new state.
-    pub(super) fn transition(&mut self, task: TaskId, next: StateData, effects: &mut Effects) {
+    pub(super) fn transition(&mut self, task: TaskId, next: StateData, effects: &mut Outputs) {
         match self.board.jobs.set_state(task, next) {
             Some(StateData::Queued { at }) => self.board.leave_queue(task, at),
             Some(StateData::NoWorker) => {
@@ -64,7 +65,7 @@ impl Scheduler {
         // The lists are taken out for the loops and put back afterwards. The loops do not look at this record's edges.
         let inputs = std::mem::take(&mut record.inputs);
         let dependents = std::mem::take(&mut record.dependents);
-        let has_copies = record.replicas > 1;
+        let (has_copies, is_fired) = (record.replicas > 1, record.is_fired);
         for input in &inputs {
             let Some(input_record) = job.get_mut(*input) else { continue };
             input_record.waiters -= 1;
@@ -104,6 +105,10 @@ impl Scheduler {
             record.dependents = dependents;
             is_looked_for = record.is_looked_for();
         }
+        self.board.clear_failures(task);
+        if is_fired {
+            self.end_fired(task);
+        }
         if has_copies {
             self.look_at_copies(task);
         }
@@ -113,7 +118,7 @@ impl Scheduler {
     }
 
     /// Has a released task computed because it is needed, together with its inputs as far as they are lost.
-    pub(super) fn require(&mut self, task: TaskId, effects: &mut Effects) {
+    pub(super) fn require(&mut self, task: TaskId, effects: &mut Outputs) {
         let mut stack = vec![task];
         while let Some(task) = stack.pop() {
             let Some(job) = self.board.jobs.job_mut(task.job) else { continue };
@@ -149,7 +154,7 @@ impl Scheduler {
     }
 
     /// Fails a task for good, and with it every task that waits for it.
-    pub(super) fn fail(&mut self, task: TaskId, failure: Arc<TaskFailure>, effects: &mut Effects) {
+    pub(super) fn fail(&mut self, task: TaskId, failure: Arc<TaskFailure>, effects: &mut Outputs) {
         let mut stack = vec![task];
         while let Some(task) = stack.pop() {
             let Some(job) = self.board.jobs.job(task.job) else { continue };
@@ -174,13 +179,16 @@ impl Scheduler {
             if record.kept_names > 0 {
                 self.kept_outputs.tell_watchers(task, &ToClient::Failed { task, failure: (*failure).clone() }, effects);
             }
+            if record.is_fired {
+                self.fail_fired(task, &failure, effects);
+            }
             self.board.due.unneeded.push(task);
         }
     }
 
     /// Handles the loss of outputs whose last holders are gone. Tasks that need them wait again, and the outputs are
     /// computed again.
-    pub(super) fn recover(&mut self, lost: &[TaskId], effects: &mut Effects) {
+    pub(super) fn recover(&mut self, lost: &[TaskId], effects: &mut Outputs) {
         for task in lost {
             self.lose(*task, effects);
         }
@@ -191,7 +199,7 @@ impl Scheduler {
         }
     }
 
-    fn lose(&mut self, task: TaskId, effects: &mut Effects) {
+    fn lose(&mut self, task: TaskId, effects: &mut Outputs) {
         self.transition(task, StateData::Released, effects);
         let Some(job) = self.board.jobs.job_mut(task.job) else { return };
         let client = job.client;
@@ -224,7 +232,7 @@ impl Scheduler {
     }
 
     /// Drops outputs that nobody needs, and forgets tasks that nobody knows, beginning with `due.unneeded`.
-    pub(super) fn settle(&mut self, effects: &mut Effects) {
+    pub(super) fn settle(&mut self, effects: &mut Outputs) {
         while let Some(task) = self.board.due.unneeded.pop() {
             let Some(record) = self.board.jobs.get(task) else { continue };
             if record.is_needed() {
@@ -330,13 +338,13 @@ impl Board {
     }
 
     /// Tells a worker to drop its copy of an output. The caller has removed the worker from the record.
-    pub(super) fn free(&mut self, slot: PoolSlot, task: TaskId, nbytes: u64, effects: &mut Effects) {
+    pub(super) fn free(&mut self, slot: PoolSlot, task: TaskId, nbytes: u64, effects: &mut Outputs) {
         self.unhold(slot, nbytes);
         self.tell_to_free(slot, task, effects);
     }
 
     /// Tells a worker to drop an output that it has, or may have.
-    pub(super) fn tell_to_free(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Effects) {
+    pub(super) fn tell_to_free(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Outputs) {
         if let Some(worker) = self.pool.get_mut(slot) {
             worker.frees_sent = worker.frees_sent.wrapping_add(1);
             effects.tell_worker(worker.id, ToWorker::Free { task });
@@ -345,7 +353,7 @@ impl Board {
 
     /// Tells a worker to drop its copy of an output that others hold. A report that it has the copy may be on its way,
     /// and is then ignored.
-    pub(super) fn take_copy_away(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Effects) {
+    pub(super) fn take_copy_away(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Outputs) {
         self.tell_to_free(slot, task, effects);
         if let Some(worker) = self.pool.get_mut(slot) {
             worker.take_away(task);
@@ -383,6 +391,7 @@ impl Board {
         let Some(record) = job.remove(task.index) else { return };
         self.live -= 1;
         self.classes.leave(record.class);
+        self.failures.forget_task(task);
         for input in record.inputs {
             job.drop_dependent(input);
             let Some(input_record) = job.get_mut(input) else { continue };

@@ -7,9 +7,11 @@ use smallvec::SmallVec;
 
 use crate::failure::{FailureCause, TaskFailure};
 use crate::ids::{Attempt, TaskId, WorkerId};
+use crate::protocol::{Outputs, WorkerMessage};
 use crate::task_stream::TaskOutcome;
 use crate::wire::{FromWorker, INLINE_RESULT_BYTES_MAX, ResultAt, ToClient, ToWorker, WorkerInfo, WorkerStatus};
 
+use super::Scheduler;
 use super::board::Board;
 use super::classes::ClassId;
 use super::kinds::is_label;
@@ -17,10 +19,15 @@ use super::pool::{NBYTES_MAX, PoolSlot};
 use super::record::{ProcessingPhase, QueuedAt, StateData};
 use super::transitions::{is_parked, is_queued};
 use super::usage::claim_us;
-use super::{Effects, Scheduler};
 
 impl Scheduler {
-    pub(super) fn on_worker_joined(&mut self, worker: WorkerId, info: WorkerInfo, effects: &mut Effects) {
+    pub(super) fn on_worker_joined(
+        &mut self,
+        worker: WorkerId,
+        info: WorkerInfo,
+        protocol: u32,
+        effects: &mut Outputs,
+    ) {
         if self.board.pool.slot(worker).is_some() {
             return;
         }
@@ -34,8 +41,10 @@ impl Scheduler {
             effects.tell_client(*client, ToClient::Worker { worker, info: info.clone() });
         }
         let open_classes = self.board.classes.count_open_to(self.board.pool.len());
-        let slot = self.board.pool.insert(worker, info.clone(), self.board.now);
-        self.board.classes.add_worker(slot, &info);
+        let slot = self.board.pool.insert(worker, info, protocol, self.board.now);
+        if let Some(worker) = self.board.pool.get(slot) {
+            self.board.classes.add_worker(slot, worker);
+        }
         if self.board.classes.count_open_to(self.board.pool.len()) < open_classes {
             // This worker lacks a capability that tasks in the shared queues may need.
             self.board.drain_shared_queues();
@@ -48,7 +57,7 @@ impl Scheduler {
         }
     }
 
-    pub(super) fn on_worker_lost(&mut self, worker: WorkerId, blames_tasks: bool, effects: &mut Effects) {
+    pub(super) fn on_worker_lost(&mut self, worker: WorkerId, blames_tasks: bool, effects: &mut Outputs) {
         let Some(slot) = self.board.pool.slot(worker) else { return };
         let jobs = &self.board.jobs;
         let mut queued = match self.board.pool.get_mut(slot) {
@@ -92,6 +101,7 @@ impl Scheduler {
         }
         self.orphans.drop_at(slot);
         self.board.drop_pins(slot);
+        self.board.failures.forget_worker(slot, worker);
         self.end_moves_of(slot, effects);
         let mut lost = Vec::new();
         for task in gone.held() {
@@ -115,17 +125,27 @@ impl Scheduler {
         self.board.pool.reuse(slot);
     }
 
-    pub(super) fn on_worker_message(&mut self, worker: WorkerId, message: FromWorker, effects: &mut Effects) {
+    pub(super) fn on_worker_message(&mut self, worker: WorkerId, message: WorkerMessage, effects: &mut Outputs) {
         let Some(slot) = self.board.pool.slot(worker) else { return };
         match message {
-            _ if let Some((task, kind)) = message.as_pin() => match kind {
-                Some(kind) => self.on_pinned(slot, task, kind),
-                None => self.on_unpinned(slot, task, effects),
-            },
+            WorkerMessage::Released(message) => self.on_released_report(slot, message, effects),
+            WorkerMessage::Pin { task, kind: Some(kind) } => self.on_pinned(slot, task, kind),
+            WorkerMessage::Pin { task, kind: None } => self.on_unpinned(slot, task, effects),
+            WorkerMessage::ProcessEnded { task, attempt, name, node, message } => {
+                let failure = TaskFailure { task, name, node, cause: FailureCause::process_ended(message) };
+                self.on_failed(slot, task, attempt, failure, true, effects);
+            }
+        }
+    }
+
+    fn on_released_report(&mut self, slot: PoolSlot, message: FromWorker, effects: &mut Outputs) {
+        match message {
             FromWorker::Finished { task, attempt, nbytes, run_us, inline } => {
                 self.on_finished(slot, task, attempt, nbytes, run_us, inline, effects);
             }
-            FromWorker::Failed { task, attempt, failure } => self.on_failed(slot, task, attempt, failure, effects),
+            FromWorker::Failed { task, attempt, failure } => {
+                self.on_failed(slot, task, attempt, failure, false, effects)
+            }
             FromWorker::InputsMissing { task, attempt, missing } => {
                 self.on_inputs_missing(slot, task, attempt, missing, effects);
             }
@@ -138,7 +158,6 @@ impl Scheduler {
             }
             FromWorker::Suspended { task, attempt } => self.on_suspended(slot, task, attempt),
             FromWorker::Resumed { task, attempt } => self.on_resumed(slot, task, attempt),
-            _ if message.is_lost_without_blame() => self.on_worker_lost(worker, false, effects),
             FromWorker::NotAcquired { task } => self.on_not_acquired(slot, task, effects),
             FromWorker::Status(status) => self.on_status(slot, status, effects),
             FromWorker::Leaving => self.on_leaving(slot, effects),
@@ -171,7 +190,7 @@ impl Scheduler {
     }
 
     /// Stores a worker's report. If the worker has become paused, its queued tasks go elsewhere.
-    fn on_status(&mut self, slot: PoolSlot, status: WorkerStatus, effects: &mut Effects) {
+    fn on_status(&mut self, slot: PoolSlot, status: WorkerStatus, effects: &mut Outputs) {
         if self.board.pool.set_status(slot, status) {
             self.board.drain_queue_of(slot);
             self.board.due.with_room.push(slot);
@@ -191,7 +210,7 @@ impl Scheduler {
         nbytes: u64,
         run_us: u64,
         inline: Option<Bytes>,
-        effects: &mut Effects,
+        effects: &mut Outputs,
     ) {
         let nbytes = nbytes.min(NBYTES_MAX);
         if !self.board.is_current(slot, task, attempt) {
@@ -207,6 +226,7 @@ impl Scheduler {
         if run_us > 0 {
             self.stream.record((task, attempt), slot, run_us, nbytes, TaskOutcome::Finished, &self.board);
         }
+        self.board.note_completion(task, slot, effects);
         self.finish(task, slot, nbytes);
         self.move_away_if_retiring(slot, task, effects);
         let Some(job) = self.board.jobs.job_mut(task.job) else { return };
@@ -233,7 +253,7 @@ impl Scheduler {
     }
 
     /// Has a worker drop an output that was not expected from it, unless the output will be counted.
-    fn free_unexpected(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Effects) {
+    fn free_unexpected(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Outputs) {
         let is_counted = match self.board.jobs.get(task).map(|record| &record.state) {
             // The worker has a new assignment of this task, and will report the output under that attempt.
             Some(StateData::Processing { worker, .. }) => *worker == slot,
@@ -252,7 +272,8 @@ impl Scheduler {
         task: TaskId,
         attempt: Attempt,
         mut failure: TaskFailure,
-        effects: &mut Effects,
+        has_process_ended: bool,
+        effects: &mut Outputs,
     ) {
         if !self.board.is_current(slot, task, attempt) {
             self.orphans.has_ended(slot, task, attempt, None);
@@ -260,22 +281,24 @@ impl Scheduler {
         }
         self.board.take_back(task, effects);
         let Some(record) = self.board.jobs.get_mut(task) else { return };
-        let is_lost = self.board.rules.survives_processes && failure.cause.is_process_ended();
+        let is_lost = self.board.rules.survives_processes && has_process_ended;
         record.workers_lost = record.workers_lost.saturating_add(is_lost.into());
         let is_excused = is_lost && u32::from(record.workers_lost) <= self.allowed_failures;
-        if is_excused || record.retries_left > 0 {
-            record.retries_left -= u16::from(!is_excused);
+        let is_retried = is_excused || record.retries_left > 0;
+        record.retries_left -= u16::from(is_retried && !is_excused);
+        let (kind, workers_lost) = (record.kind, record.workers_lost);
+        self.board.note_failure(task, slot, &failure.cause, is_retried, effects);
+        if is_retried {
             self.stream.record((task, attempt), slot, 0, 0, TaskOutcome::Retried, &self.board);
             return;
         }
-        let kind = record.kind;
         // The worker knows the cause of the failure, and the scheduler knows the task and its node.
         failure.task = task;
         if let FailureCause::Raised { message, .. } = &mut failure.cause
             && is_lost
-            && record.workers_lost > 1
+            && workers_lost > 1
         {
-            *message = format!("in the last of {} tries, {message}", record.workers_lost);
+            *message = format!("in the last of {workers_lost} tries, {message}");
         }
         failure.cause = failure.cause.shortened();
         if failure.name.is_empty() || is_label(kind) {
@@ -293,7 +316,7 @@ impl Scheduler {
         task: TaskId,
         attempt: Attempt,
         missing: Vec<(TaskId, SmallVec<[WorkerId; 2]>)>,
-        effects: &mut Effects,
+        effects: &mut Outputs,
     ) {
         if !self.board.is_current(slot, task, attempt) {
             return;
@@ -312,7 +335,7 @@ impl Scheduler {
 
     /// Removes workers that did not deliver an output from its holders, and tells them to drop it in case they have it.
     /// Returns true if no holder is left.
-    pub(super) fn drop_holders(&mut self, task: TaskId, holders: &[WorkerId], effects: &mut Effects) -> bool {
+    pub(super) fn drop_holders(&mut self, task: TaskId, holders: &[WorkerId], effects: &mut Outputs) -> bool {
         let mut is_lost = false;
         for worker in holders {
             let Some(slot) = self.board.pool.slot(*worker) else { continue };
@@ -323,7 +346,7 @@ impl Scheduler {
         is_lost
     }
 
-    fn on_replica(&mut self, slot: PoolSlot, task: TaskId, attempt: Attempt, frees_heard: u32, effects: &mut Effects) {
+    fn on_replica(&mut self, slot: PoolSlot, task: TaskId, attempt: Attempt, frees_heard: u32, effects: &mut Outputs) {
         let is_taken_away = self.board.pool.get_mut(slot).is_some_and(|worker| worker.is_taken_away(task, frees_heard));
         let is_pinned = self.board.pin_of(task).is_some();
         let Some(record) = self.board.jobs.get_mut(task) else { return self.free_unexpected(slot, task, effects) };
@@ -419,7 +442,7 @@ impl Board {
     }
 
     /// Makes a task that a worker has given back ready again. If it was sent ahead, it waits for its inputs.
-    pub(super) fn take_back(&mut self, task: TaskId, effects: &mut Effects) {
+    pub(super) fn take_back(&mut self, task: TaskId, effects: &mut Outputs) {
         let Some(StateData::Processing { worker, position, expected_us, phase, .. }) =
             self.jobs.get(task).map(|record| &record.state)
         else {

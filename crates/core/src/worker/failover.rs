@@ -1,13 +1,14 @@
 //! The loss of the scheduler, and the report to the next one.
 
 use crate::ids::{Attempt, TaskId};
+use crate::protocol::{WorkerEffect, WorkerEffects};
 use crate::wire::{FromWorker, INVENTORY_MAX, Inventory, StillRunning};
 
 use super::ready::ReadyTasks;
 use super::{AssignedState, Effect, Worker};
 
 impl Worker {
-    pub(super) fn on_scheduler_lost(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn on_scheduler_lost(&mut self, effects: &mut WorkerEffects) {
         self.is_registered = false;
         for batch in self.batches.values_mut().filter(|batch| !batch.is_stale) {
             batch.is_stale = true;
@@ -40,7 +41,7 @@ impl Worker {
         self.take_all_back(effects);
     }
 
-    pub(super) fn on_registered(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn on_registered(&mut self, effects: &mut WorkerEffects) {
         if self.is_registered {
             self.on_scheduler_lost(effects);
         }
@@ -103,10 +104,15 @@ fn turn_over_if_full(piece: &mut Inventory, pieces: &mut Vec<Inventory>) {
 }
 
 /// Removes the messages to the scheduler from the effects behind position `from`, because there is no scheduler.
-pub(super) fn leave_unsaid(effects: &mut Vec<Effect>, from: usize) {
+pub(super) fn leave_unsaid(effects: &mut WorkerEffects, from: usize) {
     let mut number = 0;
-    effects.retain(|effect| {
+    effects.0.retain(|effect| {
         number += 1;
-        number <= from || !matches!(effect, Effect::ToScheduler(_) | Effect::ToSchedulerSoon(_))
+        number <= from
+            || !matches!(
+                effect,
+                WorkerEffect::ToScheduler(_)
+                    | WorkerEffect::Released(Effect::ToScheduler(_) | Effect::ToSchedulerSoon(_))
+            )
     });
 }

@@ -5,6 +5,7 @@ use std::collections::BinaryHeap;
 
 use crate::fixed::FixedMap;
 use crate::ids::{Attempt, NodeId, TaskId, WorkerId};
+use crate::protocol::WorkerEffects;
 use crate::wire::{FromWorker, Priority};
 
 use super::inputs::{FetchState, ValueInfo};
@@ -54,7 +55,7 @@ impl Worker {
     }
 
     /// Removes a worker that is gone. A fetch from it that is under way will end with an event, like any other.
-    pub(super) fn on_peer_gone(&mut self, worker: WorkerId, effects: &mut Vec<Effect>) {
+    pub(super) fn on_peer_gone(&mut self, worker: WorkerId, effects: &mut WorkerEffects) {
         let Some(peer) = self.peers.remove(&worker) else { return };
         if let Some(priority) = peer.listed {
             self.askable.remove(&(priority, worker));
@@ -90,7 +91,7 @@ impl Worker {
     }
 
     /// Fetches an awaited output after the stale fetch or execution that blocked it has ended.
-    pub(super) fn unblock(&mut self, task: TaskId, effects: &mut Vec<Effect>) {
+    pub(super) fn unblock(&mut self, task: TaskId, effects: &mut WorkerEffects) {
         if let Some(missing) = self.missing.get_mut(&task).filter(|missing| missing.state == FetchState::Blocked) {
             missing.state = FetchState::Fetch;
             self.enqueue(task);
@@ -98,7 +99,7 @@ impl Worker {
         }
     }
 
-    pub(super) fn start_fetches(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn start_fetches(&mut self, effects: &mut WorkerEffects) {
         while !self.status.is_paused() && self.fetches_len() < self.config.fetches_max {
             let Some((_, worker)) = self.askable.pop_first() else { break };
             let Some(peer) = self.peers.get_mut(&worker) else { continue };
@@ -168,7 +169,7 @@ impl Worker {
         &mut self,
         from: WorkerId,
         outcome: Vec<(TaskId, Option<u64>)>,
-        effects: &mut Vec<Effect>,
+        effects: &mut WorkerEffects,
     ) {
         let Some(batch) = self.batches.remove(&from) else { return };
         let outcome: FixedMap<TaskId, Option<u64>> = outcome.into_iter().collect();
@@ -184,14 +185,14 @@ impl Worker {
     }
 
     /// Handles an output that was fetched for an earlier link, or the failure of that fetch.
-    pub(super) fn on_stale_fetched(&mut self, task: TaskId, value: Option<ValueInfo>, effects: &mut Vec<Effect>) {
+    pub(super) fn on_stale_fetched(&mut self, task: TaskId, value: Option<ValueInfo>, effects: &mut WorkerEffects) {
         if let Some(value) = value {
             self.on_stale_arrived(task, value, effects);
         }
         self.end_stale(task, effects);
     }
 
-    pub(super) fn on_arrived(&mut self, task: TaskId, value: ValueInfo, effects: &mut Vec<Effect>) {
+    pub(super) fn on_arrived(&mut self, task: TaskId, value: ValueInfo, effects: &mut WorkerEffects) {
         let Some(missing) = self.missing.get_mut(&task) else { return };
         missing.state = FetchState::Fetch;
         self.on_written(task, value, effects);
@@ -199,7 +200,7 @@ impl Worker {
 
     /// Drops an output that was fetched for an earlier link. It stays if it may have replaced an output that was here,
     /// or that a thread may just have written.
-    fn on_stale_arrived(&mut self, task: TaskId, value: ValueInfo, effects: &mut Vec<Effect>) {
+    fn on_stale_arrived(&mut self, task: TaskId, value: ValueInfo, effects: &mut WorkerEffects) {
         if self.memory.contains_key(&task) || self.running.contains_key(&task) {
             self.on_written(task, value, effects);
         } else {
@@ -208,7 +209,7 @@ impl Worker {
     }
 
     /// Handles an output that has come into the store, except for results of assignments.
-    pub(super) fn on_written(&mut self, task: TaskId, value: ValueInfo, effects: &mut Vec<Effect>) {
+    pub(super) fn on_written(&mut self, task: TaskId, value: ValueInfo, effects: &mut WorkerEffects) {
         let was_here = self.memory.contains_key(&task);
         let missing = self.missing.get(&task);
         let is_needed = missing.is_some_and(|missing| missing.users > 0);
@@ -237,7 +238,7 @@ impl Worker {
     }
 
     /// Handles an output that was not found. `from` is the worker that was asked; `None` after a search.
-    pub(super) fn on_not_there(&mut self, task: TaskId, from: Option<WorkerId>, effects: &mut Vec<Effect>) {
+    pub(super) fn on_not_there(&mut self, task: TaskId, from: Option<WorkerId>, effects: &mut WorkerEffects) {
         let Some(missing) = self.missing.get_mut(&task) else { return };
         missing.state = FetchState::Fetch;
         missing.tried.extend(from);

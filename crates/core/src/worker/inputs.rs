@@ -4,6 +4,7 @@ use smallvec::SmallVec;
 
 use crate::failure::{FailureCause, TaskFailure};
 use crate::ids::{Attempt, TaskId, WorkerId};
+use crate::protocol::WorkerEffects;
 use crate::wire::{FromWorker, InputAt, Priority};
 
 use super::{AssignedState, Effect, Worker};
@@ -128,7 +129,7 @@ impl Worker {
     }
 
     /// Records an output that has come into the store. Assignments that waited for it have one missing input less.
-    pub(super) fn take_in(&mut self, task: TaskId, value: ValueInfo, is_doomed: bool, effects: &mut Vec<Effect>) {
+    pub(super) fn take_in(&mut self, task: TaskId, value: ValueInfo, is_doomed: bool, effects: &mut WorkerEffects) {
         let output = self.memory.entry(task).or_insert(StoredOutput { value, users: 0, is_doomed, listed: 0 });
         output.value = value;
         output.is_doomed &= is_doomed;
@@ -152,7 +153,7 @@ impl Worker {
     }
 
     /// Tells the scheduler that an output is here.
-    pub(super) fn tell_of_copy(&self, task: TaskId, effects: &mut Vec<Effect>) {
+    pub(super) fn tell_of_copy(&self, task: TaskId, effects: &mut WorkerEffects) {
         if let Some(output) = self.memory.get(&task) {
             let (attempt, frees_heard) = (output.value.attempt, self.frees_heard);
             effects.push(Effect::ToScheduler(FromWorker::Replica { task, attempt, frees_heard }));
@@ -175,7 +176,7 @@ impl Worker {
     }
 
     /// Releases the inputs of one assignment.
-    pub(super) fn release_inputs(&mut self, inputs: &[TaskId], effects: &mut Vec<Effect>) {
+    pub(super) fn release_inputs(&mut self, inputs: &[TaskId], effects: &mut WorkerEffects) {
         for input in inputs {
             if let Some(output) = self.memory.get_mut(input) {
                 output.users -= 1;
@@ -202,7 +203,7 @@ impl Worker {
             || self.missing.get(&task).is_some_and(|missing| missing.state.is_in_flight())
     }
 
-    pub(super) fn free_if_doomed(&mut self, task: TaskId, effects: &mut Vec<Effect>) {
+    pub(super) fn free_if_doomed(&mut self, task: TaskId, effects: &mut WorkerEffects) {
         let is_due = self.memory.get(&task).is_some_and(|output| output.is_doomed && output.users == 0);
         if is_due && !self.may_be_written(task) {
             self.memory.remove(&task);
@@ -211,7 +212,7 @@ impl Worker {
     }
 
     /// Ends the scheduler's request for a copy, if there is one, with a refusal.
-    pub(super) fn end_acquisition(&mut self, task: TaskId, effects: &mut Vec<Effect>) {
+    pub(super) fn end_acquisition(&mut self, task: TaskId, effects: &mut WorkerEffects) {
         let Some(missing) = self.missing.get_mut(&task) else { return };
         if !std::mem::take(&mut missing.is_acquired) {
             return;
@@ -224,7 +225,7 @@ impl Worker {
 
     /// Fails the assignments that wait for an output which cannot be stored here. Its holders still have it, so neither
     /// another fetch nor another run would help.
-    pub(super) fn on_no_room(&mut self, input: TaskId, message: &str, effects: &mut Vec<Effect>) {
+    pub(super) fn on_no_room(&mut self, input: TaskId, message: &str, effects: &mut WorkerEffects) {
         self.end_acquisition(input, effects);
         let Some(missing) = self.missing.get_mut(&input) else { return };
         for (task, serial) in std::mem::take(&mut missing.waiting) {
@@ -241,7 +242,7 @@ impl Worker {
 
     /// Gives back the assignments that wait for an output which no worker can be asked for, and which is not computed
     /// here. If the registry may know a holder, the output is looked for first.
-    pub(super) fn give_up_if_nowhere(&mut self, input: TaskId, effects: &mut Vec<Effect>) {
+    pub(super) fn give_up_if_nowhere(&mut self, input: TaskId, effects: &mut WorkerEffects) {
         if !self.is_nowhere(input) {
             return;
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::failure::{FailureCause, TaskFailure};
 use crate::ids::{Attempt, TaskId, Time};
+use crate::protocol::WorkerEffects;
 use crate::spec::{Amount, Requirements, Resources};
 use crate::wire::{FromWorker, WorkerStatus};
 
@@ -111,7 +112,7 @@ impl Worker {
         }
     }
 
-    pub(super) fn on_status(&mut self, status: WorkerStatus, effects: &mut Vec<Effect>) {
+    pub(super) fn on_status(&mut self, status: WorkerStatus, effects: &mut WorkerEffects) {
         let begins_pause = status.paused && !self.status.is_paused();
         self.status.current = Some(status);
         self.tell_status(effects);
@@ -120,7 +121,7 @@ impl Worker {
         }
     }
 
-    pub(super) fn tell_status(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn tell_status(&mut self, effects: &mut WorkerEffects) {
         if let Some(status) = self.status.next(self.now) {
             effects.push(Effect::ToScheduler(FromWorker::Status(status)));
         }
@@ -136,7 +137,7 @@ impl Worker {
             || self.running.values().any(RunningTask::is_dropped)
     }
 
-    pub(super) fn on_tick(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn on_tick(&mut self, effects: &mut WorkerEffects) {
         self.tell_status(effects);
         while let Some(&(deadline, task)) = self.deadlines.first()
             && deadline <= self.now
@@ -171,7 +172,7 @@ impl Worker {
     }
 
     /// Reports how many slots cancelled tasks take, if that has changed. Tasks that end at once are not reported.
-    pub(super) fn tell_stopping(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn tell_stopping(&mut self, effects: &mut WorkerEffects) {
         let is_stopping = |running: &&RunningTask| running.is_dropped() && !running.is_suspended;
         let slots = self.running.values().filter(is_stopping).count() as u32;
         if self.is_registered && slots != self.stopping_reported {
@@ -182,7 +183,7 @@ impl Worker {
 
     /// Frees the id of a cancelled task that is wanted again, so that it can rerun. A task with a resource is not
     /// abandoned: the next try waits until its thread is done.
-    pub(super) fn free_for_next_try(&mut self, task: TaskId, effects: &mut Vec<Effect>) {
+    pub(super) fn free_for_next_try(&mut self, task: TaskId, effects: &mut WorkerEffects) {
         let Some(running) = self.running.get_mut(&task).filter(|running| running.has_resource()) else {
             return self.abandon(task, effects);
         };
@@ -194,7 +195,7 @@ impl Worker {
 
     /// Gives up a running task whose time is over. Its slot and its resources are free when the threads have answered
     /// with the end of the execution.
-    fn abandon(&mut self, task: TaskId, effects: &mut Vec<Effect>) {
+    fn abandon(&mut self, task: TaskId, effects: &mut WorkerEffects) {
         let Some(running) = self.running.get_mut(&task) else { return };
         if let Some(deadline) = running.deadline.take() {
             self.deadlines.remove(&(deadline, task));

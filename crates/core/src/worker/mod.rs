@@ -73,6 +73,7 @@ use smallvec::SmallVec;
 use crate::failure::FailureCause;
 use crate::fixed::FixedMap;
 use crate::ids::{Attempt, KindId, NodeId, TaskId, Time, WorkerId};
+use crate::protocol::{WorkerEffect, WorkerEffects, WorkerEvent, WorkerOrder};
 use crate::registry::Holding;
 use crate::spec::{PartOf, Requirements, Resources};
 use crate::wire::{FromWorker, PinKind, Priority, ToWorker, WorkerStatus};
@@ -452,8 +453,30 @@ impl Worker {
     /// Handles an event and appends its effects. Time never runs backwards here: a `now` that is earlier than in a
     /// previous event is ignored.
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
+        self.apply_released(now, WorkerEvent::Released(event), effects);
+    }
+
+    fn apply_released(&mut self, now: Time, event: WorkerEvent, effects: &mut Vec<Effect>) {
+        let mut outputs = WorkerEffects::default();
+        self.apply(now, event, &mut outputs);
+        effects.extend(outputs.0.into_iter().filter_map(WorkerEffect::into_v10));
+    }
+
+    /// As [`Worker::handle`], in the current protocol.
+    #[doc(hidden)]
+    pub fn apply(&mut self, now: Time, event: WorkerEvent, effects: &mut WorkerEffects) {
         self.now = self.now.max(now);
-        let effects_before = effects.len();
+        match event {
+            WorkerEvent::Released(event) => self.on_event(event, effects),
+            WorkerEvent::FromScheduler(WorkerOrder::Released(message)) => {
+                self.on_event(Event::FromScheduler(message), effects);
+            }
+            WorkerEvent::Pin(change) => self.on_pin_change(change, effects),
+        }
+    }
+
+    fn on_event(&mut self, event: Event, effects: &mut WorkerEffects) {
+        let effects_before = effects.0.len();
         match event {
             // Only a fault of the caller can send a message without a link.
             Event::FromScheduler(_) if !self.is_registered => {}
@@ -552,14 +575,14 @@ impl Worker {
 
     /// Counts a value that a client has put into the store. A value that should have been refused is not counted, and
     /// so is lost.
-    fn on_stored(&mut self, task: TaskId, nbytes: u64, effects: &mut Vec<Effect>) {
+    fn on_stored(&mut self, task: TaskId, nbytes: u64, effects: &mut WorkerEffects) {
         if self.accepts(task) {
             self.take_in(task, ValueInfo { attempt: SCATTERED, nbytes }, false, effects);
         }
     }
 
     /// Handles the end of a stale fetch or execution, and frees what it left in the store if nobody needs it.
-    fn end_stale(&mut self, task: TaskId, effects: &mut Vec<Effect>) {
+    fn end_stale(&mut self, task: TaskId, effects: &mut WorkerEffects) {
         let Some(count) = self.stale.get_mut(&task) else { return };
         *count -= 1;
         if *count > 0 {

@@ -3,6 +3,7 @@
 use smallvec::SmallVec;
 
 use crate::ids::{Attempt, TaskId};
+use crate::protocol::WorkerEffects;
 use crate::spec::PartOf;
 use crate::wire::{Assignment, FromWorker, InputAt, Priority, ToWorker};
 
@@ -13,7 +14,7 @@ use super::{AssignedState, AssignedTask, Effect, Worker};
 const ACQUIRED_PRIORITY: Priority = Priority { user: i32::MAX, submission: u32::MAX, order: u32::MAX };
 
 impl Worker {
-    pub(super) fn on_order(&mut self, message: ToWorker, effects: &mut Vec<Effect>) {
+    pub(super) fn on_order(&mut self, message: ToWorker, effects: &mut WorkerEffects) {
         match message {
             ToWorker::Worker { worker, node } => self.on_peer(worker, node),
             ToWorker::WorkerGone { worker } => self.on_peer_gone(worker, effects),
@@ -31,7 +32,7 @@ impl Worker {
         }
     }
 
-    fn on_compute(&mut self, assignment: Assignment, effects: &mut Vec<Effect>) {
+    fn on_compute(&mut self, assignment: Assignment, effects: &mut WorkerEffects) {
         let (task, attempt) = (assignment.task, assignment.attempt);
         if let Some(assigned) = self.assignments.get_mut(&task) {
             if attempt <= assigned.attempt {
@@ -108,7 +109,7 @@ impl Worker {
         }
     }
 
-    fn on_cancel(&mut self, task: TaskId, attempt: Attempt, effects: &mut Vec<Effect>) {
+    fn on_cancel(&mut self, task: TaskId, attempt: Attempt, effects: &mut WorkerEffects) {
         let Some(assigned) = self.assignments.get(&task).filter(|assigned| assigned.attempt == attempt) else { return };
         if assigned.state != AssignedState::Executing {
             self.drop_assignment(task, effects);
@@ -126,7 +127,7 @@ impl Worker {
 
     /// Reports or frees the output of a task whose assignment has gone. It may have been fetched while the task ran,
     /// and the completion would have reported it.
-    pub(super) fn report_copy(&mut self, task: TaskId, effects: &mut Vec<Effect>) {
+    pub(super) fn report_copy(&mut self, task: TaskId, effects: &mut WorkerEffects) {
         match self.memory.get(&task).map(|output| output.is_doomed) {
             Some(false) => self.tell_of_copy(task, effects),
             Some(true) => self.free_if_doomed(task, effects),
@@ -134,7 +135,7 @@ impl Worker {
         }
     }
 
-    fn on_steal(&mut self, task: TaskId, attempt: Attempt, effects: &mut Vec<Effect>) {
+    fn on_steal(&mut self, task: TaskId, attempt: Attempt, effects: &mut WorkerEffects) {
         let Some(assigned) = self.assignments.get(&task).filter(|assigned| assigned.attempt == attempt) else { return };
         let given = assigned.state != AssignedState::Executing;
         if given {
@@ -151,7 +152,7 @@ impl Worker {
     }
 
     /// Fetches a copy for the scheduler. Two requests for the same output are answered once.
-    fn on_acquire(&mut self, input: &InputAt, effects: &mut Vec<Effect>) {
+    fn on_acquire(&mut self, input: &InputAt, effects: &mut WorkerEffects) {
         let task = input.task;
         if let Some(output) = self.memory.get_mut(&task) {
             output.is_doomed = false;
@@ -162,7 +163,7 @@ impl Worker {
         self.give_up_if_nowhere(task, effects);
     }
 
-    fn on_free(&mut self, task: TaskId, effects: &mut Vec<Effect>) {
+    fn on_free(&mut self, task: TaskId, effects: &mut WorkerEffects) {
         self.frees_heard = self.frees_heard.wrapping_add(1);
         self.end_acquisition(task, effects);
         if let Some(output) = self.memory.get_mut(&task) {
@@ -176,7 +177,7 @@ impl Worker {
     }
 
     /// Drops an assignment that is not on a thread. Inputs that only this task needed are no longer fetched.
-    pub(super) fn drop_assignment(&mut self, task: TaskId, effects: &mut Vec<Effect>) {
+    pub(super) fn drop_assignment(&mut self, task: TaskId, effects: &mut WorkerEffects) {
         if let Some(assigned) = self.assignments.remove(&task) {
             self.withdrawn.push(task);
             self.release_inputs(&assigned.inputs, effects);

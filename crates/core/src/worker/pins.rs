@@ -1,7 +1,8 @@
 //! Outputs that stand for state on this worker. Each scheduler is told of them.
 
 use crate::ids::{Attempt, TaskId};
-use crate::wire::{FromWorker, PinKind};
+use crate::protocol::{WorkerEffects, WorkerEvent, WorkerMessage};
+use crate::wire::PinKind;
 
 use super::{Effect, Worker};
 
@@ -18,11 +19,15 @@ pub struct PinChange {
 
 impl Worker {
     /// Handles a change of a pin. An output whose state is gone is dropped.
-    pub fn change_pin(&mut self, PinChange { task, attempt, kind }: PinChange, effects: &mut Vec<Effect>) {
+    pub fn change_pin(&mut self, change: PinChange, effects: &mut Vec<Effect>) {
+        self.apply_released(self.now, WorkerEvent::Pin(change), effects);
+    }
+
+    pub(super) fn on_pin_change(&mut self, PinChange { task, attempt, kind }: PinChange, effects: &mut WorkerEffects) {
         let message = match kind {
             Some(kind) => {
                 self.pins.insert(task, (attempt, kind));
-                FromWorker::pin(task, Some(kind))
+                WorkerMessage::Pin { task, kind: Some(kind) }
             }
             None if self.pins.get(&task).is_none_or(|(pinned, _)| *pinned != attempt) => return,
             None => {
@@ -31,14 +36,14 @@ impl Worker {
                     output.is_doomed = true;
                     self.free_if_doomed(task, effects);
                 }
-                FromWorker::pin(task, None)
+                WorkerMessage::Pin { task, kind: None }
             }
         };
-        effects.extend(self.is_registered.then_some(Effect::ToScheduler(message)));
+        effects.extend(self.is_registered.then_some(message));
     }
 
-    pub(super) fn report_pins(&self, effects: &mut Vec<Effect>) {
-        let pinned = self.pins.iter().map(|(&task, &(_, kind))| FromWorker::pin(task, Some(kind)));
-        effects.extend(pinned.map(Effect::ToScheduler));
+    pub(super) fn report_pins(&self, effects: &mut WorkerEffects) {
+        let pinned = self.pins.iter().map(|(&task, &(_, kind))| WorkerMessage::Pin { task, kind: Some(kind) });
+        effects.extend(pinned);
     }
 }

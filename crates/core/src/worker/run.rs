@@ -6,6 +6,7 @@ use smallvec::SmallVec;
 
 use crate::failure::TaskFailure;
 use crate::ids::{Attempt, TaskId, Time};
+use crate::protocol::{WorkerEffects, WorkerMessage};
 use crate::spec::Requirements;
 use crate::wire::FromWorker;
 
@@ -102,7 +103,7 @@ impl Worker {
         self.slots_taken() > self.config.nthreads as usize
     }
 
-    pub(super) fn start_executions(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn start_executions(&mut self, effects: &mut WorkerEffects) {
         let Some((first, ..)) = self.ready.peek() else { return };
         if first.user < self.handed_out_user_max {
             self.make_way_for(first.user, effects);
@@ -136,7 +137,7 @@ impl Worker {
 
     /// Asks for the tasks back that have not begun and whose user priority comes after this one. They are handed out
     /// again in the order in which they return, behind the task that overtakes them.
-    fn make_way_for(&mut self, user: i32, effects: &mut Vec<Effect>) {
+    fn make_way_for(&mut self, user: i32, effects: &mut WorkerEffects) {
         if !self.may_not_have_begun() {
             return;
         }
@@ -150,7 +151,7 @@ impl Worker {
         effects.extend(later.into_iter().map(|(_, task, attempt)| Effect::TakeBack { task, attempt }));
     }
 
-    fn hand_out(&mut self, task: TaskId, effects: &mut Vec<Effect>) {
+    fn hand_out(&mut self, task: TaskId, effects: &mut WorkerEffects) {
         let Some(assigned) = self.assignments.get_mut(&task) else { return };
         assigned.state = AssignedState::Executing;
         self.handed_out_user_max = self.handed_out_user_max.max(assigned.priority.user);
@@ -200,7 +201,7 @@ impl Worker {
         attempt: Attempt,
         run_us: u64,
         outcome: Outcome,
-        effects: &mut Vec<Effect>,
+        effects: &mut WorkerEffects,
     ) {
         let Some(running) = self.take_off(task, attempt) else { return };
         // The run time of a task that was told to stop says nothing about others.
@@ -222,7 +223,7 @@ impl Worker {
         }
     }
 
-    fn on_result(&mut self, task: TaskId, run_us: u64, outcome: Outcome, effects: &mut Vec<Effect>) {
+    fn on_result(&mut self, task: TaskId, run_us: u64, outcome: Outcome, effects: &mut WorkerEffects) {
         let Some(assigned) = self.assignments.remove(&task) else { return };
         self.release_inputs(&assigned.inputs, effects);
         let attempt = assigned.attempt;
@@ -241,7 +242,7 @@ impl Worker {
             }
             Outcome::Failed { name, cause } => {
                 let failure = TaskFailure { task, name, node: Some(self.config.node), cause };
-                effects.push(Effect::ToScheduler(FromWorker::Failed { task, attempt, failure }));
+                effects.push(WorkerMessage::failed(task, attempt, failure));
                 self.withdrawn.push(task);
                 self.report_copy(task, effects);
             }
@@ -249,7 +250,7 @@ impl Worker {
     }
 
     /// Handles the end of a cancelled execution.
-    fn drop_result(&mut self, task: TaskId, attempt: Attempt, outcome: Outcome, effects: &mut Vec<Effect>) {
+    fn drop_result(&mut self, task: TaskId, attempt: Attempt, outcome: Outcome, effects: &mut WorkerEffects) {
         let Outcome::Stored { nbytes, .. } = outcome else { return self.free_if_doomed(task, effects) };
         let value = ValueInfo { attempt, nbytes };
         if let Some(output) = self.memory.get_mut(&task) {
@@ -267,7 +268,7 @@ impl Worker {
     }
 
     /// Handles a task that has given up its slot.
-    pub(super) fn on_suspended(&mut self, task: TaskId, attempt: Attempt, effects: &mut Vec<Effect>) {
+    pub(super) fn on_suspended(&mut self, task: TaskId, attempt: Attempt, effects: &mut WorkerEffects) {
         let running = self.running.get_mut(&task).filter(|it| it.attempt == attempt && !it.is_suspended);
         let Some(running) = running else { return };
         running.is_suspended = true;
@@ -276,7 +277,7 @@ impl Worker {
     }
 
     /// Tells the scheduler if an assigned task is suspended.
-    pub(super) fn tell_if_suspended(&mut self, task: TaskId, effects: &mut Vec<Effect>) {
+    pub(super) fn tell_if_suspended(&mut self, task: TaskId, effects: &mut WorkerEffects) {
         if self.running.get(&task).is_some_and(|it| it.is_suspended && matches!(it.fate, ResultFate::Reported))
             && let Some(assigned) = self.assignments.get(&task)
         {
@@ -285,7 +286,7 @@ impl Worker {
     }
 
     /// Gives a task its slot again, whether or not one is free.
-    pub(super) fn on_resumed(&mut self, task: TaskId, attempt: Attempt, effects: &mut Vec<Effect>) {
+    pub(super) fn on_resumed(&mut self, task: TaskId, attempt: Attempt, effects: &mut WorkerEffects) {
         let running = self.running.get_mut(&task).filter(|it| it.attempt == attempt && it.is_suspended);
         let Some(running) = running else { return };
         running.is_suspended = false;
@@ -298,7 +299,7 @@ impl Worker {
     }
 
     /// Asks for all tasks back that have not begun, in order.
-    pub(super) fn take_all_back(&self, effects: &mut Vec<Effect>) {
+    pub(super) fn take_all_back(&self, effects: &mut WorkerEffects) {
         if !self.may_not_have_begun() {
             return;
         }
@@ -313,7 +314,7 @@ impl Worker {
         task: TaskId,
         attempt: Attempt,
         execution: Option<Execution>,
-        effects: &mut Vec<Effect>,
+        effects: &mut WorkerEffects,
     ) {
         let Some(execution) = execution else { return self.on_not_taken_back(task, attempt, effects) };
         let Some(running) = self.take_off(task, attempt) else { return };
@@ -327,7 +328,7 @@ impl Worker {
         }
     }
 
-    fn on_not_taken_back(&mut self, task: TaskId, attempt: Attempt, effects: &mut Vec<Effect>) {
+    fn on_not_taken_back(&mut self, task: TaskId, attempt: Attempt, effects: &mut WorkerEffects) {
         let Some(running) = self.running.get_mut(&task).filter(|running| running.attempt == attempt) else { return };
         let asked_back = running.asked_back.take();
         if let Some(assigned) = self.assignments.get(&task).filter(|it| Some(it.attempt) == asked_back) {
@@ -343,7 +344,7 @@ impl Worker {
         task: TaskId,
         asked_back: Option<Attempt>,
         execution: Execution,
-        effects: &mut Vec<Effect>,
+        effects: &mut WorkerEffects,
     ) {
         let Some(assigned) = self.assignments.get_mut(&task) else { return };
         let attempt = assigned.attempt;

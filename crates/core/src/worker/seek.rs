@@ -11,6 +11,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use crate::ids::{Attempt, TaskId, Time};
+use crate::protocol::WorkerEffects;
 use crate::registry::{Holding, KeptPlace};
 use crate::wire::{KeptSet, ListedOutput};
 
@@ -54,7 +55,7 @@ impl Worker {
     }
 
     /// Begins searches for the inputs that wait for one, the lowest ids first.
-    pub(super) fn start_searches(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn start_searches(&mut self, effects: &mut WorkerEffects) {
         while !self.to_seek.is_empty() && !self.status.is_paused() && self.fetches_len() < self.config.fetches_max {
             let Some(task) = self.to_seek.pop_first() else { return };
             // The scheduler may have named a holder meanwhile.
@@ -70,7 +71,7 @@ impl Worker {
         }
     }
 
-    pub(super) fn on_sought(&mut self, task: TaskId, nbytes: Option<u64>, effects: &mut Vec<Effect>) {
+    pub(super) fn on_sought(&mut self, task: TaskId, nbytes: Option<u64>, effects: &mut WorkerEffects) {
         let Some(Search { attempt, is_stale }) = self.searches.remove(&task) else { return };
         let value = nbytes.map(|nbytes| ValueInfo { attempt, nbytes });
         if is_stale {
@@ -83,7 +84,7 @@ impl Worker {
     }
 
     /// Lists outputs in the registry, as the scheduler has asked.
-    pub(super) fn on_list(&mut self, sets: &[Arc<KeptSet>], outputs: Vec<ListedOutput>, effects: &mut Vec<Effect>) {
+    pub(super) fn on_list(&mut self, sets: &[Arc<KeptSet>], outputs: Vec<ListedOutput>, effects: &mut WorkerEffects) {
         for ListedOutput { task, places } in outputs {
             let Some(output) = self.memory.get_mut(&task).filter(|output| !output.is_doomed && !task.is_part()) else {
                 continue;
@@ -105,7 +106,7 @@ impl Worker {
     }
 
     /// Removes outputs from the registry that an earlier scheduler has listed and the current one has not.
-    pub(super) fn unlist_old(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn unlist_old(&mut self, effects: &mut WorkerEffects) {
         if !self.is_registered || self.unlist_at.is_none_or(|due| self.now < due) {
             return;
         }

@@ -1,6 +1,6 @@
 //! The messages on links against their golden file.
 
-use starling_core::{coordination, directory, ledger, registry, scaling, share, wire};
+use starling_core::{coordination, directory, ledger, protocol, registry};
 use starling_layouts::{assert_layouts, layout_of};
 
 #[test]
@@ -15,19 +15,17 @@ fn messages_keep_their_layouts() {
         layout_of::<starling_link::DashboardAddress>(),
         layout_of::<starling_runtime::mesh::AccessReport>(),
         layout_of::<starling_runtime::profile::ProfileTable>(),
-        layout_of::<wire::FromClient>(),
-        layout_of::<wire::ToClient>(),
-        layout_of::<wire::FromWorker>(),
-        layout_of::<wire::ToWorker>(),
+        // The envelopes contain the messages of protocol 10.
+        layout_of::<protocol::ClientMessage>(),
+        layout_of::<protocol::ClientReply>(),
+        layout_of::<protocol::WorkerMessage>(),
+        layout_of::<protocol::WorkerOrder>(),
         layout_of::<coordination::FromSession>(),
         layout_of::<coordination::ToSession>(),
         layout_of::<directory::FromNode>(),
         layout_of::<directory::ToNode>(),
         layout_of::<registry::Delta>(),
         layout_of::<ledger::Entry>(),
-        // These are packed into strings of other messages.
-        layout_of::<scaling::Demand>(),
-        layout_of::<share::JobShare>(),
     ];
     assert_layouts("link", layouts);
 }

@@ -4,6 +4,7 @@
 //! that takes time runs on the async runtime, and one more thread writes the replies.
 
 mod actors;
+mod fired;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
 mod inspection;
@@ -30,7 +31,6 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use serde_json::json;
 use starling_client::Cluster;
@@ -49,6 +49,7 @@ use self::options::{Options, Request};
 use self::panics::catch_panic;
 use self::query::QueryResult;
 pub(crate) use self::query::no_sql_reason;
+use self::questions::Question;
 use self::replies::{Ends, Failure, REPLIES_MAX, Reply, write_replies};
 pub(crate) use self::suspension::watch_for_suspensions;
 use self::task_stream::StreamState;
@@ -149,6 +150,13 @@ impl Session {
             }
         };
         std::thread::Builder::new().name("python-replies".to_owned()).spawn(write)?;
+        // The client of a task belongs to its node, whose log gets the warnings.
+        if whereabouts != Whereabouts::Task {
+            let replies = replies.downgrade();
+            cluster.listen_for_warnings(move |text| {
+                replies.upgrade().is_some_and(|replies| replies.try_send(Reply::Warning(text.to_owned())).is_ok())
+            });
+        }
         Ok(Arc::new(Session {
             cluster: Mutex::new(cluster),
             whereabouts,
@@ -206,7 +214,7 @@ impl Session {
                     self.cancel(number);
                 }
             }
-            Kind::Ask => self.ask(number, frame.body),
+            Kind::Ask => self.ask(number, &frame.body),
             Kind::Query => self.query(number, frame.body),
             Kind::RunOn => self.run_on(frame)?,
             Kind::Invoke => self.invoke(frame)?,
@@ -341,13 +349,18 @@ impl Session {
     }
 
     /// Answers a question. The answer is empty if the client withdraws the question first.
-    fn ask(self: &Arc<Session>, number: u64, question: Bytes) {
+    fn ask(self: &Arc<Session>, number: u64, question: &[u8]) {
+        let question = serde_json::from_slice(question);
+        // The client may be gone before a question has its turn on the runtime.
+        if let Ok(Question::FireAndForget { tasks }) = &question {
+            self.fire_and_forget(tasks);
+        }
         let (open, withdrawn) = oneshot::channel();
         self.questions.lock().insert(number, open);
         let (session, replies) = (Arc::clone(self), self.replies.clone());
         self.runtime.spawn(async move {
             let answer = tokio::select! {
-                answer = catch_panic(Box::pin(Arc::clone(&session).answer(number, &question))) => {
+                answer = catch_panic(Box::pin(Arc::clone(&session).answer(number, question))) => {
                     answer.unwrap_or_else(|failure| json!({"error": failure.text}))
                 }
                 _ = withdrawn => json!({"ok": null}),
@@ -393,6 +406,8 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use std::os::unix::net::UnixStream;
+
+    use bytes::Bytes;
 
     use super::*;
     use crate::socket::{FrameReader, FrameWriter, Received};

@@ -32,6 +32,7 @@ pub(super) enum Question {
     GetMetadata { path: Vec<String> },
     SetMetadata { path: Vec<String>, value: Value },
     Retry { tasks: Vec<u64> },
+    FireAndForget { tasks: Vec<u64> },
     Restart,
     StartProcesses,
     RetireProcesses,
@@ -64,8 +65,8 @@ pub(super) enum Question {
 
 impl Session {
     /// The answer to the question with this number.
-    pub(super) async fn answer(self: Arc<Session>, number: u64, question: &[u8]) -> Value {
-        let answered = match serde_json::from_slice(question) {
+    pub(super) async fn answer(self: Arc<Session>, number: u64, question: serde_json::Result<Question>) -> Value {
+        let answered = match question {
             Ok(question) => self.find_answer(number, question).await,
             Err(error) => Err(format!("this release does not support the request: {error}")),
         };
@@ -107,6 +108,8 @@ impl Session {
                 }
                 Ok(Value::Null)
             }
+            // `Session::ask` has done this.
+            Question::FireAndForget { .. } => Ok(Value::Null),
             Question::StartProcesses => Ok(self.start_processes().await?.into()),
             Question::RetireProcesses => Ok(plugins::broadcast(&cluster, &Request::RetireProcesses).await?.into()),
             Question::UnregisterPlugin { name } => Ok(plugins::unregister(&cluster, &name).await?.into()),

@@ -41,6 +41,8 @@ pub(super) enum Reply {
         number: u64,
         answer: serde_json::Value,
     },
+    /// A text for the client's user.
+    Warning(String),
     /// There are [`Ends`] to write.
     Ends,
 }
@@ -230,6 +232,7 @@ fn write_reply(writer: &mut FrameWriter, reply: Reply) -> std::io::Result<()> {
             writer.frame(Kind::Failed, number, &body, None)
         }
         Reply::Answer { number, answer } => writer.frame(Kind::Answer, number, answer.to_string().as_bytes(), None),
+        Reply::Warning(text) => writer.frame(Kind::Warning, 0, text.as_bytes(), None),
         Reply::Ends => Ok(()),
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of retries, of tasks without futures, of restarts, and of kept outputs as inputs.
 
 use smallvec::smallvec;
+use starling_core::protocol::ClientMessage::{self, Released};
 use starling_core::spec::TaskSpec;
 use starling_core::wire::ResultAt;
 use starling_runtime::task::FutureStatus;
@@ -39,7 +40,7 @@ async fn until_a_retry_is_answered_the_failures_that_are_told_are_old_ones() {
     assert_eq!((&tasks[..], futures[0].status()), (&[futures[0].task()][..], FutureStatus::Pending));
 
     // Over another link the scheduler repeats the old failure, and the client repeats its request.
-    let again = client.resume(vec![failed(&futures[0])]);
+    let again = super::resume(&client, vec![failed(&futures[0])]);
     assert!(again.iter().all(|message| !matches!(message, FromClient::Restore { failed, .. } if !failed.is_empty())));
     assert_eq!(queued_messages(&client), messages);
     assert_eq!(futures[0].status(), FutureStatus::Pending);
@@ -77,6 +78,23 @@ async fn what_is_fired_and_forgotten_is_released_once_it_has_ended() {
 }
 
 #[tokio::test]
+async fn each_scheduler_hears_of_fired_tasks_and_an_old_one_causes_one_warning() {
+    let client = client().await;
+    let cluster = Cluster::of(Arc::clone(&client));
+    let (sender, warnings) = std::sync::mpsc::sync_channel(9);
+    cluster.listen_for_warnings(move |text| sender.try_send(text.to_owned()).is_ok());
+    let futures = [submit(&client, call()), submit(&client, call())];
+    let fired = ClientMessage::FireAndForget { tasks: futures.iter().map(|future| future.task()).collect() };
+    futures.into_iter().for_each(|future| cluster.fire_and_forget(future).unwrap());
+    assert!(matches!(client.lock().queue.back(), Some(Queued::Message(last)) if *last == fired));
+    assert!(client.resume(Vec::new()).contains(&fired) && warnings.try_recv().is_err());
+    client.set_protocol(10);
+    cluster.fire_and_forget(submit(&client, call())).unwrap();
+    let warnings: Vec<String> = warnings.try_iter().collect();
+    assert!(matches!(&warnings[..], [only] if only.contains("upgrade the scheduler")), "{warnings:?}");
+}
+
+#[tokio::test]
 #[ignore = "run in a process of its own by the next test"]
 async fn fires_what_fails() {
     let client = client().await;
@@ -111,7 +129,7 @@ async fn what_a_restart_forgets_is_neither_said_again_nor_an_argument() {
     });
     let asked = || {
         client.lock().queue.iter().find_map(|queued| match queued {
-            Queued::Message(FromClient::WhoHas { token, .. }) => Some(*token),
+            Queued::Message(Released(FromClient::WhoHas { token, .. })) => Some(*token),
             _ => None,
         })
     };
@@ -122,7 +140,7 @@ async fn what_a_restart_forgets_is_neither_said_again_nor_an_argument() {
         }
     };
     let first = client.lock().queue.pop_front();
-    assert!(matches!(first, Some(Queued::Message(FromClient::CancelJob { job: JOB }))));
+    assert!(matches!(first, Some(Queued::Message(Released(FromClient::CancelJob { job: JOB })))));
     assert_eq!(released(&client), [futures[0].task(), futures[1].task()]);
     client.handle(vec![ToClient::WhoHas { token, holders: Vec::new() }, inline(futures[1].task(), 9)]);
     restarting.await.unwrap().unwrap();
@@ -130,7 +148,7 @@ async fn what_a_restart_forgets_is_neither_said_again_nor_an_argument() {
     assert!(futures.iter().all(|future| future.status() == FutureStatus::Cancelled));
     let refused = cluster.submit(call().arg::<u64>(&futures[0]));
     assert_eq!(refused.status(), FutureStatus::Cancelled);
-    let again = client.resume(Vec::new());
+    let again = super::resume(&client, Vec::new());
     let is_empty = |message: &FromClient| match message {
         FromClient::Restore { tasks, failed, .. } => tasks.is_empty() && failed.is_empty(),
         _ => true,

@@ -1,6 +1,7 @@
 //! Tests of detached jobs and data sets.
 
 use smallvec::smallvec;
+use starling_core::protocol::ClientMessage::Released;
 use starling_core::spec::TaskSpec;
 use starling_core::wire::{JobSummary, KeptName, ResultAt, SubmitError};
 use starling_runtime::value::Encoded;
@@ -208,18 +209,21 @@ async fn over_another_link_a_job_that_is_not_kept_yet_is_said_again_from_where_i
     let detaching = detach(&client, 3_000);
     let FromClient::OpenJob { token: opening, .. } = next_message(&client).await else { panic!("not opened") };
     // The job is not open yet, so the next scheduler opens it, once.
-    client.lock().queue.push_back(Queued::Message(FromClient::OpenJob { name: "client".into(), token: opening }));
+    client
+        .lock()
+        .queue
+        .push_back(Queued::Message(Released(FromClient::OpenJob { name: "client".into(), token: opening })));
     let own = |messages: &[FromClient]| {
         messages.iter().filter(|message| matches!(message, FromClient::Restore { job: JOB, .. })).count()
     };
-    let first = client.resume(Vec::new());
+    let first = super::resume(&client, Vec::new());
     assert_eq!((own(&first), first.len()), (1, 1));
     assert_eq!(opened(&client).await, opening);
 
     // The job was submitted in part. The rest of it in the queue is not sent twice.
     assert_eq!(client.lock().queue.len(), 2);
     client.lock().queue.pop_front();
-    let again = client.resume(Vec::new());
+    let again = super::resume(&client, Vec::new());
     assert!(client.lock().queue.is_empty());
     let of_detached: Vec<FromClient> =
         again.into_iter().filter(|message| !matches!(message, FromClient::Restore { job: JOB, .. })).collect();
@@ -231,13 +235,13 @@ async fn over_another_link_a_job_that_is_not_kept_yet_is_said_again_from_where_i
     keep_token(&queued_messages(&client), 3_000);
 
     // The request to keep the job was sent. The job and the request are sent again.
-    let once_more = client.resume(Vec::new());
+    let once_more = super::resume(&client, Vec::new());
     let pieces = pieces_of(&once_more[2..]);
     assert_eq!(queued_messages(&client), []);
     accept(&client, pieces.iter().map(|piece| piece.0));
     done(&client, keep_token(&queued_messages(&client), 3_000), "");
     assert_eq!(detaching.await.unwrap(), Ok(DETACHED));
-    assert_eq!(client.resume(Vec::new()).len(), 1);
+    assert_eq!(super::resume(&client, Vec::new()).len(), 1);
 }
 
 #[tokio::test]
@@ -324,8 +328,8 @@ async fn what_is_kept_is_watched_again_over_another_link_unless_it_has_failed() 
         ToClient::Finished { task: there, nbytes: 9, result: at },
         ToClient::Failed { task: failed, failure: failure(failed, FailureCause::Cancelled) },
     ]);
-    client.lock().queue.push_back(Queued::Message(FromClient::Watch { tasks: vec![open] }));
-    let said_first = client.resume(Vec::new());
+    client.lock().queue.push_back(Queued::Message(Released(FromClient::Watch { tasks: vec![open] })));
+    let said_first = super::resume(&client, Vec::new());
     let again: Vec<TaskId> = said_first
         .iter()
         .flat_map(|message| match message {
@@ -406,7 +410,7 @@ async fn publishing_waits_until_the_tasks_are_known_and_asks_for_them_in_their_o
     assert_eq!((name, wanted), (&KeptName::DataSet("x".to_owned()), &vec![1, 0]));
     // The request has no answer, so it is sent once more over another link.
     client.lock().queue.push_back(Queued::Message(message.clone()));
-    client.resume(Vec::new());
+    super::resume(&client, Vec::new());
     assert_eq!(queued_messages(&client), [message]);
     done(&client, token, "data set x is kept already: forget it first");
     let error = publishing.await.unwrap().unwrap_err();

@@ -13,6 +13,8 @@ use std::time::Duration;
 use starling_core::explain::{Explanation, Why};
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::ids::{JobId, TaskId, WorkerId};
+use starling_core::protocol::ClientMessage::Released;
+use starling_core::protocol::Envelope;
 use starling_core::wire::{FromClient, ToClient};
 use starling_runtime::mesh::{MemberInfo, Mesh, MeshConfig, MeshLimits, Role};
 use starling_runtime::task::{Call, ClientError, Entries, Future, Graph, ResultSource, TaskDef, key};
@@ -53,10 +55,15 @@ fn submit(client: &Arc<JobClient>, call: Call<u64>) -> Future<u64> {
 fn queued_messages(client: &JobClient) -> Vec<FromClient> {
     let queue = std::mem::take(&mut client.lock().queue);
     let messages = queue.into_iter().filter_map(|queued| match queued {
-        Queued::Message(message) => Some(message),
+        Queued::Message(message) => message.into_v10(),
         _ => None,
     });
     messages.collect()
+}
+
+/// The released forms of the first messages for a new link.
+fn resume(client: &JobClient, early: Vec<ToClient>) -> Vec<FromClient> {
+    client.resume(early.into_iter().map(Into::into).collect()).into_iter().filter_map(Envelope::into_v10).collect()
 }
 
 /// Waits until a message is queued, and returns it.
@@ -310,7 +317,7 @@ fn sends(client: &JobClient) -> Option<(usize, Vec<FromClient>)> {
                 tasks += 1;
                 client.lock().sent = spec.task.index + 1;
             }
-            Queued::Message(message) => messages.push(message),
+            Queued::Message(message) => messages.extend(message.into_v10()),
             Queued::Release(_) | Queued::Scatter { .. } => panic!("nothing else was queued"),
         }
     }
@@ -351,7 +358,7 @@ async fn a_label_goes_before_its_task() {
     let client = client().await;
     let _future = submit(&client, call().label("load"));
     let NextToSend::Send(sent) = client.next_to_send() else { panic!("nothing to send") };
-    assert!(matches!(&sent[..], [Queued::Message(FromClient::Labels { .. }), Queued::Task(_)]));
+    assert!(matches!(&sent[..], [Queued::Message(Released(FromClient::Labels { .. })), Queued::Task(_)]));
 }
 
 #[tokio::test]
@@ -359,5 +366,5 @@ async fn a_resumed_job_begins_with_its_labels() {
     let client = client().await;
     let _future = submit(&client, call().label("load"));
     client.next_to_send();
-    assert!(matches!(client.resume(Vec::new())[0], FromClient::Labels { .. }));
+    assert!(matches!(resume(&client, Vec::new())[0], FromClient::Labels { .. }));
 }

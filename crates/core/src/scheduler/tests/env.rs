@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use crate::failure::{FailureCause, TaskFailure};
 use crate::ids::{Attempt, ClientId, JobId, KindId, NodeId, TaskId, Term, Time, WorkerId};
 use crate::ledger::Entry;
+use crate::protocol::{ClientReply, Envelope, Input, LedgerEntry, Outputs};
 use crate::scheduler::{Config, Effects, Event, Scheduler, TaskState};
 use crate::spec::{Amount, TaskOptions, TaskSpec};
 use crate::task_stream::StreamPage;
@@ -27,6 +28,10 @@ pub(super) struct Env {
     next_token: u64,
     /// The time of the next events, in microseconds.
     pub(super) now_us: u64,
+    /// The warnings for clients and for the log.
+    pub(super) warnings: Vec<String>,
+    /// The entries for the ledger that protocol 10 lacks.
+    pub(super) new_entries: Vec<LedgerEntry>,
 }
 
 /// The report of a worker that holds a copy of an output and has received all messages.
@@ -78,16 +83,23 @@ impl Env {
         let kinds = vec![kind(1, "work"), kind(2, "other")];
         let mut config = Config { kinds, allowed_failures: ALLOWED_FAILURES, ..Config::default() };
         change(&mut config);
-        Env { scheduler: Scheduler::new(config), effects: Effects::default(), next_token: 100, now_us: 0 }
+        Env {
+            scheduler: Scheduler::new(config),
+            effects: Effects::default(),
+            next_token: 100,
+            now_us: 0,
+            warnings: Vec::new(),
+            new_entries: Vec::new(),
+        }
     }
 
     /// Creates a scheduler that recovers in this term, without peers. [`Env::take_to_log`] returns its entries for the
     /// ledger.
     pub(super) fn recovering(term: Term, change: impl FnOnce(&mut Config)) -> Env {
-        let Env { scheduler, effects, .. } = Env::empty_with(change);
+        let env = Env::empty_with(change);
         // Job 0 belongs to an earlier scheduler.
-        let scheduler = scheduler.in_term(term).first_job(JobId(10)).recovering();
-        Env { scheduler, effects, next_token: 100, now_us: 0 }
+        let scheduler = env.scheduler.in_term(term).first_job(JobId(10)).recovering();
+        Env { scheduler, ..env }
     }
 
     /// Creates client 0 with job 0, and workers with these numbers of threads, whose ids begin at 1. Nothing is sent
@@ -117,8 +129,22 @@ impl Env {
             Event::FromWorker { worker, message } => Event::FromWorker { worker, message: round_trip(&message) },
             other => other,
         };
-        self.scheduler.handle(Time(self.now_us), event, &mut self.effects);
+        self.input(Input::from_v10(event));
+    }
+
+    pub(super) fn input(&mut self, input: Input) {
+        let mut outputs = Outputs::default();
+        self.scheduler.apply(Time(self.now_us), round_trip(&input), &mut outputs);
         self.scheduler.check_invariants();
+        for (client, message) in &outputs.to_clients {
+            if let ClientReply::Warning { text } = round_trip(message) {
+                self.warnings.push(format!("c{} < {text}", client.0));
+            }
+        }
+        self.warnings.append(&mut outputs.warnings);
+        let is_new = |entry: &LedgerEntry| entry.clone().into_v10().is_none();
+        self.new_entries.extend(outputs.to_log.iter().map(round_trip).filter(is_new));
+        outputs.drain_into_v10(&mut self.effects);
     }
 
     pub(super) fn client(&mut self, client: u32, message: FromClient) {

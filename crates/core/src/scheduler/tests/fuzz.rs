@@ -7,8 +7,10 @@ use super::env::{Env, failure, spec, task};
 use crate::ids::{Attempt, ClientId, JobId, KindId, NodeId, TaskId, Term, WorkerId};
 use crate::label::Label;
 use crate::ledger::{Entry, KeptEntry};
+use crate::protocol::{ClientMessage, Envelope, Input, LedgerEntry};
 use crate::query::Query;
-use crate::scheduler::{Config, Event};
+use crate::scheduler::record::ProcessingPhase;
+use crate::scheduler::{Config, Event, TaskState};
 use crate::spec::{Amount, Requirements, TaskSpec};
 use crate::wire::{FromClient, FromWorker, Inventory, KeptName, PinKind, StillRunning, WorkerInfo, WorkerStatus};
 
@@ -243,6 +245,42 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
+/// The released events, and those of fire-and-forget tasks.
+fn input() -> impl Strategy<Value = Input> {
+    let entry = || {
+        prop_oneof![
+            any_kept().prop_map(|kept| LedgerEntry::Fired(Arc::new(kept))),
+            vec(0..14u32, 0..3).prop_map(|ended| LedgerEntry::FiredEnded(JobId(0), ended)),
+        ]
+    };
+    prop_oneof![
+        46 => event().prop_map(Input::from_v10),
+        4 => (0..2u32, vec(any_task(), 0..4)).prop_map(|(client, tasks)| {
+            Input::FromClient { client: ClientId(client), message: ClientMessage::FireAndForget { tasks } }
+        }),
+        1 => any_kept().prop_map(|kept| Input::RestoredFired(Arc::new(kept))),
+        1 => entry().prop_map(Input::Logged),
+        1 => (entry(), any::<bool>()).prop_map(|(entry, was_proposed)| {
+            Input::NotLogged { entry, problem: "no quorum".into(), was_proposed }
+        }),
+    ]
+}
+
+/// Ends the attempt of one of the assigned tasks. Returns false if there is none.
+fn end_attempt(env: &mut Env, choice: usize, fails: bool) -> bool {
+    let tasks: Vec<TaskId> = env.scheduler.board.pool.iter().flat_map(|(_, it)| it.processing.clone()).collect();
+    let is_ready =
+        |task: &&TaskId| !matches!(env.scheduler.board.phase_of(**task), Some(ProcessingPhase::Ahead { .. }));
+    let ready: Vec<&TaskId> = tasks.iter().filter(is_ready).collect();
+    let Some(task) = ready.get(choice % ready.len().max(1)) else { return false };
+    let (worker, attempt) = env.scheduler.processing_on(**task).unwrap();
+    match fails {
+        true => env.fail(worker.0, task.index, attempt.0),
+        false => env.finish(worker.0, task.index, attempt.0),
+    }
+    true
+}
+
 /// Closes all connections and jobs, and checks that nothing is left.
 fn close(env: &mut Env) {
     env.event(Event::Recovered);
@@ -255,6 +293,12 @@ fn close(env: &mut Env) {
     for name in [KeptName::Job(JobId(0)), KeptName::DataSet("set 0".into()), KeptName::DataSet("set 1".into())] {
         env.event(Event::Logged(Entry::Forget(name)));
     }
+    // Only jobs with fire-and-forget tasks are left.
+    env.event(Event::ClientJoined { client: ClientId(3) });
+    for view in env.scheduler.jobs() {
+        assert!(env.scheduler.board.jobs.job(view.job).unwrap().fired > 0);
+        env.client(3, FromClient::cancel_any_job(0, view.job));
+    }
 }
 
 proptest! {
@@ -262,7 +306,7 @@ proptest! {
 
     /// The test begins with a graph and continues with arbitrary events. `Env` checks the invariants after every event.
     #[test]
-    fn whatever_peers_say_the_records_agree(events in vec(event(), 0..60), tasks_max in 0..20u64, step_us in 0..50_000u64) {
+    fn whatever_peers_say_the_records_agree(events in vec(input(), 0..60), tasks_max in 0..20u64, step_us in 0..50_000u64) {
         let mut env = Env::with(&[1, 2], |config| config.tasks_max = tasks_max);
         env.client(0, FromClient::Labels { labels: vec![label()] });
         let kept = |index, inputs: &[u32], wanted| {
@@ -280,18 +324,62 @@ proptest! {
         ]);
         for event in events {
             env.now_us += step_us;
-            env.event(event);
+            env.input(event);
         }
         close(&mut env);
         prop_assert_eq!(env.scheduler.counts().total(), 0);
         prop_assert_eq!(env.scheduler.board.kinds.holders().count(), 0);
     }
 
+    /// Attempts fail at random while workers come, go and pause. Every task has to end, and nothing may be left.
+    #[test]
+    fn fired_tasks_end_whichever_attempts_fail(
+        tasks in vec((vec(0..30u32, 0..2), requirements(), 0..6u16), 1..30),
+        steps in vec((0..20u8, any::<usize>()), 0..150),
+    ) {
+        let mut env = Env::with(&[], |_| ());
+        (1..4).for_each(|worker| env.join_with(worker, &["gpu=2"]));
+        let specs = (0..).zip(&tasks).map(|(index, (inputs, requirements, retries))| {
+            let mut spec = spec(index, &Vec::from_iter(inputs.iter().copied().filter(|input| *input < index)));
+            (spec.options.requirements, spec.options.retries) = (requirements.clone(), *retries);
+            spec
+        });
+        env.submit(specs.collect());
+        let message = ClientMessage::FireAndForget { tasks: (0..tasks.len() as u32).map(task).collect() };
+        env.input(Input::FromClient { client: ClientId(0), message });
+        let pause = |paused| FromWorker::Status(WorkerStatus { paused, ..WorkerStatus::default() });
+        for (step, choice) in steps {
+            let worker = 1 + (choice % 3) as u32;
+            match step {
+                0 => env.lose(worker),
+                1 => env.join_with(worker, &["gpu=2"]),
+                2 => env.worker(worker, pause(choice % 2 == 0)),
+                3 => env.tick_after(choice as u64 % 2_000_000),
+                4 => env.client(0, FromClient::Retry { token: 0, tasks: vec![task(choice as u32 % 30)] }),
+                _ => drop(end_attempt(&mut env, choice, step > 7)),
+            }
+        }
+        env.event(Event::ClientLost { client: ClientId(0) });
+        for worker in 1..4 {
+            env.join_with(worker, &["gpu=2"]);
+            env.worker(worker, pause(false));
+        }
+        // No time passes, so no task may depend on the end of a quarantine.
+        loop {
+            (0..2).for_each(|_| env.tick_after(0));
+            if !end_attempt(&mut env, 0, false) {
+                break;
+            }
+        }
+        prop_assert_eq!(env.scheduler.counts().get(TaskState::Queued), 0);
+        prop_assert!(env.scheduler.jobs().is_empty() && env.scheduler.board.classes.is_empty());
+    }
+
     /// Arbitrary reports come to a new scheduler, in any order.
     #[test]
     fn whatever_comes_back_the_records_agree(
-        early in vec(event(), 0..30),
-        late in vec(event(), 0..30),
+        early in vec(input(), 0..30),
+        late in vec(input(), 0..30),
         tasks_max in 0..20u64,
     ) {
         let mut env = Env::recovering(Term(1), |config: &mut Config| config.tasks_max = tasks_max);
@@ -305,11 +393,11 @@ proptest! {
             job: JobId(0), token: 0, tasks, values: vec![(3, 10)], failed: vec![], end: Some(7),
         });
         for event in early {
-            env.event(event);
+            env.input(event);
         }
         env.event(Event::Recovered);
         for event in late {
-            env.event(event);
+            env.input(event);
         }
         close(&mut env);
         prop_assert_eq!(env.scheduler.counts().total(), 0);

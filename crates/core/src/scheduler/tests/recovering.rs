@@ -127,9 +127,9 @@ fn a_running_task_that_fails_is_tried_again_under_an_attempt_of_this_term() {
     recovered(&mut env);
     env.expect(&["c0 < accepted"]);
     env.fail(1, 0, 4);
-    env.expect(&["w1 < compute 0#t1.1"]);
-    env.fail(1, 0, Attempt::first_of(Term(1)).0 + 1);
-    env.expect(&["c0 < failed 0: task work (0.0) on node 010101010101 failed: it broke"]);
+    env.expect(&["w2 < compute 0#t1.1"]);
+    env.fail(2, 0, Attempt::first_of(Term(1)).0 + 1);
+    env.expect(&["c0 < failed 0: task work (0.0) on node 020202020202 failed: it broke"]);
 }
 
 #[test]

@@ -1,0 +1,157 @@
+//! Fire-and-forget tasks, which run to their end without a future, and after the client has left.
+//!
+//! The client holds such a task until it has ended, so that it can report a failure and restore the task at the next
+//! scheduler. Before it leaves, it makes sure that the scheduler has the tasks and that workers have their values.
+
+use std::time::Duration;
+
+use starling_core::ids::TaskId;
+use starling_core::protocol::{ClientMessage, V11};
+use starling_core::wire::ResultAt;
+use starling_runtime::task::{ClientError, FutureStatus};
+use tokio::time::{sleep, timeout};
+
+use super::sending::Queued;
+use super::warnings::print_unless_logged;
+use super::{IDS_MAX, JobClient, JobState};
+
+/// The longest time that a leaving client waits for the cluster to take its fire-and-forget tasks.
+pub(super) const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time after which the client says why it waits.
+const SILENT_WAIT: Duration = Duration::from_secs(3);
+/// The time between two checks whether workers have taken the values.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl JobClient {
+    /// Lets a task of this job run to its end, even if its futures are dropped and the client leaves.
+    pub(crate) fn fire_and_forget(&self, task: TaskId) {
+        let mut state = self.lock();
+        match state.tasks.get(&task.index).map(|entry| &entry.outcome) {
+            Some(None) => state.fired.insert(task.index, (task, false)),
+            Some(Some(Err(error))) => return report_fired_failure(task, error),
+            Some(Some(Ok(_))) | None => return,
+        };
+        match state.queue.back_mut() {
+            Some(Queued::Message(ClientMessage::FireAndForget { tasks })) if tasks.len() < IDS_MAX => tasks.push(task),
+            _ => state.queue.push_back(Queued::Message(ClientMessage::FireAndForget { tasks: vec![task] })),
+        }
+        drop(state);
+        self.queued.notify_one();
+        self.warn_if_scheduler_is_old();
+    }
+
+    /// Takes the protocol of the link to the next scheduler.
+    pub(crate) fn set_protocol(&self, protocol: u32) {
+        self.lock().is_scheduler_old = protocol < V11;
+        self.warn_if_scheduler_is_old();
+    }
+
+    fn warn_if_scheduler_is_old(&self) {
+        let mut state = self.lock();
+        if state.is_scheduler_old && !state.fired.is_empty() && !std::mem::replace(&mut state.has_warned_of_old, true) {
+            drop(state);
+            self.warn(
+                "the scheduler runs an earlier release, which cancels fire_and_forget tasks when their client leaves: \
+                 stay connected until they have ended, or upgrade the scheduler",
+            );
+        }
+    }
+
+    /// An unfinished fire-and-forget task, unless the cluster ends with this client.
+    pub(super) fn task_to_hand_over(&self) -> Option<TaskId> {
+        self.lock().fired.values().next().filter(|_| self.embedded().is_none()).map(|(task, _)| *task)
+    }
+
+    /// Waits until the fire-and-forget tasks do not need this client any more. Logs an error if that fails, also when
+    /// this future is dropped.
+    pub(crate) fn hand_over_fired(&self) -> impl Future<Output = ()> + Send + use<> {
+        let client = self.own.upgrade().zip(self.task_to_hand_over());
+        let unconfirmed = Unconfirmed(client.is_some());
+        async move {
+            let mut unconfirmed = unconfirmed;
+            let Some((client, task)) = client else { return };
+            if client.lock().is_scheduler_old {
+                unconfirmed.0 = false;
+                return report("the unfinished fire_and_forget tasks end with this client: upgrade the scheduler");
+            }
+            let mut confirming = std::pin::pin!(client.confirm_fired(task));
+            let mut outcome = timeout(SILENT_WAIT, &mut confirming).await;
+            if outcome.is_err() {
+                let text =
+                    "waiting for the scheduler to take the fire-and-forget tasks, and for a worker to take their data";
+                report(&format!("{text}, for up to {} s", HAND_OVER_TIMEOUT.as_secs()));
+                outcome = timeout(HAND_OVER_TIMEOUT - SILENT_WAIT, confirming).await;
+            }
+            unconfirmed.0 = !matches!(outcome, Ok(Ok(())));
+        }
+    }
+
+    async fn confirm_fired(&self, task: TaskId) -> Result<(), ClientError> {
+        loop {
+            // The scheduler answers after all that was queued before, and after it has asked for missing values.
+            self.who_has(&[task]).await?;
+            let is_done = {
+                let state = self.lock();
+                !state.resending.is_sending() && state.queue.iter().all(|queued| matches!(queued, Queued::Release(_)))
+            };
+            if is_done {
+                return self.who_has(&[task]).await.map(drop);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Reports that fire-and-forget tasks may be lost, if it is dropped while true.
+struct Unconfirmed(bool);
+
+impl Drop for Unconfirmed {
+    fn drop(&mut self) {
+        if self.0 {
+            report(
+                "the client leaves before the cluster has taken its fire-and-forget tasks: some of them may not run",
+            );
+        }
+    }
+}
+
+/// Logs an error that no caller can be given.
+fn report(text: &str) {
+    tracing::error!("{text}");
+    print_unless_logged(text);
+}
+
+/// Reports the failure of a task that was fired and forgotten. Nobody waits for the task, so the failure is also
+/// written to stderr if the program logs nothing.
+fn report_fired_failure(task: TaskId, error: &ClientError) {
+    if FutureStatus::of::<()>(Some(Err(error))) == FutureStatus::Error {
+        tracing::error!(%task, %error, "a fire-and-forget task has failed");
+        print_unless_logged(&format!("a fire-and-forget task has failed: {error}"));
+    } else {
+        tracing::warn!(%task, %error, "a fire-and-forget task has not run to its end");
+    }
+}
+
+impl JobState {
+    /// The messages that name the fire-and-forget tasks over a new link.
+    pub(super) fn fired_messages(&self) -> Vec<ClientMessage> {
+        let tasks: Vec<TaskId> = self.fired.values().map(|(task, _)| *task).collect();
+        tasks.chunks(IDS_MAX).map(|tasks| ClientMessage::FireAndForget { tasks: tasks.to_vec() }).collect()
+    }
+
+    /// Records that the futures of a task are dropped. Returns true if the task has to run to its end nevertheless.
+    pub(super) fn keeps_running(&mut self, index: u32) -> bool {
+        self.fired.get_mut(&index).map(|(_, is_dropped)| *is_dropped = true).is_some()
+    }
+
+    /// Records that a task has ended. If it was fired and forgotten, the result is released.
+    pub(super) fn end_fired(&mut self, index: u32, outcome: &Result<ResultAt, ClientError>) {
+        let Some((task, is_dropped)) = self.fired.remove(&index) else { return };
+        if let Err(error) = outcome {
+            report_fired_failure(task, error);
+        }
+        if is_dropped {
+            self.let_go(task);
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! The entries and the snapshot that voters store and send to each other.
+//!
+//! A voter's log has no protocol of its own, and one log has entries of several. So both types are encoded as
+//! extensions of the released ones: [`LedgerEntry`] begins with the variants of `Entry`, and [`LedgerState`] with the
+//! fields of `Ledger`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::coordination::Step;
+use crate::directory::ActorSpec;
+use crate::ids::{JobId, Term};
+use crate::ledger::{Entry, KeptEntry, KeptLabels, Ledger, read_or_default};
+use crate::share::Weight;
+use crate::wire::KeptName;
+
+use super::{Envelope, Input, V11, v10};
+
+/// One change of the ledger. The variants up to `Label` are those of [`Entry`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "Entry")]
+#[allow(missing_docs, reason = "`Entry` describes its variants")]
+pub enum LedgerEntry {
+    Founded(Term),
+    JobsBelow(JobId),
+    Keep(Arc<KeptEntry>),
+    Forget(KeptName),
+    Coordinate(Arc<Vec<Step>>),
+    Actor(Arc<ActorSpec>),
+    ForgetActor(String),
+    Label(Arc<KeptLabels>),
+    /// As `Label`, for a job with this weight.
+    WeightedLabel(Arc<KeptLabels>, Weight),
+    /// The client of a job has left, and the `wanted` tasks have to run to their end. Replaces the job's earlier entry.
+    Fired(Arc<KeptEntry>),
+    /// The fire-and-forget tasks with these indices have ended. With the last one, the ledger forgets the job.
+    FiredEnded(JobId, Vec<u32>),
+}
+
+impl LedgerEntry {
+    /// The protocol that a voter must speak to read this entry.
+    pub fn protocol(&self) -> u32 {
+        use LedgerEntry::{Actor, Coordinate, Forget, ForgetActor, Founded, JobsBelow, Keep, Label};
+        match self {
+            Founded(_) | JobsBelow(_) | Keep(_) | Forget(_) | Coordinate(_) | Actor(_) | ForgetActor(_) | Label(_) => {
+                10
+            }
+            LedgerEntry::WeightedLabel(..) | LedgerEntry::Fired(_) | LedgerEntry::FiredEnded(..) => V11,
+        }
+    }
+
+    /// The form of this entry that all voters of the ledger can read. `None` if there is none: then the entry may be
+    /// written only once every node speaks its [protocol](LedgerEntry::protocol).
+    pub fn readable_in(&self, ledger: &LedgerState) -> Option<LedgerEntry> {
+        if self.protocol() <= ledger.protocol() {
+            return Some(self.clone());
+        }
+        self.clone().into_v10().map(LedgerEntry::from)
+    }
+}
+
+/// The state that all voters share.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LedgerState {
+    released: Ledger,
+    /// The latest protocol of any applied entry; 0 in a snapshot of protocol 10.
+    #[serde(deserialize_with = "read_or_default")]
+    protocol: u32,
+    /// The unfinished fire-and-forget tasks of jobs without a client.
+    #[serde(deserialize_with = "read_or_default")]
+    fired: BTreeMap<JobId, Arc<KeptEntry>>,
+}
+
+impl LedgerState {
+    /// Applies one entry.
+    pub fn apply(&mut self, entry: LedgerEntry) {
+        if entry.protocol() > self.protocol() {
+            self.protocol = entry.protocol();
+        }
+        match entry {
+            LedgerEntry::Fired(fired) => drop(self.fired.insert(fired.job, fired)),
+            LedgerEntry::FiredEnded(job, ended) => {
+                let Some(fired) = self.fired.get_mut(&job).map(Arc::make_mut) else { return };
+                let ended = BTreeSet::from_iter(ended);
+                fired.wanted.retain(|index| !ended.contains(index));
+                if fired.wanted.is_empty() {
+                    self.fired.remove(&job);
+                }
+            }
+            other => other.into_v10().into_iter().for_each(|entry: Entry| self.released.apply(entry)),
+        }
+    }
+
+    /// The protocol that every node has spoken, as the entries show.
+    pub fn protocol(&self) -> u32 {
+        self.protocol.max(10)
+    }
+
+    /// The inputs that tell a new scheduler what the ledger keeps.
+    pub fn restored(&self) -> Vec<Input> {
+        let kept = self.released.kept.values().cloned().map(Input::Restored);
+        let labels = self.released.labels.values().cloned().map(v10::restored_labels);
+        kept.chain(labels).chain(self.fired.values().cloned().map(Input::RestoredFired)).collect()
+    }
+}
+
+impl Deref for LedgerState {
+    type Target = Ledger;
+
+    fn deref(&self) -> &Ledger {
+        &self.released
+    }
+}

@@ -1,0 +1,122 @@
+//! The inputs and outputs of the machines' `apply` methods.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{ClientId, WorkerId};
+use crate::ledger::{KeptEntry, KeptLabels};
+use crate::share::Weight;
+use crate::wire::WorkerInfo;
+use crate::worker::{self, PinChange};
+
+use super::{ClientMessage, ClientReply, LedgerEntry, WorkerMessage, WorkerOrder};
+
+/// An input of the scheduler. [`Event`](crate::scheduler::Event) describes the variants that it has too. Recordings
+/// contain these.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "`Event` describes its variants")]
+pub enum Input {
+    Tick,
+    /// `protocol` is that of the worker's link.
+    WorkerJoined {
+        worker: WorkerId,
+        info: WorkerInfo,
+        protocol: u32,
+    },
+    /// If `blames_tasks` is false, the loss does not count against the worker's tasks.
+    WorkerLost {
+        worker: WorkerId,
+        blames_tasks: bool,
+    },
+    FromWorker {
+        worker: WorkerId,
+        message: WorkerMessage,
+    },
+    ClientJoined {
+        client: ClientId,
+    },
+    ClientLost {
+        client: ClientId,
+    },
+    FromClient {
+        client: ClientId,
+        message: ClientMessage,
+    },
+    Restored(Arc<KeptEntry>),
+    /// `weight` is that of the tasks' job, unless it is the default.
+    RestoredLabels {
+        labels: Arc<KeptLabels>,
+        weight: Option<Weight>,
+    },
+    /// The ledger has these fire-and-forget tasks. A new scheduler hears of them before [`Input::Recovered`].
+    RestoredFired(Arc<KeptEntry>),
+    Recovered,
+    Logged(LedgerEntry),
+    /// If the entry `was_proposed`, the quorum may still agree on it.
+    NotLogged {
+        entry: LedgerEntry,
+        problem: String,
+        was_proposed: bool,
+    },
+    OfProtocol(u32),
+}
+
+/// The outputs of the scheduler, in order. The caller groups messages by receiver and sends each group as a batch.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Outputs {
+    /// Messages to workers.
+    pub to_workers: Vec<(WorkerId, WorkerOrder)>,
+    /// Messages to clients.
+    pub to_clients: Vec<(ClientId, ClientReply)>,
+    /// Entries for the ledger. Each is answered by [`Input::Logged`] or [`Input::NotLogged`].
+    pub to_log: Vec<LedgerEntry>,
+    /// Warnings for the log of the scheduler's node.
+    pub warnings: Vec<String>,
+}
+
+/// An input of the worker.
+#[derive(Debug)]
+pub enum WorkerEvent {
+    /// An event that protocol 10 has too.
+    Released(worker::Event),
+    /// The scheduler has sent a message.
+    FromScheduler(WorkerOrder),
+    /// An output begins or ceases to stand for state on this worker.
+    Pin(PinChange),
+}
+
+/// An output of the worker.
+#[derive(Debug)]
+pub enum WorkerEffect {
+    /// An effect that protocol 10 has too.
+    Released(worker::Effect),
+    /// Sends a message to the scheduler at once.
+    ToScheduler(WorkerMessage),
+}
+
+/// The outputs of the worker, in order.
+#[derive(Debug, Default)]
+pub struct WorkerEffects(pub Vec<WorkerEffect>);
+
+impl WorkerEffects {
+    pub(crate) fn push(&mut self, effect: impl Into<WorkerEffect>) {
+        self.0.push(effect.into());
+    }
+
+    pub(crate) fn extend(&mut self, effects: impl IntoIterator<Item: Into<WorkerEffect>>) {
+        self.0.extend(effects.into_iter().map(Into::into));
+    }
+}
+
+impl From<worker::Effect> for WorkerEffect {
+    fn from(effect: worker::Effect) -> WorkerEffect {
+        WorkerEffect::Released(effect)
+    }
+}
+
+impl From<WorkerMessage> for WorkerEffect {
+    fn from(message: WorkerMessage) -> WorkerEffect {
+        WorkerEffect::ToScheduler(message)
+    }
+}

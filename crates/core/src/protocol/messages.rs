@@ -1,0 +1,94 @@
+//! The messages on the scheduler's links.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Attempt, JobId, NodeId, TaskId};
+use crate::scaling::Demand;
+use crate::share::{JobShare, Weight};
+use crate::wire::{FromClient, FromWorker, PinKind, ToClient, ToWorker};
+
+/// A message from a client to the scheduler.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "each variant describes its fields")]
+pub enum ClientMessage {
+    /// A message that protocol 10 has too.
+    Released(FromClient),
+    /// Lets workers leave as [`FromClient::Retire`] does, without an answer. The last workers may leave too, if no worker
+    /// has a task or an output. Otherwise a request for all workers is ignored.
+    Shrink { nodes: Vec<NodeId> },
+    /// Sets the weight of one of the client's jobs, without an answer. Sent again after [`FromClient::Resume`].
+    SetWeight { job: JobId, weight: Weight },
+    /// As [`FromClient::CancelJob`], for the job of any client. Answered by [`ToClient::Done`] with the number of
+    /// cancelled tasks.
+    CancelAnyJob { token: u64, job: JobId },
+    /// Asks for the weight and usage of every job. Answered by [`ClientReply::Shares`].
+    Shares { token: u64 },
+    /// Asks how many workers would finish the known tasks in this time. Answered by [`ClientReply::Demand`].
+    Demand { token: u64, target_us: u64 },
+    /// Says that this client may be able to send its scattered values again. The scheduler then asks for a needed value
+    /// that no worker has by [`ToClient::Recomputing`], and tasks wait for it. The answer is [`FromClient::Scattered`]
+    /// with the value's index, and without holders if the client does not have the value either.
+    OfferResend { job: JobId },
+    /// Has these tasks of the client's jobs run to their end, even if they are released or the client leaves. It has no
+    /// answer, and is sent again after [`FromClient::Resume`]. Protocol 10 lacks it.
+    FireAndForget { tasks: Vec<TaskId> },
+}
+
+/// A message from the scheduler to a client.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "each variant describes its fields")]
+pub enum ClientReply {
+    /// A message that protocol 10 has too.
+    Released(ToClient),
+    /// The answer to [`ClientMessage::Shares`], ordered by job.
+    Shares { token: u64, shares: Vec<JobShare> },
+    /// The answer to [`ClientMessage::Demand`].
+    Demand { token: u64, demand: Box<Demand> },
+    /// Something that the client's user should know. Protocol 10 lacks it.
+    Warning { text: String },
+}
+
+/// A message from a worker to the scheduler.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "each variant describes its fields")]
+pub enum WorkerMessage {
+    /// A message that protocol 10 has too.
+    Released(FromWorker),
+    /// An output stands for state on this worker. Sent before the task's end, and again before each inventory. With
+    /// `None` the state is gone, and the worker drops the output.
+    Pin { task: TaskId, kind: Option<PinKind> },
+    /// The process that ran a task of the function `name` has ended, while the worker on `node` goes on. The scheduler
+    /// counts it like a lost worker, and runs the task again.
+    ProcessEnded { task: TaskId, attempt: Attempt, name: String, node: Option<NodeId>, message: String },
+}
+
+/// A message from the scheduler to a worker.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WorkerOrder {
+    /// A message that protocol 10 has too.
+    Released(ToWorker),
+}
+
+impl From<FromClient> for ClientMessage {
+    fn from(message: FromClient) -> ClientMessage {
+        ClientMessage::Released(message)
+    }
+}
+
+impl From<ToClient> for ClientReply {
+    fn from(message: ToClient) -> ClientReply {
+        ClientReply::Released(message)
+    }
+}
+
+impl From<FromWorker> for WorkerMessage {
+    fn from(message: FromWorker) -> WorkerMessage {
+        WorkerMessage::Released(message)
+    }
+}
+
+impl From<ToWorker> for WorkerOrder {
+    fn from(message: ToWorker) -> WorkerOrder {
+        WorkerOrder::Released(message)
+    }
+}

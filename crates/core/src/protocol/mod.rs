@@ -1,0 +1,44 @@
+//! What nodes send and store in the current protocol, and what the scheduler and the worker take and give.
+//!
+//! Programs may match the enums of [`wire`](crate::wire), [`ledger`](crate::ledger) and the machines exhaustively, so
+//! these cannot grow. The types here wrap them, and `starling` does not export this module: a new message is a new
+//! variant at the end of its envelope. They are exhaustive on purpose, so that the compiler finds every place that has
+//! to handle it.
+//!
+//! | between | envelope | released form |
+//! |---|---|---|
+//! | client and scheduler | [`ClientMessage`], [`ClientReply`] | `FromClient`, `ToClient` |
+//! | worker and scheduler | [`WorkerMessage`], [`WorkerOrder`] | `FromWorker`, `ToWorker` |
+//! | voters | [`LedgerEntry`], [`LedgerState`] | `Entry`, `Ledger` |
+//! | the scheduler and its actor | [`Input`], [`Outputs`] | `scheduler::Event`, `scheduler::Effects` |
+//! | the worker and its actor | [`WorkerEvent`], [`WorkerEffect`] | `worker::Event`, `worker::Effect` |
+//!
+//! The released forms are those of protocol 10. The private module `v10` converts them, by [`Envelope`], where a link or
+//! a file is read or written and in the machines' `handle` methods. Nothing else knows how protocol 10 encodes a message.
+
+mod ledger;
+mod machines;
+mod messages;
+#[cfg(test)]
+mod tests;
+mod v10;
+
+pub use self::ledger::{LedgerEntry, LedgerState};
+pub use self::machines::{Input, Outputs, WorkerEffect, WorkerEffects, WorkerEvent};
+pub use self::messages::{ClientMessage, ClientReply, WorkerMessage, WorkerOrder};
+
+/// The first protocol whose links carry envelopes.
+pub const V11: u32 = 11;
+
+/// A type of the current protocol that extends a released one.
+pub trait Envelope: Sized {
+    /// The type of protocol 10.
+    type V10;
+
+    /// Converts a value of protocol 10.
+    fn from_v10(released: Self::V10) -> Self;
+
+    /// The same in protocol 10, or `None` if that cannot express it. A link to a peer of protocol 10 drops such a
+    /// message, so a sender that depends on it checks the peer's protocol first.
+    fn into_v10(self) -> Option<Self::V10>;
+}

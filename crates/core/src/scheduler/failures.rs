@@ -1,0 +1,333 @@
+//! Keeps retries away from the workers on which they have failed, and finds workers that are broken.
+//!
+//! A task that has failed gets a [class](super::classes) that excludes these workers, if another one may run it. It
+//! waits for room there like any task with requirements.
+//!
+//! A broken worker fails fast, so it would take a retry from every queued task. After some failures of one function in a
+//! row it is therefore *quarantined*: it gets no tasks for a time that doubles with each further failure. If other
+//! workers complete those tasks, it is named in a warning. Neither happens if the function fails on other workers too.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use crate::failure::FailureCause;
+use crate::fixed::FixedMap;
+use crate::ids::{JobId, KindId, TaskId, Time, WorkerId};
+use crate::protocol::{ClientReply, Outputs};
+
+use super::board::Board;
+use super::classes::{Class, ClassId};
+use super::pool::{PoolSlot, PoolWorker};
+use super::record::QueuedAt;
+use super::transitions::is_queued;
+
+/// The number of failures in a row from which a worker is quarantined, and of tasks that others must complete before
+/// it is named.
+const STREAK_MIN: u32 = 3;
+
+/// The length of the first and of the longest quarantine, in microseconds.
+const QUARANTINE_US: (u64, u64) = (1_000_000, 30_000_000);
+
+/// The largest number of workers that are remembered for one task, and that are avoided for other tasks' failures.
+const AVOIDED_MAX: usize = 16;
+
+/// The length up to which a queue of retries is placed again when one of its workers begins to fail.
+const DIVERTED_MAX: usize = 256;
+
+/// The largest number of streaks. Beyond it, an arbitrary one is forgotten.
+const STREAKS_MAX: usize = 10_000;
+
+/// The largest number of characters of an error in a warning.
+const ERROR_CHARS_MAX: usize = 300;
+
+type Workers = SmallVec<[WorkerId; 4]>;
+
+/// The recent failures. Empty under rules that retry anywhere.
+#[derive(Debug, Default)]
+pub(super) struct Failures {
+    /// For each known task that has failed and not finished since, the workers on which it did, the latest last.
+    by_task: FixedMap<TaskId, Workers>,
+    /// The workers on which the last task of a label or function has failed.
+    streaks: BTreeMap<(KindId, WorkerId), Streak>,
+    /// All and only the quarantined workers, each with the end of its quarantine.
+    quarantined: BTreeMap<PoolSlot, Time>,
+}
+
+/// The failures of one label or function on one worker, since the last of its tasks that finished there.
+#[derive(Debug, Default)]
+struct Streak {
+    /// The number of failures that were retried.
+    retried: u32,
+    /// The number of failed tasks that other workers have completed.
+    completed_elsewhere: u32,
+    /// True if a task has finished on another worker at its first attempt. Until then, all first attempts may fail.
+    works_elsewhere: bool,
+    /// The job whose client was last warned.
+    warned: Option<JobId>,
+    last_error: String,
+}
+
+impl Failures {
+    pub(super) fn has_failed(&self, task: TaskId) -> bool {
+        !self.by_task.is_empty() && self.by_task.contains_key(&task)
+    }
+
+    pub(super) fn forget_task(&mut self, task: TaskId) {
+        if !self.by_task.is_empty() {
+            self.by_task.remove(&task);
+        }
+    }
+
+    pub(super) fn forget_worker(&mut self, slot: PoolSlot, id: WorkerId) {
+        self.quarantined.remove(&slot);
+        self.streaks.retain(|(_, worker), _| *worker != id);
+    }
+
+    fn streaks_of(&mut self, kind: KindId) -> impl Iterator<Item = (WorkerId, &mut Streak)> {
+        let all = self.streaks.range_mut((kind, WorkerId(0))..=(kind, WorkerId(u32::MAX)));
+        all.map(|((_, worker), streak)| (*worker, streak))
+    }
+}
+
+impl Board {
+    /// Records the failure of a task that was just taken back from this worker.
+    pub(super) fn note_failure(
+        &mut self,
+        task: TaskId,
+        slot: PoolSlot,
+        cause: &FailureCause,
+        is_retried: bool,
+        effects: &mut Outputs,
+    ) {
+        let Some((kind, worker)) = self.streak_key(task, slot).filter(|_| self.rules.retries_elsewhere) else { return };
+        self.set_avoided(task, Vec::new());
+        let failed_on = self.failures.by_task.entry(task).or_default();
+        failed_on.retain(|other| *other != worker);
+        if failed_on.len() == AVOIDED_MAX {
+            failed_on.remove(0);
+        }
+        failed_on.push(worker);
+        let fails_everywhere = failed_on.len() > 1 && !is_retried;
+        let is_new = !self.failures.streaks.contains_key(&(kind, worker));
+        if is_new || fails_everywhere {
+            self.blame_function(kind);
+        }
+        if is_new {
+            self.divert_retries(slot);
+            if self.failures.streaks.len() >= STREAKS_MAX {
+                self.failures.streaks.pop_first();
+            }
+        }
+        let streak = self.failures.streaks.entry((kind, worker)).or_default();
+        streak.last_error = cause.to_string().chars().take(ERROR_CHARS_MAX).collect();
+        streak.retried = streak.retried.saturating_add(is_retried.into());
+        if let Some(doublings) = streak.retried.checked_sub(STREAK_MIN).filter(|_| is_retried)
+            && self.can_run_without(task, &[worker])
+        {
+            self.quarantine(slot, (QUARANTINE_US.0 << doublings.min(16)).min(QUARANTINE_US.1), effects);
+        }
+    }
+
+    /// Records that a worker has completed a task, and warns of workers that keep failing such tasks.
+    pub(super) fn note_completion(&mut self, task: TaskId, slot: PoolSlot, effects: &mut Outputs) {
+        if self.failures.streaks.is_empty() {
+            return;
+        }
+        let Some((kind, worker)) = self.streak_key(task, slot) else { return };
+        if self.failures.streaks.remove(&(kind, worker)).is_some() {
+            self.end_quarantine(slot);
+            return self.blame_function(kind);
+        }
+        let failed_on = self.failures.by_task.get(&task).cloned().unwrap_or_default();
+        let mut broken = Vec::new();
+        for (suspect, streak) in self.failures.streaks_of(kind).take(AVOIDED_MAX) {
+            streak.works_elsewhere |= failed_on.is_empty();
+            streak.completed_elsewhere = streak.completed_elsewhere.saturating_add(failed_on.contains(&suspect).into());
+            if streak.works_elsewhere && streak.completed_elsewhere >= STREAK_MIN && streak.warned != Some(task.job) {
+                // Each further warning needs evidence of its own, or two jobs would get one for every task.
+                (streak.warned, streak.completed_elsewhere) = (Some(task.job), 0);
+                broken.push((suspect, streak.last_error.clone()));
+            }
+        }
+        broken.into_iter().for_each(|(worker, error)| self.warn_of(worker, task, &error, effects));
+    }
+
+    fn warn_of(&self, worker: WorkerId, task: TaskId, error: &str, effects: &mut Outputs) {
+        let Some(PoolWorker { info, .. }) = self.pool.slot(worker).and_then(|slot| self.pool.get(slot)) else { return };
+        let host = if info.host.is_empty() { String::new() } else { format!(" on host {}", info.host) };
+        let text = format!(
+            "worker {} (node {}{host}) keeps failing tasks of {} that other workers complete: check its files, mounts and \
+             packages, or retire it. The last one {error}",
+            info.name,
+            info.node,
+            self.name_of(task)
+        );
+        if let Some(job) = self.jobs.job(task.job) {
+            effects.tell_client(job.client, ClientReply::Warning { text: text.clone() });
+        }
+        effects.warnings.push(text);
+    }
+
+    fn streak_key(&self, task: TaskId, slot: PoolSlot) -> Option<(KindId, WorkerId)> {
+        Some((self.kinds.shown_id(self.jobs.get(task)?.kind), self.pool.get(slot)?.id))
+    }
+
+    /// Stops counting the failures of a function against its workers, since it fails on others too.
+    fn blame_function(&mut self, kind: KindId) {
+        let mut suspects = Workers::new();
+        for (worker, streak) in self.failures.streaks_of(kind) {
+            suspects.extend((streak.retried >= STREAK_MIN).then_some(worker));
+            (streak.retried, streak.completed_elsewhere, streak.works_elsewhere) = (0, 0, false);
+        }
+        for worker in suspects {
+            if let Some(slot) = self.pool.slot(worker) {
+                self.end_quarantine(slot);
+            }
+        }
+    }
+
+    /// Gives a ready task that has failed before the class that excludes the most suspects, and leaves it a worker.
+    pub(super) fn avoid_failed_workers(&mut self, task: TaskId) {
+        self.set_avoided(task, Vec::new());
+        let Some(record) = self.jobs.get(task).filter(|_| self.pinned_worker(task).is_none()) else { return };
+        let kind = self.kinds.shown_id(record.kind);
+        let mut failed_on = self.failures.by_task.get(&task).cloned().unwrap_or_default();
+        failed_on.retain(|worker| self.pool.slot(*worker).is_some());
+        let mut suspects = failed_on.clone();
+        suspects.extend(self.failures.streaks_of(kind).map(|(worker, _)| worker).take(AVOIDED_MAX));
+        let latest = &failed_on[failed_on.len().saturating_sub(1)..];
+        let choices = [&suspects[..], &failed_on[..], latest];
+        if let Some(avoided) = choices.into_iter().find(|avoided| self.can_run_without(task, avoided)) {
+            let mut avoided = avoided.to_vec();
+            avoided.sort_unstable();
+            avoided.dedup();
+            self.set_avoided(task, avoided);
+        }
+    }
+
+    /// Forgets the failures of a task that has an output now.
+    pub(super) fn clear_failures(&mut self, task: TaskId) {
+        if self.failures.has_failed(task) {
+            self.failures.forget_task(task);
+            self.set_avoided(task, Vec::new());
+        }
+    }
+
+    /// True if a worker other than these takes tasks, and may run this one. The task must not avoid any yet.
+    fn can_run_without(&self, task: TaskId, avoided: &[WorkerId]) -> bool {
+        let is_left = |slot: PoolSlot| self.pool.get(slot).is_some_and(|worker| !avoided.contains(&worker.id));
+        match self.jobs.get(task).and_then(|record| self.classes.get(record.class)) {
+            Some(class) => class.eligible_among(is_left).any(|slot| self.takes_tasks(slot)),
+            None => self.pool.iter().any(|(slot, worker)| worker.takes_tasks() && is_left(slot)),
+        }
+    }
+
+    fn takes_tasks(&self, slot: PoolSlot) -> bool {
+        self.pool.get(slot).is_some_and(PoolWorker::takes_tasks)
+    }
+
+    /// Moves a task that is neither queued nor assigned to the class of its requirements that avoids these workers.
+    fn set_avoided(&mut self, task: TaskId, avoided: Vec<WorkerId>) {
+        let Some(record) = self.jobs.get_mut(task) else { return };
+        let class = self.classes.get(record.class);
+        if class.map_or(&[][..], |class| &class.avoided) == avoided {
+            return;
+        }
+        let requirements = class.map(|class| Arc::clone(&class.requirements)).unwrap_or_default();
+        let next = self.classes.enter_avoiding(requirements, avoided, self.rules, &self.pool);
+        self.classes.leave(std::mem::replace(&mut record.class, next));
+    }
+
+    fn quarantine(&mut self, slot: PoolSlot, length_us: u64, effects: &mut Outputs) {
+        let end = Time(self.now.0.saturating_add(length_us));
+        // The failures of tasks that the worker had already do not prolong it.
+        if self.failures.quarantined.contains_key(&slot) {
+            return;
+        }
+        self.failures.quarantined.insert(slot, end);
+        self.pool.set_quarantined(slot, true);
+        self.drain_queue_of(slot);
+        self.ask_back_all(slot, effects);
+    }
+
+    fn end_quarantine(&mut self, slot: PoolSlot) {
+        if self.failures.quarantined.remove(&slot).is_some() {
+            self.pool.set_quarantined(slot, false);
+            self.due.with_room.push(slot);
+        }
+    }
+
+    /// Ends quarantines that are over, and frees tasks for which no worker is left. Called at each tick.
+    pub(super) fn review_failures(&mut self, effects: &mut Outputs) {
+        if self.failures.quarantined.is_empty() && self.failures.by_task.is_empty() {
+            return;
+        }
+        let are_all_needed = !self.pool.iter().any(|(_, worker)| worker.takes_tasks());
+        let over = self.failures.quarantined.iter().filter(|(_, end)| are_all_needed || **end <= self.now);
+        for slot in over.map(|(slot, _)| *slot).collect::<Vec<_>>() {
+            self.end_quarantine(slot);
+        }
+        for id in self.classes.waiting().collect::<Vec<ClassId>>() {
+            let Some(class) = self.classes.get(id) else { continue };
+            if class.eligible().iter().any(|slot| self.takes_tasks(*slot)) {
+                continue;
+            }
+            if class.avoided.is_empty() {
+                self.serve_in_quarantine(id, effects);
+            } else {
+                self.place_again(id);
+            }
+        }
+    }
+
+    /// Sends tasks of a class that only quarantined workers may run, so that they do not wait for the quarantine's end.
+    fn serve_in_quarantine(&mut self, id: ClassId, effects: &mut Outputs) {
+        let has_room = |worker: &PoolWorker| worker.is_open() && worker.in_flight() <= worker.nthreads() as usize;
+        for slot in self.classes.get(id).map_or_else(Vec::new, |class| class.eligible().to_vec()) {
+            while self.pool.get(slot).is_some_and(has_room)
+                && self.may_run_at(id, slot)
+                && let Some(task) = self.take_from_class(id)
+            {
+                self.assign(task, slot, effects);
+            }
+        }
+    }
+
+    /// Has the queued tasks of a class placed again.
+    fn place_again(&mut self, id: ClassId) {
+        let Some((queue, jobs)) = self.queue_mut(QueuedAt::Class(id)) else { return };
+        let queued = queue.drain(|task| is_queued(jobs, QueuedAt::Class(id), task));
+        self.classes.queue_changed(id);
+        queued.into_iter().for_each(|task| self.make_ready(task));
+    }
+
+    /// Has retries that wait for this worker, which has just begun to fail, look for a better one.
+    fn divert_retries(&mut self, slot: PoolSlot) {
+        let is_affected =
+            |class: &Class| !class.avoided.is_empty() && class.is_eligible(slot) && class.queue.len() <= DIVERTED_MAX;
+        let affected = self.classes.waiting().filter(|id| self.classes.get(*id).is_some_and(is_affected));
+        for id in affected.take(AVOIDED_MAX).collect::<Vec<ClassId>>() {
+            self.place_again(id);
+        }
+    }
+
+    /// Panics if the failures name a task or a worker that is gone, or if a task avoids workers without a failure.
+    pub(super) fn check_failures(&self) {
+        let Failures { by_task, streaks, quarantined } = &self.failures;
+        assert!(by_task.keys().all(|task| self.jobs.get(*task).is_some()), "a forgotten task has failures");
+        assert!(streaks.keys().all(|(_, worker)| self.pool.slot(*worker).is_some()), "a lost worker has a streak");
+        let marked = self.pool.iter().filter(|(_, worker)| worker.is_quarantined).map(|(slot, _)| slot);
+        let mut marked: Vec<PoolSlot> = marked.collect();
+        marked.sort_unstable();
+        assert!(marked.iter().eq(quarantined.keys()), "the quarantined workers are listed wrongly");
+        for (id, job) in self.jobs.iter() {
+            for (index, record) in job.iter() {
+                let avoids = self.classes.get(record.class).is_some_and(|class| !class.avoided.is_empty());
+                let task = TaskId::new(id, index);
+                assert!(!avoids || by_task.contains_key(&task), "{task} avoids workers and has not failed");
+            }
+        }
+    }
+}

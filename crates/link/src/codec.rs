@@ -1,0 +1,79 @@
+//! The encoding of a link's messages, which depends on the protocol that both ends speak.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use starling_core::protocol::{Envelope, V11};
+use starling_runtime::message::append;
+
+/// Appends a message to a frame. Appends nothing if the peer's protocol lacks the message.
+pub struct Encoding<M>(pub(crate) fn(M, &mut Vec<u8>) -> postcard::Result<()>);
+
+/// Reads the first message of some bytes, and returns it with the rest.
+pub struct Decoding<M>(pub(crate) Decode<M>);
+
+type Decode<M> = fn(&[u8]) -> postcard::Result<(M, &[u8])>;
+
+impl<M: Serialize> Encoding<M> {
+    /// The encoding of a type that is the same in all protocols.
+    pub fn plain() -> Encoding<M> {
+        Encoding(|message, frame| append(&message, frame))
+    }
+}
+
+impl<M: Envelope<V10: Serialize> + Serialize> Encoding<M> {
+    /// The encoding of an envelope on a link of this protocol.
+    pub fn of_protocol(protocol: u32) -> Encoding<M> {
+        if protocol >= V11 {
+            return Encoding::plain();
+        }
+        Encoding(|message, frame| message.into_v10().map_or(Ok(()), |message| append(&message, frame)))
+    }
+}
+
+impl<M: DeserializeOwned> Decoding<M> {
+    /// The decoding of a type that is the same in all protocols.
+    pub fn plain() -> Decoding<M> {
+        Decoding(|bytes| postcard::take_from_bytes(bytes))
+    }
+}
+
+impl<M: Envelope<V10: DeserializeOwned> + DeserializeOwned> Decoding<M> {
+    /// The decoding of an envelope on a link of this protocol.
+    pub fn of_protocol(protocol: u32) -> Decoding<M> {
+        if protocol >= V11 {
+            return Decoding::plain();
+        }
+        Decoding(|bytes| postcard::take_from_bytes(bytes).map(|(message, rest)| (M::from_v10(message), rest)))
+    }
+
+    /// Reads the first message of these bytes.
+    pub fn first(&self, bytes: &[u8]) -> postcard::Result<M> {
+        (self.0)(bytes).map(|(message, _)| message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_core::ids::JobId;
+    use starling_core::protocol::ClientMessage;
+    use starling_core::wire::FromClient;
+
+    use super::*;
+
+    fn encoded(message: ClientMessage, protocol: u32) -> Vec<u8> {
+        let mut frame = Vec::new();
+        (Encoding::of_protocol(protocol).0)(message, &mut frame).unwrap();
+        frame
+    }
+
+    #[test]
+    fn a_peer_of_protocol_10_gets_the_released_bytes_or_none() {
+        let cancel = ClientMessage::CancelAnyJob { token: 1, job: JobId(2) };
+        assert_eq!(encoded(cancel.clone(), 10), postcard::to_stdvec(&FromClient::cancel_any_job(1, JobId(2))).unwrap());
+        for protocol in [10, V11] {
+            assert_eq!(Decoding::of_protocol(protocol).first(&encoded(cancel.clone(), protocol)), Ok(cancel.clone()));
+        }
+        let fire = ClientMessage::FireAndForget { tasks: Vec::new() };
+        assert!(encoded(fire.clone(), 10).is_empty() && !encoded(fire, V11).is_empty());
+    }
+}
