@@ -188,3 +188,43 @@ async fn a_service_stops_if_its_ticket_was_revoked_while_it_was_cut_off() {
     let stopped = within(service.stopped()).await.to_string();
     assert!(stopped.contains("the ticket was revoked"), "{stopped}");
 }
+
+#[task(crate = starling_runtime)]
+fn copy_once_there(from: std::path::PathBuf, to: std::path::PathBuf) -> u64 {
+    loop {
+        match std::fs::copy(&from, &to) {
+            Ok(nbytes) => return nbytes,
+            Err(_) => std::thread::sleep(Duration::from_millis(10)),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fired_task_outlives_a_program_that_ends_at_once() {
+    let (node, folder) = (first(&ClusterSecret::generate()).await, tempfile::tempdir().unwrap());
+    for name in ["shutdown", "drop"] {
+        let (from, to) = (folder.path().join(name), folder.path().join(format!("{name}-copy")));
+        let (ticket, call) = (ticket(&node, TicketRole::Client), copy_once_there::task(from.clone(), to.clone()));
+        let program = async move {
+            let cluster = connect(&ticket).await;
+            cluster.fire_and_forget(cluster.submit(call)).unwrap();
+            if name == "shutdown" {
+                cluster.shutdown().await;
+            }
+        };
+        let running = std::thread::spawn(move || tokio::runtime::Runtime::new().unwrap().block_on(program));
+        tokio::task::spawn_blocking(move || running.join().unwrap()).await.unwrap();
+        let observer = connect(&self::ticket(&node, TicketRole::Client)).await;
+        let is_abandoned = async || observer.jobs().await.unwrap().iter().any(|job| !job.has_client);
+        for expected in [true, false] {
+            within(async {
+                while is_abandoned().await != expected {
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+            })
+            .await;
+            std::fs::write(&from, name).unwrap();
+        }
+        assert!(to.exists(), "{name}");
+    }
+}

@@ -33,12 +33,13 @@ def main() -> None:
             return
         releases = {file.parent.name: file.read_text().splitlines() for file in HERE.glob("releases/*/rust-api.txt")}
         found = [f"since {name}, {each}" for name, lines in releases.items() for each in breaks(lines, workspace)]
+        found += new_exhaustive_types([line for lines in releases.values() for line in lines], workspace)
     except UnusableJsonError as error:
         sys.exit(f"error: {error}")
     if not releases:
         sys.exit("error: no release has a rust-api.txt")
     if found:
-        sys.exit("\n".join([*found, f"error: {len(found)} changes of the Rust API may break released programs"]))
+        sys.exit("\n".join([*found, f"error: {len(found)} changes of the Rust API may break released programs, or later ones"]))
     print(f"the Rust API keeps all {sum(map(len, releases.values()))} lines of {', '.join(releases)}")
 
 
@@ -66,6 +67,17 @@ def breaks(released: list[str], workspace: Workspace) -> Iterator[str]:
             if not any(implies(each, fact) for each in present[subject]):
                 similar = sorted(each for each in present[subject] if not arrow and " => " not in each)
                 yield f"{subject}\n    was: {fact}" + "".join(f"\n    now: {each}" for each in similar or ["gone"])
+
+
+def new_exhaustive_types(released: list[str], workspace: Workspace) -> Iterator[str]:
+    """Describes each type that no release has, and that could never get another variant or field."""
+    names = {line.partition(": ")[0] for line in released}
+    api = Api(workspace)
+    for item, paths in api.paths.items():
+        if item.kind not in ("enum", "struct") or not paths or names.intersection([*paths, f"~{item.name}"]):
+            continue
+        if item.is_exhaustive if item.kind == "enum" else fields(item)[1] not in ("", "unit"):
+            yield f"{api.name_of(item)}\n    is new, and needs #[non_exhaustive]"
 
 
 def implies(present: str, released: str) -> bool:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from rust_api import ROOT, breaks, snapshot
+from rust_api import ROOT, breaks, new_exhaustive_types, snapshot
 from rustdoc_json import UnusableJsonError, Workspace
 
 OUTER = """
@@ -112,6 +112,20 @@ def test_a_break_is_reported_for_its_item(change: str, released: list[str], tmp_
 @pytest.mark.parametrize("change", COMPATIBLE)
 def test_a_compatible_change_passes(change: str, released: list[str], tmp_path: Path) -> None:
     assert list(breaks(released, document(tmp_path, COMPATIBLE[change]))) == []
+
+
+def test_a_new_type_that_could_not_grow_is_reported(released: list[str], tmp_path: Path) -> None:
+    added = """
+    pub enum Fixed { Only }
+    pub struct Literal { pub size: u8 }
+    #[non_exhaustive] pub enum Growing { Only }
+    #[non_exhaustive] pub struct Marked { pub size: u8 }
+    pub struct Opaque(u8);
+    pub enum Unexported { Only }
+    """
+    exported = ", connect, Fixed, Growing, Literal, Marked, Opaque}"
+    workspace = document(tmp_path, {"pub fn internal() {}": added, ", connect}": exported})
+    assert {report.splitlines()[0] for report in new_exhaustive_types(released, workspace)} == {"Fixed", "Literal"}
 
 
 def test_an_unknown_format_version_is_an_error(tmp_path: Path) -> None:

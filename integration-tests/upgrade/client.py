@@ -6,6 +6,7 @@ file runs with the Python packages of both builds.
 
 import hashlib
 import json
+import os
 import sys
 import tempfile
 import threading
@@ -13,7 +14,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from starling import Client, Lock
+from starling import Client, Lock, fire_and_forget
 
 LARGE_BYTES = 300_000
 """Large enough for shared memory, and for several frames of a stream."""
@@ -51,6 +52,19 @@ def compute(client, has_ended):
     return rounds
 
 
+def touch_after(gate, path):
+    while not Path(gate).exists():
+        time.sleep(0.05)
+    Path(path).touch()
+
+
+def end_process_once(path):
+    if not Path(path).exists():
+        Path(path).touch()
+        os._exit(1)
+    return "again"
+
+
 class Echo:
     def echo(self, value):
         return value
@@ -71,6 +85,17 @@ class Checks:
         assert list(client.run(digest, b"run", workers=[new]).values()) == [digest(b"run")]
         with Lock("exchange"):
             assert client.submit(Echo, actor=True, workers=new).result().echo(new).result() == new
+
+    def converted(self, worker):
+        """Sends a weight, and has a process end under its task. Both messages differ between protocols 10 and 11."""
+        self.client.set_weight(2)
+        with tempfile.TemporaryDirectory() as folder:
+            assert self.client.submit(end_process_once, f"{folder}/ended", workers=worker).result() == "again"
+
+    def fire(self, gate, path):
+        """Fires and forgets a task from a client that closes at once."""
+        with Client(sys.argv[1], set_as_default=False) as other:
+            fire_and_forget(other.submit(touch_after, gate, path))
 
     def sql(self):
         """The sum of a column, which needs built-in tasks of DataFusion, or the text of the error."""

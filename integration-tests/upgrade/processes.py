@@ -77,6 +77,9 @@ class Cluster:
         self.processes.append(process)
         return process, log
 
+    def log(self, name, build):
+        return (self.home / f"{name}-{build.protocol}.log").read_text()
+
     def command(self, build, *arguments):
         """The output of a subcommand of `node`, whatever its exit code."""
         command = [build.program, *arguments, "--join", self.address]

@@ -20,6 +20,7 @@ def upgrade(cluster, name, new):
     workers = sorted(cluster.workers(), key=lambda worker: worker != name)
     for client in cluster.clients:
         client.ask("exchange", *workers)
+        client.ask("converted", workers[0])
     for each in cluster.nodes.values():
         each.check()
 
@@ -29,6 +30,17 @@ def is_whole(cluster, build):
     voters = sum(node.role != "worker" for node in cluster.nodes.values())
     live = sum(voter["is_live"] for voter in status.get("voters", ()))
     return status.get("leader") and live == voters and len(status["members"]) == len(cluster.nodes)
+
+
+def assert_reports_arrive(cluster, build):
+    """The shares of jobs and the demand for workers, whose messages differ between protocols 10 and 11."""
+    if build.has_command("top"):
+        assert cluster.command(build, "top", "--lines", "1")
+    scaled = cluster.home / f"scaled-{build.protocol}"
+    options = ["--join", cluster.address, "--minimum", "1", "--up", f"touch {scaled}", "--down", "true"]
+    process, _ = cluster.spawn("autoscale", build, [build.program, "autoscale", *options])
+    wait_for("decision of the autoscaler", scaled.exists)
+    process.kill()
 
 
 def assert_doctor_names_protocols(cluster, old, new):
@@ -62,6 +74,9 @@ def workers_then_the_pinned_scheduler(cluster, old, new):
     if new.has_command("sql") and not old.has_command("sql"):
         answer = client.ask("sql")
         assert "the cluster does not know starling_" in str(answer), answer
+    assert_reports_arrive(cluster, new)
+    client.ask("fire", "no-gate", "cancelled")
+    assert "upgrade the scheduler" in cluster.log("client", new)
     upgrade(cluster, "scheduler", new)
     if new.has_command("sql"):
         answer = client.ask("sql")
@@ -89,6 +104,13 @@ def a_task_that_the_worker_lacks_fails_with_its_name(cluster, old, new):
     if new.has_command("sql") and not old.has_command("sql"):
         answer = str(client.ask("sql"))
         assert re.search(r"task starling_\w+::.* is not in the nodes' program", answer), answer
+    assert_reports_arrive(cluster, old)
+    cluster.connect(old).ask("converted", "local")
+    # The ledger gets no entry that an old node could not read, and the task runs all the same.
+    client.ask("fire", "gate", "fired")
+    wait_for("warning", lambda: f"speaks protocol {old.protocol}: upgrade it" in cluster.log("scheduler", new))
+    (cluster.home / "gate").touch()
+    wait_for("end of the fired task", (cluster.home / "fired").exists)
     upgrade(cluster, "local", new)
 
 

@@ -187,7 +187,6 @@ pub(super) fn pieces(tasks: impl Iterator<Item = TaskSpec>) -> impl Iterator<Ite
 mod tests {
     use starling_core::failure::FailureCause;
     use starling_core::ids::{KindId, TaskId};
-    use starling_core::protocol::ClientMessage::{self, Released};
     use starling_core::spec::TaskOptions;
 
     use super::*;

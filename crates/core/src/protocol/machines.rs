@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{ClientId, WorkerId};
+use crate::ids::{ClientId, Time, WorkerId};
 use crate::ledger::{KeptEntry, KeptLabels};
+use crate::record::Ending;
 use crate::share::Weight;
 use crate::wire::WorkerInfo;
 use crate::worker::{self, PinChange};
@@ -60,6 +61,15 @@ pub enum Input {
         was_proposed: bool,
     },
     OfProtocol(u32),
+}
+
+/// An item of a recording.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum InputItem {
+    /// The scheduler received this input at this time.
+    Input(Time, Input),
+    /// The recording ended at this time.
+    Ended(Time, Ending),
 }
 
 /// The outputs of the scheduler, in order. The caller groups messages by receiver and sends each group as a batch.

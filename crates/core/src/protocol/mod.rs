@@ -24,7 +24,7 @@ mod tests;
 mod v10;
 
 pub use self::ledger::{LedgerEntry, LedgerState};
-pub use self::machines::{Input, Outputs, WorkerEffect, WorkerEffects, WorkerEvent};
+pub use self::machines::{Input, InputItem, Outputs, WorkerEffect, WorkerEffects, WorkerEvent};
 pub use self::messages::{ClientMessage, ClientReply, WorkerMessage, WorkerOrder};
 
 /// The first protocol whose links carry envelopes.

@@ -31,7 +31,7 @@ use smallvec::SmallVec;
 
 use crate::fixed::FixedMap;
 use crate::ids::{Attempt, ClientId, JobId, KindId, TaskId, Term, Time, WorkerId};
-use crate::protocol::{ClientMessage, Envelope, Input, WorkerMessage};
+use crate::protocol::{ClientMessage, Envelope, Input, InputItem, WorkerMessage};
 use crate::scheduler::{Config, Event, Scheduler};
 use crate::spec::{TaskOptions, TaskSpec};
 use crate::wire::{FromClient, FromWorker, INLINE_RESULT_BYTES_MAX, KindInfo, PROTOCOL_VERSION};
@@ -113,14 +113,6 @@ pub enum Item {
     /// The scheduler received this event at this time.
     Event(Time, Event),
     /// The record ended at this time.
-    Ended(Time, Ending),
-}
-
-/// As [`Item`], in the current protocol.
-#[doc(hidden)]
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum InputItem {
-    Input(Time, Input),
     Ended(Time, Ending),
 }
 

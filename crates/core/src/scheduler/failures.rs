@@ -7,7 +7,7 @@
 //! row it is therefore *quarantined*: it gets no tasks for a time that doubles with each further failure. If other
 //! workers complete those tasks, it is named in a warning. Neither happens if the function fails on other workers too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -19,7 +19,7 @@ use crate::protocol::{ClientReply, Outputs};
 
 use super::board::Board;
 use super::classes::{Class, ClassId};
-use super::pool::{PoolSlot, PoolWorker};
+use super::pool::{PoolSlot, PoolWorker, WorkerPool, WorkerRoom};
 use super::record::QueuedAt;
 use super::transitions::is_queued;
 
@@ -33,10 +33,10 @@ const QUARANTINE_US: (u64, u64) = (1_000_000, 30_000_000);
 /// The largest number of workers that are remembered for one task, and that are avoided for other tasks' failures.
 const AVOIDED_MAX: usize = 16;
 
-/// The length up to which a queue of retries is placed again when one of its workers begins to fail.
+/// The length up to which a queue of retries is placed again when the suspects change.
 const DIVERTED_MAX: usize = 256;
 
-/// The largest number of streaks. Beyond it, an arbitrary one is forgotten.
+/// The largest number of streaks, and of flaky functions. Beyond it, an arbitrary one is forgotten.
 const STREAKS_MAX: usize = 10_000;
 
 /// The largest number of characters of an error in a warning.
@@ -51,6 +51,9 @@ pub(super) struct Failures {
     by_task: FixedMap<TaskId, Workers>,
     /// The workers on which the last task of a label or function has failed.
     streaks: BTreeMap<(KindId, WorkerId), Streak>,
+    /// The labels and functions whose tasks one worker has both failed and completed, until a worker without a streak
+    /// completes one at the first attempt. Their streaks say nothing about workers.
+    flaky: BTreeSet<KindId>,
     /// All and only the quarantined workers, each with the end of its quarantine.
     quarantined: BTreeMap<PoolSlot, Time>,
 }
@@ -115,7 +118,8 @@ impl Board {
             self.blame_function(kind);
         }
         if is_new {
-            self.divert_retries(slot);
+            // Retries that wait for this worker look for a better one.
+            self.place_retries_again(|_, class| class.is_eligible(slot));
             if self.failures.streaks.len() >= STREAKS_MAX {
                 self.failures.streaks.pop_first();
             }
@@ -124,6 +128,7 @@ impl Board {
         streak.last_error = cause.to_string().chars().take(ERROR_CHARS_MAX).collect();
         streak.retried = streak.retried.saturating_add(is_retried.into());
         if let Some(doublings) = streak.retried.checked_sub(STREAK_MIN).filter(|_| is_retried)
+            && !self.failures.flaky.contains(&kind)
             && self.can_run_without(task, &[worker])
         {
             self.quarantine(slot, (QUARANTINE_US.0 << doublings.min(16)).min(QUARANTINE_US.1), effects);
@@ -132,15 +137,21 @@ impl Board {
 
     /// Records that a worker has completed a task, and warns of workers that keep failing such tasks.
     pub(super) fn note_completion(&mut self, task: TaskId, slot: PoolSlot, effects: &mut Outputs) {
-        if self.failures.streaks.is_empty() {
+        if self.failures.streaks.is_empty() && self.failures.flaky.is_empty() {
             return;
         }
         let Some((kind, worker)) = self.streak_key(task, slot) else { return };
         if self.failures.streaks.remove(&(kind, worker)).is_some() {
             self.end_quarantine(slot);
+            if self.failures.flaky.insert(kind) && self.failures.flaky.len() > STREAKS_MAX {
+                self.failures.flaky.pop_first();
+            }
             return self.blame_function(kind);
         }
         let failed_on = self.failures.by_task.get(&task).cloned().unwrap_or_default();
+        if failed_on.is_empty() {
+            self.failures.flaky.remove(&kind);
+        }
         let mut broken = Vec::new();
         for (suspect, streak) in self.failures.streaks_of(kind).take(AVOIDED_MAX) {
             streak.works_elsewhere |= failed_on.is_empty();
@@ -196,7 +207,9 @@ impl Board {
         let mut failed_on = self.failures.by_task.get(&task).cloned().unwrap_or_default();
         failed_on.retain(|worker| self.pool.slot(*worker).is_some());
         let mut suspects = failed_on.clone();
-        suspects.extend(self.failures.streaks_of(kind).map(|(worker, _)| worker).take(AVOIDED_MAX));
+        if !self.failures.flaky.contains(&kind) {
+            suspects.extend(self.failures.streaks_of(kind).map(|(worker, _)| worker).take(AVOIDED_MAX));
+        }
         let latest = &failed_on[failed_on.len().saturating_sub(1)..];
         let choices = [&suspects[..], &failed_on[..], latest];
         if let Some(avoided) = choices.into_iter().find(|avoided| self.can_run_without(task, avoided)) {
@@ -269,6 +282,13 @@ impl Board {
         for slot in over.map(|(slot, _)| *slot).collect::<Vec<_>>() {
             self.end_quarantine(slot);
         }
+        // A worker may have ceased to be a suspect while retries avoid it.
+        self.place_retries_again(|pool, class| {
+            let is_idle = |id: &WorkerId| {
+                pool.slot(*id).and_then(|slot| pool.get(slot)).is_some_and(|it| it.room() == WorkerRoom::Idle)
+            };
+            class.avoided.len() > 1 && class.avoided.iter().any(is_idle)
+        });
         for id in self.classes.waiting().collect::<Vec<ClassId>>() {
             let Some(class) = self.classes.get(id) else { continue };
             if class.eligible().iter().any(|slot| self.takes_tasks(*slot)) {
@@ -303,11 +323,12 @@ impl Board {
         queued.into_iter().for_each(|task| self.make_ready(task));
     }
 
-    /// Has retries that wait for this worker, which has just begun to fail, look for a better one.
-    fn divert_retries(&mut self, slot: PoolSlot) {
-        let is_affected =
-            |class: &Class| !class.avoided.is_empty() && class.is_eligible(slot) && class.queue.len() <= DIVERTED_MAX;
-        let affected = self.classes.waiting().filter(|id| self.classes.get(*id).is_some_and(is_affected));
+    /// Has the queued retries of some classes placed again, as far as that is cheap.
+    fn place_retries_again(&mut self, is_affected: impl Fn(&WorkerPool, &Class) -> bool) {
+        let is_meant = |class: &Class| {
+            !class.avoided.is_empty() && class.queue.len() <= DIVERTED_MAX && is_affected(&self.pool, class)
+        };
+        let affected = self.classes.waiting().filter(|id| self.classes.get(*id).is_some_and(is_meant));
         for id in affected.take(AVOIDED_MAX).collect::<Vec<ClassId>>() {
             self.place_again(id);
         }
@@ -315,7 +336,7 @@ impl Board {
 
     /// Panics if the failures name a task or a worker that is gone, or if a task avoids workers without a failure.
     pub(super) fn check_failures(&self) {
-        let Failures { by_task, streaks, quarantined } = &self.failures;
+        let Failures { by_task, streaks, quarantined, .. } = &self.failures;
         assert!(by_task.keys().all(|task| self.jobs.get(*task).is_some()), "a forgotten task has failures");
         assert!(streaks.keys().all(|(_, worker)| self.pool.slot(*worker).is_some()), "a lost worker has a streak");
         let marked = self.pool.iter().filter(|(_, worker)| worker.is_quarantined).map(|(slot, _)| slot);

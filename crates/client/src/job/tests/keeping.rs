@@ -409,7 +409,7 @@ async fn publishing_waits_until_the_tasks_are_known_and_asks_for_them_in_their_o
     let FromClient::Keep { token, ref name, job: JOB, ref wanted } = message else { panic!("{message:?}") };
     assert_eq!((name, wanted), (&KeptName::DataSet("x".to_owned()), &vec![1, 0]));
     // The request has no answer, so it is sent once more over another link.
-    client.lock().queue.push_back(Queued::Message(message.clone()));
+    client.lock().queue.push_back(Queued::Message(message.clone().into()));
     super::resume(&client, Vec::new());
     assert_eq!(queued_messages(&client), [message]);
     done(&client, token, "data set x is kept already: forget it first");

@@ -138,7 +138,8 @@ fn tasks_that_fail_on_every_worker_blame_none_and_idle_none() {
         env.submit((0..100).map(|index| retried(index, retries)).collect());
         let (_, steps) = run(&mut env, 4, |_, attempt| attempt <= failing_attempts);
         assert_eq!(env.scheduler.counts().get(state), 100);
-        assert!(steps <= 40 && env.warnings.is_empty(), "{steps} steps: {:?}", env.warnings);
+        // Each worker would need 25 steps for its part.
+        assert!(steps <= 32 && env.warnings.is_empty(), "{steps} steps: {:?}", env.warnings);
     }
 }
 
