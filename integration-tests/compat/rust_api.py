@@ -39,7 +39,7 @@ def main() -> None:
     if not releases:
         sys.exit("error: no release has a rust-api.txt")
     if found:
-        sys.exit("\n".join([*found, f"error: {len(found)} changes of the Rust API may break released programs, or later ones"]))
+        sys.exit("\n".join([*found, f"error: {len(found)} changes of the Rust API may break programs"]))
     print(f"the Rust API keeps all {sum(map(len, releases.values()))} lines of {', '.join(releases)}")
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 import warnings
 from collections.abc import Iterator
@@ -34,7 +35,8 @@ def load(number: int, fault: str = "raise") -> int:
 
 def test_one_retry_is_enough_and_the_worker_is_named(cluster: Client, nodes: Nodes) -> None:
     with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
+        warnings.simplefilter("ignore")
+        warnings.simplefilter("always", RuntimeWarning)
         # The broken worker may start too slowly to get many tasks of the first rounds.
         for start in range(0, 1_000, 40):
             numbers = list(range(start, start + 40))
@@ -42,7 +44,7 @@ def test_one_retry_is_enough_and_the_worker_is_named(cluster: Client, nodes: Nod
             if caught:
                 break
     [text] = [str(warning.message) for warning in caught]
-    assert text.startswith("worker broken ") and "tasks of load" in text and "the data is not mounted" in text
+    assert re.fullmatch(r"worker broken .* tasks of load .*the data is not mounted", text)
     until(lambda: "worker broken " in (nodes.folder / "scheduler.log").read_text())
 
 
