@@ -29,8 +29,14 @@ pub(crate) fn check_threads<'a>(
     Ok(())
 }
 
-/// Fails if a worker may not run a task that the scheduler has assigned to it.
-pub(crate) fn check_assignment(scheduler: &Scheduler, worker: WorkerId, assignment: &Assignment) -> Result<(), String> {
+/// Fails if a worker may not run a task that the scheduler has assigned to it. A task that `has_failed` before
+/// leaves the workers that it only prefers.
+pub(crate) fn check_assignment(
+    scheduler: &Scheduler,
+    worker: WorkerId,
+    assignment: &Assignment,
+    has_failed: bool,
+) -> Result<(), String> {
     let Some(requirements) = assignment.requirements.as_deref() else { return Ok(()) };
     let task = assignment.task;
     let Some(view) = scheduler.worker(worker) else { return Err(format!("{task} was assigned to an unknown worker")) };
@@ -41,7 +47,8 @@ pub(crate) fn check_assignment(scheduler: &Scheduler, worker: WorkerId, assignme
         return Ok(());
     }
     let could_run = |info: &WorkerInfo| is_named(info, requirements) && has_resources(&info.resources, requirements);
-    if requirements.allow_other_workers && !scheduler.workers().iter().any(|view| could_run(&view.info)) {
+    if requirements.allow_other_workers && (has_failed || !scheduler.workers().iter().any(|view| could_run(&view.info)))
+    {
         return Ok(());
     }
     Err(format!("{task} is restricted to {:?} and was assigned to {}", requirements.workers, view.info.name))

@@ -88,6 +88,8 @@ pub struct SimCluster {
     /// Values that a client has put into stores without telling the scheduler yet.
     pub(crate) orphans: BTreeSet<TaskId>,
     cancel_requests: CancelRequests,
+    /// The tasks of which a worker has reported a failure.
+    failed: BTreeSet<TaskId>,
     pub(crate) leaving: LeavingWorkers,
     pub(crate) acknowledged: Acknowledged,
     pub(crate) attempts: OneAttempt,
@@ -129,6 +131,7 @@ impl SimCluster {
             runs: BTreeMap::new(),
             orphans: BTreeSet::new(),
             cancel_requests: CancelRequests::new(),
+            failed: BTreeSet::new(),
             leaving: LeavingWorkers::default(),
             acknowledged: Acknowledged::default(),
             attempts: OneAttempt::default(),

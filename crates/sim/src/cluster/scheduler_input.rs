@@ -51,6 +51,9 @@ impl SimCluster {
             |task| node.is_none_or(|node| node.registration != Some(worker) || node.store.contains_key(&task));
         self.acknowledged.hear_worker(worker, &message, is_there);
         self.attempts.hear(worker, &message);
+        if let FromWorker::Failed { task, .. } = &message {
+            self.failed.insert(*task);
+        }
         let is_there_for_scheduler = |cluster: &SimCluster, task| cluster.scheduler.who_has(task).contains(&worker);
         match &message {
             FromWorker::Finished { task, attempt, inline, .. } => {

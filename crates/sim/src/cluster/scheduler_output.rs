@@ -30,7 +30,12 @@ impl SimCluster {
             self.report.count(name_to_worker(&message));
             match &message {
                 ToWorker::Compute(assignment) => {
-                    resources::check_assignment(&self.scheduler, worker, assignment)?;
+                    resources::check_assignment(
+                        &self.scheduler,
+                        worker,
+                        assignment,
+                        self.failed.contains(&assignment.task),
+                    )?;
                     self.attempts.assign(assignment.task, worker);
                 }
                 ToWorker::Free { task, .. } => {
