@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use starling_core::ids::Time;
+use starling_core::protocol::Input;
 use starling_core::record::{Encoder, Ending, Header, MAGIC};
 use starling_core::scheduler::Event;
 
@@ -143,6 +144,15 @@ impl Recorder {
     /// Records that `event` comes to the scheduler at `now`. Takes the time to encode the event, and never waits for
     /// the disk. Does nothing after the end of the recording.
     pub fn record(&self, now: Time, event: &Event) {
+        self.record_with(now, |encoder| encoder.record(now, event));
+    }
+
+    /// As [`Recorder::record`], in the current protocol.
+    pub fn record_input(&self, now: Time, input: &Input) {
+        self.record_with(now, |encoder| encoder.record_input(now, input));
+    }
+
+    fn record_with(&self, now: Time, encode: impl FnOnce(&mut Encoder) -> Option<Ending>) {
         let shared = &*self.shared;
         let mut encoder = shared.lock();
         let before = encoder.pending_bytes();
@@ -150,7 +160,7 @@ impl Recorder {
             encoder.end(now, Ending::FellBehind);
             Some(Ending::FellBehind)
         } else {
-            encoder.record(now, event)
+            encode(&mut encoder)
         };
         let is_much = before < WRITE_BYTES && encoder.pending_bytes() >= WRITE_BYTES;
         drop(encoder);

@@ -7,8 +7,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use starling_core::ids::{TaskId, Time};
+use starling_core::protocol::{Input, InputItem};
 use starling_core::record::replay::Replay;
-use starling_core::record::{Ending, Header, Item, ReadError, Reader};
+use starling_core::record::{Ending, Header, ReadError, Reader};
 use starling_core::scheduler::TaskState;
 
 use super::CliError;
@@ -64,7 +65,7 @@ fn print_summary(reader: Reader<impl io::Read>, out: &mut impl Write) -> io::Res
     let header = reader.header().clone();
     let mut replay = Replay::new(&header);
     let end = for_each_event(reader, |now, event| {
-        replay.step(now, event);
+        replay.step_input(now, event);
         Ok(())
     })?;
     write_summary(out, &header, &mut replay, &end)?;
@@ -80,7 +81,7 @@ fn print_task_history(
     let mut replay = Replay::new(reader.header()).watching(task);
     let mut is_known = false;
     let end = for_each_event(reader, |now, event| {
-        let Some(moment) = replay.step(now, event) else { return Ok(()) };
+        let Some(moment) = replay.step_input(now, event) else { return Ok(()) };
         if !is_known {
             is_known = true;
             match replay.kind_name() {
@@ -102,13 +103,13 @@ fn print_task_history(
 
 /// Calls `step` with each event, until the record ends or cannot be read.
 fn for_each_event(
-    reader: Reader<impl io::Read>,
-    mut step: impl FnMut(Time, starling_core::scheduler::Event) -> io::Result<()>,
+    mut reader: Reader<impl io::Read>,
+    mut step: impl FnMut(Time, Input) -> io::Result<()>,
 ) -> io::Result<RecordEnd> {
-    for item in reader {
+    while let Some(item) = reader.next_input() {
         match item {
-            Ok(Item::Event(now, event)) => step(now, event)?,
-            Ok(Item::Ended(_, ending)) => return Ok(RecordEnd::Recorded(ending)),
+            Ok(InputItem::Input(now, event)) => step(now, event)?,
+            Ok(InputItem::Ended(_, ending)) => return Ok(RecordEnd::Recorded(ending)),
             Err(error) => return Ok(RecordEnd::Error(error)),
         }
     }

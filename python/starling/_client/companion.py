@@ -22,6 +22,8 @@ from starling._protocol import wire
 from starling._protocol.wire import Connection
 
 _END_SECONDS = 10.0
+_HAND_OVER_SECONDS = 60.0
+"""The longest time that the companion waits for the cluster to take fire-and-forget tasks."""
 _LOG = "error,openraft=off,starling_runtime=warn,starling_pyhost=warn"
 """What the companion writes into the program's terminal, unless `STARLING_LOG` says otherwise. It leaves out that nodes
 join and leave, which those of a local cluster do at each start and end."""
@@ -132,7 +134,7 @@ class Companion:
         self.session.lose("this client was closed: create a new one")
         self.connection.close()
         try:
-            self._process.wait(_END_SECONDS)
+            self._process.wait(_END_SECONDS + _HAND_OVER_SECONDS * self.session.has_fired)
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()

@@ -56,6 +56,7 @@ ALLOCATOR: Final = 28
 LOANS: Final = 29
 EVENTS: Final = 32
 UNPIN: Final = 41
+WARNING: Final = 48
 # From a client to its host, and from a node to the process of an actor.
 INVOKE: Final = 40
 # From a slot to its node.
@@ -187,6 +188,13 @@ class Connection:
             self._has_room.clear()
             self.wake()
             self._has_room.wait()
+
+    def wait_until_written(self) -> None:
+        """Waits until the writer thread has written the queue."""
+        while (self._queue or self._writing.locked()) and not self._is_over:
+            self._has_room.clear()
+            self.wake()
+            self._has_room.wait(_RELEASE_INTERVAL)
 
     def _try_to_write(self, frame: bytes) -> bool:
         """Writes a small frame on this thread, unless it would wait or overtake others."""

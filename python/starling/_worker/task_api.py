@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from starling._client.session import Task
+from starling._client.session import Session, Task
 from starling.client import Client, get_client
 from starling.future import futures_of
 
@@ -20,7 +19,6 @@ class _Place(threading.local):
 
 
 _place = _Place()
-_wanted: set[Task] = set()
 
 
 def secede() -> None:
@@ -85,7 +83,8 @@ def worker_client(timeout: float | None = None, separate_thread: bool = True) ->
 def fire_and_forget(futures: Any) -> None:
     """Lets tasks run to their end, even if no future of them is left.
 
-    They still end with the program, or if a task has submitted them, with its process.
+    They go on after the client has closed or its process was killed, and their inputs are kept until then. Only a
+    cluster that this program has started ends with it. Failures are logged.
 
     Parameters
     ----------
@@ -98,6 +97,8 @@ def fire_and_forget(futures: Any) -> None:
     >>> Event("saved").wait()
     True
     """
+    by_session: dict[Session, list[Task]] = {}
     for future in futures_of(futures):
-        _wanted.add(future._task)
-        future._task.when_done(functools.partial(_wanted.discard, future._task))
+        by_session.setdefault(future._task._session, []).append(future._task)
+    for session, tasks in by_session.items():
+        session.fire_and_forget(tasks)

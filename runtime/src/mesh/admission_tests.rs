@@ -118,7 +118,9 @@ async fn a_listener_proves_nothing_to_one_that_has_not_proved_itself() {
     });
     let hello = AdmissionHello { version: PROTOCOL_BEFORE, plane: Plane::Control, secret: true, nonce: [7; 32] };
     write_hello(&mut near, &hello).await.unwrap();
-    write_message(&mut near, PROOF, &[0; 32]).await.unwrap();
+    let signature = Keyring::new(Some(ClusterSecret::generate())).sign(b"another statement");
+    let proof = postcard::to_stdvec(&Proof { grant: None, signature }).unwrap();
+    write_message(&mut near, PROOF, &[&[proof.len() as u8], proof.as_slice()].concat()).await.unwrap();
     let mut heard = Vec::new();
     near.read_to_end(&mut heard).await.unwrap();
     assert_eq!(heard.len(), HELLO_BYTES + 33);
@@ -180,5 +182,5 @@ fn the_listener_chooses_the_latest_protocol_of_both() {
     assert_eq!(answer(AdmissionHello { version: PROTOCOL_VERSION, ..own }, &full), PROTOCOL_VERSION);
     let earlier = AdmissionHello { nonce: [7; 32], ..own };
     assert_eq!(answer(earlier, &full), PROTOCOL_BEFORE);
-    assert_eq!(answer(earlier, &limited), PROTOCOL_VERSION, "the dialer learns that it is too old");
+    assert_eq!(answer(earlier, &limited), PROTOCOL_BEFORE);
 }
