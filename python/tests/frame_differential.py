@@ -1,119 +1,198 @@
-"""Runs random dask.dataframe programs on the engine, and compares with pandas: `frame_differential.py SEED COUNT`.
+"""Runs random dask.dataframe programs on the engine and as Python tasks: `frame_differential.py SEED COUNT`.
 
-A program that is native as a whole must equal pandas' result, with order and labels where they are promised. If
-Python's tasks run a part, it may also equal what these give alone, since Dask differs from pandas in places.
+Whatever a program observes must be the same for both: values, dtypes, labels, order and partitions. A program that is
+native as a whole must also have pandas' values. The one exception is "Dask differs": the engine has pandas' values,
+and the tasks do not.
 """
 
-import contextlib
+import random
+import shutil
 import sys
 import tempfile
 import warnings
 from collections import Counter
+from collections.abc import Iterable
+from itertools import groupby
 from pathlib import Path
+from typing import Any, NamedTuple
 
 import dask
-import numpy as np
-import pandas as pd
-from frame_programs import Generator, make_sources
+from dask.dataframe.dask_expr._shuffle import divisions_lru
+from frame_comparison import difference_from_pandas, strict_difference
+from frame_observations import STEPS, Context, Observation, Seen, choose_observations, compute
+from frame_programs import Generator, Program, evaluate
+from frame_sources import Sources, make_layouts, make_sources
 
 import starling
-from starling._frames.compare import difference
+from starling._frames.compute import outcomes
+
+MODES = {
+    "require": {"starling.native": "require", "starling.native-min-size": 0},
+    "on": {"starling.native": "on", "starling.native-min-size": 0},
+    "default": {"starling.native": "on", "starling.native-min-size": "8 MiB"},
+}
+TASKS = {"starling.native": "off", "dataframe.shuffle.method": "tasks"}
+SMALL_SOURCES = [
+    *["files"] * 6,
+    *["file", "pair", "many", "typed", "late"] * 3,
+    *["memory", "blocks", "persisted"] * 2,
+    *("csv", "hive", "filtered", "staged"),
+]
+LARGE_SOURCES = ["padded", "padded", "padded", "padded_many"]
+OUTCOMES = ["WRONG", "Dask differs", "fell back", "native", "declined", "refused by Dask"]
+"""A program counts as the first of these that one of its observations has."""
+SEEDS_PER_DATA_SET = 100
 
 
-def against_pandas(result, program):
-    expected = program.expected
-    if not program.has_column_order and expected.ndim == 2 and set(result) == set(expected):
-        expected = expected[list(result)]
-    if any("late" in line for line in program.lines):
-        # Integers stay integers if a filter drops the rows with blanks before the engine looks at them.
-        result, expected = with_floats(result), with_floats(expected)
-    return difference_in_order(result, expected, program) or misalignment(result, expected)
+class Verdict(NamedTuple):
+    outcome: str
+    kind: str = ""
+    details: str = ""
+    observation: str = ""
 
 
-def with_floats(data):
-    if not isinstance(data, (pd.DataFrame, pd.Series)):
-        return float(data) if isinstance(data, (int, np.integer)) else data
-    frame = pd.DataFrame(data).reset_index(drop=data.index.names == [None], allow_duplicates=True)
-    return frame.astype(dict.fromkeys(frame.select_dtypes("int64"), float))
+class Trial:
+    """Runs one program with both executors. They get the same expression, since Dask seeds its samples by names."""
 
+    def __init__(self, client: starling.Client, folder: Path, seed: int, program: Program, mode: str) -> None:
+        self.client, self.folder, self.seed, self.program = client, folder, seed, program
+        has_futures = any("persist" in line for line in program.lines)
+        self.engine = {"scheduler": client, **MODES[mode]}
+        self.tasks = {"scheduler": client if has_futures else "sync", **TASKS}
+        self.values: list[Any] = []
+        """The collections of the lines so far."""
 
-def misalignment(result, expected):
-    """Equal keys may still fail to find each other, if two indexes code a missing value differently."""
-    if not isinstance(getattr(expected, "index", None), pd.MultiIndex):
-        return None
-    # pandas does not look the keys up if both have them in the same order.
-    aligned = pd.Series(1, result.index) + pd.Series(1, expected.index[::-1])
-    return f"{aligned.isna().sum()} groups do not align with those of pandas" if aligned.hasnans else None
+    def run(self, frames: dict[str, Any]) -> Verdict:
+        verdicts = []
+        for line in self.program.lines:
+            if line in STEPS:
+                verdict, lazy = self.check(STEPS[line])
+                verdicts.append(verdict)
+            else:
+                lazy = self.build(line, frames)
+            if lazy is None:
+                verdicts.append(Verdict("refused by Dask"))
+                break
+            self.values.append(lazy)
+        else:
+            observations = choose_observations(lazy, random.Random(f"observations {self.seed}"))
+            verdicts += [self.check(observation)[0] for observation in observations]
+        return min(verdicts, key=lambda verdict: OUTCOMES.index(verdict.outcome))
 
-
-def difference_in_order(result, expected, program):
-    if not program.has_order or not isinstance(expected, (pd.DataFrame, pd.Series)):
-        return difference(result, expected)
-    frames = [
-        pd.DataFrame(it).reset_index(drop=not program.has_labels, allow_duplicates=True) for it in (result, expected)
-    ]
-    try:
-        pd.testing.assert_frame_equal(*frames)
-    except AssertionError as error:
-        return str(error)
-    return difference(result, expected)
-
-
-def by_tasks(lazy):
-    """None if Dask raises."""
-    with contextlib.suppress(Exception), dask.config.set({"scheduler": "sync", "starling.native": "off"}):
-        return lazy.compute()
-
-
-def check(client, program, frames):
-    """The outcome, and the details."""
-    try:
-        lazy = program.on_dask(frames)
-    except Exception:
-        return "refused by Dask", ""
-    with dask.config.set({"starling.native": "require"}):
+    def build(self, line: str, frames: dict[str, Any]) -> Any:
+        """None if Dask raises."""
         try:
-            plan = starling.explain(lazy)
-            if "engine:" not in plan:
-                return "declined", ""
-            result = lazy.compute(scheduler=client)
-        except starling.NativeError as error:
-            return ("refused by Dask", "") if by_tasks(lazy) is None else ("fell back", str(error))
+            with dask.config.set(self.tasks):
+                lazy = evaluate(line, self.values[-1] if self.values else None, frames)
+                return lazy if lazy.ndim >= 0 else None
+        except Exception:
+            return None
+
+    def observe(self, observation: Observation, lazy: Any, settings: dict[str, Any]) -> Seen | Exception:
+        # Neither executor may profit from the divisions that the other one has sampled.
+        divisions_lru.clear()
+        try:
+            with dask.config.set(settings):
+                return observation(lazy, Context(self.client, self.folder, random.Random(self.seed)))
         except Exception as error:
-            plan, result = "", error
-    by_python = {line for line in plan.splitlines() if line.startswith("Python:")}
-    if plan and by_python <= {"Python: FromPandas", "Python: FromPandas, Projection"}:
-        problem = against_pandas(result, program)
-        return ("WRONG", problem) if problem else ("native", "")
-    if not (problem := difference(result, program.expected) if plan else repr(result)):
-        return "mixed", ""
-    if (alone := by_tasks(lazy)) is None:
-        return "refused by Dask", ""
-    return ("mixed", "") if plan and not difference(result, alone) else ("WRONG", problem)
+            return error
+
+    def check(self, observation: Observation) -> tuple[Verdict, Any]:
+        """Observes the latest line. Also returns the collection that was stored, if any."""
+        before = outcomes.copy()
+        found = self.observe(observation, self.values[-1], self.engine)
+        counted = outcomes - before
+        if isinstance(found, starling.NativeError) and not counted["failed"] and observation not in STEPS.values():
+            return Verdict("declined"), None
+        expected = self.observe(observation, self.values[-1], self.tasks)
+        verdict = self.judge(found, expected, counted)._replace(observation=observation.__name__)
+        return verdict, next((each.stored for each in (found, expected) if isinstance(each, Seen)), None)
+
+    def judge(self, found: Seen | Exception, expected: Seen | Exception, counted: Counter[str]) -> Verdict:
+        if isinstance(found, Exception):
+            if isinstance(expected, Exception):
+                return Verdict("refused by Dask")
+            if not isinstance(found, starling.NativeError):
+                return Verdict("WRONG", "exception", repr(found))
+            return Verdict("fell back", details=str(found)) if counted["failed"] else Verdict("declined")
+        if counted["native"] and (problem := self.wrong_values(found)):
+            is_shared = isinstance(expected, Seen) and not strict_difference(found.shown, expected.shown)
+            return Verdict("WRONG", "values, as in the tasks" if is_shared else "values", problem)
+        if isinstance(expected, Exception):
+            return Verdict("refused by Dask")
+        if difference := strict_difference(found.shown, expected.shown):
+            return Verdict("Dask differs") if self.dask_differs() else Verdict("WRONG", *difference)
+        return Verdict("native" if counted["native"] else "fell back" if counted["failed"] else "declined")
+
+    def against_pandas(self, found: Any, line: int) -> str | None:
+        program = self.program
+        has_column_order = program.has_column_order or line < len(program.lines) - 1
+        has_late_blanks = any("late" in each for each in program.lines)
+        return difference_from_pandas(found, program.expected[line], has_column_order, has_late_blanks)
+
+    def wrong_values(self, found: Seen) -> str | None:
+        """If Python's tasks run a part, the values may be Dask's and not those of pandas."""
+        if found.whole is None or len(self.values) > len(self.program.expected):
+            return None
+        problem = self.against_pandas(found.whole, len(self.values) - 1)
+        return problem if problem and self.is_wholly_native() else None
+
+    def is_wholly_native(self) -> bool:
+        with dask.config.set(self.engine):
+            plan = starling.explain(self.values[-1])
+        by_python = {line for line in plan.splitlines() if line.startswith("Python:")}
+        return "engine:" in plan and by_python <= {"Python: FromPandas", "Python: FromPandas, Projection"}
+
+    def dask_differs(self) -> bool:
+        """True if only the engine has pandas' values, at the latest line for which pandas can tell."""
+        line = min(len(self.values), len(self.program.expected)) - 1
+
+        def has_values(settings: dict[str, Any]) -> bool | None:
+            seen = self.observe(compute, self.values[line], settings)
+            return not self.against_pandas(seen.whole, line) if isinstance(seen, Seen) else None
+
+        return has_values(self.tasks) is False and has_values(self.engine) is True
 
 
-def run(client, folder, seeds):
-    """Prints the programs that are wrong or fall back, and counts the outcomes."""
-    outcomes = Counter()
+def load_sources(client: starling.Client, folder: Path, seed: int) -> Sources:
+    with dask.config.set({"scheduler": client, **TASKS}):
+        frames, whole = make_sources(folder, seed)
+        more_frames, more_whole = make_layouts(folder, seed)
+        frames["persisted"], whole["persisted"] = frames["files"].persist(), whole["files"]
+    return frames | more_frames, whole | more_whole
+
+
+def run_seed(client: starling.Client, folder: Path, seed: int, sources: Sources) -> list[str]:
+    """Prints the program if it is wrong or falls back. Returns what it counts as."""
+    frames, whole = sources
+    mode = random.Random(f"mode {seed}").choice(["require", "require", "on", "on", "default"])
+    program = Generator(seed, whole, LARGE_SOURCES if mode == "default" else SMALL_SOURCES).generate()
+    verdict = Trial(client, folder, seed, program, mode).run(frames)
+    title = f"{verdict.outcome} ({verdict.kind})" if verdict.kind else verdict.outcome
+    if verdict.details:
+        heading = f"seed {seed}: {title}, mode {mode}, observation {verdict.observation}"
+        print(heading, *program.lines, " ".join(verdict.details.split())[:400], sep="\n  ", flush=True)
+    is_by_default = mode == "default" and verdict.outcome in ("native", "WRONG")
+    return [*{verdict.outcome, title}, *[f"{verdict.outcome} at default settings"] * is_by_default]
+
+
+def run(client: starling.Client, folder: Path, seeds: Iterable[int]) -> Counter[str]:
+    """Counts the `OUTCOMES`, and also the kinds of wrong results. "native" means that the engine ran, and was right."""
+    counts: Counter[str] = Counter()
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
-        for seed in seeds:
-            if not (data := folder / str(seed // 100)).exists():
-                data.mkdir()
-                frames, whole = make_sources(data, seed // 100)
-            program = Generator(seed, whole).generate()
-            outcome, details = check(client, program, frames)
-            outcomes[outcome] += 1
-            if details:
-                print(
-                    f"seed {seed}: {outcome}", *program.lines, " ".join(details.split())[:400], sep="\n  ", flush=True
-                )
-    return outcomes
+        for number, batch in groupby(seeds, lambda seed: seed // SEEDS_PER_DATA_SET):
+            (data := folder / str(number)).mkdir()
+            sources = load_sources(client, data, number)
+            for seed in batch:
+                counts.update(run_seed(client, data, seed, sources))
+            shutil.rmtree(data)
+    return counts
 
 
 if __name__ == "__main__":
     first, count = map(int, sys.argv[1:])
     with starling.Client(n_workers=2, threads_per_worker=1) as client, tempfile.TemporaryDirectory() as folder:
         found = run(client, Path(folder), range(first, first + count))
-    print(dict(found))
+    print(dict(sorted(found.items())))
     sys.exit(found["WRONG"] > 0)

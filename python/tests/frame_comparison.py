@@ -1,0 +1,129 @@
+"""Compares results of dask.dataframe, independently of the comparison that the package itself has."""
+
+from typing import Any, NamedTuple
+
+import numpy as np
+import pandas as pd
+
+TOLERANCES = {"float32": 1e-4, "float64": 1e-9, "Float64": 1e-9}
+"""Sums of floats depend on the order of their terms."""
+CONTAINERS = (pd.DataFrame, pd.Series, pd.Index)
+
+
+class Difference(NamedTuple):
+    kind: str
+    details: str
+
+
+def difference_in_any_order(found: Any, expected: Any) -> str | None:
+    """None if values, dtypes and names agree. The order of rows and unnamed labels do not count."""
+    if not isinstance(expected, CONTAINERS):
+        return difference_in_any_order(pd.Series([found]), pd.Series([expected]))
+    if type(found) is not type(expected):
+        return f"a {type(found).__name__} instead of a {type(expected).__name__}"
+    return _frame_difference(_sorted_rows(found), _sorted_rows(expected))
+
+
+def strict_difference(found: Any, expected: Any) -> Difference | None:
+    """None if values, dtypes, names, labels and order agree. A list holds partitions, and a dict named results."""
+    if isinstance(expected, dict):
+        if list(found) != list(expected):
+            return Difference("partitions", f"{list(found)} instead of {list(expected)}")
+        for name in expected:
+            if problem := strict_difference(found[name], expected[name]):
+                return Difference(problem.kind, f"{name}: {problem.details}")
+        return None
+    if isinstance(expected, list):
+        sizes, expected_sizes = list(map(len, found)), list(map(len, expected))
+        if sizes != expected_sizes:
+            return Difference("partitions", f"{sizes} rows instead of {expected_sizes}")
+        return strict_difference(dict(enumerate(found)), dict(enumerate(expected)))
+    if not isinstance(expected, CONTAINERS):
+        return strict_difference(pd.Series([found]), pd.Series([expected]))
+    if type(found) is not type(expected):
+        return Difference("dtypes", f"a {type(found).__name__} instead of a {type(expected).__name__}")
+    if _names(found) != _names(expected):
+        return Difference("names", f"{_names(found)} instead of {_names(expected)}")
+    return _row_difference(_as_frame(found), _as_frame(expected))
+
+
+def difference_from_pandas(found: Any, expected: Any, has_column_order: bool, has_late_blanks: bool) -> str | None:
+    """Like `difference_in_any_order`, and groups must also align with those of pandas."""
+    if not has_column_order and expected.ndim == 2 and set(found) == set(expected):
+        expected = expected[list(found)]
+    if has_late_blanks:
+        # Integers stay integers if a filter drops the rows with blanks before the engine looks at them.
+        found, expected = _with_floats(found), _with_floats(expected)
+    return difference_in_any_order(found, expected) or _misalignment(found, expected)
+
+
+def _row_difference(found: pd.DataFrame, expected: pd.DataFrame) -> Difference | None:
+    left, right = (it.reset_index(allow_duplicates=True) for it in (found, expected))
+    if not (details := _frame_difference(left, right)):
+        return None
+    if len(left) != len(right):
+        return Difference("rows", f"{len(left)} rows instead of {len(right)}")
+    if list(left.dtypes) != list(right.dtypes):
+        return Difference("dtypes", details)
+    if not _frame_difference(found.reset_index(drop=True), expected.reset_index(drop=True)):
+        return Difference("labels", f"{list(found.index[:12])} instead of {list(expected.index[:12])}")
+    return Difference("rows" if difference_in_any_order(found, expected) else "order", details)
+
+
+def _frame_difference(left: pd.DataFrame, right: pd.DataFrame) -> str | None:
+    if left.equals(right) and left.columns.identical(right.columns) and "category" not in map(str, right.dtypes):
+        return None
+    tolerance = max((TOLERANCES.get(str(dtype), 0.0) for dtype in right.dtypes), default=0.0)
+    within = {"rtol": tolerance, "atol": tolerance} if tolerance else {}
+    try:
+        pd.testing.assert_frame_equal(left, right, check_exact=not tolerance, **within)
+        exact = [at for at, dtype in enumerate(right.dtypes) if str(dtype) not in TOLERANCES]
+        pd.testing.assert_frame_equal(left.iloc[:, exact], right.iloc[:, exact], check_exact=True)
+    except AssertionError as error:
+        return str(error)
+    return None
+
+
+def _names(data: Any) -> list[list[Any]]:
+    if isinstance(data, pd.Index):
+        return [list(data.names)]
+    return [list(data.index.names), list(data.columns) if data.ndim == 2 else [data.name]]
+
+
+def _as_frame(data: Any) -> pd.DataFrame:
+    if isinstance(data, pd.Index):
+        return data.to_frame(index=False, allow_duplicates=True)
+    return data if data.ndim == 2 else data.to_frame()
+
+
+def _sorted_rows(data: Any) -> pd.DataFrame:
+    frame = _as_frame(data)
+    is_accidental = list(frame.index.names) == [None] and frame.index.dtype.kind == "i"
+    frame = frame.reset_index(drop=is_accidental, allow_duplicates=True)
+    # Floats come last and are rounded, so that their last digits do not decide.
+    columns = sorted((column for _, column in frame.items()), key=lambda column: str(column.dtype) not in TOLERANCES)
+    keys = [_sort_key(column) for column in columns]
+    return frame.iloc[np.lexsort(keys)].reset_index(drop=True) if keys else frame
+
+
+def _sort_key(column: pd.Series) -> Any:
+    if str(column.dtype) in TOLERANCES:
+        with np.errstate(over="ignore"):
+            return column.to_numpy("float64", na_value=np.nan).astype("float32")
+    return pd.factorize(column.astype(str) if column.dtype == object else column, sort=True)[0]
+
+
+def _with_floats(data: Any) -> Any:
+    if not isinstance(data, (pd.DataFrame, pd.Series)):
+        return float(data) if isinstance(data, (int, np.integer)) else data
+    frame = pd.DataFrame(data).reset_index(drop=data.index.names == [None], allow_duplicates=True)
+    return frame.astype(dict.fromkeys(frame.select_dtypes("int64"), float))
+
+
+def _misalignment(found: Any, expected: Any) -> str | None:
+    """Equal keys may still fail to find each other, if two indexes code a missing value differently."""
+    if not isinstance(getattr(expected, "index", None), pd.MultiIndex):
+        return None
+    # pandas does not look the keys up if both have them in the same order.
+    aligned = pd.Series(1, found.index) + pd.Series(1, expected.index[::-1])
+    return f"{aligned.isna().sum()} groups do not align with those of pandas" if aligned.hasnans else None
