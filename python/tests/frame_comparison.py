@@ -48,13 +48,13 @@ def strict_difference(found: Any, expected: Any) -> Difference | None:
 
 
 def difference_from_pandas(found: Any, expected: Any, has_column_order: bool, has_late_blanks: bool) -> str | None:
-    """Like `difference_in_any_order`, and groups must also align with those of pandas."""
+    """Like `difference_in_any_order`, but allows for what Dask does not promise."""
     if not has_column_order and expected.ndim == 2 and set(found) == set(expected):
         expected = expected[list(found)]
     if has_late_blanks:
         # Integers stay integers if a filter drops the rows with blanks before the engine looks at them.
         found, expected = _with_floats(found), _with_floats(expected)
-    return difference_in_any_order(found, expected) or _misalignment(found, expected)
+    return difference_in_any_order(found, expected)
 
 
 def _row_difference(found: pd.DataFrame, expected: pd.DataFrame) -> Difference | None:
@@ -65,9 +65,17 @@ def _row_difference(found: pd.DataFrame, expected: pd.DataFrame) -> Difference |
         return Difference("rows", f"{len(left)} rows instead of {len(right)}")
     if list(left.dtypes) != list(right.dtypes):
         return Difference("dtypes", details)
-    if not _frame_difference(found.reset_index(drop=True), expected.reset_index(drop=True)):
-        return Difference("labels", f"{list(found.index[:12])} instead of {list(expected.index[:12])}")
-    return Difference("rows" if difference_in_any_order(found, expected) else "order", details)
+    if difference_in_any_order(found, expected):
+        return Difference("rows", details)
+    has_same_order = not _frame_difference(found.reset_index(drop=True), expected.reset_index(drop=True))
+    kind = "labels" if has_same_order and expected.index.names == [None] else "order"
+    return Difference(kind, _first_unequal_row(left, right) or details)
+
+
+def _first_unequal_row(found: pd.DataFrame, expected: pd.DataFrame) -> str | None:
+    rows = [[str(row) for row in it.round(6).itertuples(index=False, name=None)] for it in (found, expected)]
+    pairs = enumerate(zip(*rows, strict=True))
+    return next((f"row {at} is {left} instead of {right}" for at, (left, right) in pairs if left != right), None)
 
 
 def _frame_difference(left: pd.DataFrame, right: pd.DataFrame) -> str | None:
@@ -92,7 +100,7 @@ def _names(data: Any) -> list[list[Any]]:
 
 def _as_frame(data: Any) -> pd.DataFrame:
     if isinstance(data, pd.Index):
-        return data.to_frame(index=False, allow_duplicates=True)
+        return data.to_frame(index=False, name=list(range(data.nlevels)) if data.nlevels > 1 else 0)
     return data if data.ndim == 2 else data.to_frame()
 
 
@@ -120,7 +128,7 @@ def _with_floats(data: Any) -> Any:
     return frame.astype(dict.fromkeys(frame.select_dtypes("int64"), float))
 
 
-def _misalignment(found: Any, expected: Any) -> str | None:
+def misalignment(found: Any, expected: Any) -> str | None:
     """Equal keys may still fail to find each other, if two indexes code a missing value differently."""
     if not isinstance(getattr(expected, "index", None), pd.MultiIndex):
         return None

@@ -5,6 +5,7 @@ native as a whole must also have pandas' values. The one exception is "Dask diff
 and the tasks do not.
 """
 
+import os
 import random
 import shutil
 import sys
@@ -18,7 +19,7 @@ from typing import Any, NamedTuple
 
 import dask
 from dask.dataframe.dask_expr._shuffle import divisions_lru
-from frame_comparison import difference_from_pandas, strict_difference
+from frame_comparison import difference_from_pandas, misalignment, strict_difference
 from frame_observations import STEPS, Context, Observation, Seen, choose_observations, compute
 from frame_programs import Generator, Program, evaluate
 from frame_sources import Sources, make_layouts, make_sources
@@ -33,12 +34,13 @@ MODES = {
 }
 TASKS = {"starling.native": "off", "dataframe.shuffle.method": "tasks"}
 SMALL_SOURCES = [
-    *["files"] * 6,
-    *["file", "pair", "many", "typed", "late"] * 3,
-    *["memory", "blocks", "persisted"] * 2,
-    *("csv", "hive", "filtered", "staged"),
+    *["files", "pair"] * 8,
+    *["file", "typed"] * 5,
+    *["many", "late", "memory", "blocks", "persisted"] * 3,
+    *["csv", "hive", "filtered"] * 2,
+    "staged",
 ]
-LARGE_SOURCES = ["padded", "padded", "padded", "padded_many"]
+LARGE_SOURCES = [*["padded"] * 5, "padded_many"]
 OUTCOMES = ["WRONG", "Dask differs", "fell back", "native", "declined", "refused by Dask"]
 """A program counts as the first of these that one of its observations has."""
 SEEDS_PER_DATA_SET = 100
@@ -56,9 +58,10 @@ class Trial:
 
     def __init__(self, client: starling.Client, folder: Path, seed: int, program: Program, mode: str) -> None:
         self.client, self.folder, self.seed, self.program = client, folder, seed, program
-        has_futures = any("persist" in line for line in program.lines)
+        # Only a client reads futures. A sort samples by the names of fused tasks, which differ with the scheduler.
+        needs_client = any(word in line for line in program.lines for word in ("persist", "sort(", "set_index("))
         self.engine = {"scheduler": client, **MODES[mode]}
-        self.tasks = {"scheduler": client if has_futures else "sync", **TASKS}
+        self.tasks = {"scheduler": client if needs_client else "sync", **TASKS}
         self.values: list[Any] = []
         """The collections of the lines so far."""
 
@@ -83,8 +86,7 @@ class Trial:
         """None if Dask raises."""
         try:
             with dask.config.set(self.tasks):
-                lazy = evaluate(line, self.values[-1] if self.values else None, frames)
-                return lazy if lazy.ndim >= 0 else None
+                return evaluate(line, self.values[-1] if self.values else None, frames)
         except Exception:
             return None
 
@@ -134,7 +136,8 @@ class Trial:
         """If Python's tasks run a part, the values may be Dask's and not those of pandas."""
         if found.whole is None or len(self.values) > len(self.program.expected):
             return None
-        problem = self.against_pandas(found.whole, len(self.values) - 1)
+        line = len(self.values) - 1
+        problem = self.against_pandas(found.whole, line) or misalignment(found.whole, self.program.expected[line])
         return problem if problem and self.is_wholly_native() else None
 
     def is_wholly_native(self) -> bool:
@@ -192,6 +195,8 @@ def run(client: starling.Client, folder: Path, seeds: Iterable[int]) -> Counter[
 
 if __name__ == "__main__":
     first, count = map(int, sys.argv[1:])
+    # For the workers.
+    os.environ["PYTHONWARNINGS"] = "ignore"
     with starling.Client(n_workers=2, threads_per_worker=1) as client, tempfile.TemporaryDirectory() as folder:
         found = run(client, Path(folder), range(first, first + count))
     print(dict(sorted(found.items())))

@@ -92,7 +92,8 @@ def paired_by_position(lazy: Any, context: Context) -> Seen:
     """One result is persisted, and then each of its partitions meets that of another result."""
 
     def pair(*partitions: Any) -> pd.DataFrame:
-        return pd.DataFrame({f"result{at}": pd.Series(each.array) for at, each in enumerate(partitions)})
+        flat = [each.to_flat_index().map(str) if isinstance(each, pd.MultiIndex) else each for each in partitions]
+        return pd.DataFrame({f"result{at}": pd.Series(each.array) for at, each in enumerate(flat)})
 
     first, second = _two_results(lazy, context.rng)
     options = {"meta": pair(first._meta, second._meta), "align_dataframes": False, "enforce_metadata": False}
@@ -120,4 +121,4 @@ STEPS: dict[str, Observation] = {"persist(f)": persist, "write_and_read(f)": to_
 
 def choose_observations(lazy: Any, rng: random.Random) -> list[Observation]:
     """The first one can be checked against pandas."""
-    return [rng.choice(OF_WHOLE), *([rng.choice(OF_ROWS)] if lazy.ndim and rng.random() < 0.6 else [])]
+    return [rng.choice(OF_WHOLE), *([rng.choice(OF_ROWS)] if lazy.ndim and rng.random() < 0.5 else [])]

@@ -226,12 +226,14 @@ class Generator:
         return f"f.{method}({dict(zip(columns, values, strict=False))})"
 
     def group(self):
-        spec = {}
+        keys, spec = self.keys(3), {}
         for function in self.rng.sample(self.aggregates(), self.one(1, 2, 3)):
             column = self.names(None if function in AGGREGATES[:4] else "number")[0]
+            if function == "median" and column in keys:
+                raise ValueError("Dask has no median of a key")
             is_float_sum = function == "sum" and self.program.model[column].dtype.kind == "f"
             spec[function + "~" * (is_float_sum or function in ("mean", "std", "var"))] = (column, function)
-        return f"{self.groups()}.agg(**{spec}{self.splits()}).reset_index()", UNORDERED
+        return f"{self.groups(keys)}.agg(**{spec}{self.splits()}).reset_index()", UNORDERED
 
     def value_counts(self):
         flags = [True, False]
