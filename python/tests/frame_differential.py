@@ -104,8 +104,12 @@ class Trial:
         before = outcomes.copy()
         found = self.observe(observation, self.values[-1], self.engine)
         counted = outcomes - before
-        if isinstance(found, starling.NativeError) and not counted["failed"] and observation not in STEPS.values():
-            return Verdict("declined"), None
+        if isinstance(found, starling.NativeError) and not counted["failed"]:
+            if counted["native"]:
+                # The engine took only some of the observation's computations.
+                found = self.observe(observation, self.values[-1], self.engine | MODES["on"])
+            elif observation not in STEPS.values():
+                return Verdict("declined"), None
         expected = self.observe(observation, self.values[-1], self.tasks)
         verdict = self.judge(found, expected, counted)._replace(observation=observation.__name__)
         return verdict, next((each.stored for each in (found, expected) if isinstance(each, Seen)), None)
@@ -161,7 +165,9 @@ def load_sources(client: starling.Client, folder: Path, seed: int) -> Sources:
     with dask.config.set({"scheduler": client, **TASKS}):
         frames, whole = make_sources(folder, seed)
         more_frames, more_whole = make_layouts(folder, seed)
-        frames["persisted"], whole["persisted"] = frames["files"].persist(), whole["files"]
+        # Dask's `meta` has integers for a column with nulls, and the engine refuses such partitions.
+        frames["persisted"] = frames["files"].astype({"gap": float}).persist()
+        whole["persisted"] = whole["files"].astype({"gap": float})
     return frames | more_frames, whole | more_whole
 
 
