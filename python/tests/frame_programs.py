@@ -88,6 +88,12 @@ class Generator:
         self.shuffle_keys = []
 
     def generate(self):
+        if self.program.lines == ["late"] and self.chance(0.6):
+            # Dask's tasks raise for most programs over this file, so its blanks are only compared with pandas.
+            return self.apply([lambda: (self.missing_values(), {})])
+        if self.chance(0.2):
+            # These are cheap, and nothing hides a fault in an expression.
+            return self.apply([self.assign, self.assign, self.filter], attempts=3)
         steps = [self.assign, self.filter, self.merge, self.group] * 3 + [self.other, self.distinct, self.sort] * 2
         steps += [self.materialize] * 2 + [self.repartition, self.number_rows, self.use_index, self.concat]
         first = [self.narrow] if self.chance(0.8) else []
@@ -312,6 +318,12 @@ class Generator:
             (f"f[{self.shuffled(list(self.program.model))}]", {}),
         )
 
+    def missing_values(self):
+        return self.one(
+            f"f[{self.names(most=3)}].{self.one('count()', 'isna()', 'dropna()')}",
+            f"f[{self.names()[0]!r}].{self.one('count()', 'isna().sum()', 'nunique(dropna=False)')}",
+        )
+
     def finish(self):
         if self.chance(0.35):
             return "f", {}
@@ -323,8 +335,7 @@ class Generator:
             *[lambda: f"{self.groups()}[{column!r}].{self.one(*aggregates, 'nunique')}({self.splits()[2:]})"] * 3,
             self.groups_of_missing_keys,
             *[self.selected_groups] * 3,
-            lambda: f"f[{self.names(most=3)}].{self.one('count()', 'isna()', 'dropna()')}",
-            lambda: f"f[{column!r}].{self.one('count()', 'isna().sum()', 'nunique(dropna=False)')}",
+            *[self.missing_values] * 2,
             *[self.value_counts] * 2,
             self.set_index,
         ]
