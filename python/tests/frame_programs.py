@@ -319,9 +319,11 @@ class Generator:
         )
 
     def missing_values(self):
+        column = max(self.names(most=4), key=lambda name: self.program.model[name].hasnans)
+        columns = self.shuffled(list(dict.fromkeys([column, *self.names(most=2)])))
         return self.one(
-            f"f[{self.names(most=3)}].{self.one('count()', 'isna()', 'dropna()')}",
-            f"f[{self.names()[0]!r}].{self.one('count()', 'isna().sum()', 'nunique(dropna=False)')}",
+            f"f[{columns}].{self.one('count()', 'isna()', 'isna().sum()', 'dropna()', 'dropna().count()')}",
+            f"f[{column!r}].{self.one('count()', 'isna().sum()', 'notnull().sum()', 'nunique(dropna=False)')}",
         )
 
     def finish(self):
