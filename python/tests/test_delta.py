@@ -152,3 +152,11 @@ def test_a_table_with_random_folders_is_neither_globbed_nor_written(sql, tmp_pat
 def test_an_empty_partition_value_is_null(sql, tmp_path):
     write_deltalake(tmp_path, pa.table({"id": [1, 2], "k": ["", "a"]}), partition_by="k")
     assert sql.open(tmp_path).ids("k IS NULL") == [1]
+
+
+def test_a_file_with_another_size_than_in_the_log_is_refused(sql, tmp_path):
+    write_deltalake(tmp_path, pa.table({"id": [1]}))
+    [file] = tmp_path.glob("*.parquet")
+    file.write_bytes(file.read_bytes()[:100])
+    with pytest.raises(StarlingError, match="has 100 bytes, but the log says"):
+        sql.open(tmp_path).rows()

@@ -15,7 +15,15 @@ import pytest
 from lake_rows import check_random_filters, make_rows
 from pyiceberg.avro.file import AvroOutputFile
 from pyiceberg.catalog.sql import SqlCatalog
-from pyiceberg.manifest import DataFile, DataFileContent, FileFormat, ManifestContent, ManifestWriterV2
+from pyiceberg.manifest import (
+    MANIFEST_LIST_FILE_SCHEMAS,
+    DataFile,
+    DataFileContent,
+    FileFormat,
+    ManifestContent,
+    ManifestWriterV2,
+    write_manifest_list,
+)
 from pyiceberg.typedef import Record
 from pyiceberg.types import LongType, StringType
 from pyroaring import BitMap64
@@ -233,3 +241,66 @@ def test_deletes_in_a_promoted_partition_are_refused(sql, create):
     commit_file(table, write_file(table, {"id": [1]}, [1]), DataFileContent.EQUALITY_DELETES, [2], equality_ids=[1])
     with pytest.raises(StarlingError, match="partition column k has a promoted type"):
         sql.open(folder(table))
+
+
+def test_a_file_is_read_whatever_size_its_manifest_has(sql, create):
+    table = create(pa.schema({"id": pa.int64()}))
+    path, _ = file = write_file(table, {"id": [1, 2]}, [1])
+    commit_file(table, file, DataFileContent.DATA)
+    for ids in [1], [2], [1, 2] * 50:
+        write_file(table, {"id": ids}, [1])[0].rename(path)
+        assert sql.open(folder(table)).ids() == sorted(table.scan().to_arrow()["id"].to_pylist()) == sorted(ids)
+        assert sql.row("SELECT count(*), max(id) FROM t") == (len(ids), max(ids))
+
+
+def test_a_manifest_list_of_version_1_needs_no_counts(sql, create):
+    rows = pa.table({"id": [1, 2], "k": ["a", "b"]})
+    table = create(rows.schema, 1, k="identity")
+    table.append(rows)
+    snapshot = table.current_snapshot()
+    manifests = snapshot.manifests(table.io)
+    for manifest in manifests:
+        for index, field in enumerate(MANIFEST_LIST_FILE_SCHEMAS[2].fields):
+            if field.name.endswith("_count"):
+                manifest[index] = None
+    Path(snapshot.manifest_list.removeprefix("file://")).unlink()
+    output = table.io.new_output(snapshot.manifest_list)
+    with write_manifest_list(1, output, snapshot.snapshot_id, None, None, "deflate") as writer:
+        writer.add_manifests(manifests)
+    table.transaction().upgrade_table_version(2).commit_transaction()
+    assert sql.open(folder(table)).rows() == by_id(rows)
+    assert sql.ids("k = 'b'") == [2]
+    assert sql.files_read("k = 'b'") == 1
+
+
+def test_files_that_lack_a_column_have_its_initial_default(sql, create):
+    rows = pa.table({"id": [1, 2], "s": [{"x": 1}, None], "l": [[{"x": 1}], []]})
+    rows = rows.append_column("m", pa.array([{"k": {"x": 1}}, {}], pa.map_(pa.string(), rows["s"].type)))
+    table = create(rows.schema)
+    table.append(rows)
+    with table.update_schema() as update:
+        update.add_column("n", LongType(), default_value=7).add_column("text", StringType(), default_value="a")
+        for parent in "s", "l", "m":
+            update.add_column((parent, "y"), LongType(), default_value=8)
+    value, stored = {"x": 1, "y": 8}, {"x": 3, "y": None}
+    last = {"id": 3, "s": stored, "l": [stored], "m": [("k", stored)], "n": None, "text": "b"}
+    table.append(pa.Table.from_pylist([last], table.schema().as_arrow()))
+    assert sql.open(folder(table)).rows() == [
+        {"id": 1, "s": value, "l": [value], "m": [("k", value)], "n": 7, "text": "a"},
+        {"id": 2, "s": None, "l": [], "m": [], "n": 7, "text": "a"},
+        last,
+    ]
+    assert sql.ids("n = 7") == sql.ids("text < 'b'") == sql.ids("n IS NOT NULL") == [1, 2]
+    assert (sql.ids("n IS NULL"), sql.ids("n = 8"), sql.ids("s.y = 8")) == ([3], [], [1])
+    assert sql.row("SELECT count(n), sum(n), min(text), sum(s.y) FROM t") == (2, 14, "a", 8)
+
+
+def test_relative_paths_begin_where_the_location_does(sql, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    pq.write_table(pa.table({"id": [1]}), "outside.parquet")
+    with SqlCatalog("test", uri="sqlite:///:memory:", warehouse="lake") as catalog:
+        catalog.create_namespace("db")
+        catalog.create_table("db.t", pa.schema({"id": pa.int64()}), "lake/t").add_files(["outside.parquet"])
+    assert sql.open(tmp_path / "lake/t").ids() == [1]
+    with pytest.raises(StarlingError, match=r"relative path outside the table \(outside\.parquet\)"):
+        sql.open((tmp_path / "lake/t").rename(tmp_path / "moved")).ids()

@@ -12,6 +12,20 @@ pub enum LakeError {
     /// The options do not select one snapshot.
     #[error("{0}")]
     NoSnapshot(String),
+    /// The folder of an Iceberg table does not identify its current metadata file, for this reason.
+    #[error(
+        "the folder does not identify the current snapshot: {0}; give the catalog's metadata_location in the option \
+         metadata_file"
+    )]
+    Ambiguous(String),
+    /// The library rejects a metadata file of Iceberg.
+    #[error("{file} cannot be parsed: {source}")]
+    Metadata {
+        /// The name of the file.
+        file: String,
+        /// The library's error.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
     /// The metadata contradicts itself or the format.
     #[error("the table is damaged: {0}")]
     Damaged(String),

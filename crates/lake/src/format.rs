@@ -6,6 +6,8 @@ use futures::StreamExt;
 use object_store::ObjectStore;
 use object_store::path::Path;
 
+use crate::names::metadata_version;
+
 /// A table format in which a log says which files and rows belong to the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LakeFormat {
@@ -63,12 +65,6 @@ impl fmt::Display for LakeFormat {
             LakeFormat::Hudi => "Hudi",
         })
     }
-}
-
-/// The number in the name of an Iceberg metadata file: `00003-UUID.metadata.json` or `v3.metadata.json`.
-pub(crate) fn metadata_version(name: &str) -> Option<u64> {
-    let stem = name.strip_suffix(".gz").unwrap_or(name).strip_suffix(".metadata.json")?;
-    stem.strip_prefix('v').unwrap_or(stem).split(['-', '.']).next()?.parse().ok()
 }
 
 #[cfg(test)]

@@ -19,9 +19,11 @@ mod fuzzing;
 #[cfg(feature = "readers")]
 mod iceberg;
 mod mapping;
+mod names;
 mod snapshot;
 #[cfg(feature = "readers")]
 mod types;
+mod value;
 
 use std::sync::Arc;
 
@@ -30,7 +32,9 @@ pub use error::LakeError;
 pub use filter::{Comparison, Filter, Value};
 pub use format::LakeFormat;
 pub use mapping::{ColumnMapping, Nesting, rebuild_field, rename_columns};
+pub use names::is_iceberg_data_name;
 pub use snapshot::{AsOf, DataFile, EqualityDeletes, Snapshot, SnapshotFiles, TableFolder};
+pub use value::StoredValue;
 
 /// Opens one snapshot of a table.
 ///

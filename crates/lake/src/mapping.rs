@@ -9,6 +9,8 @@ use parquet::errors::{ParquetError, Result};
 use parquet::schema::types::{Type, TypePtr};
 use serde::{Deserialize, Serialize};
 
+use crate::StoredValue;
+
 /// How files name a column, or a field of a struct.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnMapping {
@@ -18,7 +20,7 @@ pub struct ColumnMapping {
     pub id: Option<i32>,
     /// Its names in files, which count if the table or the file has no ids.
     pub stored_names: Vec<String>,
-    /// True if it has another value than NULL in files that lack it.
+    /// True if it has another value than NULL in files that lack it, and `nesting` cannot hold that value.
     pub has_default: bool,
     /// The fields inside it.
     pub nesting: Nesting,
@@ -35,12 +37,27 @@ pub enum Nesting {
     List(Box<Nesting>),
     /// Those inside the keys and the values of a map.
     Map(Box<Nesting>, Box<Nesting>),
+    /// None, and the column has this value in files that lack it.
+    WithDefault(StoredValue),
+}
+
+impl Nesting {
+    /// True if the type has a default value, or a field inside it has one.
+    pub fn has_default(&self) -> bool {
+        match self {
+            Nesting::Primitive => false,
+            Nesting::Struct(fields) => fields.iter().any(|field| field.nesting.has_default()),
+            Nesting::List(element) => element.has_default(),
+            Nesting::Map(key, value) => key.has_default() || value.has_default(),
+            Nesting::WithDefault(_) => true,
+        }
+    }
 }
 
 /// The schema of a file with the table's names. Dropped columns get names that no query asks for.
 ///
 /// # Errors
-/// The file lacks a column with a default value.
+/// The file lacks a nested column with a default value.
 pub fn rename_columns(schema: &Type, columns: &[ColumnMapping]) -> Result<TypePtr> {
     rebuild_field(schema, schema.name(), rename_fields(schema.get_fields(), columns)?)
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
@@ -33,6 +34,8 @@ pub struct TableFolder {
     pub store: Arc<dyn ObjectStore>,
     /// Its URL, with a slash at the end.
     pub url: Url,
+    /// The Iceberg metadata file, if the user names it.
+    pub metadata_file: Option<String>,
 }
 
 impl TableFolder {
@@ -57,8 +60,6 @@ pub enum AsOf {
     Version(String),
     /// The one that was current at this time, in milliseconds since 1970.
     Timestamp(i64),
-    /// The current one of the Iceberg metadata file with this name.
-    MetadataFile(String),
 }
 
 /// The files that a scan reads.
@@ -77,6 +78,8 @@ pub struct DataFile {
     pub path: Path,
     /// Its size in bytes.
     pub size: u64,
+    /// The time of its last change, if the caller has looked it up.
+    pub modified: Option<SystemTime>,
     /// The number of its rows without those in `deleted`, if the log has it.
     pub rows: Option<u64>,
     /// Its partition values by the index of their column, each an array of one element. The file may lack these columns.

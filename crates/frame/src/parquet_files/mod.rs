@@ -84,8 +84,10 @@ pub(crate) fn with_readers(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Execu
     let readers = Arc::clone(source.parquet_file_reader_factory().ok_or_else(no_readers)?);
     let source =
         source.clone().with_parquet_file_reader_factory(Arc::new(FooterRewriter::new(readers, scan.file_schema())));
+    let mapping = files_of(scan).next().and_then(|file| Some(Arc::clone(&file.extension::<LakeFile>()?.mapping)));
+    let conversions = Conversions { mapping: mapping.unwrap_or_default() };
     let scan = FileScanConfigBuilder::from(scan.clone()).with_source(Arc::new(source));
-    Ok(DataSourceExec::from_data_source(scan.with_expr_adapter(Some(Arc::new(Conversions))).build()))
+    Ok(DataSourceExec::from_data_source(scan.with_expr_adapter(Some(Arc::new(conversions))).build()))
 }
 
 /// Makes the scans of a plan skip deleted rows. Selections are much larger than bitmaps, so this is done just before a

@@ -2,6 +2,7 @@
 
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
+mod migration;
 mod schema;
 
 use std::collections::BTreeMap;
@@ -39,6 +40,12 @@ struct DeltaLog {
 
 impl DeltaSnapshot {
     pub(crate) async fn open(folder: TableFolder, as_of: AsOf) -> Result<DeltaSnapshot, LakeError> {
+        if folder.metadata_file.is_some() {
+            return Err(LakeError::NoSnapshot("metadata_file is an option of Iceberg: use version".to_owned()));
+        }
+        if matches!(as_of, AsOf::Latest) {
+            migration::check_not_migrated(&folder).await?;
+        }
         let log = blocking(|| DeltaLog::open(folder, as_of)).await?;
         let mode = log.snapshot.table_configuration().column_mapping_mode();
         let (fields, mapping) = schema::convert_fields(&log.snapshot.schema(), mode)?;
@@ -92,9 +99,6 @@ impl DeltaLog {
                 })?
             }
             AsOf::Timestamp(ms) => latest_version_as_of(&latest, &engine, ms, HistoryCommitType::Recreatable)?.version,
-            AsOf::MetadataFile(_) => {
-                return Err(LakeError::NoSnapshot("metadata_file is an option of Iceberg: use version".to_owned()));
-            }
         };
         let snapshot =
             if version == latest.version() { latest } else { builder().at_version(version).build(&engine)? };

@@ -1,68 +1,63 @@
-//! Chooses a table's metadata file, and a snapshot in it.
+//! Chooses a snapshot in a table's metadata.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::TryStreamExt;
-use iceberg::spec::{SchemaRef, SnapshotRef, TableMetadata};
-use object_store::path::Path;
+use iceberg::spec::{MAIN_BRANCH, SchemaRef, SnapshotRef, TableMetadata};
 
-use super::storage::TableStorage;
-use crate::format::metadata_version;
-use crate::{AsOf, LakeError, LakeFormat};
+use super::metadata::MetadataFile;
+use crate::{AsOf, LakeError};
 
-/// The metadata file that is asked for, or else the one with the highest version.
-pub(super) async fn find_metadata_file(storage: &TableStorage, as_of: &AsOf) -> Result<Path, LakeError> {
-    let folder = storage.root().clone().join(LakeFormat::Iceberg.log_folder());
-    if let AsOf::MetadataFile(name) = as_of {
-        // Catalogs give the whole URI.
-        return Ok(folder.join(name.rsplit('/').next().unwrap_or_default()));
-    }
-    let mut versions: BTreeMap<u64, Vec<String>> = BTreeMap::new();
-    let mut files = storage.store().list(Some(&folder));
-    while let Some(file) = files.try_next().await.map_err(LakeError::read)? {
-        let name = file.location.filename().unwrap_or_default();
-        if let Some(version) = metadata_version(name) {
-            versions.entry(version).or_default().push(name.to_owned());
-        }
-    }
-    let newest = versions.values().next_back();
-    // A commit that lost a race leaves a second newest file, and a table that was dropped here a second first one.
-    if let Some(rivals) = newest.into_iter().chain(versions.get(&0)).find(|names| names.len() > 1) {
-        return Err(LakeError::NoSnapshot(format!(
-            "{} have the same version, so only the catalog knows the current metadata: name it in the option metadata_file",
-            rivals.join(" and ")
-        )));
-    }
-    let newest = newest.and_then(|names| names.first());
-    let newest = newest.ok_or_else(|| {
-        LakeError::NoSnapshot("no file in metadata/ has a version: name one in the option metadata_file".to_owned())
-    })?;
-    Ok(folder.join(newest.as_str()))
-}
-
-/// The snapshot with its columns. The current one has the current columns, even if they changed after its commit.
+/// The snapshot with its columns. A branch has the table's current columns, even if they changed after its last commit.
 pub(super) fn select_snapshot(
+    file: &MetadataFile,
     metadata: &TableMetadata,
     as_of: &AsOf,
 ) -> Result<(Option<SnapshotRef>, SchemaRef), LakeError> {
+    let head = |snapshot: Option<&SnapshotRef>| Ok((snapshot.cloned(), Arc::clone(metadata.current_schema())));
     let snapshot = match as_of {
-        AsOf::Latest | AsOf::MetadataFile(_) => {
-            return Ok((metadata.current_snapshot().cloned(), Arc::clone(metadata.current_schema())));
-        }
-        AsOf::Version(name) => {
-            let snapshot = name.parse().ok().and_then(|id| metadata.snapshot_by_id(id));
-            snapshot.or_else(|| metadata.snapshot_for_ref(name)).ok_or_else(|| {
+        AsOf::Latest => return head(metadata.current_snapshot()),
+        AsOf::Version(name) if name == MAIN_BRANCH => return head(metadata.current_snapshot()),
+        AsOf::Version(name) => match (by_id(metadata, name), metadata.snapshot_for_ref(name)) {
+            (None, Some(snapshot)) if file.is_branch(name) => return head(Some(snapshot)),
+            (Some(snapshot), _) | (None, Some(snapshot)) => snapshot,
+            (None, None) => {
                 let ids: Vec<i64> = metadata.history().iter().rev().take(5).map(|entry| entry.snapshot_id).collect();
-                format!("it has no snapshot id, branch or tag {name}: the newest ids are {ids:?}")
-            })
-        }
-        AsOf::Timestamp(ms) => {
-            let entry = metadata.history().iter().rfind(|entry| entry.timestamp_ms <= *ms);
-            let snapshot = entry.and_then(|entry| metadata.snapshot_by_id(entry.snapshot_id));
-            snapshot.ok_or_else(|| "it has no snapshot as old as the timestamp: choose a later one".to_owned())
-        }
+                let problem = format!("it has no snapshot id, branch or tag {name}: the newest ids are {ids:?}");
+                return Err(LakeError::NoSnapshot(problem));
+            }
+        },
+        AsOf::Timestamp(ms) => by_time(metadata, *ms).map_err(|problem| LakeError::NoSnapshot(problem.to_owned()))?,
     };
-    let snapshot = snapshot.map_err(LakeError::NoSnapshot)?;
     Ok((Some(Arc::clone(snapshot)), snapshot.schema(metadata)?))
+}
+
+/// True if later commits cannot change the choice.
+pub(super) fn is_final(metadata: &TableMetadata, as_of: &AsOf) -> bool {
+    match as_of {
+        AsOf::Latest => false,
+        AsOf::Version(name) => by_id(metadata, name).is_some(),
+        AsOf::Timestamp(ms) => *ms <= metadata.last_updated_ms(),
+    }
+}
+
+fn by_id<'a>(metadata: &'a TableMetadata, id: &str) -> Option<&'a SnapshotRef> {
+    metadata.snapshot_by_id(id.parse().ok()?)
+}
+
+fn by_time(metadata: &TableMetadata, ms: i64) -> Result<&SnapshotRef, &'static str> {
+    const EXPIRED: &str = "the snapshot at the timestamp may have expired: choose a later timestamp, or a version";
+    let log = metadata.history();
+    let index = log.iter().rposition(|entry| entry.timestamp_ms <= ms);
+    let index = index.ok_or("it has no snapshot as old as the timestamp: choose a later one")?;
+    let snapshot = metadata.snapshot_by_id(log[index].snapshot_id).ok_or(EXPIRED)?;
+    // PyIceberg removes expired snapshots from the middle of the log, and clears the references to them.
+    let next = log.get(index + 1).and_then(|entry| metadata.snapshot_by_id(entry.snapshot_id));
+    let is_in_gap = next.is_some_and(|next| {
+        let has_lost_parent = match next.parent_snapshot_id() {
+            Some(parent) => metadata.snapshot_by_id(parent).is_none(),
+            None => next.sequence_number() != snapshot.sequence_number().saturating_add(1),
+        };
+        has_lost_parent && next.timestamp_ms() > snapshot.timestamp_ms() && ms > log[index].timestamp_ms
+    });
+    if is_in_gap { Err(EXPIRED) } else { Ok(snapshot) }
 }

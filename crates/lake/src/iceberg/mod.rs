@@ -1,11 +1,14 @@
-//! Apache Iceberg, through the crate `iceberg`. There is no catalog: the folder's newest metadata file is the table.
+//! Apache Iceberg, through the crate `iceberg`. There is no catalog: the user or the folder identifies the metadata file.
 
+mod current;
 mod deletes;
 mod evolution;
 mod filter;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
 mod history;
+mod manifest_list;
+mod metadata;
 mod schema;
 mod storage;
 
@@ -19,10 +22,12 @@ use async_trait::async_trait;
 use futures::TryStreamExt;
 use iceberg::TableIdent;
 use iceberg::scan::FileScanTask;
-use iceberg::spec::{self, DataFileFormat, SnapshotRef, TableMetadata, Transform};
+use iceberg::spec::{self, DataFileFormat, SnapshotRef, Transform};
 use iceberg::table::{StaticTable, Table};
 
+use self::current::NewestMetadata;
 use self::filter::FilterColumns;
+use self::metadata::MetadataFile;
 use self::storage::TableStorage;
 use crate::{AsOf, ColumnMapping, DataFile, Filter, LakeError, Snapshot, SnapshotFiles, TableFolder};
 
@@ -42,11 +47,24 @@ pub(crate) struct IcebergSnapshot {
 
 impl IcebergSnapshot {
     pub(crate) async fn open(folder: TableFolder, as_of: AsOf) -> Result<IcebergSnapshot, LakeError> {
+        let named = folder.metadata_file.clone();
         let storage = TableStorage::new(folder)?;
-        let file = history::find_metadata_file(&storage, &as_of).await?;
-        let metadata = TableMetadata::read_from(&storage.file_io(), storage.uri_of(&file)).await?;
-        let storage = storage.written_at(metadata.location());
-        let (snapshot, columns) = history::select_snapshot(&metadata, &as_of)?;
+        if let Some(named) = named {
+            let file = MetadataFile::read_named(&storage, &named).await?;
+            return IcebergSnapshot::of_file(storage, &file, &as_of).await;
+        }
+        let newest = NewestMetadata::find(&storage).await?;
+        let snapshot = IcebergSnapshot::of_file(storage, &newest.file, &as_of).await?;
+        if !history::is_final(snapshot.table.metadata(), &as_of) {
+            newest.check_not_relocated(&snapshot.storage, &snapshot.table).await?;
+        }
+        Ok(snapshot)
+    }
+
+    async fn of_file(storage: TableStorage, file: &MetadataFile, as_of: &AsOf) -> Result<IcebergSnapshot, LakeError> {
+        let metadata = file.parse()?;
+        let storage = storage.written_at(metadata.location()).with_manifest_lists(&metadata);
+        let (snapshot, columns) = history::select_snapshot(file, &metadata, as_of)?;
         let names = schema::stored_names(&metadata)?;
         let (fields, mapping) = schema::convert_fields(columns.as_struct(), names.as_ref())?;
         let name = TableIdent::from_strs(["folder", "table"])?;
@@ -68,6 +86,7 @@ impl IcebergSnapshot {
         Ok(DataFile {
             path: self.storage.path_of(task.data_file_path())?,
             size: task.file_size_in_bytes(),
+            modified: None,
             rows: task.record_count(),
             constants: self.identity_partitions(task)?,
             deleted: None,

@@ -1,17 +1,13 @@
 //! Converts Iceberg's types and values to Arrow's. The library's own conversion is for another version of Arrow.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
-use arrow::array::{
-    ArrayRef, BinaryArray, BooleanArray, Decimal128Array, Float32Array, Float64Array, Int32Array, Int64Array,
-    StringArray, new_null_array,
-};
+use arrow::array::{ArrayRef, new_null_array};
 use arrow::datatypes::{DataType, Decimal128Type, Field, TimeUnit, validate_decimal_precision_and_scale};
 use iceberg::spec::{Literal, PrimitiveLiteral, PrimitiveType, StructType, TableMetadata, Type};
 
 use crate::types::{MappedFields, MappedType, list_of, map_of, struct_of, utc_timestamp};
-use crate::{ColumnMapping, LakeError, Nesting};
+use crate::{ColumnMapping, LakeError, Nesting, StoredValue};
 
 /// For each field id its names in files without ids.
 type StoredNames = HashMap<i32, Vec<String>>;
@@ -34,7 +30,11 @@ pub(super) fn convert_fields(fields: &StructType, names: Option<&StoredNames>) -
             Some(names) => names.get(&field.id).cloned().unwrap_or_default(),
             None => vec![field.name.clone()],
         };
-        let (name, has_default) = (field.name.clone(), field.initial_default.is_some());
+        let (nesting, has_default) = match field.initial_default.as_ref().map(stored_value) {
+            Some(Some(value)) => (Nesting::WithDefault(value), false),
+            default => (nesting, default.is_some()),
+        };
+        let name = field.name.clone();
         let mapping = ColumnMapping { name, id: Some(field.id), stored_names, has_default, nesting };
         Ok((Field::new(&field.name, data_type, true), mapping))
     });
@@ -78,22 +78,25 @@ fn convert_primitive(primitive: &PrimitiveType) -> Option<DataType> {
     })
 }
 
-/// A partition value as an array of one element. It may have been written before the column's type was promoted.
+/// A partition value as an array of one element.
 pub(super) fn convert_literal(value: Option<&Literal>, column: &Field) -> Result<ArrayRef, LakeError> {
     let Some(value) = value else { return Ok(new_null_array(column.data_type(), 1)) };
-    let array: ArrayRef = match value.as_primitive_literal() {
-        Some(PrimitiveLiteral::Boolean(value)) => Arc::new(BooleanArray::from(vec![value])),
-        Some(PrimitiveLiteral::Int(value)) => Arc::new(Int32Array::from(vec![value])),
-        Some(PrimitiveLiteral::Long(value)) => Arc::new(Int64Array::from(vec![value])),
-        Some(PrimitiveLiteral::Float(value)) => Arc::new(Float32Array::from(vec![value.0])),
-        Some(PrimitiveLiteral::Double(value)) => Arc::new(Float64Array::from(vec![value.0])),
-        Some(PrimitiveLiteral::String(value)) => Arc::new(StringArray::from(vec![value])),
-        Some(PrimitiveLiteral::Binary(value)) => Arc::new(BinaryArray::from_iter_values([value])),
-        Some(PrimitiveLiteral::UInt128(value)) => Arc::new(BinaryArray::from_iter_values([value.to_be_bytes()])),
-        Some(PrimitiveLiteral::Int128(value)) if matches!(column.data_type(), DataType::Decimal128(..)) => {
-            Arc::new(Decimal128Array::from(vec![value]).with_data_type(column.data_type().clone()))
-        }
-        _ => return Err(LakeError::Damaged(format!("a partition value does not have the type of {}", column.name()))),
-    };
-    arrow::compute::cast(&array, column.data_type()).map_err(LakeError::read)
+    let damaged = || LakeError::Damaged(format!("a partition value does not have the type of {}", column.name()));
+    stored_value(value).ok_or_else(damaged)?.to_array(column.data_type()).map_err(LakeError::read)
+}
+
+/// `None` for a nested value.
+fn stored_value(value: &Literal) -> Option<StoredValue> {
+    Some(match value.as_primitive_literal()? {
+        PrimitiveLiteral::Boolean(value) => StoredValue::Boolean(value),
+        PrimitiveLiteral::Int(value) => StoredValue::Int(value),
+        PrimitiveLiteral::Long(value) => StoredValue::Long(value),
+        PrimitiveLiteral::Float(value) => StoredValue::Float(value.0.to_bits()),
+        PrimitiveLiteral::Double(value) => StoredValue::Double(value.0.to_bits()),
+        PrimitiveLiteral::String(value) => StoredValue::String(value),
+        PrimitiveLiteral::Binary(value) => StoredValue::Binary(value),
+        PrimitiveLiteral::UInt128(value) => StoredValue::Binary(value.to_be_bytes().to_vec()),
+        PrimitiveLiteral::Int128(value) => StoredValue::Decimal(value),
+        _ => return None,
+    })
 }

@@ -1,5 +1,6 @@
 //! Lets the library read through the table's store, and finds the files that metadata names by absolute URIs.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -9,12 +10,14 @@ use iceberg::io::{
     FileIO, FileIOBuilder, FileMetadata, FileRead, FileWrite, InputFile, OutputFile, Storage, StorageConfig,
     StorageFactory,
 };
+use iceberg::spec::TableMetadata;
 use iceberg::{Error, ErrorKind, Result};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::{LakeError, TableFolder};
+use super::manifest_list::with_counts;
+use crate::{LakeError, LakeFormat, TableFolder};
 
 /// The files of one table. The library's traits ask for serde, but no value is ever sent.
 #[derive(Clone, Debug, Serialize)]
@@ -25,16 +28,32 @@ pub(super) struct TableStorage {
     root: Path,
     /// The location in the metadata, once that is read. It is not the folder's if the table was copied or moved.
     written_at: Option<String>,
+    /// The URIs of the manifest lists, once the metadata is read.
+    #[serde(skip)]
+    manifest_lists: Arc<HashSet<String>>,
 }
 
 impl TableStorage {
     pub(super) fn new(folder: TableFolder) -> std::result::Result<TableStorage, LakeError> {
         let root = Path::from_url_path(folder.url.path()).map_err(LakeError::read)?;
-        Ok(TableStorage { folder, root, written_at: None })
+        Ok(TableStorage { folder, root, written_at: None, manifest_lists: Arc::default() })
     }
 
     pub(super) fn written_at(self, location: &str) -> TableStorage {
         TableStorage { written_at: Some(location.to_owned()), ..self }
+    }
+
+    pub(super) fn with_manifest_lists(self, metadata: &TableMetadata) -> TableStorage {
+        let lists = metadata.snapshots().map(|snapshot| snapshot.manifest_list().to_owned());
+        TableStorage { manifest_lists: Arc::new(lists.collect()), ..self }
+    }
+
+    pub(super) fn is_local(&self) -> bool {
+        self.folder.url.scheme() == "file"
+    }
+
+    pub(super) fn log_folder(&self) -> Path {
+        self.root.clone().join(LakeFormat::Iceberg.log_folder())
     }
 
     pub(super) fn store(&self) -> &dyn ObjectStore {
@@ -49,8 +68,12 @@ impl TableStorage {
         FileIOBuilder::new(Arc::new(self.clone())).build()
     }
 
-    pub(super) fn uri_of(&self, path: &Path) -> String {
-        format!("{}://{}/{path}", self.folder.url.scheme(), self.folder.url.authority())
+    /// The path in the store of a file that the user names. A relative path begins at the table's folder.
+    pub(super) fn path_of_option(&self, given: &str) -> std::result::Result<Path, LakeError> {
+        if is_relative(given) {
+            return Path::parse(format!("{}/{}", self.root, split_uri(given).1)).map_err(LakeError::read);
+        }
+        self.path_of(given)
     }
 
     /// The path in the store of a file that the metadata names.
@@ -60,15 +83,29 @@ impl TableStorage {
         let within = table.and_then(|(_, table)| path.strip_prefix(table)?.strip_prefix('/'));
         let path = match within {
             Some(within) => Path::parse(format!("{}/{}", self.root, within.trim_start_matches('/'))),
+            None if is_relative(uri) => {
+                // The path begins at the writer's working directory, as the table's location does.
+                let base = table.and_then(|(_, table)| self.root.as_ref().strip_suffix(table));
+                let unknown = || LakeError::Unsupported(format!("a relative path outside the table ({uri})"));
+                Path::parse(format!("{}{path}", base.filter(|base| base.ends_with('/')).ok_or_else(unknown)?))
+            }
             None => self.folder.check_store(authority).map(|()| Path::parse(path))?,
         };
         path.map_err(LakeError::read)
     }
 
     pub(super) async fn read_file(&self, uri: &str) -> std::result::Result<Bytes, LakeError> {
-        let file = self.store().get(&self.path_of(uri)?).await.map_err(LakeError::read)?;
+        self.read_path(&self.path_of(uri)?).await
+    }
+
+    pub(super) async fn read_path(&self, path: &Path) -> std::result::Result<Bytes, LakeError> {
+        let file = self.store().get(path).await.map_err(LakeError::read)?;
         file.bytes().await.map_err(LakeError::read)
     }
+}
+
+fn is_relative(uri: &str) -> bool {
+    !uri.starts_with('/') && !uri.contains(":/")
 }
 
 /// The authority and the path. Iceberg's paths are not percent-encoded, so a parser of URLs would change them.
@@ -103,7 +140,8 @@ fn refuse<T>() -> Result<T> {
 impl Storage for TableStorage {
     async fn read(&self, uri: &str) -> Result<Bytes> {
         let failed = |error| Error::new(ErrorKind::DataInvalid, "metadata cannot be read").with_source(error);
-        self.read_file(uri).await.map_err(failed)
+        let bytes = self.read_file(uri).await.map_err(failed)?;
+        Ok(if self.manifest_lists.contains(uri) { with_counts(bytes) } else { bytes })
     }
 
     fn new_input(&self, uri: &str) -> Result<InputFile> {
@@ -155,7 +193,11 @@ mod tests {
 
     #[test]
     fn files_move_with_their_table_and_stay_in_its_store() {
-        let folder = TableFolder { store: Arc::new(InMemory::new()), url: "s3://lake/copy/".parse().unwrap() };
+        let folder = TableFolder {
+            store: Arc::new(InMemory::new()),
+            url: "s3://lake/copy/".parse().unwrap(),
+            metadata_file: None,
+        };
         let storage = TableStorage::new(folder).unwrap().written_at("file:/old/t/");
         let path = |uri| storage.path_of(uri).map(String::from).ok();
         assert_eq!(path("file:///old/t/data/k=a%2Fb/1.parquet").unwrap(), "copy/data/k=a%2Fb/1.parquet");

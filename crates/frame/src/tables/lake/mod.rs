@@ -3,6 +3,7 @@
 mod detect;
 mod filter;
 mod scan;
+mod sizes;
 
 use std::sync::Arc;
 
@@ -65,10 +66,12 @@ impl LakeTable {
         settings: &Settings,
     ) -> Result<LakeTable> {
         let mut settings = settings.clone();
+        let metadata_file = settings.remove("format.metadata_file");
         let as_of = take_as_of(&mut settings)?;
         let parquet = ParquetFormat::new().with_options(parquet_options(state, format, &settings)?);
         let url = as_directory(url_of(location).map_err(into_query_error)?)?;
-        let folder = TableFolder { store: state.runtime_env().object_store(&url)?, url: url.get_url().clone() };
+        let folder =
+            TableFolder { store: state.runtime_env().object_store(&url)?, url: url.get_url().clone(), metadata_file };
         let snapshot =
             Box::pin(starling_lake::open(format, folder, as_of)).await.map_err(|cause| failed(format, &url, cause))?;
         let mut schema = snapshot.schema();
@@ -105,12 +108,11 @@ impl LakeTable {
 
 /// Removes the options that choose a snapshot.
 fn take_as_of(settings: &mut Settings) -> Result<AsOf> {
-    let given = ["format.version", "format.timestamp", "format.metadata_file"].map(|name| settings.remove(name));
+    let given = ["format.version", "format.timestamp"].map(|name| settings.remove(name));
     Ok(match given {
-        [None, None, None] => AsOf::Latest,
-        [Some(version), None, None] => AsOf::Version(version),
-        [None, None, Some(file)] => AsOf::MetadataFile(file),
-        [None, Some(text), None] => {
+        [None, None] => AsOf::Latest,
+        [Some(version), None] => AsOf::Version(version),
+        [None, Some(text)] => {
             match ScalarValue::try_from_string(text.clone(), &DataType::Timestamp(TimeUnit::Millisecond, None)) {
                 Ok(ScalarValue::TimestampMillisecond(Some(ms), _)) => AsOf::Timestamp(ms),
                 _ => {
@@ -120,7 +122,7 @@ fn take_as_of(settings: &mut Settings) -> Result<AsOf> {
                 }
             }
         }
-        _ => return plan_err!("give only one of the options version, timestamp and metadata_file"),
+        _ => return plan_err!("give only one of the options version and timestamp"),
     })
 }
 
@@ -164,16 +166,17 @@ impl TableProvider for LakeTable {
         _limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         if self.url.scheme() == "file" {
-            // The store learns from a listing which nodes have the files. If it fails, any node may get a task.
+            // After one listing, the store does not ask the workers for each manifest and file of deletes.
             state.runtime_env().object_store(&self.url)?.list(Some(self.url.prefix())).next().await;
         }
         let files = self.snapshot.files(&filter::convert_all(filters, &self.schema)).await;
-        let files = files.map_err(|cause| failed(self.format, &self.url, cause))?;
+        let mut files = files.map_err(|cause| failed(self.format, &self.url, cause))?;
         let wanted = project_schema(&self.schema(), projection)?;
         let names: Vec<&str> = wanted.fields().iter().map(|field| field.name().as_str()).collect();
         if files.data.is_empty() {
             return Ok(Arc::new(EmptyExec::new(wanted)));
         }
+        self.check_sizes(state, &mut files).await?;
         let rows = self.plan_scan(state, files, &names).await?;
         let read = rows.schema();
         let columns = wanted.fields().iter().map(|field| {

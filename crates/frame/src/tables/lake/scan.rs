@@ -119,8 +119,8 @@ impl LakeTable {
             total_byte_size: Precision::Inexact(file.size as usize),
             ..Statistics::new_unknown(schema.file_schema())
         };
-        // The files never change, and a copy of the table has other times than its log.
-        let last_modified = chrono::DateTime::UNIX_EPOCH;
+        // Footers are cached by this time, which no log has.
+        let last_modified = file.modified.map_or(chrono::DateTime::UNIX_EPOCH, Into::into);
         let meta = ObjectMeta { location: file.path, size: file.size, last_modified, e_tag: None, version: None };
         let extension = LakeFile { mapping: Arc::clone(&self.mapping), deleted: file.deleted };
         let file = PartitionedFile::from(meta).with_partition_values(values).with_extension(extension);
