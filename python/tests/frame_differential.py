@@ -54,12 +54,12 @@ class Verdict(NamedTuple):
 
 
 class Trial:
-    """Runs one program with both executors. They get the same expression, since Dask seeds its samples by names."""
+    """Runs one program with both executors."""
 
     def __init__(self, client: starling.Client, folder: Path, seed: int, program: Program, mode: str) -> None:
         self.client, self.folder, self.seed, self.program = client, folder, seed, program
-        # Only a client reads futures. A sort samples by the names of fused tasks, which differ with the scheduler.
-        needs_client = any(word in line for line in program.lines for word in ("persist", "sort(", "set_index("))
+        # Only a client reads futures.
+        needs_client = any("persist" in line for line in program.lines)
         self.engine = {"scheduler": client, **MODES[mode]}
         self.tasks = {"scheduler": client if needs_client else "sync", **TASKS}
         self.values: list[Any] = []

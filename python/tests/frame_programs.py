@@ -7,10 +7,9 @@ from dataclasses import dataclass, field
 import dask.dataframe as dd
 import numpy as np
 import pandas as pd
-from frame_sources import awkward_table, make_sources
 from frame_templates import TEMPLATES, WORDS
 
-__all__ = ["Generator", "Program", "awkward_table", "evaluate", "make_sources"]
+
 
 AGGREGATES = ["min", "max", "count", "size", "sum", "mean", "std", "var", "median"]
 SCOPE = {"pd": pd, "np": np, "datetime": datetime}

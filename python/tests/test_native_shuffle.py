@@ -6,7 +6,7 @@ import dask
 import dask.dataframe as dd
 import pandas as pd
 import pytest
-from frame_programs import awkward_table
+from frame_sources import awkward_table
 from pandas.testing import assert_frame_equal
 
 from starling._frames import settings, shuffle

@@ -9,7 +9,8 @@ import dask.dataframe as dd
 import pandas as pd
 import pyarrow.parquet as pq
 import pytest
-from frame_programs import Generator, make_sources
+from frame_programs import Generator
+from frame_sources import make_sources
 from pandas.testing import assert_frame_equal
 
 import starling

@@ -97,7 +97,12 @@ def fetch_rows(client: Client, sql: str, tables: Mapping[str, TemporaryTable]) -
 
 
 def store_rows(
-    client: Client, sql: str, tables: Mapping[str, TemporaryTable], by: Sequence[str] = (), count: int | None = None
+    client: Client,
+    sql: str,
+    tables: Mapping[str, TemporaryTable],
+    by: Sequence[str] = (),
+    count: int | None = None,
+    partition_column: str | None = None,
 ) -> StoredRows:
     """Runs a query, waits for it, and leaves its rows on the workers in at least one partition.
 
@@ -111,9 +116,14 @@ def store_rows(
     by
         Columns whose hash chooses the partition of a row. NULLs are equal.
     count
-        The number of partitions; more than one needs `by`. By default they have sizes that suit pandas.
+        The number of partitions; more than one needs `by` or `partition_column`. By default they have sizes that suit
+        pandas.
+    partition_column
+        A column of `BIGINT` with the number of each row's partition.
     """
-    query = start_query(client._session, {"sql": sql, "is_isolated": True, "destination": "workers"}, tables)
+    request = {"sql": sql, "is_isolated": True, "destination": "workers"}
+    numbering = {"partition_column": partition_column} if partition_column else {}
+    query = start_query(client._session, request | numbering, tables)
     receive_rows(query)
     return take_partitions(client, query, by, count)
 

@@ -22,7 +22,14 @@ if TYPE_CHECKING:
 _FRAMES: Final = "dask.dataframe"
 _is_decided: Final = ContextVar("is_decided", default=False)
 """True inside of a computation whose pieces are chosen. Dask's optimizer starts others, to sample for a sort."""
-
+_ORDER_HOOKS: Final = (
+    ("_reductions", "ApplyConcatApply", "_lower", "lower_reduction"),
+    ("_shuffle", "SortValues", "_simplify_up", "simplify_sort"),
+    ("_shuffle", "SortValues", "_lower", "lower_sort"),
+    ("_shuffle", "SetIndex", "_lower", "lower_set_index"),
+    ("_shuffle", "SetPartition", "_lower", "lower_set_index"),
+)
+"""Methods of Dask's expressions, each with its wrapper in `_frames.task_order`."""
 
 _has_clients = False
 
@@ -48,8 +55,11 @@ def _wrap(_: types.ModuleType) -> None:
     if finalize := getattr(sys.modules.get("dask._expr"), "FinalizeCompute", None):
         finalize.optimize = _optimize_later(finalize)
         import_hooks.wrap(_class("_collection", "FrameBase"), "persist", _persist)
-        import_hooks.wrap(_class("_reductions", "ApplyConcatApply"), "_lower", _lower_sorted)
+        for module, kind, method, wrapper in _ORDER_HOOKS:
+            import_hooks.wrap(_class(module, kind), method, functools.partial(_in_definite_order, wrapper))
         import_hooks.wrap(_class("_shuffle", "TaskShuffle"), "_layer", _shuffle_layer)
+        # Dask seeds the sample for a sort by the name of its input, which changes if the engine computes that.
+        getattr(_class("_quantiles", "RepartitionQuantiles"), "_defaults", {})["random_state"] = 0
 
 
 def _shuffle_layer(layer: Callable[[Any], Any], expression: Any) -> Any:
@@ -62,14 +72,15 @@ def _shuffle_layer(layer: Callable[[Any], Any], expression: Any) -> Any:
     return shuffle_tasks(expression) or layer(expression)
 
 
-def _lower_sorted(lower: Callable[[Any], Any], expression: Any) -> Any:
-    """A program may pair groups from the engine with the same groups from tasks, as in `g.index` and `g.values`."""
-    if _has_clients and isinstance(expression, _class("_groupby", "GroupByApplyConcatApply")) and _is_on():
-        from starling._frames import compute
+def _in_definite_order(wrapper: str, method: Callable[..., Any], *args: Any) -> Any:
+    """Also while the engine is off, so that this setting changes no result."""
+    from starling._frames.settings import untested_package
 
-        if compute.sorts_groups(expression):
-            expression = expression.substitute_parameters({"sort": True})
-    return lower(expression)
+    if not _has_clients or (untested_package() and not _is_on()):
+        return method(*args)
+    from starling._frames import task_order
+
+    return getattr(task_order, wrapper)(method, *args)
 
 
 def _optimize_later(kind: Any) -> Callable[..., Any]:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
-import numpy as np
 import pandas as pd
 
 _TOLERANCES: Final = {"float32": 1e-4, "float64": 1e-9}
@@ -12,12 +12,12 @@ _TOLERANCES: Final = {"float32": 1e-4, "float64": 1e-9}
 
 
 def difference(native: Any, expected: Any) -> str | None:
-    """None if values, dtypes and names agree. The order of rows and unnamed labels do not count."""
+    """None if values, dtypes, names, labels and order agree."""
     if not isinstance(expected, (pd.DataFrame, pd.Series, pd.Index)):
         return difference(pd.Series([native]), pd.Series([expected]))
     if type(native) is not type(expected):
         return f"a {type(native).__name__} instead of a {type(expected).__name__}"
-    left, right = _sorted_rows(native), _sorted_rows(expected)
+    left, right = _with_labels(native), _with_labels(expected)
     tolerance = max((_TOLERANCES.get(str(dtype), 0.0) for dtype in right.dtypes), default=0.0)
     try:
         pd.testing.assert_frame_equal(left, right, check_exact=not tolerance, **_within(tolerance))
@@ -28,22 +28,20 @@ def difference(native: Any, expected: Any) -> str | None:
     return None
 
 
+def difference_of_partitions(native: Sequence[Any], expected: Sequence[Any]) -> str | None:
+    """None if the partitions have the same sizes, and together the same rows."""
+    if not isinstance(expected[0], (pd.DataFrame, pd.Series)):
+        return next(filter(None, map(difference, native, expected)), None)
+    sizes = [list(map(len, each)) for each in (native, expected)]
+    if sizes[0] != sizes[1]:
+        return f"partitions of {sizes[0]} rows instead of {sizes[1]}"
+    return difference(pd.concat(native), pd.concat(expected))
+
+
 def _within(tolerance: float) -> dict[str, float]:
     return {"rtol": tolerance, "atol": tolerance} if tolerance else {}
 
 
-def _sorted_rows(data: Any) -> pd.DataFrame:
+def _with_labels(data: Any) -> pd.DataFrame:
     frame = data if data.ndim == 2 else data.to_frame()
-    is_accidental = list(frame.index.names) == [None] and frame.index.dtype.kind == "i"
-    frame = frame.reset_index(drop=is_accidental, allow_duplicates=True)
-    # Floats come last and are rounded, so that their last digits do not decide.
-    columns = sorted((column for _, column in frame.items()), key=lambda column: str(column.dtype) not in _TOLERANCES)
-    keys = [_sort_key(column) for column in columns]
-    return frame.iloc[np.lexsort(keys)].reset_index(drop=True) if keys else frame
-
-
-def _sort_key(column: pd.Series) -> Any:
-    if str(column.dtype) in _TOLERANCES:
-        with np.errstate(over="ignore"):
-            return column.to_numpy().astype("float32")
-    return pd.factorize(column.astype(str) if column.dtype == object else column, sort=True)[0]
+    return frame.reset_index(drop=isinstance(data, pd.Index), allow_duplicates=True)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import logging
+import warnings
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import dask
@@ -12,14 +13,11 @@ from dask._expr import FinalizeCompute, _ExprSequence
 from dask.dataframe.dask_expr._collection import FrameBase, new_collection
 from dask.dataframe.dask_expr._repartition import Repartition
 
-from starling._frames.compare import difference
+from starling._frames.compare import difference, difference_of_partitions
 from starling._frames.costs import Costs
-from starling._frames.decline import Decline
-from starling._frames.dtypes import index_dtypes, kind_of
 from starling._frames.execution import local_result, run_plan
 from starling._frames.explanation import describe
-from starling._frames.exposure import Exposure
-from starling._frames.expressions import Expr, is_expr, ndim_of, operation_of, options_of, walk
+from starling._frames.expressions import Expr, is_expr, ndim_of, operation_of, walk
 from starling._frames.planner import Request, make_plan
 from starling._frames.settings import Mode, Settings, read_settings
 from starling._frames.writing import PartlyWritten
@@ -40,15 +38,17 @@ def compute(
 ) -> list[Any]:
     """The values of the roots. `by_tasks` computes expressions as Dask does."""
     settings = read_settings()
+    written = [expr.frame for expr in walk(roots) if operation_of(expr) == "ToParquet"]
+    if settings.mode is Mode.COMPARE and written:
+        rewrite(client, list(map(new_collection, written)), options, is_persisted=True)
     rest = _run(client, _for_result(roots, settings), settings, options)
     if rest is None:
         return by_tasks(roots)
     missing = list(filter(is_expr, rest))
     computed = iter(by_tasks(missing) if missing else ())
     results = [next(computed) if is_expr(each) else each for each in rest]
-    if settings.mode is Mode.COMPARE and not any(operation_of(expr) == "ToParquet" for expr in walk(roots)):
-        for problem in filter(None, map(difference, results, by_tasks(roots))):
-            raise NativeError(f"the engine and Python's tasks disagree: {problem}")
+    if settings.mode is Mode.COMPARE and not written:
+        _raise_difference(map(difference, results, by_tasks(roots)))
     return results
 
 
@@ -61,22 +61,24 @@ def rewrite(client: Client, collections: list[Any], options: Mapping[str, Any], 
         return collections
     if not is_persisted:
         roots = [Repartition(root, 1) if ndim_of(root) else root for root in roots]
-    # A program may pair persisted partitions with those that Python's tasks compute later.
-    exposure = Exposure.PARTITIONS if is_default else Exposure.PERSISTED if is_persisted else Exposure.HIDDEN
-    request = Request(roots, exposure, Costs(settings.nbytes_min), is_persisted=is_persisted, may_wait=not is_default)
+    request = Request(roots, Costs(settings.nbytes_min), is_persisted=is_persisted, may_wait=not is_default)
     rest = _run(client, request, settings, options)
+    if rest is not None and settings.mode is Mode.COMPARE:
+        _compare_partitions(client, rest, roots)
     return collections if rest is None else list(map(new_collection, rest))
 
 
-def sorts_groups(grouping: Expr) -> bool:
-    """True if the engine may compute these groups at another time, so that Python's tasks should sort them, too."""
-    if options_of(grouping).get("sort", False) is not None or grouping.should_shuffle:
-        return False
-    try:
-        Costs(read_settings().nbytes_min).check_size([grouping])
-    except Decline:
-        return False
-    return all(map(kind_of, index_dtypes(grouping._meta.index)))
+def _compare_partitions(client: Client, native: list[Expr], roots: list[Expr]) -> None:
+    def partitions(exprs: list[Expr]) -> list[list[Any]]:
+        graph = _ExprSequence(*exprs).optimize()
+        return client.get(graph, graph.__dask_keys__())  # type: ignore[no-any-return]
+
+    _raise_difference(map(difference_of_partitions, partitions(native), partitions(roots)))
+
+
+def _raise_difference(problems: Iterable[str | None]) -> None:
+    for problem in filter(None, problems):
+        raise NativeError(f"the engine and Python's tasks disagree: {problem}")
 
 
 def explain(collections: list[Any]) -> str:
@@ -86,17 +88,20 @@ def explain(collections: list[Any]) -> str:
 
 
 def _for_result(roots: list[Expr], settings: Settings) -> Request:
-    # Who asks for the engine by name accepts its order of rows.
-    exposure = Exposure.ROWS if settings.mode is Mode.ON else Exposure.HIDDEN
-    return Request(roots, exposure, Costs(settings.nbytes_min), is_result=True)
+    return Request(roots, Costs(settings.nbytes_min), is_result=True)
 
 
 def _run(client: Client, request: Request, settings: Settings, options: Mapping[str, Any]) -> list[Expr] | None:
     """What is left for Python after the native pieces, or None if it has to do everything."""
+    is_required = settings.mode is Mode.REQUIRE
     try:
         if (obstacle := client._session.no_sql_reason) is None:
             plan = make_plan(request)
             obstacle = _obstacle(client, request, options) if plan.pieces or plan.write else describe(plan)
+            if is_required and plan.lacks_layout and not (plan.pieces or plan.write):
+                # Released programs rely on `require` accepting these computations.
+                is_required, message = False, "starling.native is require, but only Python's tasks give this order"
+                warnings.warn(f"{message}:\n{obstacle}", RuntimeWarning, stacklevel=1)
         if obstacle is None:
             rest = [local_result(root) if request.is_result else root for root in run_plan(client, plan)]
             _check_rest(list(filter(is_expr, rest)), request)
@@ -111,7 +116,7 @@ def _run(client: Client, request: Request, settings: Settings, options: Mapping[
         logger.info("Python's tasks take over, since the engine failed: %s", error)
         return None
     outcomes["declined"] += 1
-    if settings.mode is Mode.REQUIRE:
+    if is_required:
         raise NativeError(f"starling.native is require, but nothing runs on the engine:\n{obstacle}")
     return None
 

@@ -11,9 +11,9 @@ import pandas as pd
 import pyarrow as pa
 
 from starling._client.arrow_exchange import as_partition
-from starling._frames.dtypes import Dtype, arrow_type, holds_missing, is_numpy, same_dtype
+from starling._frames.dtypes import INT64, Dtype, arrow_type, holds_missing, is_numpy, same_dtype
 
-_ROW_BITS: Final = 36
+ROW_BITS: Final = 36
 """A row's position is the number of its partition, followed by this many bits for its number there."""
 
 
@@ -46,7 +46,7 @@ def to_arrow(partition: Any, number: int, fields: Sequence[Field], columns: Sequ
 
 def _array(partition: Any, number: int, field: Field) -> Any:
     if field.source == "position":
-        return pa.array(np.arange(len(partition)) + (number << _ROW_BITS))
+        return pa.array(np.arange(len(partition)) + (number << ROW_BITS))
     if field.source == "index":
         level, names = field.key
         if list(partition.index.names) != names:
@@ -91,10 +91,20 @@ def to_pandas(table: pa.Table, shape: Shape) -> Any:
     if len(levels := arrays[count:]) > 1:
         index = (_group_index if shape.has_group_keys else pd.MultiIndex.from_arrays)(levels, names=meta.index.names)
     else:
-        index = pd.Index(levels[0] if levels else range(len(table)), name=meta.index.name, copy=False)
+        index = pd.Index(
+            range(len(table)) if _is_range(levels[0], meta) else levels[0], name=meta.index.name, copy=False
+        )
     if meta.ndim == 1:
         return pd.Series(arrays[0], index, name=meta.name, copy=False)
     return pd.DataFrame(dict(enumerate(arrays[:count])), index).set_axis(meta.columns, axis=1)
+
+
+def _is_range(labels: Any, meta: Any) -> bool:
+    return (
+        isinstance(meta.index, pd.RangeIndex)
+        and labels.dtype == INT64
+        and np.array_equal(labels, np.arange(len(labels)))
+    )
 
 
 def _group_index(keys: Sequence[Any], names: Sequence[Any]) -> pd.MultiIndex:

@@ -13,15 +13,15 @@ from fsspec.implementations.local import LocalFileSystem
 
 from starling._frames.decline import Decline, require
 from starling._frames.expressions import Expr, operation_of, walk
-from starling._frames.frame import Layout
-from starling._frames.piece import Delivery, Piece
+from starling._frames.frame import Shuffle
+from starling._frames.piece import Piece
 from starling._frames.rules.aggregates import GROUPINGS, REDUCTIONS
 from starling._frames.rules.csv import csv_files
 from starling._frames.translator import Translator
 from starling.future import Future
 
 _GROUPING: Final = {*GROUPINGS, "ValueCounts", "DropDuplicates", "Unique"}
-_REDUCING: Final = {*_GROUPING, *REDUCTIONS, "Len", "Size", "NLargest", "NSmallest", "NFirst", "Head"}
+_REDUCING: Final = {*_GROUPING, *REDUCTIONS, "Len", "Size", "NLargest", "NSmallest", "NFirst", "TopK", "Head"}
 HEAVY: Final = {*_REDUCING, "Merge", "SortValues", "SetIndex"}
 """The operations for whose sake the engine is used."""
 _UNKNOWN_PARTITION_BYTES: Final = 2**20
@@ -49,13 +49,15 @@ class Costs:
         sources = {table.expr._name: table.expr for table in piece.python_tables.values()}
         native = [expr for expr in walk([piece.expr], sources) if expr._name not in sources]
         operations = set(map(operation_of, native))
-        require(operations & HEAVY or (not self._nbytes_min and piece.delivery is Delivery.CLIENT), "only a scan")
+        require(operations & HEAVY or (not self._nbytes_min and piece.goes_to_client), "only a scan")
         if not self._nbytes_min:
             return
         self.check_inputs([piece.expr])
-        # Storing, hashing and sorting all rows of a join takes longer than pandas' merge, and more memory.
-        hands_join_over = piece.delivery is not Delivery.CLIENT and piece.frame.layout is Layout.SHUFFLED
-        require(not hands_join_over, "handing the rows of a join over is slower than joining in Python")
+        # Storing, numbering and sorting all rows of a join takes longer than pandas' merge, and more memory.
+        hands_rows_over = piece.partition_column and piece.frame.shuffle is not Shuffle.GROUPS
+        require(
+            not hands_rows_over and piece.frame.shuffle is not Shuffle.JOIN, "all rows of a join are faster in Python"
+        )
         shuffles = any(_shuffles(expr, translate) for expr in native)
         reduces = bool(operations & _REDUCING)
         require(shuffles or reduces, "too little work for the size of the result")
@@ -81,7 +83,7 @@ def _shuffles(expr: Expr, translate: Translator) -> bool:
     """True if Dask would exchange rows between all partitions."""
     with contextlib.suppress(Decline):
         is_candidate = operation_of(expr) in ("Merge", *_GROUPING)
-        return is_candidate and translate(expr).layout in (Layout.SHUFFLED, Layout.GROUPS)
+        return is_candidate and translate(expr).shuffle is not None
     return False
 
 

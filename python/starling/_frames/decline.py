@@ -14,6 +14,13 @@ class Hole:
     """The name of an expression: if Python computes that one, the engine gets the column."""
     is_final: bool = False
     """True if the engine cannot take the column from Python either."""
+    is_layout: bool = False
+    """True if it stands for the order or the partitions that Python's tasks would give the rows."""
+
+
+def layout_hole(reason: str) -> Hole:
+    """Labels, order or partitions that the engine cannot reproduce, whoever computes its input."""
+    return Hole(reason, is_final=True, is_layout=True)
 
 
 class Decline(Exception):

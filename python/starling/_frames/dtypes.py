@@ -80,6 +80,10 @@ def is_numpy(dtype: Dtype) -> bool:
     return isinstance(dtype, np.dtype)
 
 
+def is_narrow_integer(dtype: Dtype) -> bool:
+    return is_numpy(dtype) and dtype.kind == "i" and dtype.itemsize < 8
+
+
 def holds_missing(dtype: Dtype) -> bool:
     """False for NumPy's integers and booleans, which pandas gives another dtype once a value is missing."""
     return not (is_numpy(dtype) and dtype.kind in "iub")

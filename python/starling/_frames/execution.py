@@ -14,8 +14,10 @@ from dask.dataframe.dask_expr.io import BlockwiseIO
 
 from starling._client.arrow_exchange import Partitions, fetch_rows, store_rows
 from starling._frames import convert
-from starling._frames.expressions import Expr, substitute
-from starling._frames.piece import Delivery, Piece
+from starling._frames.expressions import Expr
+from starling._frames.hash_check import check_hash
+from starling._frames.partitioning import HASH_FUNCTION
+from starling._frames.piece import Piece
 from starling._frames.planner import Plan, make_plan
 from starling._frames.sql import Statement, names_in
 from starling._frames.translator import FileTable
@@ -38,6 +40,11 @@ class FromEngine(BlockwiseIO):  # type: ignore[misc]
     def _divisions(self) -> tuple[Any, ...]:
         return self.bounds or (None,) * (len(self.tables.items) + 1)
 
+    @property
+    def unique_partition_mapping_columns_from_shuffle(self) -> Any:
+        """By this, Dask decides whether later steps shuffle again."""
+        return self.tables.replaced.unique_partition_mapping_columns_from_shuffle
+
     def __dask_tokenize__(self) -> str:
         return str(self.tables.token)
 
@@ -46,10 +53,10 @@ class FromEngine(BlockwiseIO):  # type: ignore[misc]
 
 
 class _Tables:
-    """Hides a list from Dask, which would search and hash it at each step of its optimizer."""
+    """Hides a piece and its result from Dask, which would search and hash them at each step of its optimizer."""
 
-    def __init__(self, items: list[Any]) -> None:
-        self.items, self.token = items, uuid.uuid4().hex
+    def __init__(self, items: list[Any], replaced: Expr) -> None:
+        self.items, self.replaced, self.token = items, replaced, uuid.uuid4().hex
 
     def __dask_tokenize__(self) -> str:
         return self.token
@@ -83,10 +90,10 @@ def run_plan(client: Client, plan: Plan) -> list[Expr]:
     while plan.pieces:
         outcome = _Run(client, plan).run()
         if not isinstance(outcome, set):
-            return substitute(plan.roots, outcome)
+            return plan.rest(outcome)
         without_gaps |= outcome
         plan = make_plan(plan.request, without_gaps)
-    return plan.request.roots
+    return plan.roots
 
 
 def local_result(expr: Expr) -> Any:
@@ -107,6 +114,8 @@ class _Run:
         translator, pieces = self._plan.translator, list(self._plan.pieces.values())
         checks = dict(check for name, check in translator.gap_checks.items() if any(name in it.names for it in pieces))
         shared, wanted = translator.steps.statements([*checks.values(), *(piece.select for piece in pieces)])
+        if any(f"{HASH_FUNCTION}(" in statement.sql for statement in (*shared, *wanted)):
+            check_hash(self._client)
         self._readers_left.update(name for statement in (*shared, *wanted) for name in statement.names)
         self._submit_sources(names_in(itertools.chain(shared, wanted)))
         for statement in shared:
@@ -137,9 +146,8 @@ class _Run:
         return self._client, statement.sql, tables
 
     def _deliver(self, piece: Piece, statement: Statement) -> Expr:
-        if piece.delivery is Delivery.CLIENT:
+        if piece.goes_to_client:
             tables = [fetch_rows(*self._arguments(statement))]
         else:
-            count = None if piece.delivery is Delivery.RANGES else piece.frame.partitions
-            tables = list(store_rows(*self._arguments(statement), piece.hash_by, count))
-        return FromEngine(_Tables(tables), piece.shape, piece.expr._meta, piece.divisions)
+            tables = list(store_rows(*self._arguments(statement), (), piece.frame.npartitions, piece.partition_column))
+        return FromEngine(_Tables(tables, piece.expr), piece.shape, piece.expr._meta, piece.divisions)

@@ -7,13 +7,16 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final, TypeAlias
 
 from dask._expr import Expr as _AnyExpr
-from dask._expr import _ExprSequence
+from dask._expr import FinalizeCompute, _ExprSequence, optimize_until
+from dask.dataframe.dask_expr._expr import Blockwise
 from dask.dataframe.dask_expr._expr import Expr as _FrameExpr
+from dask.dataframe.dask_expr.io.io import FusedIO
 
 Expr: TypeAlias = Any
 
 _SAMPLING: Final = {"SortValues", "SetIndex", "SetPartition", "RepartitionSize"}
 """These compute their input to find their divisions."""
+_UNBOUNDED: Final = 2**31
 
 
 def is_expr(value: object) -> bool:
@@ -31,7 +34,7 @@ def operation_of(expr: Expr) -> str:
 
 @functools.lru_cache(maxsize=1024)
 def _class_name(kind: type) -> str:
-    if not kind.__module__.startswith("dask.dataframe.dask_expr."):
+    if not kind.__module__.startswith(("dask.dataframe.dask_expr.", "starling._frames.")):
         return f"{kind.__module__}.{kind.__name__}"
     return f"groupby.{kind.__name__}" if kind.__module__.endswith("._groupby") else kind.__name__
 
@@ -72,9 +75,23 @@ def substitute(roots: list[Expr], replacements: Mapping[str, Expr]) -> list[Expr
     return [new.get(root._name, root) for root in roots]
 
 
-def simplify(roots: list[Expr]) -> list[Expr]:
-    """Dask's logical optimization, of all together."""
-    return list(_ExprSequence(*roots).simplify().operands)
+def tune(roots: list[Expr], is_result: bool) -> list[Expr]:
+    """Dask's logical optimization, of all together. It fuses files, chooses `split_out`, and moves filters."""
+    together = _ExprSequence(*roots)
+    tuned = optimize_until(FinalizeCompute(together) if is_result else together, "tuned-logical").operands
+    return [root.frame if is_result and _is_gathering(root) else root for root in tuned]
+
+
+def _is_gathering(expr: Expr) -> bool:
+    return operation_of(expr) == "Repartition" and expr.operand("new_partitions") == 1
+
+
+def pin_reads(exprs: Iterable[Expr]) -> dict[str, Expr]:
+    """Replacements for the Parquet reads among these. Dask would fuse their files once a part needs fewer columns."""
+    reads = (expr for expr in exprs if operation_of(expr).startswith("ReadParquet"))
+    return {
+        read._name: FusedIO(read) for read in reads if read.npartitions > 1 and read._fusion_compression_factor >= 1
+    }
 
 
 def divisions_of(expr: Expr) -> tuple[Any, ...] | None:
@@ -86,8 +103,21 @@ def divisions_of(expr: Expr) -> tuple[Any, ...] | None:
     return tuple(expr.divisions)
 
 
-def partition_count(expr: Expr) -> int:
-    """An estimate above 1 if only a computation can tell."""
+def partition_bound(expr: Expr) -> int:
+    """The number of partitions, or an upper bound if only a computation can tell."""
     if divisions_of(expr) is not None:
         return int(expr.npartitions)
-    return int(max(2, *(each.npartitions for each in walk([expr]) if not each.dependencies())))
+    bounds: dict[str, int] = {}
+    for each in walk([expr]):
+        inputs, options = [bounds[it._name] for it in each.dependencies()], options_of(each)
+        if not inputs:
+            bounds[each._name] = getattr(each, "npartitions", 1)
+        elif _is_gathering(each):
+            bounds[each._name] = 1
+        elif isinstance(each, Blockwise):
+            bounds[each._name] = max(inputs)
+        elif operation_of(each) in ("SortValues", "SetIndex") and options.get("user_divisions") is None:
+            bounds[each._name] = options["npartitions"] or max(inputs)
+        else:
+            bounds[each._name] = _UNBOUNDED
+    return bounds[expr._name]

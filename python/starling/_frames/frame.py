@@ -7,8 +7,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from starling._frames.column import Column, Value, known
-from starling._frames.decline import Hole
+from starling._frames.column import Value, known
 from starling._frames.dtypes import Kind
 
 
@@ -26,68 +25,53 @@ class SortKey(NamedTuple):
         return f"{value} {direction} NULLS {'FIRST' if self.nulls_first else 'LAST'}"
 
 
-class Layout(enum.Enum):
-    """How Dask would spread the rows over partitions."""
+class Shuffle(enum.Enum):
+    """The step for which Python's tasks would have exchanged rows between all partitions."""
 
-    SINGLE = enum.auto()
     GROUPS = enum.auto()
-    """By the hash of unique keys."""
-    SHUFFLED = enum.auto()
-    """By the hash of a join's keys."""
-    FIXED = enum.auto()
-    """By files or ranges, which the engine cannot reproduce."""
+    JOIN = enum.auto()
 
 
 @dataclass(frozen=True, eq=False)
 class Frame:
-    """Index, order and partitioning are hidden columns, which cost nothing unless the result needs them."""
+    """Labels, order and partitions are hidden columns, which cost nothing unless the result needs them.
+
+    Each is exactly what Python's tasks would give, or a hole.
+    """
 
     step: str | None
     """None for a scalar."""
     columns: tuple[Value, ...]
     filters: tuple[str, ...] = ()
     index: tuple[Value, ...] = ()
-    """Empty if Dask's labels are accidents of its partitions."""
     order: tuple[SortKey, ...] = ()
-    """Unless it has a hole, no two rows are equal in all of these."""
-    promised_keys: int = 0
-    """The number of the first keys of `order` on which a program may rely."""
-    layout: Layout = Layout.SINGLE
-    partitions: int = 1
-    hash_keys: tuple[Value, ...] = ()
+    """The order of the concatenated partitions. No two rows are equal in all of these keys."""
+    partition: Value | None = None
+    """The number of each row's partition. None if there is only one."""
+    npartitions: int = 1
+    """Only an upper bound if `partition` is a hole."""
+    shuffle: Shuffle | None = None
     origin: str = ""
-    """The name of the expression that made these rows. Dask pairs the partitions of frames of one origin."""
-
-    @property
-    def is_ordered(self) -> bool:
-        return self.promised_keys == len(self.order)
+    """The name of the expression that made these rows."""
 
     def from_clause(self, more_filters: Iterable[str] = ()) -> str:
         conditions = " AND ".join((*self.filters, *more_filters))
         return "" if self.step is None else f"FROM {self.step}" + (f" WHERE {conditions}" if conditions else "")
 
-    def sort_keys(self) -> list[SortKey]:
-        """The promised keys, and those of the others that are translated."""
-        rest = [key for key in self.order[self.promised_keys :] if isinstance(key.value, Column)]
-        return [*self.order[: self.promised_keys], *rest]
-
-    @property
-    def has_ties(self) -> bool:
-        """True if only the values themselves tell some rows apart, as in CSV."""
-        return any(isinstance(key.value, Hole) and not key.value.is_final for key in self.order)
-
-    def total_order(self) -> list[SortKey]:
-        """Keys that put the rows into the same order in every run."""
-        values = (*self.index, *self.columns) if self.has_ties else ()
-        return [*self.sort_keys(), *(SortKey(value) for value in values if isinstance(value, Column))]
-
     def order_clause(self) -> str:
-        keys = ", ".join(key.sql for key in self.total_order())
+        keys = ", ".join(dict.fromkeys(key.sql for key in self.order))
         return f"ORDER BY {keys}" if keys else ""
+
+    def partitioned(self, partition: Value | None, npartitions: int, shuffle: Shuffle | None = None) -> Frame:
+        """The same rows in other partitions."""
+        if npartitions == 1:
+            return replace(self, partition=None, npartitions=1, shuffle=None)
+        return replace(self, partition=partition, npartitions=npartitions, shuffle=shuffle)
 
     def values(self) -> list[Value]:
         """All columns, with the hidden ones."""
-        return [*self.columns, *self.index, *(key.value for key in self.order), *self.hash_keys]
+        partition = [self.partition] if self.partition else []
+        return [*self.columns, *self.index, *(key.value for key in self.order), *partition]
 
     def map_values(self, function: Callable[[Value], Value]) -> Frame:
         """Calls the function in the order of :meth:`values`."""
@@ -96,7 +80,7 @@ class Frame:
             columns=tuple(map(function, self.columns)),
             index=tuple(map(function, self.index)),
             order=tuple(key._replace(value=function(key.value)) for key in self.order),
-            hash_keys=tuple(map(function, self.hash_keys)),
+            partition=self.partition and function(self.partition),
         )
 
     def includes(self, other: Frame) -> bool:

@@ -9,16 +9,21 @@ from typing import Any, Final, TypeAlias
 import pandas as pd
 
 from starling._frames.column import Column, Value, literal, stored
-from starling._frames.convert import Field
-from starling._frames.decline import Decline, Hole, require
+from starling._frames.convert import ROW_BITS, Field
+from starling._frames.decline import Decline, Hole, layout_hole, require
 from starling._frames.dtypes import INT64, dtypes_of, index_dtypes, labels_of
-from starling._frames.expressions import Expr, is_expr, ndim_of, operation_of, partition_count
-from starling._frames.frame import Frame, Layout, SortKey
+from starling._frames.expressions import Expr, divisions_of, is_expr, ndim_of, operation_of, partition_bound, walk
+from starling._frames.frame import Frame, SortKey
+from starling._frames.partitioning import row_number
 from starling._frames.sql import Steps
 
 Rule: TypeAlias = Callable[["Translator", Expr], Frame]
 
 RULES: Final[dict[str, Rule]] = {}
+
+UNTUNED: Final = Hole("labels, order or partitions that Dask's optimizer chooses", is_final=True)
+"""The planner answers this hole by translating the optimized expression."""
+SAMPLED: Final = layout_hole("labels, order or partitions that depend on the sample of a sort")
 
 
 def rule(*operations: str) -> Callable[[Rule], Rule]:
@@ -54,13 +59,17 @@ class PythonTable:
 class Translator:
     """Call it with an expression or a literal to get its :class:`Frame`."""
 
-    def __init__(self, without_gaps: Collection[str] = ()) -> None:
+    def __init__(self, roots: list[Expr], is_tuned: bool, without_gaps: Collection[str] = ()) -> None:
+        self.is_tuned = is_tuned
+        """True if the roots have been through Dask's logical optimizer."""
         self.steps = Steps()
         self.tables: dict[str, FileTable | PythonTable] = {}
         self.gap_checks: dict[str, tuple[str, str]] = {}
         """For a side of an outer join that is assumed to have gaps: its id, and a `SELECT` that has a row if so."""
         self.without_gaps = without_gaps
         """The ids of the sides for which that was wrong."""
+        filters = () if is_tuned else (expr for expr in walk(roots) if operation_of(expr) == "Filter")
+        self._filtered = {expr._name for expr in walk(filters)}
         self._left_to_python: dict[str, str] = {}
         self._done: dict[str, Frame | Hole] = {}
         self._python_frames: dict[str, Frame] = {}
@@ -84,7 +93,7 @@ class Translator:
         if ndim_of(expr):
             _require_plain(expr._meta)
             require(len(frame.columns) == len(labels_of(expr._meta)), f"{operation} with these columns")
-            require((len(frame.index) or 1) == expr._meta.index.nlevels, f"{operation} with this index")
+            require(len(frame.index) == expr._meta.index.nlevels, f"{operation} with this index")
         return frame
 
     def input(self, expr: Expr) -> Frame:
@@ -100,7 +109,7 @@ class Translator:
 
         def with_remedy(value: Value) -> Value:
             lacks_one = isinstance(value, Hole) and not value.is_final and not self._is_new_remedy(value)
-            return Hole(value.reason, expr._name) if lacks_one and isinstance(value, Hole) else value
+            return replace(value, remedy=expr._name) if lacks_one and isinstance(value, Hole) else value
 
         return frame.map_values(with_remedy)
 
@@ -129,7 +138,10 @@ class Translator:
         self._python_frames[expr._name] = self.scan(
             expr,
             PythonTable(expr, [*columns, *levels, position], reason),
-            *([stored(field.name, field.dtype) for field in fields] for fields in (columns, levels, [position])),
+            [stored(field.name, field.dtype) for field in columns],
+            [stored(field.name, field.dtype) for field in levels],
+            stored(position.name, INT64),
+            Column(f"({position.name} / {2**ROW_BITS})", INT64, may_be_null=False),
         )
         return self._python_frames[expr._name]
 
@@ -139,17 +151,30 @@ class Translator:
         table: FileTable | PythonTable,
         columns: Sequence[Value],
         index: Sequence[Value],
-        order: Sequence[Value],
+        position: Value,
+        partition: Value,
         *,
         filters: tuple[str, ...] = (),
         is_costly: bool = False,
     ) -> Frame:
         """The rows of a new table."""
-        name, count = self.steps.new_name("table"), partition_count(expr)
+        name = self.steps.new_name("table")
         self.tables[name] = table
-        keys, layout = tuple(map(SortKey, order)), Layout.SINGLE if count == 1 else Layout.FIXED
-        frame = Frame(name, tuple(columns), filters, tuple(index), keys, len(keys), layout, count, origin=expr._name)
+        frame = Frame(name, tuple(columns), filters, tuple(index), (SortKey(position),), origin=expr._name)
+        frame = frame.partitioned(self.unknown_layout(expr) or partition, partition_bound(expr))
         return self.select(frame, is_costly=is_costly)
+
+    def unknown_layout(self, expr: Expr) -> Hole | None:
+        """None if the expression's partitions are final, and Dask can be asked about them without a computation."""
+        if not self.is_tuned:
+            return UNTUNED
+        return SAMPLED if divisions_of(expr) is None else None
+
+    def number_rows(self, expr: Expr, frame: Frame, within: Sequence[Value | None]) -> Frame:
+        """Gives the rows the labels 0, 1, 2 and so on, anew for each value of `within`."""
+        # Dask's optimizer may move a later filter before the numbering.
+        labels = UNTUNED if expr._name in self._filtered else row_number(frame, within)
+        return self.select(replace(frame, index=(labels,)))
 
     def select(
         self, frame: Frame, tail: str | None = None, *, is_costly: bool = False, is_unstable: bool = False

@@ -52,6 +52,8 @@ pub(super) struct StoredResult {
     pub(super) sizes: Vec<u64>,
     pub(super) stability: Stability,
     pub(super) schema: Bytes,
+    /// The column with the partition of each row, if the client has numbered them.
+    pub(super) partition_column: Option<String>,
 }
 
 impl StoredRows for StoredResult {
@@ -73,6 +75,7 @@ pub(super) async fn run_plan(
     state: Box<SessionState>,
     plan: Arc<dyn ExecutionPlan>,
     destination: Destination,
+    partition_column: Option<String>,
 ) -> Result<QueryRows> {
     let plan = with_subqueries_run(plan, &state).await?;
     let (gather, outputs, stability) = if let Some(placed) = gathered_stages(&plan) {
@@ -94,7 +97,7 @@ pub(super) async fn run_plan(
         let sizes = wait_for_sizes(&cluster, &outputs).await?;
         if destination == Destination::Workers || sizes.iter().sum::<u64>() > SMALL_BYTES_MAX {
             let schema = schema_stream(&gather.schema())?.0;
-            let result = StoredResult { cluster, state, gather, outputs, sizes, stability, schema };
+            let result = StoredResult { cluster, state, gather, outputs, sizes, stability, schema, partition_column };
             return Ok(QueryRows::Stored(Arc::new(result)));
         }
     }

@@ -7,15 +7,16 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from dask.dataframe.dask_expr._groupby import _adjust_split_out_for_group_keys
 from pandas.api.types import is_scalar
 
 from starling._frames import operators
 from starling._frames.column import Column, Value, attempt, cast, cast_to, dtype_in_pandas, known
 from starling._frames.decline import Hole, require
 from starling._frames.dtypes import FLOAT64, INT64, NUMBERS, Kind, holds_missing, is_numpy, labels_of
-from starling._frames.expressions import Expr, as_list, is_expr, operation_of, options_of, partition_count
-from starling._frames.frame import Frame, Layout, SortKey
+from starling._frames.expressions import Expr, as_list, is_expr, operation_of, options_of
+from starling._frames.frame import Frame, SortKey
+from starling._frames.group_layout import group_layout
+from starling._frames.partitioning import position
 from starling._frames.translator import Translator, lookup, rule
 
 REDUCTIONS: Final = ("Sum", "Mean", "Min", "Max", "Count", "Var", "Any", "All")
@@ -111,16 +112,15 @@ def _count_rows(translate: Translator, expr: Expr) -> Frame:
     return _scalar(translate.select(Frame(None, (_ROW_COUNT,)), translate.input(rows).from_clause(), is_costly=True))
 
 
-def _group(
-    translate: Translator, expr: Expr, frame: Frame, values: Sequence[Value], drops_missing: bool, partitions: int
-) -> Frame:
-    """Groups a frame that :func:`_keyed` has made. The groups are sorted by their keys, which are the index."""
+def _group(translate: Translator, expr: Expr, frame: Frame, values: Sequence[Value], drops_missing: bool) -> Frame:
+    """Groups a frame that :func:`_keyed` has made. The keys are the index.
+
+    The result's order has only the part that one call of pandas aggregates, if there are several.
+    """
     keys = [known(key) for key in frame.index]
     present = [operators.is_present(key).sql for key in keys if drops_missing and key.may_be_null]
     index = tuple(Column(key.sql, key.dtype, key.may_be_null and not drops_missing) for key in keys)
-    layout = Layout.SINGLE if partitions == 1 else Layout.GROUPS
-    order = tuple(map(SortKey, index))
-    groups = Frame(None, tuple(values), (), index, order, len(order), layout, partitions, index, expr._name)
+    groups = replace(group_layout(translate, expr, frame), columns=tuple(values), index=index, origin=expr._name)
     tail = f"{frame.from_clause(present)} GROUP BY {', '.join(dict.fromkeys(key.sql for key in keys))}"
     return translate.select(groups, tail, is_costly=True, is_unstable=_rounds(values))
 
@@ -130,18 +130,6 @@ def _keyed(translate: Translator, frame: Frame, keys: Sequence[Value]) -> Frame:
     require(keys, "grouping without keys")
     index = tuple(Column(key.without_nan, key.dtype, key.may_be_missing) for key in map(known, keys))
     return translate.select(replace(frame, index=index))
-
-
-def _partitions(expr: Expr, frame: Frame, keys: Sequence[Any] = ()) -> int:
-    if operation_of(expr) == "groupby.Median":
-        return partition_count(expr)
-    if options_of(expr).get("sort"):
-        return 1
-    split_out = options_of(expr).get("split_out", True)
-    if split_out is None and len(keys) > 1:
-        return int(_adjust_split_out_for_group_keys(frame.partitions, keys))
-    require(not callable(split_out), "a function as split_out")
-    return frame.partitions if split_out is True else int(split_out or 1)
 
 
 @rule(*GROUPINGS)
@@ -154,8 +142,11 @@ def _group_by(translate: Translator, expr: Expr) -> Frame:
     require(options["observed"] or all(known(key).kind is not Kind.CATEGORY for key in keys), "observed=False")
     frame = _keyed(translate, frame, keys)
     values = _group_values(expr, dict(zip(labels_of(meta), frame.columns, strict=True)))
-    groups = _group(translate, expr, frame, values, options["dropna"] is not False, _partitions(expr, frame, keys))
-    return _in_order_of_appearance(groups) if options.get("sort") is False else groups
+    groups = _group(translate, expr, frame, values, options["dropna"] is not False)
+    if options.get("sort") is False:
+        return replace(groups, order=(SortKey(Hole("the order of groups with sort=False", is_final=True)),))
+    partition = [groups.partition] if groups.partition and not options.get("sort") else []
+    return replace(groups, order=tuple(map(SortKey, (*partition, *groups.index))))
 
 
 def _series_key(translate: Translator, expr: Expr, frame: Frame, by: Expr) -> Value:
@@ -193,12 +184,6 @@ def _is_below(result: Any, label: Any) -> bool:
     return isinstance(result, tuple) and result[:-1] == (label,)
 
 
-def _in_order_of_appearance(groups: Frame) -> Frame:
-    """Dask keeps that order within a partition. A later sort still has the keys to break its ties."""
-    order = (SortKey(Hole("the order of first appearance", is_final=True)), *groups.order)
-    return replace(groups, order=order, promised_keys=len(order))
-
-
 @rule("ValueCounts")
 def _value_counts(translate: Translator, expr: Expr) -> Frame:
     options, frame = options_of(expr), translate.input(expr.frame)
@@ -207,23 +192,34 @@ def _value_counts(translate: Translator, expr: Expr) -> Frame:
     counts = replace(_ROW_COUNT, dtype=expr._meta.dtype)
     require(not holds_missing(counts.dtype) or counts.kind, f"the dtype {counts.dtype}")
     frame = _keyed(translate, frame, frame.columns)
-    groups = _group(translate, expr, frame, [counts], options["dropna"] is not False, _partitions(expr, frame))
-    if options["sort"] is False:
-        return _in_order_of_appearance(groups)
-    return replace(groups, order=(SortKey(groups.columns[0], options["ascending"]), *groups.order), promised_keys=1)
+    groups = _group(translate, expr, frame, [counts], options["dropna"] is not False)
+    # Unlike pandas, Dask sorts by the counts only if it is asked to.
+    by_count = [SortKey(groups.columns[0], options["ascending"])] if options["sort"] else []
+    return replace(groups, order=(*groups.order, *by_count, SortKey(groups.index[0])))
 
 
 @rule("DropDuplicates", "Unique")
 def _distinct(translate: Translator, expr: Expr) -> Frame:
-    subset, frame = options_of(expr).get("subset"), translate.input(expr.frame)
-    labels = labels_of(expr.frame._meta)
+    options, frame = options_of(expr), translate.input(expr.frame)
+    labels, subset = labels_of(expr.frame._meta), options.get("subset")
     keyed = labels if subset is None else as_list(subset)
     by_label = dict(zip(labels, frame.columns, strict=True))
     require(isinstance(subset, (list, str, type(None))) and by_label.keys() >= set(keyed), "this subset")
-    frame = _keyed(translate, frame, [by_label[label] for label in keyed])
-    groups = _group(translate, expr, frame, [], drops_missing=False, partitions=_partitions(expr, frame))
+    require(options.get("keep", "first") in ("first", "last"), "drop_duplicates with this keep")
+    frame = _keyed(translate, replace(frame, columns=(position(frame), *frame.index)), [by_label[it] for it in keyed])
+    kept = [attempt(partial(_kept_value, options.get("keep") == "last"), frame.columns[0], it) for it in frame.columns]
+    groups = _group(translate, expr, frame, kept, drops_missing=False)
+
     keys, others = dict(zip(keyed, groups.index, strict=True)), Hole("the first of duplicate rows")
-    distinct = replace(groups, columns=tuple(keys.get(label, others) for label in labels), index=(others,))
-    if operation_of(expr) == "Unique":
-        distinct = replace(distinct, index=())
-    return distinct if groups.partitions > 1 else _in_order_of_appearance(distinct)
+    columns, order = tuple(keys.get(label, others) for label in labels), (*groups.order, SortKey(groups.columns[0]))
+    distinct = replace(groups, columns=columns, index=groups.columns[1:], order=order)
+    is_numbered = options.get("ignore_index", True)
+    return translate.number_rows(expr, distinct, [key.value for key in groups.order]) if is_numbered else distinct
+
+
+def _kept_value(keeps_last: bool, row: Column, column: Column) -> Column:
+    """An aggregate: the value in the first or last row of a group."""
+    if column.sql == row.sql:
+        return Column(f"{'max' if keeps_last else 'min'}({row.sql})", INT64, may_be_null=False)
+    text = f"first_value({column.sql} ORDER BY {row.sql}{' DESC' * keeps_last})"
+    return Column(text, column.dtype, column.may_be_null, column.may_be_nan)

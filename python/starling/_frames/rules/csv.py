@@ -47,7 +47,8 @@ def _read(translate: Translator, expr: Expr) -> Frame:
         FileTable(CsvFiles(paths, schema, delimiter, sorted(STR_NA_VALUES)), paths, len(paths) == expr.npartitions),
         [_column(f"field{names.index(name)}", dtype) for name, dtype in dtypes.items()],
         [Hole("the row numbers of CSV")],
-        [Hole("the order of CSV")],
+        Hole("the order of CSV", is_layout=True),
+        Hole("the blocks of CSV", is_layout=True),
         is_costly=True,
     )
 

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from dataclasses import replace
 from typing import Any, Final
 
 from starling._frames.column import Column, Value, attempt, cast, cast_to, known
-from starling._frames.decline import Hole, require
+from starling._frames.decline import Hole, layout_hole, require
 from starling._frames.dtypes import FLOAT64, INT64, Kind, holds_missing, labels_of, same_dtype
-from starling._frames.expressions import Expr, as_list, divisions_of
-from starling._frames.frame import Frame, Layout, SortKey
-from starling._frames.rules.ordering import row_number
+from starling._frames.expressions import Expr, as_list, divisions_of, operation_of
+from starling._frames.frame import Frame, Shuffle, SortKey
+from starling._frames.partitioning import FIRST_PARTITION, hash_partition, position
 from starling._frames.translator import Translator, lookup, rule
 
 _JOINS: Final = {"inner": "INNER", "left": "LEFT", "right": "RIGHT", "outer": "FULL", "leftsemi": "LEFT SEMI"}
@@ -70,11 +71,11 @@ def _merge(translate: Translator, expr: Expr) -> Frame:
     shared = {label: key for label, other, key in zip(left.on, right.on, keys, strict=False) if label == other}
     columns = [shared.get(label, value) for label, value in zip(left.labels, left.frame.columns, strict=True)]
     columns += [value for label, value in zip(right.labels, right.frame.columns, strict=True) if label not in shared]
-    frame = replace(_arrange(expr, left.frame, right.frame, keys), columns=tuple(columns), origin=expr._name)
+    frame = _arrange(translate, expr, left, right)
+    frame = replace(frame, columns=(*columns, *frame.columns), index=left.frame.index, origin=expr._name)
     frame = translate.select(frame, join, is_costly=True)
-    if frame.layout is Layout.SINGLE and not frame.index:
-        return translate.select(replace(frame, index=(row_number(frame),)))
-    return frame
+    frame, calls = replace(frame, columns=frame.columns[: len(columns)]), frame.columns[len(columns) :]
+    return frame if expr.right_index else translate.number_rows(expr, frame, calls)
 
 
 def _require_plain_index_join(expr: Expr, left: _Side, right: _Side) -> None:
@@ -108,27 +109,58 @@ def _merged_key(how: str, left: Column, right: Column) -> Value:
     return Column(text, left.dtype, left.may_be_missing or right.may_be_missing)
 
 
-def _arrange(expr: Expr, left: Frame, right: Frame, keys: list[Value]) -> Frame:
-    """The labels, order and partitions of a join."""
-    index = left.index if expr.right_index else ()
-    major, minor = (right, left) if expr.how == "right" else (left, right)
-    order = major.order if expr.how == "leftsemi" else (*major.order, *minor.order)
-    if minor.partitions == 1 and expr.how != "outer":
-        # Dask looks each partition up in the small side, and so keeps its order.
-        promised = min(major.promised_keys + minor.promised_keys * major.is_ordered, len(order))
-        return replace(major, index=index, order=order, promised_keys=promised)
-    if expr.how == "outer" and left.partitions == right.partitions == 1:
-        return replace(left, index=index, order=(*map(SortKey, keys), *order), promised_keys=len(keys))
-    if left.partitions == 1 and expr.how == "inner":
-        return replace(right, index=index, order=order, promised_keys=0)
-    count = expr.operand("_npartitions") or max(left.partitions, right.partitions)
-    if _is_broadcast(expr, *sorted((left.partitions, right.partitions))):
-        return Frame(None, (), (), index, order, 0, Layout.FIXED, count)
-    return Frame(None, (), (), index, order, 0, Layout.SHUFFLED, count, tuple(keys))
+def _arrange(translate: Translator, expr: Expr, left: _Side, right: _Side) -> Frame:
+    """The order and partitions of a join. Its columns tell the calls of pandas' `merge` apart."""
+    order = _order_of_merge(expr.how, left, right)
+    major, minor = (right.frame, left.frame) if expr.how == "right" else (left.frame, right.frame)
+    if minor.npartitions == 1 and (major.npartitions == 1 or expr.how != "outer"):
+        return replace(major, columns=(major.partition,) if major.partition else (), order=order)
+    if major.npartitions == 1 and expr.how == "inner":
+        frame = replace(minor, columns=(minor.partition or FIRST_PARTITION,))
+    else:
+        frame = _distribute(translate, expr, left, right)
+    return replace(frame, order=(*map(SortKey, frame.columns), *order))
+
+
+def _order_of_merge(how: str, left: _Side, right: _Side) -> tuple[SortKey, ...]:
+    """The order of one call of pandas' `merge`."""
+    if how in ("leftsemi", "right"):
+        return left.frame.order if how == "leftsemi" else (*right.frame.order, *left.frame.order)
+    keys = zip(left.keys, right.keys, strict=True) if how == "outer" else ()
+    # pandas sorts times and categories as integers, of which the missing ones are the least.
+    by_keys = [SortKey(_merged_key(how, a, b), nulls_first=a.kind in (Kind.TIMESTAMP, Kind.CATEGORY)) for a, b in keys]
+    return (*by_keys, *left.frame.order, *right.frame.order)
+
+
+def _distribute(translate: Translator, expr: Expr, left: _Side, right: _Side) -> Frame:
+    """As :func:`_arrange`, for a broadcast or a shuffle. It has no order yet."""
+    fewer, more = sorted((left.frame.npartitions, right.frame.npartitions))
+    count, shuffle = expr.operand("_npartitions") or more, None if _is_broadcast(expr, fewer, more) else Shuffle.JOIN
+    if hole := translate.unknown_layout(expr):
+        return Frame(None, (hole,)).partitioned(hole, count, shuffle)
+    lowered = expr._lower()
+    is_plain = not expr.operand("_npartitions") and (expr.how, expr.broadcast_side) != ("leftsemi", "left")
+    if operation_of(lowered) == "BroadcastJoin" and is_plain:
+        small, large = (left, right) if expr.broadcast_side == "left" else (right, left)
+        partition = large.frame.partition or FIRST_PARTITION
+        part = (small.frame.partition or FIRST_PARTITION) if expr.how == "inner" else hash_partition(large.keys, fewer)
+        return Frame(None, (partition, part)).partitioned(partition, count)
+    if operation_of(lowered) != "BlockwiseMerge" or (expr.merge_indexed_left and expr.merge_indexed_right):
+        hole = layout_hole("the partitions of this merge")
+        return Frame(None, (hole,)).partitioned(hole, expr.npartitions)
+
+    def of_either(of_left: Column, of_right: Column) -> Column:
+        return replace(
+            of_left, sql=f"(CASE WHEN {left.matched.sql} IS NULL THEN {of_right.sql} ELSE {of_left.sql} END)"
+        )
+
+    hashes = [hash_partition(side.keys, count) for side in (left, right)]
+    partition = attempt(of_either, *hashes) if expr.how == "outer" else hashes[expr.how == "right"]
+    return Frame(None, (partition,)).partitioned(partition, count, Shuffle.JOIN)
 
 
 def _is_broadcast(expr: Expr, fewer: int, more: int) -> bool:
-    """True if Dask may keep the partitions of the larger side. Asking it could start a computation."""
+    """An estimate for the costs. Asking Dask could start a computation."""
     if expr.how == "outer" or isinstance(expr.broadcast, bool):
         return expr.how != "outer" and bool(expr.broadcast)
     return fewer < math.log2(more) * float(expr.broadcast or 0.5)
@@ -140,7 +172,9 @@ def _concat(translate: Translator, expr: Expr) -> Frame:
     require(expr.axis == 0 and not expr.interleave_partitions and not expr._kwargs, "concat with these arguments")
     has_same_columns = all(it.ndim == expr.ndim and labels_of(it._meta) == labels_of(expr._meta) for it in parts)
     require(has_same_columns, "concat of different columns")
-    frames = [_with_position(translate(part), number) for number, part in enumerate(parts)]
+    frames = list(map(translate, parts))
+    *starts, count = itertools.accumulate((frame.npartitions for frame in frames), initial=0)
+    frames = list(map(_as_part, frames, starts))
     require(len({len(frame.index) for frame in frames}) == 1, "concat of different indexes")
     rows = list(zip(*(frame.values() for frame in frames), strict=True))
     united = [attempt(_unite, *row) for row in rows]
@@ -149,20 +183,15 @@ def _concat(translate: Translator, expr: Expr) -> Frame:
     step = translate.steps.add(selects, is_costly=False, is_unstable=False)
     names = iter(step.columns)
     values = (replace(value, sql=next(names)) if isinstance(value, Column) else value for value in united)
-    return replace(
-        frames[0].map_values(lambda _: next(values)),
-        step=step.name,
-        filters=(),
-        promised_keys=max(frame.promised_keys for frame in frames),
-        layout=Layout.FIXED,
-        partitions=sum(frame.partitions for frame in frames),
-        origin=expr._name,
-    )
+    frame = replace(frames[0].map_values(lambda _: next(values)), step=step.name, filters=(), origin=expr._name)
+    return frame.partitioned(frame.partition, count)
 
 
-def _with_position(frame: Frame, number: int) -> Frame:
-    order = (SortKey(Column(f"({number})", INT64, False)), SortKey(row_number(frame)))
-    return replace(frame, order=order, promised_keys=2 if frame.promised_keys else 0, hash_keys=())
+def _as_part(frame: Frame, start: int) -> Frame:
+    """The order and partitions of a frame within a concatenation, in which its first partition is `start`."""
+    order = (SortKey(Column(f"({start})", INT64, False)), SortKey(position(frame)))
+    partition = attempt(lambda it: Column(f"({it.sql} + {start})", INT64, False), frame.partition or FIRST_PARTITION)
+    return replace(frame, order=order, partition=partition)
 
 
 def _unite(*columns: Column) -> Column:

@@ -7,26 +7,19 @@ from typing import Any
 
 from dask.dataframe.dask_expr._expr import Elemwise
 
-from starling._frames.column import Column, Value, attempt, known
-from starling._frames.decline import Hole, require
-from starling._frames.dtypes import INT64, NUMBERS, Kind, labels_of
-from starling._frames.expressions import Expr, as_list, operation_of, options_of
-from starling._frames.frame import Frame, Layout, SortKey
-from starling._frames.translator import Translator, lookup, rule
+from starling._frames.column import known
+from starling._frames.decline import Decline, Hole, layout_hole, require
+from starling._frames.dtypes import NUMBERS, Kind, is_narrow_integer, labels_of
+from starling._frames.expressions import Expr, as_list, operation_of, options_of, walk
+from starling._frames.frame import Frame, Shuffle, SortKey
+from starling._frames.partitioning import merge_partitions
+from starling._frames.translator import SAMPLED, UNTUNED, Translator, lookup, rule
 
 
 def _sort(expr: Expr, frame: Frame, keys: list[SortKey]) -> Frame:
-    """Ties keep their order if it is known, although Dask does not promise that."""
-    count = options_of(expr).get("npartitions") or frame.partitions
-    return replace(
-        frame,
-        order=(*keys, *frame.order),
-        promised_keys=len(keys),
-        layout=Layout.SINGLE if count == 1 else Layout.FIXED,
-        partitions=count,
-        hash_keys=(),
-        origin=expr._name,
-    )
+    """Ties keep their order, as in `task_order`."""
+    count = options_of(expr).get("npartitions") or frame.npartitions
+    return replace(frame, order=(*keys, *frame.order), origin=expr._name).partitioned(SAMPLED, count)
 
 
 def _sort_keys(expr: Expr, frame: Frame, by: Any, ascending: Any, nulls_first: bool = False) -> list[SortKey]:
@@ -42,7 +35,10 @@ def _sort_values(translate: Translator, expr: Expr) -> Frame:
     require(not any(options[name] for name in ("sort_function", "sort_function_kwargs", "options")), "a custom sort")
     frame = translate.select(translate.input(expr.frame))
     frame = _sort(expr, frame, _sort_keys(expr, frame, expr.by, expr.ascending, expr.na_position == "first"))
-    return _number_rows(translate, frame) if options["ignore_index"] else frame
+    if not options["ignore_index"]:
+        return frame
+    # Dask's optimizer drops the option before a `head`, and gathers the rows of a result before it sorts them.
+    return translate.number_rows(expr, frame, [frame.partition if translate.is_tuned else UNTUNED])
 
 
 @rule("SetIndex")
@@ -53,15 +49,16 @@ def _set_index(translate: Translator, expr: Expr) -> Frame:
     key = known(lookup(frame, expr.frame._meta, options["_other"]))
     require(key.kind is not Kind.CATEGORY, "set_index to a categorical")
     by_label = dict(zip(labels_of(expr.frame._meta), frame.columns, strict=True))
-    frame = replace(frame, columns=tuple(by_label[label] for label in labels_of(expr._meta)), index=(key,))
+    # pandas makes them a range of `int64` in each partition in which they happen to be evenly spaced.
+    label = layout_hole("an index of narrow integers") if is_narrow_integer(key.dtype) else key
+    frame = replace(frame, columns=tuple(by_label[label] for label in labels_of(expr._meta)), index=(label,))
     return _sort(expr, frame, [SortKey(key)])
 
 
 def _limit(translate: Translator, expr: Expr, frame: Frame) -> Frame:
     require(type(expr.n) is int and 0 <= expr.n < 2**31, "this number of rows")
     tail = f"{frame.from_clause()} {frame.order_clause()} LIMIT {expr.n}"
-    frame = replace(frame, layout=Layout.SINGLE, partitions=1, hash_keys=(), origin=expr._name)
-    return translate.select(frame, tail, is_costly=True)
+    return translate.select(replace(frame, origin=expr._name).partitioned(None, 1), tail, is_costly=True)
 
 
 @rule("Head")
@@ -69,18 +66,26 @@ def _head(translate: Translator, expr: Expr) -> Frame:
     below = expr.frame
     while isinstance(below, Elemwise) and below.dependencies():
         below = below.dependencies()[0]
-    frame = translate(expr.frame)
-    # Behind a sort, Dask takes the first rows of all partitions.
-    is_sorted = operation_of(below) in ("SortValues", "SetIndex")
-    is_whole = frame.layout in (Layout.SINGLE, Layout.GROUPS) and expr.operand("npartitions") in (1, -1)
-    require(frame.promised_keys and (is_sorted or is_whole), "the head of a partition")
+    frame, count = translate(expr.frame), expr.operand("npartitions")
+    # After a sort, Dask takes the first rows of all partitions.
+    if operation_of(below) in ("SortValues", "SetIndex") or (frame.partition is None and count in (1, -1)):
+        return _limit(translate, expr, frame)
+    has_sort = any(operation_of(each) in ("SortValues", "SetIndex") for each in walk([below]))
+    if has_sort and not translate.is_tuned:
+        # The optimizer may move the steps in between before the sort.
+        raise Decline(UNTUNED)
+    require(frame.shuffle is Shuffle.GROUPS and count in (1, -1), "the head of a partition")
+    if frame.partition and count == 1:
+        frame = replace(frame, filters=(*frame.filters, f"({known(frame.partition).sql} = 0)"))
     return _limit(translate, expr, frame)
 
 
-@rule("NFirst")
+@rule("NFirst", "TopK")
 def _first_rows(translate: Translator, expr: Expr) -> Frame:
-    frame = translate.select(translate.input(expr.frame))
-    return _limit(translate, expr, _sort(expr, frame, _sort_keys(expr, frame, expr._columns, expr.ascending)))
+    options, frame = options_of(expr), translate.select(translate.input(expr.frame))
+    require(options.get("end", "head") == "head", "the tail of a sort")
+    keys = _sort_keys(expr, frame, expr._columns, expr.ascending, options.get("na_position") == "first")
+    return _limit(translate, expr, _sort(expr, frame, keys))
 
 
 @rule("NLargest", "NSmallest")
@@ -93,38 +98,25 @@ def _extreme_rows(translate: Translator, expr: Expr) -> Frame:
         len(keys) == 1 or not any(it.may_be_missing for it in columns),
         "nlargest by several columns with missing values",
     )
-    # Of equal rows, pandas promises the first.
-    return _limit(translate, expr, replace(_sort(expr, frame, keys), promised_keys=len(keys) + frame.promised_keys))
+    return _limit(translate, expr, _sort(expr, frame, keys))
 
 
 @rule("ResetIndex")
 def _reset_index(translate: Translator, expr: Expr) -> Frame:
     frame = translate(expr.frame)
-    levels = () if expr.operand("drop") else frame.index or (Hole("labels that depend on the partitions"),)
-    return _number_rows(translate, replace(frame, columns=(*levels, *frame.columns)))
-
-
-def _number_rows(translate: Translator, frame: Frame) -> Frame:
-    """Gives the rows new labels. Dask counts from 0 in each partition."""
-    if not frame.promised_keys:
-        return replace(frame, index=())
-    if frame.layout is Layout.FIXED:
-        # Programs may rely on the partitions of their files, but not on those that a sort has sampled.
-        return replace(frame, index=(Hole("row numbers within partitions"),) if frame.is_ordered else ())
-    return translate.select(replace(frame, index=(row_number(frame),)))
-
-
-def row_number(frame: Frame) -> Value:
-    """A window function, which must become the column of a step before a further filter."""
-    return attempt(lambda: Column(f"(CAST(row_number() OVER ({frame.order_clause()}) AS BIGINT) - 1)", INT64, False))
+    levels = () if expr.operand("drop") else frame.index
+    partition = UNTUNED if frame.partition and not translate.is_tuned else frame.partition
+    return translate.number_rows(expr, replace(frame, columns=(*levels, *frame.columns)), [partition])
 
 
 @rule("Repartition")
 def _repartition(translate: Translator, expr: Expr) -> Frame:
     count = expr.operand("new_partitions")
-    require(type(count) is int, "repartition by divisions or size")
-    layout = Layout.SINGLE if count == 1 else Layout.FIXED
-    frame = translate(expr.frame)
-    # Dask has the groups in the order of their hashes.
-    promised = 0 if frame.layout is Layout.GROUPS else frame.promised_keys
-    return replace(frame, promised_keys=promised, layout=layout, partitions=count, hash_keys=(), origin=expr._name)
+    require(type(count) is int and count > 0, "repartition by divisions or size")
+    frame, unknown = translate(expr.frame), translate.unknown_layout(expr.frame)
+    if count == frame.npartitions and (count == 1 or not unknown):
+        return frame
+    frame = replace(frame, origin=expr._name)
+    if frame.partition and count <= frame.npartitions:
+        return frame.partitioned(merge_partitions(frame.partition, frame.npartitions, count), count, frame.shuffle)
+    return frame.partitioned(unknown or Hole("splitting partitions"), count)

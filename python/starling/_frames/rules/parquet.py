@@ -17,6 +17,7 @@ from fsspec.implementations.local import LocalFileSystem
 
 from starling._frames import operators, sql
 from starling._frames.column import Column, Value, attempt, cast_to, known, literal, stored
+from starling._frames.convert import ROW_BITS
 from starling._frames.decline import Decline, Hole, require
 from starling._frames.dtypes import (
     FLOAT64,
@@ -31,7 +32,7 @@ from starling._frames.dtypes import (
     labels_of,
     plain_type,
 )
-from starling._frames.expressions import Expr, options_of
+from starling._frames.expressions import Expr, operation_of, options_of
 from starling._frames.frame import Frame
 from starling._frames.translator import FileTable, Translator, rule
 
@@ -151,10 +152,18 @@ class _Dataset:
         is_plain = self.is_file_by_file and not self._is_filtered and all(it.counts_from_zero for it in self.footers)
         return [_ROW if is_plain else Hole("the labels of these files")]
 
-    def order(self) -> list[Value]:
+    def position(self) -> Value:
         if len(self.paths) == 1:
-            return [_ROW]
-        return [attempt(lambda: Column(self._by_file(range(len(self.paths))), INT64, may_be_null=False)), _ROW]
+            return _ROW
+        starts = [number << ROW_BITS for number in range(len(self.paths))]
+        return attempt(lambda: Column(f"({self._by_file(starts)} + {_ROW.sql})", INT64, may_be_null=False))
+
+    def partition(self, buckets: Sequence[Sequence[int]]) -> Value:
+        """Each bucket has the numbers of the files of one partition."""
+        if not self.is_file_by_file:
+            return Hole("partitions that are not whole files", is_layout=True)
+        numbers = [number for number, files in enumerate(buckets) for _ in files]
+        return attempt(lambda: Column(self._by_file(numbers), INT64, may_be_null=False))
 
     def condition(self, filters: Any) -> str:
         """pyarrow's filters: conjunctions, of which a row must meet one."""
@@ -183,6 +192,17 @@ _ROW: Final = Column("file_row_index()", INT64, may_be_null=False)
 
 @rule("ReadParquetFSSpec")
 def _read_parquet(translate: Translator, expr: Expr) -> Frame:
+    return _scan(translate, expr, expr, [[number] for number in range(expr.npartitions)])
+
+
+@rule("FusedIO")
+def _read_fused(translate: Translator, expr: Expr) -> Frame:
+    read = expr.operand("_expr")
+    require(operation_of(read) == "ReadParquetFSSpec", operation_of(read))
+    return _scan(translate, expr, read, expr._fusion_buckets)
+
+
+def _scan(translate: Translator, origin: Expr, expr: Expr, buckets: Sequence[Sequence[int]]) -> Frame:
     options, meta = options_of(expr), expr._meta
     require(type(expr._dataset_info["fs"]) is LocalFileSystem, "files in an object store")
     is_plain = expr.engine is ArrowDatasetEngine and set(options["kwargs"] or ()) <= {"dtype_backend"}
@@ -191,10 +211,11 @@ def _read_parquet(translate: Translator, expr: Expr) -> Frame:
     dataset = _Dataset(expr)
     named = zip(labels_of(meta), dtypes_of(meta), strict=True)
     return translate.scan(
-        expr,
+        origin,
         FileTable(dataset.paths, dataset.paths, dataset.is_file_by_file),
         [attempt(functools.partial(dataset.column, *each)) for each in named],
         dataset.index(meta),
-        dataset.order(),
+        dataset.position(),
+        dataset.partition(buckets),
         filters=(dataset.condition(options["filters"]),) if options["filters"] else (),
     )

@@ -1,0 +1,71 @@
+"""The partitions in which Python's tasks would leave the groups of an aggregation, or distinct rows."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from dask.dataframe.dask_expr._groupby import _adjust_split_out_for_group_keys
+
+from starling._frames.column import Column, Value, attempt
+from starling._frames.decline import layout_hole, require
+from starling._frames.dtypes import INT64
+from starling._frames.expressions import Expr, is_expr, operation_of, options_of
+from starling._frames.frame import Frame, Shuffle, SortKey
+from starling._frames.partitioning import FIRST_PARTITION, hash_partition, merge_partitions
+from starling._frames.translator import SAMPLED, Translator
+
+
+def group_layout(translate: Translator, expr: Expr, rows: Frame) -> Frame:
+    """A frame without columns, whose values are aggregates over the rows. The index of these has the keys.
+
+    Its order is the part that one call of pandas aggregates, if there are several. A partition may have several parts.
+    """
+    options, groups = options_of(expr), Frame(None, ())
+    if operation_of(expr) == "groupby.Median":
+        count = rows.npartitions // (options["split_every"] or 1)
+        require(count, "a median with this split_every")
+        return groups.partitioned(
+            translate.unknown_layout(expr) or _of_median(expr, rows, count), count, Shuffle.GROUPS
+        )
+    count = _split_out(translate, expr, rows.npartitions)
+    if options.get("sort"):
+        # Dask computes a median by sorting the rows.
+        return groups if getattr(expr, "_is_decomposable", True) else groups.partitioned(SAMPLED, count)
+    if count == 1 and (options["split_out"] is not True or rows.npartitions == 1):
+        return groups
+    part, parts = (hole, count) if (hole := translate.unknown_layout(expr)) else _parts(expr, rows, count)
+    count = min(count, parts)
+    return replace(groups, order=(SortKey(part),)).partitioned(
+        merge_partitions(part, parts, count), count, Shuffle.GROUPS
+    )
+
+
+def _split_out(translate: Translator, expr: Expr, inputs: int) -> int:
+    """An upper bound if `inputs` is one."""
+    split_out = expr.operand("split_out")
+    if split_out is None:
+        return 1 if translate.is_tuned else int(_adjust_split_out_for_group_keys(inputs, expr.by))
+    if callable(split_out):
+        require(getattr(split_out, "func", None) is _adjust_split_out_for_group_keys, "a function as split_out")
+        return int(split_out(inputs))
+    require(split_out is True or (type(split_out) is int and split_out > 0), "this split_out")
+    return inputs if split_out is True else split_out
+
+
+def _parts(expr: Expr, rows: Frame, count: int) -> tuple[Value, int]:
+    """The part of each group, and the number of parts."""
+    if not (expr._lower() if operation_of(expr) == "groupby.GroupbyAggregation" else expr).need_to_shuffle:
+        return _input_partition(rows), rows.npartitions
+    parts = max(rows.npartitions // (expr.operand("split_every") or rows.npartitions), count)
+    return hash_partition(rows.index, parts), parts
+
+
+def _of_median(expr: Expr, rows: Frame, count: int) -> Value:
+    if any(map(is_expr, expr.by)) or count != rows.npartitions:
+        return layout_hole("the partitions of this median")
+    return hash_partition(rows.index[:1], count) if expr.need_to_shuffle else _input_partition(rows)
+
+
+def _input_partition(rows: Frame) -> Value:
+    """For rows that an earlier shuffle has brought together."""
+    return attempt(lambda it: Column(f"min({it.sql})", INT64, False), rows.partition or FIRST_PARTITION)

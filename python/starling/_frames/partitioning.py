@@ -1,0 +1,81 @@
+"""SQL for the partition and the position that Python's tasks would give a row."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import numpy as np
+import pandas as pd
+from dask.dataframe.dask_expr._repartition import RepartitionToFewer
+
+from starling._frames.column import Column, Value, attempt, cast, known
+from starling._frames.dtypes import FLOAT64, INT64, Kind
+from starling._frames.frame import Frame
+
+HASH_FUNCTION: Final = "dask_partition"
+FIRST_PARTITION: Final = Column("(0)", INT64, may_be_null=False)
+
+
+def hash_partition(keys: Sequence[Value], count: int) -> Value:
+    """The partition, of `count`, to which Dask's shuffle sends each row."""
+
+    def partition(*columns: Column) -> Column:
+        return _integer(f"{HASH_FUNCTION}({count}, {', '.join(map(_hash_argument, columns))})")
+
+    return attempt(partition, *keys)
+
+
+def _hash_argument(key: Column) -> str:
+    if key.kind is Kind.STRING:
+        return key.sql
+    if key.kind is Kind.DATE:
+        return f"CAST({key.sql} AS VARCHAR)"
+    if key.kind is Kind.TIMESTAMP:
+        return f"arrow_cast({key.sql}, 'Int64')"
+    if key.kind is not Kind.CATEGORY:
+        return cast(key, FLOAT64).sql
+    *present, missing = (f"CAST({it} AS BIGINT UNSIGNED)" for it in _category_hashes(key.dtype))
+    return (
+        f"(CASE {key.sql} {' '.join(f'WHEN {code} THEN {it}' for code, it in enumerate(present))} ELSE {missing} END)"
+    )
+
+
+def _category_hashes(dtype: pd.CategoricalDtype) -> Any:
+    """The hash of each category, and then that of a missing value."""
+    values = pd.Series(pd.Categorical.from_codes([*range(len(dtype.categories)), -1], dtype=dtype))
+    if pd.api.types.is_numeric_dtype(dtype.categories):
+        values = values.astype(np.float64)
+    return pd.util.hash_pandas_object(values, index=False)
+
+
+def merge_partitions(partition: Value, count: int, fewer: int) -> Value:
+    """The new partition of each row after Dask has concatenated neighbours."""
+
+    def merged(column: Column) -> Column:
+        ends = RepartitionToFewer._compute_partition_boundaries(fewer, count)[1:-1]
+        cases = " ".join(f"WHEN {column.sql} < {end} THEN {number}" for number, end in enumerate(ends))
+        return _integer(f"(CASE {cases} ELSE {len(ends)} END)") if ends else FIRST_PARTITION
+
+    return partition if fewer == count else attempt(merged, partition)
+
+
+def row_number(frame: Frame, within: Sequence[Value | None]) -> Value:
+    """Counts from 0 for each value of `within`. It must become the column of a step before a further filter."""
+
+    def number(*groups: Column) -> Column:
+        window = f"PARTITION BY {', '.join(it.sql for it in groups)} " if groups else ""
+        return _integer(f"(CAST(row_number() OVER ({window}{frame.order_clause()}) AS BIGINT) - 1)")
+
+    return attempt(number, *filter(None, within))
+
+
+def position(frame: Frame) -> Value:
+    """An integer that grows with the order of the rows. It may be a :func:`row_number`."""
+    key, *others = frame.order
+    is_enough = not others and key.is_ascending and isinstance(key.value, Column) and key.value.dtype is INT64
+    return key.value if is_enough and not known(key.value).may_be_null else row_number(frame, ())
+
+
+def _integer(text: str) -> Column:
+    return Column(text, INT64, may_be_null=False)

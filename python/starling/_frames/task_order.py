@@ -1,0 +1,118 @@
+"""Gives Python's tasks a definite order where Dask's is an accident, so that the engine can have the same one.
+
+Groups are sorted by their keys within each partition, and sorts are stable.
+"""
+
+from __future__ import annotations
+
+from operator import methodcaller
+from typing import Any, ClassVar, Final
+
+import numpy as np
+import pandas as pd
+from dask.dataframe.core import _concat
+from dask.dataframe.dask_expr._expr import Blockwise
+from dask.dataframe.dask_expr._groupby import GroupByBase
+from dask.dataframe.dask_expr._reductions import Chunk, NFirst, TreeReduce
+from dask.dataframe.dask_expr._shuffle import SortIndexBlockwise, _SetPartitionsPreSetIndex
+from toolz import compose_left  # type: ignore[import-untyped]
+
+from starling._frames.dtypes import Dtype, index_dtypes, is_narrow_integer, kind_of
+from starling._frames.expressions import Expr, operation_of, options_of, walk
+
+_STABLE: Final = {"kind": "stable"}
+_ENDS: Final = {"NFirst": "head", "NLast": "tail"}
+
+
+class SortIndex(SortIndexBlockwise):  # type: ignore[misc]
+    _kwargs: ClassVar = _STABLE
+
+
+class SortGroups(Blockwise):  # type: ignore[misc]
+    _parameters: ClassVar = ["frame"]
+    _projection_passthrough = _preserves_partitioning_information = _is_length_preserving = True
+
+    @property
+    def _meta(self) -> Any:
+        return self.frame._meta
+
+    @property
+    def _kwargs(self) -> dict[str, Any]:
+        return {"dtypes": index_dtypes(self._meta.index)}
+
+    @staticmethod
+    def operation(groups: Any, dtypes: list[Dtype]) -> Any:
+        index = groups.index
+        if index.nlevels == 1:
+            return groups.set_axis(_restore_width(index, dtypes[0])).sort_index()
+        # `sort_index` would put NaT first.
+        levels, codes, ranks = [], [], []
+        for level, old_codes, dtype in zip(index.levels, index.codes, dtypes, strict=True):
+            values, order = _restore_width(level, dtype).sort_values(return_indexer=True)
+            levels.append(values)
+            ranks.append(np.append(np.argsort(order), len(order))[old_codes])
+            codes.append(np.where(old_codes < 0, -1, ranks[-1]))
+        index = pd.MultiIndex(levels, codes, names=index.names, verify_integrity=False)
+        return groups.set_axis(index).take(np.lexsort(ranks[::-1]))
+
+
+def _restore_width(keys: pd.Index, dtype: Dtype) -> pd.Index:
+    """After a shuffle, pandas makes a range of `int64` of narrower keys if these happen to be evenly spaced."""
+    return keys.astype(dtype) if isinstance(keys, pd.RangeIndex) and is_narrow_integer(dtype) else keys
+
+
+class TopK(NFirst):  # type: ignore[misc]
+    """The `head` or `tail` of a sort. Dask's own forgets `na_position`."""
+
+    _parameters: ClassVar = [*NFirst._parameters, "na_position", "end"]
+
+    def _lower(self) -> Expr:
+        options = {"by": self._columns, "ascending": self.ascending, "na_position": self.na_position}
+        select = compose_left(methodcaller("sort_values", **options, **_STABLE), methodcaller(self.end, self.n))
+        combine, kind = compose_left(_concat, select), type(self)
+        chunks = Chunk(self.frame, kind, select, {})
+        return TreeReduce(chunks, kind, self._meta, combine, combine, {}, {}, self.split_every)
+
+
+def lower_reduction(lower: Any, expr: Expr) -> Expr:
+    if operation_of(expr) in _ENDS and _is_pandas(expr):
+        return TopK(*expr.operands, "last", _ENDS[operation_of(expr)])._lower()
+    return SortGroups(lower(expr)) if _has_sortable_groups(expr) else lower(expr)
+
+
+def _has_sortable_groups(expr: Expr) -> bool:
+    """True if there is one row for each group, and the program has not asked for the order of appearance."""
+    if not isinstance(expr, GroupByBase) or operation_of(expr) in ("groupby.Head", "groupby.Tail"):
+        return False
+    if options_of(expr).get("sort", False) is False or not _is_pandas(expr):
+        return False
+    index = expr._meta.index
+    return index.nlevels == len(expr.by) and all(map(kind_of, index_dtypes(index)))
+
+
+def simplify_sort(simplify_up: Any, sort: Expr, parent: Expr, dependents: Any) -> Expr:
+    simpler = simplify_up(sort, parent, dependents)
+    if simpler is not None and operation_of(simpler) in _ENDS and sort.na_position == "first" and _is_pandas(sort):
+        return TopK(*simpler.operands, "first", _ENDS[operation_of(simpler)])
+    return simpler
+
+
+def lower_sort(lower: Any, sort: Expr) -> Expr:
+    if sort.operand("sort_function") or sort.operand("sort_function_kwargs") or not _is_pandas(sort):
+        return lower(sort)
+    lowered = lower(sort.substitute_parameters({"sort_function_kwargs": _STABLE}))
+    if sort.na_position == "first":
+        # Dask sends missing values to the last partition, wherever they belong.
+        for expr in walk([lowered], {sort.frame._name}):
+            if isinstance(expr, _SetPartitionsPreSetIndex):
+                return lowered.substitute(expr, expr.substitute_parameters({"na_position": "first"}))
+    return lowered
+
+
+def lower_set_index(lower: Any, expr: Expr) -> Expr:
+    lowered = lower(expr)
+    return SortIndex(lowered.frame) if type(lowered) is SortIndexBlockwise and _is_pandas(expr) else lowered
+
+
+def _is_pandas(expr: Expr) -> bool:
+    return type(expr._meta) in (pd.DataFrame, pd.Series)
