@@ -98,6 +98,8 @@ class Query:
             raise TypeError(f"the query is a {type(sql).__qualname__}: give a string")
         files = {name: _paths(name, given) for name, given in tables.items() if not is_frame(given)}
         request: dict[str, object] = {"sql": sql, "tables": files, "destination": "by_size"}
+        if directory := _working_directory():
+            request["directory"] = directory
         if options := {name: given.options for name, given in tables.items() if isinstance(given, Table)}:
             request["options"] = options
         if parameters is not None:
@@ -227,6 +229,14 @@ def _paths(name: str, table: object) -> list[str]:
     if is_named_values or not all(isinstance(path, (str, os.PathLike)) for path in paths):
         raise TypeError(f"table {name} needs paths: give parameters without a keyword, as in sql(query, [1, 2])")
     return [_from_working_directory(os.fspath(path)) for path in paths]
+
+
+def _working_directory() -> str | None:
+    """`None` if the directory is gone, or its name is not UTF-8. A statement without relative paths runs anyway."""
+    try:
+        return os.getcwd().encode().decode()
+    except (OSError, UnicodeError):
+        return None
 
 
 def _from_working_directory(location: str) -> str:

@@ -128,7 +128,7 @@ def test_the_answer_is_that_of_duckdb(client: Client, oracle: duckdb.DuckDBPyCon
         ("SELECT sum(n) OVER (ORDER BY id) FROM big", "overflows 64 bits"),
         ("SELECT sum(n) OVER (ORDER BY id ROWS 1 PRECEDING) FROM big", "overflows 64 bits"),
         ("SELECT sum(CAST(n AS BIGINT UNSIGNED)) FROM big, a", "overflows 64 bits"),
-        (f"SELECT sum(id + {LARGE}), sum(id + 1) FROM big", "out of range"),
+        (f"SELECT sum(id::INT + {LARGE}), sum(id::INT + 1) FROM big", "out of range"),
         ("SELECT * FROM a TABLESAMPLE BERNOULLI (101)", "from 0 to 100"),
         ("SELECT * FROM a TABLESAMPLE (1.5 ROWS)", "whole number"),
         ("SELECT * FROM a TABLESAMPLE SYSTEM (10) REPEATABLE (1)", "REPEATABLE"),

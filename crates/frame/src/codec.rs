@@ -39,7 +39,7 @@ use super::exchange::{ExchangeRead, ExchangeSourceExec};
 use super::keys::{KeyFilterExec, KeySetExec};
 use super::messages::{ExchangeNode, ExpressionsNode, ExtensionNode, OrderingNode, ScanNode, malformed};
 use super::scan::{ScanExec, ScanOptions};
-use super::semantics::OpaqueExec;
+use super::substitutes::restore_opaque;
 use super::values;
 use super::write::WriteFilesExec;
 
@@ -271,8 +271,6 @@ impl PhysicalExtensionCodec for FrameCodec {
             encoded.key = Some(set.column() as u32);
         } else if let Some(filter) = node.downcast_ref::<KeyFilterExec>() {
             encoded.key = Some(filter.column() as u32);
-        } else if node.is::<OpaqueExec>() {
-            encoded.is_opaque = true;
         } else {
             return Err(self.refuse(node.name()));
         }
@@ -299,7 +297,8 @@ impl PhysicalExtensionCodec for FrameCodec {
             return ScanOptions { compression, json, lake }.restore(&scan);
         }
         if let Some(plan) = node.encoded {
-            return self.plan_with(&plan, context, converter);
+            let plan = self.plan_with(&plan, context, converter)?;
+            return if node.is_opaque { restore_opaque(&plan) } else { Ok(plan) };
         }
         if !node.reversed.is_empty() {
             let [window] = inputs else {
@@ -318,10 +317,6 @@ impl PhysicalExtensionCodec for FrameCodec {
                 [keys, input] => Arc::new(KeyFilterExec::try_new(Arc::clone(keys), Arc::clone(input), column)?),
                 _ => return Err(malformed("an operator of keys needs one or two inputs")),
             });
-        }
-        if node.is_opaque {
-            let [input] = inputs else { return Err(malformed("an opaque operator needs one input")) };
-            return Ok(Arc::new(OpaqueExec::new(Arc::clone(input))));
         }
         let Some(source) = node.exchange else { return Err(malformed("an extension node of no known kind")) };
         let schema: Schema = source.schema.as_ref().ok_or_else(|| malformed("no schema"))?.try_into()?;

@@ -37,6 +37,7 @@ use prost::Message;
 
 use super::chains::with_lazy_terms;
 use super::messages::{ExtensionNode, malformed};
+use super::substitutes::{restore_call, substitute_call, substitute_opaque};
 use super::value_size::with_checked_operands;
 use super::{deep, values};
 
@@ -67,7 +68,8 @@ pub(super) struct Subqueries {
 /// The parts of an expression that DataFusion's message leaves out.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ExprNode {
-    /// The message of a whole expression as bytes, where nesting is too deep.
+    /// The message of a whole expression as bytes, where nesting is too deep. With a field it is the
+    /// [substitute](super::substitutes) of a function.
     #[prost(bytes = "vec", optional, tag = "1")]
     encoded: Option<Vec<u8>>,
     /// A literal with its field. It replaces DataFusion's message.
@@ -97,6 +99,10 @@ impl PlanEncoder {
     }
 
     fn plan(&self, plan: &Arc<dyn ExecutionPlan>, codec: &dyn PhysicalExtensionCodec) -> Result<PhysicalPlanNode> {
+        if let Some(substitute) = substitute_opaque(plan)? {
+            let encoded = ExtensionNode::of_encoded(self.execution_plan_to_proto(&substitute, codec)?.encode_to_vec());
+            return Ok(extension(ExtensionNode { is_opaque: true, ..encoded }, Vec::new()));
+        }
         let mut node = PhysicalPlanNode::try_from_physical_plan_with_converter(Arc::clone(plan), codec, self)?;
         let Some(PhysicalPlanType::Window(window)) = &mut node.physical_plan_type else { return Ok(node) };
         let reversed = set_window_flags(window_exprs(plan), window)?;
@@ -114,6 +120,11 @@ impl PlanEncoder {
         }
         if is_row_index(expr) {
             return row_index();
+        }
+        if let Some(substitute) = expr.downcast_ref::<ScalarFunctionExpr>().and_then(substitute_call) {
+            let encoded = Some(self.physical_expr_to_proto(&substitute, codec)?.encode_to_vec());
+            let field = Some(protobuf::Schema::try_from(&Schema::new(vec![expr.return_field(&Schema::empty())?]))?);
+            return Ok(extension_expr(ExprNode { encoded, field, ..ExprNode::default() }, Vec::new()));
         }
         let mut node = serialize_physical_expr_with_converter(expr, codec, self)?;
         node.expr_id = node.expr_id.map(|id| self.number_of(id));
@@ -325,7 +336,10 @@ impl ExprNode {
     ) -> Result<Arc<dyn PhysicalExpr>> {
         if let Some(encoded) = self.encoded {
             let node = PhysicalExprNode::decode(encoded.as_slice()).map_err(|error| malformed(&error.to_string()))?;
-            return decode(&node);
+            return match &self.field {
+                Some(field) => restore_call(&decode(&node)?, field_of(field)?),
+                None => decode(&node),
+            };
         }
         if let Some(literal) = self.literal {
             let [(field, value)] = <[_; 1]>::try_from(values::decode(&literal)?)

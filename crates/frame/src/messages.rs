@@ -28,7 +28,7 @@ pub(super) struct ExtensionNode {
     /// [`KeyFilterExec`](super::keys::KeyFilterExec), which has two.
     #[prost(uint32, optional, tag = "7")]
     pub(super) key: Option<u32>,
-    /// True for an [`OpaqueExec`](super::semantics::OpaqueExec).
+    /// True if `encoded` is the [substitute](super::substitutes) of an [`OpaqueExec`](super::semantics::OpaqueExec).
     #[prost(bool, tag = "8")]
     pub(super) is_opaque: bool,
 }

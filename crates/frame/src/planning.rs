@@ -13,7 +13,8 @@ use datafusion::sql::parser::Statement;
 use super::labels::titled;
 use super::parameters::Parameters;
 use super::session::Frames;
-use super::{chains, cte_copies, deep, formulas, semantics};
+use super::tables::WorkingDirectory;
+use super::{chains, cte_copies, deep, formulas, semantics, settings};
 
 /// The frame of a statement. Statements such as `CREATE VIEW` take effect at once.
 pub(super) async fn plan_text(frames: &Frames, sql: &str) -> Result<DataFrame> {
@@ -45,7 +46,7 @@ pub(super) async fn plan_text_in(
         };
         deep::check_plan(&plan, levels_max)?;
         let plan = if is_flattened { chains::merge_unions(plan)? } else { plan };
-        frames.context().execute_logical_plan(plan).await
+        frames.context().execute_logical_plan(settings::reset_as_set(plan)).await
     });
     Ok(titled(deep::statement_text(sql, &dialect, planning).await?, sql))
 }
@@ -56,6 +57,9 @@ async fn plan_statement(
     mut statement: Statement,
     parameters: Option<&Parameters>,
 ) -> Result<LogicalPlan> {
+    if let Some(directory) = state.config().get_extension::<WorkingDirectory>() {
+        directory.resolve_statement(&mut statement);
+    }
     // This comes after all other rewrites, so that none of them can turn a value into text or a name.
     if let Some(parameters) = parameters {
         parameters.bind(&mut statement)?;

@@ -16,6 +16,7 @@ use super::planner;
 use super::planning::plan_text;
 use super::progress::QueryProgress;
 use super::semantics;
+use super::settings::SessionSettings;
 use super::tables::StatementTables;
 use super::value_size::limit_folding;
 use starling_frame_common::FrameError;
@@ -125,6 +126,7 @@ fn config(cluster: &Cluster) -> SessionConfig {
     let mut config = SessionConfig::new()
         .with_target_partitions(partitions_for(cluster.nthreads()))
         .with_information_schema(true)
+        .with_option_extension(SessionSettings::default())
         .with_round_robin_repartition(false);
     let options = config.options_mut();
     // These features share state between the partitions of a plan, which here run in different processes.
@@ -135,6 +137,9 @@ fn config(cluster: &Cluster) -> SessionConfig {
     options.optimizer.hash_join_single_partition_threshold_rows = BROADCAST_ROWS_MAX;
     // DataFusion's logical and physical plans disagree on whether `x IS TRUE` is nullable, and this check refuses that.
     options.execution.skip_physical_aggregate_schema_check = true;
+    // The filter that `min` and `max` give to a scan drops rows that another aggregate of the query needs, as in
+    // `min(a), max(a + b)`, or one whose values have all been NULL so far.
+    options.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
     // Errors then have their place in the statement.
     options.sql_parser.collect_spans = true;
     config

@@ -1,5 +1,6 @@
 //! `operator_chain('+ -', a, b, c)` is `a + b - c` in one level. Each step is DataFusion's own operator with its own
-//! conversions, so values, types and errors are those of the nested expression.
+//! conversions, so values, types and errors are those of the nested expression. The analyzer writes `+!` for a step that
+//! must fail if integers overflow.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -16,16 +17,19 @@ use datafusion::logical_expr::execution_props::ExecutionProps;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{
-    ColumnarValue, Expr, Operator, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
-    Volatility, binary_expr, col,
+    ColumnarValue, Expr, ExprSchemable, Operator, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
+    Signature, Volatility, binary_expr, col, lit,
 };
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercionRewriter;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr, create_physical_expr};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
+use crate::semantics::with_checked_operators;
 use crate::value_size::check_value;
 
 pub(super) const NAME: &str = "operator_chain";
+
+const CHECKED: char = '!';
 
 static OPERATORS: [(&str, BinaryOperator, Operator); 9] = [
     ("+", BinaryOperator::Plus, Operator::Plus),
@@ -48,6 +52,28 @@ pub(crate) fn chain_function() -> Arc<ScalarUDF> {
     Arc::new(ScalarUDF::new_from_impl(OperatorChain(Signature::variadic_any(Volatility::Immutable))))
 }
 
+pub(crate) fn is_chain(expr: &Expr) -> bool {
+    matches!(expr, Expr::ScalarFunction(call) if call.func.inner().is::<OperatorChain>())
+}
+
+/// Marks the steps of a chain with integers that may overflow. Returns false if the expression has no such step.
+pub(crate) fn check_steps(expr: &mut Expr, schema: &DFSchema) -> Result<bool> {
+    let (true, Expr::ScalarFunction(call)) = (is_chain(expr), expr) else { return Ok(false) };
+    let [Expr::Literal(symbols, _), terms @ ..] = &call.args[..] else { return Ok(false) };
+    let symbols = split_symbols(symbols, terms.len().saturating_sub(1))?;
+    let may_overflow = |symbol: &&str| matches!(*symbol, "+" | "-" | "*");
+    let may_be_integer = |term: &Expr| match term.get_type(schema) {
+        Ok(DataType::Dictionary(_, values)) => values.is_integer(),
+        data_type => data_type.is_ok_and(|data_type| data_type.is_integer()),
+    };
+    if !symbols.iter().any(may_overflow) || !terms.iter().any(may_be_integer) {
+        return Ok(false);
+    }
+    let mark = |symbol: &str| if may_overflow(&symbol) { format!("{symbol}{CHECKED}") } else { symbol.to_owned() };
+    call.args[0] = lit(symbols.into_iter().map(mark).collect::<Vec<_>>().join(" "));
+    Ok(true)
+}
+
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct OperatorChain(Signature);
 
@@ -64,7 +90,7 @@ impl ScalarUDFImpl for OperatorChain {
         let [Expr::Literal(symbols, _), first, terms @ ..] = args else { return Ok(NAME.to_owned()) };
         let mut name = first.schema_name().to_string();
         for (symbol, term) in split_symbols(symbols, terms.len())?.into_iter().zip(terms) {
-            write!(name, " {symbol} {}", term.schema_name())?;
+            write!(name, " {} {}", symbol.trim_end_matches(CHECKED), term.schema_name())?;
         }
         Ok(name)
     }
@@ -140,6 +166,7 @@ struct Step {
 
 impl Step {
     fn plan(left: &DataType, symbol: &str, right: &DataType) -> Result<Step> {
+        let (is_checked, symbol) = (symbol.ends_with(CHECKED), symbol.trim_end_matches(CHECKED));
         let (_, parsed, operator) =
             OPERATORS.iter().find(|(known, ..)| *known == symbol).ok_or_else(wrong_arguments)?;
         let fields = vec![Field::new("a", left.clone(), true), Field::new("b", right.clone(), true)];
@@ -151,6 +178,7 @@ impl Step {
             PlannerResult::Original(raw) => binary_expr(raw.left, *operator, raw.right),
         };
         let expr = expr.rewrite(&mut TypeCoercionRewriter::new(&schema))?.data;
+        let expr = if is_checked { with_checked_operators(expr, &schema)?.data } else { expr };
         let expr = create_physical_expr(&expr, &schema, &ExecutionProps::new(), &PhysicalPlanningContext::default())?;
         Ok(Step { data_type: expr.data_type(&operands)?, operands, expr })
     }

@@ -22,7 +22,7 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Query, UnaryOperator};
 
 use self::function::{NAME, symbol_of};
-pub(super) use self::function::{chain_function, with_lazy_terms};
+pub(super) use self::function::{chain_function, check_steps, is_chain, with_lazy_terms};
 use self::unions::balance_union;
 pub(super) use self::unions::merge_unions;
 use super::deep;

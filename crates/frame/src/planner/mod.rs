@@ -41,7 +41,8 @@ use super::low_memory::LowMemoryConfig;
 use super::mesh_exec::{MeshExec, MeshSession};
 use super::parquet_files::with_row_selections;
 use super::semantics::{
-    ForOneWindow, InexactFloatBounds, NanSafePruning, SoundOrderings, SoundTopK, compute_shared_ctes,
+    ForOneWindow, GuardedArithmetic, InexactFloatBounds, NanSafePruning, OutsideJoinedCases, SoundOrderings, SoundTopK,
+    compute_shared_ctes,
 };
 use super::single::SinglePartitionExec;
 use super::statement::Statement;
@@ -115,6 +116,9 @@ pub(super) fn rules(session: MeshSession) -> Vec<Arc<dyn PhysicalOptimizerRule +
     for rule in rules.iter_mut().filter(|rule| rule.name() == "LimitPushPastWindows") {
         *rule = Arc::new(ForOneWindow(Arc::clone(rule)));
     }
+    for rule in rules.iter_mut().filter(|rule| rule.name() == "ProjectionPushdown") {
+        *rule = Arc::new(OutsideJoinedCases(Arc::clone(rule)));
+    }
     let after = rules.iter().position(|rule| rule.name() == "join_selection").map_or(0, |place| place + 1);
     rules.insert(after, Arc::new(JoinOrder));
     rules.insert(after + 1, Arc::new(SplitJoins));
@@ -122,6 +126,7 @@ pub(super) fn rules(session: MeshSession) -> Vec<Arc<dyn PhysicalOptimizerRule +
     rules.insert(before, Arc::new(SoundOrderings));
     let after = rules.iter().position(|rule| rule.name() == "LimitAggregation").map_or(rules.len(), |place| place + 1);
     rules.insert(after, Arc::new(SoundTopK));
+    rules.insert(0, Arc::new(GuardedArithmetic));
     rules.insert(0, Arc::new(InexactFloatBounds));
     rules.push(Arc::new(NanSafePruning));
     rules.push(Arc::new(BoundedCapacities));

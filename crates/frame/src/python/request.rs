@@ -22,13 +22,16 @@ use super::partition_file::PartitionFile;
 use crate::csv::CsvTable;
 use crate::parameters::Parameters;
 use crate::planning::plan_text_in;
-use crate::tables::{find_exact, open_parquet, with_temporary_tables};
+use crate::settings::SessionSettings;
+use crate::tables::{WorkingDirectory, find_exact, open_parquet, with_temporary_tables};
 use crate::{FrameError, Frames, TableFormat, TableSource};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct QueryRequest {
     sql: String,
+    /// The client's working directory, for the relative paths in the statement.
+    directory: Option<String>,
     /// The locations of the tables that stay in the session.
     #[serde(default)]
     tables: BTreeMap<String, Vec<String>>,
@@ -44,9 +47,12 @@ pub(super) struct QueryRequest {
     parameters: Option<Parameters>,
     #[serde(default)]
     pub(super) destination: Destination,
+    /// The column with the partition of each row, if the client has numbered them.
+    pub(super) partition_column: Option<String>,
     /// Takes the rows in place of the destination.
     pub(super) file: Option<PartitionFile>,
-    /// True if the query needs none of the session's tables, and so does not wait for earlier statements.
+    /// True if the query needs none of the session's tables, and so does not wait for earlier statements. Such a query
+    /// is the translation of a frame of Dask, so its integers wrap around as in pandas.
     #[serde(default)]
     pub(super) is_isolated: bool,
 }
@@ -68,8 +74,8 @@ pub(super) enum Destination {
 enum TemporaryTable {
     /// Whatever is found at these locations.
     Locations { locations: Vec<String>, options: BTreeMap<String, String> },
-    /// Exactly these files.
-    Parquet { paths: Vec<String> },
+    /// Exactly these files, with a column of their numbers if the first one is given.
+    Parquet { paths: Vec<String>, first_number: Option<i64> },
     /// Exactly these files, read strictly.
     Csv { paths: Vec<String>, schema: Vec<u8>, delimiter: u8, nulls: Vec<String> },
     /// Some of the query's inputs.
@@ -93,8 +99,19 @@ impl QueryRequest {
         let opened = try_join_all(opening).await?;
         let tables = self.temporary.keys().cloned().zip(opened).collect();
         with_temporary_tables(&mut state, tables).await.map_err(super::message)?;
-        plan_text_in(frames, state, &self.sql, self.parameters.as_ref()).await.map_err(|error| text(&error.into()))
+        if let Some(directory) = self.directory.as_deref().and_then(WorkingDirectory::new) {
+            state.config_mut().set_extension(Arc::new(directory));
+        }
+        let frame = plan_text_in(frames, state, &self.sql, self.parameters.as_ref()).await;
+        let frame = frame.map_err(|error| text(&error.into()))?;
+        Ok(if self.is_isolated { with_wrapping_integers(frame) } else { frame })
     }
+}
+
+fn with_wrapping_integers(frame: DataFrame) -> DataFrame {
+    let (mut state, plan) = frame.into_parts();
+    state.config_mut().options_mut().extensions.insert(SessionSettings { wrap_integer_overflow: true });
+    DataFrame::new(state, plan)
 }
 
 impl TemporaryTable {
@@ -106,9 +123,9 @@ impl TemporaryTable {
     ) -> Result<Arc<dyn TableProvider>, FrameError> {
         match self {
             TemporaryTable::Locations { locations, options } => frames.provider(&source_of(locations, options)?).await,
-            TemporaryTable::Parquet { paths } => {
+            TemporaryTable::Parquet { paths, first_number } => {
                 let files = find_exact(state, frames.files(), paths).await?;
-                Ok(Arc::new(open_parquet(state, files).await?))
+                Ok(Arc::new(open_parquet(state, files, *first_number).await?))
             }
             TemporaryTable::Csv { paths, schema, delimiter, nulls } => {
                 let files = find_exact(state, frames.files(), paths).await?;

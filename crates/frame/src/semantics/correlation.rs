@@ -10,14 +10,19 @@ use datafusion::error::Result;
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Distinct, Expr, JoinType, LogicalPlan, SkipType};
 
+use super::correlated_columns::equated_operand;
 use super::has_expr;
+use super::single_row::{lateral_subquery, row_source, selects_correlated_aggregate};
 use crate::deep;
 
 /// Fails if the node is or has such a subquery.
 pub(super) fn check_subquery(node: &LogicalPlan) -> Result<()> {
     match node {
         LogicalPlan::Subquery(subquery) if !subquery.outer_ref_columns.is_empty() => {
-            outer_conditions(&subquery.subquery).map(drop)
+            outer_conditions(&subquery.subquery, false).map(drop)
+        }
+        LogicalPlan::Join(join) if let Some(subquery) = lateral_subquery(join) => {
+            outer_conditions(&subquery.subquery, true).map(drop)
         }
         _ if has_expr(node, exists_loses_limit)? => not_impl_err!(
             "EXISTS that refers to the outer query and has a LIMIT in one of its tables: write it as a join"
@@ -40,16 +45,17 @@ fn loses_limit(plan: &LogicalPlan, are_rows_read: bool, has_condition: &mut bool
     is_lost || (matches!(plan, Limit(_)) && are_rows_read && *has_condition)
 }
 
-/// The conditions on the outer row in a plan, without those of its own subqueries.
-fn outer_conditions(plan: &LogicalPlan) -> Result<Vec<&Expr>> {
+/// The conditions on the outer row in a plan, without those of its own subqueries. Only in a lateral join does it
+/// matter how often the plan has a row.
+fn outer_conditions(plan: &LogicalPlan, is_lateral: bool) -> Result<Vec<&Expr>> {
     if matches!(plan, LogicalPlan::Subquery(_)) {
         return Ok(Vec::new());
     }
     let mut conditions = Vec::new();
     for (side, input) in plan.inputs().into_iter().enumerate() {
-        let below = deep::step(|| outer_conditions(input))?;
+        let below = deep::step(|| outer_conditions(input, is_lateral))?;
         if !below.is_empty()
-            && let Some(obstacle) = obstacle(plan, side, &below)?
+            && let Some(obstacle) = obstacle(plan, side, &below, is_lateral)?
         {
             return not_impl_err!("a subquery that refers to the outer query below {obstacle}: write it as a join");
         }
@@ -62,7 +68,13 @@ fn outer_conditions(plan: &LogicalPlan) -> Result<Vec<&Expr>> {
 }
 
 /// The operator's name if the conditions of this input must not move above it.
-fn obstacle(plan: &LogicalPlan, side: usize, conditions: &[&Expr]) -> Result<Option<&'static str>> {
+fn obstacle(plan: &LogicalPlan, side: usize, conditions: &[&Expr], is_lateral: bool) -> Result<Option<&'static str>> {
+    if row_source(plan).is_none() && selects_correlated_aggregate(plan.inputs()[side]) {
+        return Ok(Some("an aggregate without GROUP BY whose row is joined, grouped or limited"));
+    }
+    let splits_groups = |term: &&Expr| {
+        equated_operand(term).is_none() && !term.column_refs().iter().all(|column| plan.schema().has_column(column))
+    };
     Ok(match plan {
         LogicalPlan::Limit(limit) if !matches!(limit.get_skip_type()?, SkipType::Literal(0)) => Some("OFFSET"),
         LogicalPlan::Join(join) => match (join.join_type, side) {
@@ -73,6 +85,11 @@ fn obstacle(plan: &LogicalPlan, side: usize, conditions: &[&Expr]) -> Result<Opt
         },
         LogicalPlan::Aggregate(grouping) if matches!(grouping.group_expr[..], [Expr::GroupingSet(_)]) => {
             Some("ROLLUP, CUBE or GROUPING SETS")
+        }
+        LogicalPlan::Aggregate(_) | LogicalPlan::Distinct(Distinct::All(_))
+            if is_lateral && conditions.iter().any(splits_groups) =>
+        {
+            Some("DISTINCT or a grouping, by another condition than an equality")
         }
         LogicalPlan::Distinct(Distinct::On(distinct)) => {
             let keys = distinct.on_expr.iter().filter_map(Expr::try_as_col).collect();

@@ -5,13 +5,22 @@
 //! and its kin become a `CASE` first.
 //!
 //! It also computes the argument of an aggregate for the rows that its `FILTER` drops, so that gets such a `CASE`.
+//! And it computes the parts of a join's condition that read one side for all rows of that side.
+
+use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::DFSchema;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::error::Result;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable, LogicalPlan, Operator, lit};
+use datafusion::physical_expr::expressions::CaseExpr;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::joins::NestedLoopJoinExec;
+use datafusion::physical_plan::projection::remove_unnecessary_projections;
 
 use super::{has_expr, input_schema, rewrite_exprs};
 use crate::deep;
@@ -132,5 +141,31 @@ fn can_fail(expr: &Expr, schema: &DFSchema) -> bool {
         },
         Expr::ScalarFunction(_) | Expr::HigherOrderFunction(_) => !abbreviates_case(expr),
         _ => false,
+    }
+}
+
+/// DataFusion's rule that moves projections down. It leaves the conditions of joins alone if one has a `CASE`.
+#[derive(Debug)]
+pub(crate) struct OutsideJoinedCases(pub(crate) Arc<dyn PhysicalOptimizerRule + Send + Sync>);
+
+impl PhysicalOptimizerRule for OutsideJoinedCases {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        let has_case = plan.exists(|node| {
+            let filter = node.downcast_ref::<NestedLoopJoinExec>().and_then(NestedLoopJoinExec::filter);
+            filter.map_or(Ok(false), |filter| filter.expression().exists(|part| Ok(part.is::<CaseExpr>())))
+        })?;
+        if has_case {
+            plan.transform_down(remove_unnecessary_projections).data()
+        } else {
+            self.0.optimize(plan, options)
+        }
+    }
+
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn schema_check(&self) -> bool {
+        self.0.schema_check()
     }
 }

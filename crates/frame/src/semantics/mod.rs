@@ -1,32 +1,37 @@
 //! Gives the SQL standard's answers where DataFusion gives others.
 //!
 //! ```text
-//!  statement      ignored_clauses, using_joins, shared_ctes, unique_keys     only in `plan_statement`
+//!  statement      ignored_clauses, using_joins, shared_ctes, unique_keys, overflow     only in `plan_statement`
 //!  relations      table_sample, shared_ctes
-//!  analyzer       aggregates, correlation, distant_times, guarded_case, set_operations, shared_ctes, single_row,
-//!                 signed_zeros, orderings
+//!  analyzer       aggregates, correlation, correlated_columns, distant_times, guarded_case, overflow, set_operations,
+//!                 shared_ctes, single_row, signed_zeros, orderings
 //!  optimizer      subqueries, unique_keys; around DataFusion's rules: simplifier, casts, signed_zeros, guarded_case,
-//!                 in_lists, negation, filter_pushdown
-//!  physical plan  nan_statistics, orderings, limits
+//!                 in_lists, negation, filter_pushdown, joins, single_row
+//!  physical plan  nan_statistics, orderings, limits, guarded_case, overflow
+//!  functions      aggregates, array_has
 //! ```
 //!
 //! A rule leaves the plans alone that DataFusion answers correctly. `python/tests/sql_differential.py` compares the
 //! answers to random queries with those of DuckDB.
 
 mod aggregates;
+mod array_has;
 mod casts;
+mod correlated_columns;
 mod correlation;
 mod distant_times;
 mod filter_pushdown;
 mod guarded_case;
 mod ignored_clauses;
 mod in_lists;
+mod joins;
 mod limits;
 mod nan_statistics;
 mod negation;
 mod opaque;
 mod optimizer;
 mod orderings;
+mod overflow;
 mod position;
 mod set_operations;
 mod shared_ctes;
@@ -54,13 +59,17 @@ use datafusion::optimizer::AnalyzerRule;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast;
 
+use crate::settings::SessionSettings;
 use crate::syntax_tree::visit;
 use crate::tables::QuotedPaths;
 pub(super) use aggregates::{corrected_aggregate, register_aggregates};
+pub(super) use array_has::array_has_function;
+pub(super) use guarded_case::OutsideJoinedCases;
 pub(super) use limits::{ForOneWindow, SoundTopK};
 pub(super) use nan_statistics::{InexactFloatBounds, NanSafePruning};
 pub(super) use opaque::{OpaqueExec, opaque_function};
 pub(super) use orderings::SoundOrderings;
+pub(super) use overflow::{CheckedOperator, GuardedArithmetic, with_checked_operators};
 pub(super) use shared_ctes::compute_shared_ctes;
 
 /// Adds the rules for logical plans to a session.
@@ -74,6 +83,7 @@ pub(super) fn with_rules(mut session: SessionStateBuilder) -> SessionStateBuilde
 /// [`SessionState::statement_to_plan`] with the rules that need the statement.
 pub(super) async fn plan_statement(state: &SessionState, mut statement: Statement) -> Result<LogicalPlan> {
     visit(&mut statement, &mut ignored_clauses::IgnoredClauses)?;
+    overflow::check_constant_arguments(&mut statement, state)?;
     let mut paths = QuotedPaths::new(&statement);
     visit(&mut statement, &mut paths)?;
     let with_files = paths.open(state).await?;
@@ -95,10 +105,14 @@ pub(super) async fn plan_statement(state: &SessionState, mut statement: Statemen
 struct StandardSemantics;
 
 impl AnalyzerRule for StandardSemantics {
-    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
+    fn analyze(&self, plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
+        let wraps = SessionSettings::of(options).wrap_integer_overflow;
         let rewritten = rewrite_bottom_up(plan, |node| {
             correlation::check_subquery(&node)?;
             aggregates::replace_builtins(node)?
+                .transform_data(correlated_columns::name_operands)?
+                .transform_data(single_row::lift_aggregate_rows)?
+                .transform_data(|node| if wraps { Ok(Transformed::no(node)) } else { overflow::check_operators(node) })?
                 .transform_data(distant_times::compare_in_microseconds)?
                 .transform_data(guarded_case::guard_filtered_arguments)?
                 .transform_data(signed_zeros::normalize_keys)?

@@ -11,7 +11,7 @@ use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 
 use super::subqueries::ThreeValuedSubqueries;
 use super::unique_keys::{RELYING_RULES, SoundUniqueKeys};
-use super::{filter_pushdown, guarded_case, in_lists, negation, signed_zeros, simplifier};
+use super::{filter_pushdown, guarded_case, in_lists, joins, negation, signed_zeros, simplifier, single_row};
 
 pub(super) fn correct_rules(rules: &mut Vec<Arc<dyn OptimizerRule + Send + Sync>>) {
     rules.insert(0, Arc::new(ThreeValuedSubqueries));
@@ -49,6 +49,13 @@ impl OptimizerRule for CorrectedRule {
                 apply_rule(node)?.transform_data(signed_zeros::normalize_distinct)
             }
             "push_down_filter" => filter_pushdown::push_down_safely(node, apply_rule),
+            // The simplifier may have made a constant of what a subquery selects.
+            "scalar_subquery_to_join" | "decorrelate_lateral_join" => {
+                single_row::lift_aggregate_rows(node)?.transform_data(apply_rule)
+            }
+            "eliminate_cross_join" => joins::isolate_special_keys(node)?.transform_data(apply_rule),
+            "extract_equijoin_predicate" => joins::separate_null_equality(node).transform_data(apply_rule),
+            "eliminate_join" if joins::is_volatile_above_join(&node)? => Ok(Transformed::no(node)),
             _ => apply_rule(node),
         }
     }

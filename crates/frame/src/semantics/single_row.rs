@@ -1,14 +1,16 @@
 //! Subqueries with at most one row.
 //!
 //! As a join, an aggregate without `GROUP BY` loses the row that it has for an empty input. DataFusion restores that row
-//! only in scalar subqueries. Of these it assumes that they always have a row.
+//! only in scalar and lateral subqueries that select expressions of the aggregates and nothing else. Of scalar
+//! subqueries it assumes that they always have a row.
 
 use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::error::Result;
 use datafusion::logical_expr::{
-    Distinct, Expr, FetchType, LogicalPlan, LogicalPlanBuilder, SkipType, case, lit, scalar_subquery,
+    Distinct, Expr, FetchType, Join, JoinType, LogicalPlan, LogicalPlanBuilder, SkipType, Subquery, case, col, lit,
+    scalar_subquery, when,
 };
 
 use super::position::Position;
@@ -16,6 +18,7 @@ use super::{has_expr, output_columns, rewrite_exprs};
 use crate::deep;
 
 const VALUE: &str = "__value";
+const HAS_ROW: &str = "__has_row";
 
 /// The row that a subquery selects from an aggregate without `GROUP BY`, as expressions of the outer query.
 pub(super) struct AggregateRow {
@@ -44,6 +47,14 @@ impl AggregateRow {
         Ok(Some(row))
     }
 
+    /// The values, which are NULL and not computed if there is no row.
+    fn optional_values(&self) -> Result<Vec<Expr>> {
+        if self.exists == lit(true) {
+            return Ok(self.values.clone());
+        }
+        self.values.iter().map(|value| when(self.exists.clone(), value.clone()).end()).collect()
+    }
+
     /// Moves an expression over `input`, whose row this is, to the outer query.
     fn inline(&self, expr: &Expr, input: &LogicalPlan) -> Result<Expr> {
         let inlined = expr.clone().transform_up(|part| {
@@ -62,6 +73,79 @@ pub(super) fn selects_aggregate(plan: &LogicalPlan) -> bool {
     row_sources(plan).any(is_scalar_aggregate)
 }
 
+/// True if the plan has an [`AggregateRow`] whose input depends on the outer row.
+pub(super) fn selects_correlated_aggregate(plan: &LogicalPlan) -> bool {
+    row_sources(plan).any(|node| is_scalar_aggregate(node) && !node.all_out_ref_exprs().is_empty())
+}
+
+/// The right side of a lateral join.
+pub(super) fn lateral_subquery(join: &Join) -> Option<&Subquery> {
+    let side = match &*join.right {
+        LogicalPlan::SubqueryAlias(alias) => &alias.input,
+        side => side,
+    };
+    if let LogicalPlan::Subquery(subquery) = side { Some(subquery) } else { None }
+}
+
+/// Moves all that is above the aggregate out of the node's scalar and lateral subqueries, if DataFusion would get their
+/// row wrong.
+pub(super) fn lift_aggregate_rows(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    if let LogicalPlan::Join(join) = &node
+        && matches!(join.join_type, JoinType::Inner | JoinType::Left)
+        && let Some(subquery) = lateral_subquery(join).filter(|subquery| needs_lifting(subquery))
+        && let Some(row) = AggregateRow::of(&subquery.subquery)?
+    {
+        return join_row(join, &row).map(Transformed::yes);
+    }
+    if !has_expr(&node, |expr| matches!(expr, Expr::ScalarSubquery(subquery) if needs_lifting(subquery)))? {
+        return Ok(Transformed::no(node));
+    }
+    rewrite_exprs(node, |expr| {
+        expr.transform_up(|part| {
+            let row = match &part {
+                Expr::ScalarSubquery(subquery) if needs_lifting(subquery) => AggregateRow::of(&subquery.subquery)?,
+                _ => None,
+            };
+            let value = row.map(|row| row.optional_values()).transpose()?.and_then(|mut values| values.pop());
+            Ok(value.map_or(Transformed::no(part), Transformed::yes))
+        })
+    })
+}
+
+fn needs_lifting(subquery: &Subquery) -> bool {
+    let is_plain = match &*subquery.subquery {
+        LogicalPlan::Projection(select) => {
+            is_scalar_aggregate(&select.input)
+                && select.expr.iter().all(|expr| expr.any_column_refs() && !expr.contains_outer())
+        }
+        plan => is_scalar_aggregate(plan),
+    };
+    !is_plain && !subquery.outer_ref_columns.is_empty() && selects_aggregate(&subquery.subquery)
+}
+
+/// The lateral join with a row, as a projection of its left side.
+fn join_row(join: &Join, row: &AggregateRow) -> Result<LogicalPlan> {
+    let (left, right) = (output_columns(&join.left), join.right.schema().columns());
+    let values = row.optional_values()?.into_iter().zip(&right);
+    let values = values.map(|(value, column)| value.alias_qualified(column.relation.clone(), &column.name));
+    let pairs = left.iter().cloned().chain(values).chain([row.exists.clone().alias(HAS_ROW)]);
+    let mut pairs = LogicalPlanBuilder::from(Arc::clone(&join.left)).project(pairs)?;
+    let keys = join.on.iter().map(|(left, right)| left.clone().eq(right.clone()));
+    let is_match = keys.chain(join.filter.clone()).fold(col(HAS_ROW), Expr::and);
+    let mut columns = left;
+    for column in right {
+        let value = Expr::Column(column.clone());
+        columns.push(match join.join_type {
+            JoinType::Inner => value,
+            _ => when(is_match.clone(), value).end()?.alias_qualified(column.relation, column.name),
+        });
+    }
+    if join.join_type == JoinType::Inner {
+        pairs = pairs.filter(is_match)?;
+    }
+    pairs.project(columns)?.build()
+}
+
 fn is_scalar_aggregate(plan: &LogicalPlan) -> bool {
     matches!(plan, LogicalPlan::Aggregate(aggregate) if aggregate.group_expr.is_empty())
 }
@@ -71,12 +155,13 @@ fn row_sources(plan: &LogicalPlan) -> impl Iterator<Item = &LogicalPlan> {
 }
 
 /// The input of a filter, or of an operator that makes one row of one row.
-fn row_source(plan: &LogicalPlan) -> Option<&LogicalPlan> {
+pub(super) fn row_source(plan: &LogicalPlan) -> Option<&LogicalPlan> {
     match plan {
         LogicalPlan::Projection(projection) => Some(&projection.input),
         LogicalPlan::Filter(filter) => Some(&filter.input),
         LogicalPlan::SubqueryAlias(alias) => Some(&alias.input),
         LogicalPlan::Distinct(Distinct::All(input)) => Some(input),
+        LogicalPlan::Sort(sort) if sort.fetch != Some(0) => Some(&sort.input),
         LogicalPlan::Limit(limit) => match (limit.get_skip_type(), limit.get_fetch_type()) {
             (Ok(SkipType::Literal(0)), Ok(FetchType::Literal(None | Some(1..)))) => Some(&limit.input),
             _ => None,

@@ -9,7 +9,7 @@ use url::Url;
 use super::{TableError, is_hidden};
 
 /// The characters that make a path a glob.
-const GLOB: [char; 3] = ['*', '?', '['];
+pub(super) const GLOB: [char; 3] = ['*', '?', '['];
 
 /// True for a path with wildcards, unless a file has that name.
 pub(super) fn is_local_glob(location: &str) -> bool {

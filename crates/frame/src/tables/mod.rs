@@ -23,6 +23,7 @@ mod temporary;
 #[cfg(test)]
 mod tests;
 mod widened;
+mod working_directory;
 
 use std::sync::Arc;
 
@@ -46,6 +47,7 @@ pub(super) use self::statement::{
     StatementTables, as_declared, create_file_table, declared_columns, is_unbounded, string_columns,
 };
 pub(super) use self::temporary::with_temporary_tables;
+pub(super) use self::working_directory::WorkingDirectory;
 use super::csv::{CsvTable, OnBadRow};
 use super::session::Frames;
 use starling_frame_common::FrameError;
@@ -173,7 +175,7 @@ async fn open_table(
     source: &TableSource,
 ) -> Result<Arc<dyn TableProvider>, FrameError> {
     if source.format.is_none_or(|format| format == TableFormat::Parquet)
-        && let Some(format) = lake::detect(state, &source.locations).await
+        && let Some(format) = lake::detect(state, &source.locations, &source.settings).await
     {
         let table = LakeTable::open(state, format, &source.locations[0], &source.settings).await;
         let table = table.and_then(|table| table.into_provider(source.options.schema.as_ref(), None));

@@ -13,7 +13,7 @@ use datafusion::sql::sqlparser::ast::{self, ObjectName, Query, TableFactor};
 use starling_frame_common::FrameError;
 
 use super::error::into_query_error;
-use super::{TableSource, open_table};
+use super::{TableSource, WorkingDirectory, open_table};
 use crate::mesh_exec::MeshSession;
 use crate::syntax_tree::Rewriter;
 
@@ -66,16 +66,20 @@ impl QuotedPaths {
     pub(crate) async fn open(self, state: &SessionState) -> Result<Option<Box<SessionState>>> {
         let cluster = state.config().get_extension::<MeshSession>().and_then(|session| session.cluster.upgrade());
         let Some(cluster) = cluster else { return Ok(None) };
+        let directory = state.config().get_extension::<WorkingDirectory>();
         let mut tables = HashMap::new();
         for path in self.paths {
             if self.ctes.contains(&path) || state.schema_for_ref(TableReference::bare(&*path))?.table_exist(&path) {
                 continue;
             }
+            let location = directory.as_ref().map_or_else(|| path.clone(), |directory| directory.resolve(&path));
             let table =
-                Box::pin(open_table(state, &cluster, &TableSource::new(&path))).await.map_err(|error| match error {
-                    FrameError::Table(error) => into_query_error(error),
-                    error => DataFusionError::External(Box::new(error)),
-                });
+                Box::pin(open_table(state, &cluster, &TableSource::new(&location))).await.map_err(
+                    |error| match error {
+                        FrameError::Table(error) => into_query_error(error),
+                        error => DataFusionError::External(Box::new(error)),
+                    },
+                );
             tables.insert(path, table?);
         }
         if tables.is_empty() {

@@ -6,6 +6,7 @@ use datafusion::arrow::array::{
     Array, ArrayRef, ArrowNativeTypeOp, ArrowPrimitiveType, AsArray, BooleanArray, PrimitiveArray,
 };
 use datafusion::arrow::buffer::NullBuffer;
+use datafusion::arrow::datatypes::DataType;
 use datafusion::error::Result;
 use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
 use datafusion::physical_expr::NullState;
@@ -14,19 +15,21 @@ use super::integer_sum::overflow;
 
 /// Sums that fail when `overflowing_add` reports an overflow.
 pub(super) fn checked_sums<T: ArrowPrimitiveType + Send>(
+    data_type: DataType,
     overflowing_add: impl Fn(T::Native, T::Native) -> (T::Native, bool) + Send + Sync + 'static,
 ) -> Box<dyn GroupsAccumulator> {
-    GroupedFold::<T, _>::boxed(T::Native::ZERO, overflowing_add)
+    GroupedFold::<T, _>::boxed(data_type, T::Native::ZERO, overflowing_add)
 }
 
 /// Maximums or minimums in the total order of floats.
 pub(super) fn float_extremes<T: ArrowPrimitiveType + Send>(is_max: bool) -> Box<dyn GroupsAccumulator> {
     let identity = if is_max { T::Native::MIN_TOTAL_ORDER } else { T::Native::MAX_TOTAL_ORDER };
     let fold = move |old: T::Native, new: T::Native| (if new.is_gt(old) == is_max { new } else { old }, false);
-    GroupedFold::<T, _>::boxed(identity, fold)
+    GroupedFold::<T, _>::boxed(T::DATA_TYPE, identity, fold)
 }
 
 struct GroupedFold<T: ArrowPrimitiveType, F> {
+    data_type: DataType,
     values: Vec<T::Native>,
     nulls: NullState,
     identity: T::Native,
@@ -35,8 +38,8 @@ struct GroupedFold<T: ArrowPrimitiveType, F> {
 }
 
 impl<T: ArrowPrimitiveType, F> GroupedFold<T, F> {
-    fn boxed(identity: T::Native, fold: F) -> Box<Self> {
-        Box::new(GroupedFold { values: Vec::new(), nulls: NullState::new(), identity, fold })
+    fn boxed(data_type: DataType, identity: T::Native, fold: F) -> Box<Self> {
+        Box::new(GroupedFold { data_type, values: Vec::new(), nulls: NullState::new(), identity, fold })
     }
 }
 
@@ -61,7 +64,7 @@ where
                 has_overflowed = true;
             }
         });
-        if has_overflowed { Err(overflow()) } else { Ok(()) }
+        if has_overflowed { Err(overflow(&self.data_type)) } else { Ok(()) }
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], group_count: usize) -> Result<()> {
@@ -69,7 +72,8 @@ where
     }
 
     fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
-        Ok(Arc::new(PrimitiveArray::<T>::new(emit.take_needed(&mut self.values).into(), self.nulls.build(emit))))
+        let values = PrimitiveArray::<T>::new(emit.take_needed(&mut self.values).into(), self.nulls.build(emit));
+        Ok(Arc::new(values.with_data_type(self.data_type.clone())))
     }
 
     fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
@@ -80,7 +84,9 @@ where
         let values = columns[0].as_primitive::<T>();
         let kept = filter.and_then(|filter| NullBuffer::union(Some(&filter.values().clone().into()), filter.nulls()));
         let nulls = NullBuffer::union(values.nulls(), kept.as_ref());
-        Ok(vec![Arc::new(PrimitiveArray::<T>::new(values.values().clone(), nulls))])
+        Ok(vec![Arc::new(
+            PrimitiveArray::<T>::new(values.values().clone(), nulls).with_data_type(self.data_type.clone()),
+        )])
     }
 
     fn size(&self) -> usize {

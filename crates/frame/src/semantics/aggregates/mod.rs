@@ -1,17 +1,22 @@
-//! `sum`, `avg`, `min` and `max` in place of DataFusion's, with the same names, types and partial states.
+//! `sum`, `avg`, `min` and `max` in place of DataFusion's, with the same names and types.
 //!
-//! - A sum of integers that leaves 64 bits is an error. DataFusion's wraps around.
+//! - A sum of integers or durations that leaves 64 bits is an error, and so is one of decimals beyond 38 digits. The mean
+//!   of durations has a wider sum. DataFusion's wrap around.
 //! - The minimum and maximum of floats follow the order of `ORDER BY`. In DataFusion's groups a NaN makes them forget
 //!   the values before it, and a group of infinities gets the largest finite number.
 //! - A moving sum or mean recovers when a NaN or an infinity has left its frame.
 
+mod duration_mean;
 mod grouped;
 mod integer_sum;
 mod sliding;
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, FieldRef, Float16Type, Float32Type, Float64Type, Int64Type, UInt64Type};
+use datafusion::arrow::datatypes::{
+    DataType, Decimal128Type, DurationMicrosecondType, DurationMillisecondType, DurationNanosecondType,
+    DurationSecondType, FieldRef, Float16Type, Float32Type, Float64Type, Int64Type, TimeUnit, UInt64Type,
+};
 use datafusion::common::ScalarValue;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::error::Result;
@@ -27,8 +32,9 @@ use datafusion::logical_expr::{
     Operator, ReversedUDAF, SetMonotonicity, Signature, StatisticsArgs, WindowFunctionDefinition, cast,
 };
 
+use duration_mean::DurationMean;
 use grouped::{checked_sums, float_extremes};
-use integer_sum::IntegerSum;
+use integer_sum::{IntegerSum, exceeds_38_digits};
 use sliding::SlidingFloats;
 
 /// Registers the functions, which replace DataFusion's.
@@ -85,32 +91,60 @@ impl CorrectedAggregate {
         self.builtin.inner().is::<Sum>()
     }
 
-    fn integer_sum(&self, args: &AccumulatorArgs<'_>) -> Option<Box<dyn Accumulator>> {
-        match args.return_type() {
-            DataType::Int64 if self.is_sum() => Some(Box::new(IntegerSum::<Int64Type>::new(args.is_distinct))),
-            DataType::UInt64 if self.is_sum() => Some(Box::new(IntegerSum::<UInt64Type>::new(args.is_distinct))),
-            _ => None,
-        }
+    fn is_duration_mean(&self, result: &DataType, is_distinct: bool) -> bool {
+        self.builtin.inner().is::<Avg>() && matches!(result, DataType::Duration(_)) && !is_distinct
+    }
+
+    /// `None` if DataFusion's accumulator cannot wrap around. A sum of decimals has ten digits more than its values.
+    fn exact_accumulator(&self, args: &AccumulatorArgs<'_>) -> Option<Box<dyn Accumulator>> {
+        let (result, is_distinct) = (args.return_type().clone(), args.is_distinct);
+        Some(match result {
+            _ if self.is_duration_mean(&result, is_distinct) => Box::new(DurationMean::new(result)),
+            _ if !self.is_sum() => return None,
+            DataType::Int64 => Box::new(IntegerSum::<Int64Type>::new(result, is_distinct)),
+            DataType::UInt64 => Box::new(IntegerSum::<UInt64Type>::new(result, is_distinct)),
+            DataType::Decimal128(38, _) => Box::new(IntegerSum::<Decimal128Type>::new(result, is_distinct)),
+            DataType::Duration(unit) => match unit {
+                TimeUnit::Second => Box::new(IntegerSum::<DurationSecondType>::new(result, is_distinct)),
+                TimeUnit::Millisecond => Box::new(IntegerSum::<DurationMillisecondType>::new(result, is_distinct)),
+                TimeUnit::Microsecond => Box::new(IntegerSum::<DurationMicrosecondType>::new(result, is_distinct)),
+                TimeUnit::Nanosecond => Box::new(IntegerSum::<DurationNanosecondType>::new(result, is_distinct)),
+            },
+            _ => return None,
+        })
     }
 }
 
 impl AggregateUDFImpl for CorrectedAggregate {
     fn accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
-        self.integer_sum(&args).map_or_else(|| self.builtin.accumulator(args), Ok)
+        self.exact_accumulator(&args).map_or_else(|| self.builtin.accumulator(args), Ok)
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
         if (self.is_sum() || self.builtin.inner().is::<Avg>()) && *args.return_type() == DataType::Float64 {
             return Ok(Box::new(SlidingFloats::new(self.builtin.create_sliding_accumulator(args)?)));
         }
-        self.integer_sum(&args).map_or_else(|| self.builtin.create_sliding_accumulator(args), Ok)
+        self.exact_accumulator(&args).map_or_else(|| self.builtin.create_sliding_accumulator(args), Ok)
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn GroupsAccumulator>> {
+        let result = args.return_type().clone();
         // Only `min` and `max` have a direction.
         Ok(match (args.return_type(), self.is_descending()) {
-            (DataType::Int64, _) if self.is_sum() => checked_sums::<Int64Type>(i64::overflowing_add),
-            (DataType::UInt64, _) if self.is_sum() => checked_sums::<UInt64Type>(u64::overflowing_add),
+            (DataType::Int64, _) if self.is_sum() => checked_sums::<Int64Type>(result, i64::overflowing_add),
+            (DataType::UInt64, _) if self.is_sum() => checked_sums::<UInt64Type>(result, u64::overflowing_add),
+            (DataType::Decimal128(38, _), _) if self.is_sum() => {
+                checked_sums::<Decimal128Type>(result, |sum, value| {
+                    let sum = sum.saturating_add(value);
+                    (sum, exceeds_38_digits(sum))
+                })
+            }
+            (DataType::Duration(unit), _) if self.is_sum() => match unit {
+                TimeUnit::Second => checked_sums::<DurationSecondType>(result, i64::overflowing_add),
+                TimeUnit::Millisecond => checked_sums::<DurationMillisecondType>(result, i64::overflowing_add),
+                TimeUnit::Microsecond => checked_sums::<DurationMicrosecondType>(result, i64::overflowing_add),
+                TimeUnit::Nanosecond => checked_sums::<DurationNanosecondType>(result, i64::overflowing_add),
+            },
             (DataType::Float16, Some(is_max)) => float_extremes::<Float16Type>(is_max),
             (DataType::Float32, Some(is_max)) => float_extremes::<Float32Type>(is_max),
             (DataType::Float64, Some(is_max)) => float_extremes::<Float64Type>(is_max),
@@ -157,11 +191,15 @@ impl AggregateUDFImpl for CorrectedAggregate {
     }
 
     fn state_fields(&self, args: StateFieldsArgs<'_>) -> Result<Vec<FieldRef>> {
+        if self.is_duration_mean(args.return_type(), args.is_distinct) {
+            return Ok(DurationMean::state_fields(args.name));
+        }
         self.builtin.inner().state_fields(args)
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs<'_>) -> bool {
-        self.builtin.inner().groups_accumulator_supported(args)
+        !self.is_duration_mean(args.return_type(), args.is_distinct)
+            && self.builtin.inner().groups_accumulator_supported(args)
     }
 
     fn reverse_expr(&self) -> ReversedUDAF {
