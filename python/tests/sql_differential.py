@@ -24,18 +24,23 @@ from starling import Client, StarlingError
 
 LOW_MEMORY_LIMIT = "32MiB"
 LOW_MEMORY_ROWS = 150_000
+OVERFLOW_SETTING = "starling.wrap_integer_overflow"
 
 
 @dataclass
 class Outcome:
     """The result of one query. Only with little memory may a query be `out of memory`."""
 
-    kind: Literal["same", "out of memory", "different", "failed"]
+    kind: Literal["same", "same overflow", "out of memory", "different", "failed"]
     report: str
 
     @property
     def is_fault(self) -> bool:
         return self.kind in ("different", "failed")
+
+    @property
+    def is_same(self) -> bool:
+        return self.kind in ("same", "same overflow")
 
 
 def start_client(low_memory: bool) -> Client:
@@ -58,7 +63,10 @@ def count_rows(table: pa.Table, is_ordered: bool = False) -> Counter[tuple[objec
 def create_tables(
     client: Client, oracle: duckdb.DuckDBPyConnection, rng: random.Random, folder: Path, low_memory: bool
 ) -> None:
-    """Gives Starling Parquet files with several row groups, and DuckDB the same rows without their statistics."""
+    """Gives Starling Parquet files with several row groups, and DuckDB the same rows without their statistics.
+
+    All tables are sorted by `id`. Some say so in their files, and some in their statements.
+    """
     sizes = [LOW_MEMORY_ROWS] if low_memory else [0, 1, 8, 8, 20, 20, 20, 40, 40, 40]
     tables = {name: random_table(rng, rng.choice(sizes)) for name in TABLES} | {"edges": edge_table(rng)}
     for name, table in tables.items():
@@ -67,10 +75,19 @@ def create_tables(
         oracle.from_arrow(table.cast(pa.schema(fields))).create(name)
         (folder / name).mkdir()
         file_rows = len(table) // rng.randint(1, 3) + 1
+        order = rng.choice(["unknown", "in files", "declared"])
+        sorting = [pq.SortingColumn(0)] if order == "in files" else None
         for start in range(0, max(1, len(table)), file_rows):
             rows = table.slice(start, file_rows)
-            pq.write_table(rows, folder / name / f"{start}.parquet", file_rows // 3 + 1, write_page_index=True)
-        client.sql("SELECT 1", **{name: folder / name}).to_arrow()
+            path = folder / name / f"{start}.parquet"
+            pq.write_table(rows, path, file_rows // 3 + 1, write_page_index=True, sorting_columns=sorting)
+        if order == "declared":
+            client.sql(f"DROP TABLE IF EXISTS {name}").to_arrow()
+            client.sql(
+                f"CREATE EXTERNAL TABLE {name} STORED AS PARQUET LOCATION '{folder / name}/' WITH ORDER (id)"
+            ).to_arrow()
+        else:
+            client.sql("SELECT 1", **{name: folder / name}).to_arrow()
 
 
 def choose_settings(client: Client, rng: random.Random, low_memory: bool) -> None:
@@ -86,6 +103,22 @@ def choose_settings(client: Client, rng: random.Random, low_memory: bool) -> Non
         client.sql(f"SET datafusion.{name} = {value}").to_arrow()
 
 
+def overflows(oracle: duckdb.DuckDBPyConnection, query: str) -> bool:
+    try:
+        oracle.sql(query).fetchall()
+    except duckdb.OutOfRangeException:
+        return True
+    return False
+
+
+def expect_overflow(client: Client, query: str, title: str) -> Outcome:
+    try:
+        client.sql(query).to_arrow()
+    except StarlingError as error:
+        return Outcome("same overflow" if OVERFLOW_SETTING in str(error) else "failed", f"{title}\n  {error}")
+    return Outcome("different", f"{title}\n  no overflow")
+
+
 def compare_seed(client: Client, seed: int, queries: int, low_memory: bool) -> Iterator[Outcome]:
     """The outcomes of the first queries of a seed."""
     rng = random.Random(seed)
@@ -97,6 +130,9 @@ def compare_seed(client: Client, seed: int, queries: int, low_memory: bool) -> I
             generator = QueryGenerator(rng, low_memory)
             query = generator.query()
             title = f"seed {seed}, query {index}: {query}"
+            if generator.overflow_probe and overflows(oracle, generator.overflow_probe):
+                yield expect_overflow(client, query, title)
+                continue
             expected = count_rows(oracle.sql(query).to_arrow_table(), generator.is_ordered)
             try:
                 got = count_rows(client.sql(query).to_arrow(), generator.is_ordered)
@@ -123,7 +159,7 @@ def main() -> int:
             for outcome in compare_seed(client, seed, options.queries, options.low_memory):
                 counts[outcome.kind] += 1
                 has_fault |= outcome.is_fault
-                if outcome.kind != "same":
+                if not outcome.is_same:
                     print(f"{outcome.kind}: {outcome.report}", flush=True)
     print(f"{counts.total()} queries:", ", ".join(f"{count} {kind}" for kind, count in counts.most_common()))
     return int(has_fault)

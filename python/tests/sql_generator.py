@@ -72,7 +72,8 @@ def edge_table(rng: random.Random) -> pa.Table:
 class QueryGenerator:
     """Makes one query. With `is_large` every join has `id` on one side, so that no result is quadratic.
 
-    Afterwards `is_ordered` is true if the order of the query's rows is part of its answer.
+    Afterwards `is_ordered` is true if the order of the query's rows is part of its answer. If there is an
+    `overflow_probe`, the query must fail exactly if that one overflows.
     """
 
     def __init__(self, rng: random.Random, is_large: bool) -> None:
@@ -80,12 +81,15 @@ class QueryGenerator:
         self.is_large = is_large
         self.aliases = itertools.count()
         self.is_ordered = False
+        self.overflow_probe: str | None = None
 
     def query(self) -> str:
         """The query's text."""
         kinds = [self.filtered, self.join, self.using, self.set_operation, self.grouped, self.window, self.selected]
         ordered = [self.first_rows] + ([] if self.is_large else [self.sorted_rows] * 4)
         kinds += [] if self.is_large else [self.ranked_rows, self.edge_rows, self.edge_rows, self.edge_rows]
+        kinds += [] if self.is_large else [self.join_tree, self.correlated, self.arithmetic_rows] * 2
+        kinds += [] if self.is_large else [self.lateral, self.repeated]
         kind = self.rng.choice(kinds + ordered)
         self.is_ordered = kind in ordered
         return kind(1 if self.is_large else 2)
@@ -106,7 +110,7 @@ class QueryGenerator:
 
     def integer(self, t: str) -> str:
         plain = [f"{t}.k", f"{t}.n", f"{t}.id"]
-        return self.pick(*plain, *plain, f"{t}.k + {t}.n", f"nullif({t}.id, 2)", f"coalesce({t}.n, 0)")
+        return self.pick(*plain, *plain, f"{t}.k + {t}.n", f"nullif({t}.id, 2)", f"coalesce({t}.n, 0)", f"-{t}.k")
 
     def comparison(self, t: str) -> str:
         negation = self.pick("", "NOT ")
@@ -119,6 +123,7 @@ class QueryGenerator:
             f"{t}.{self.pick(*COLUMNS)} IS {negation}NULL",
             f"({t}.k IS {negation}DISTINCT FROM {t}.n)",
             f"{t}.n {negation}IN ({', '.join(self.rng.sample(['0', '1', '2', '3', 'NULL'], self.rng.randint(1, 4)))})",
+            f"{negation}array_has([{self.pick('1, 2', '1, NULL', f'{t}.n, 3')}], {t}.k)",
             f"CASE WHEN {t}.n <> 0 THEN 7 % {t}.n = 1 ELSE {self.pick('true', 'false', 'NULL')} END",
         )
 
@@ -185,9 +190,113 @@ class QueryGenerator:
         on = self.equality(t, u)
         if not self.is_large and self.rng.random() < 0.25:
             on = self.pick(f"({t}.k IS NOT DISTINCT FROM {u}.k)", f"{t}.id < {u}.n", f"({on} OR {t}.id = {u}.n)")
+            on = self.pick(on, on, on, f"CASE WHEN {t}.n <> 0 AND {u}.k > 0 THEN 7 / {t}.n > {u}.k END")
         on += self.pick("", "", f" AND {self.comparison(self.pick(t, u))}", f" AND {t}.n {self.operator()} {u}.n")
         columns = ", ".join(f"{self.pick(t, u)}.{name}" for name in COLUMNS)
         return f"SELECT {columns} FROM {left} {self.join_kind()} {right} ON {on}{self.where(self.pick(t, u), depth)}"
+
+    def link(self, earlier: list[str], u: str) -> str:
+        """A condition between a table and those before it."""
+        t, other = self.rng.sample(earlier, 2) if len(earlier) > 1 else earlier * 2
+        left, right = f"{t}.{self.pick('k', 'n')}", f"{u}.{self.pick('k', 'n')}"
+        return self.pick(
+            self.equality(t, u),
+            f"{left} = {right}",
+            f"({left} IS NOT DISTINCT FROM {right})",
+            f"({left} IS NOT DISTINCT FROM {right})",
+            f"{self.pick(f'{t}.k + {other}.n', f'coalesce({t}.k, {other}.k)')} = {u}.{self.pick('k', 'id')}",
+            f"{t}.n {self.operator()} {u}.k",
+        )
+
+    def join_tree(self, _: int) -> str:
+        """Three tables, which the optimizer may rearrange, drop, or join in another way."""
+        joins, first = self.source(0)
+        aliases, terms = [first], []
+        for _ in range(2):
+            source, u = self.source(0)
+            grouped = f"(SELECT k, min(id) AS id, max(n) AS n, max(x) AS x, min(s) AS s FROM b GROUP BY k) {u}"
+            source = self.pick(source, source, source, grouped)
+            on = " AND ".join(self.link(aliases, u) for _ in range(self.rng.choice([1, 1, 2])))
+            kind = self.pick("JOIN", "JOIN", "CROSS JOIN", self.join_kind())
+            joins += f" {kind} {source}" + f" ON {on}" * (kind != "CROSS JOIN")
+            terms += [self.link(aliases, u)] * (self.rng.random() < 0.3)
+            aliases.append(u)
+        terms += [self.condition(self.pick(*aliases), 0)] * (self.rng.random() < 0.2)
+        rows = f"FROM {joins} WHERE {' AND '.join(terms or ['true'])}"
+        t, u = self.pick(*aliases), self.pick(*aliases)
+        return self.pick(
+            f"SELECT count(*) AS v, sum({t}.id) AS w {rows}",
+            f"SELECT {self.pick('', 'DISTINCT ')}{t}.k, {u}.n {rows}",
+        )
+
+    def correlated_rows(self, t: str) -> tuple[str, str]:
+        """FROM and WHERE of a subquery with equalities to the outer row, and an alias in it."""
+        (source, u), (second, v) = self.source(0), self.source(0)
+        source, v = self.rng.choice([(source, u), (f"{source} JOIN {second} ON {self.equality(u, v)}", v)])
+        terms = [
+            self.pick(
+                self.equality(t, w), f"{w}.k = {t}.k", f"{w}.k + 1 = {t}.id", f"CAST({w}.n > 0 AS BIGINT) = {t}.k"
+            )
+            for w in self.rng.sample([u, v], self.rng.randint(1, 2))
+        ]
+        terms += [self.comparison(u)] * (self.rng.random() < 0.3)
+        return f"FROM {source} WHERE {' AND '.join(terms)}", self.pick(u, v)
+
+    def aggregate_row(self, t: str) -> str:
+        """A subquery with at most one row, in the column `v`. It may have one although no row matches."""
+        rows, u = self.correlated_rows(t)
+        total = self.pick("count(*)", "count(*)", f"max({u}.k)", f"count(DISTINCT {u}.n)", f"coalesce(sum({u}.id), 7)")
+        item = self.pick(total, total, f"{total} + 1", f"{total} * 0 + 1", f"{total} - {t}.id")
+        test = self.pick("count(*) < 2", "count(*) > 1", f"count(*) = 0 OR max({u}.n) > 1", f"count(*) > {t}.n")
+        return self.pick(
+            f"SELECT {item} AS v {rows}",
+            f"SELECT {self.pick(item, item, '1')} AS v {rows} HAVING {test}",
+            f"SELECT DISTINCT {item} AS v {rows}",
+            f"SELECT w + 1 AS v FROM (SELECT {total} AS w {rows}) d WHERE w < 3",
+        )
+
+    def correlated(self, depth: int) -> str:
+        source, t = self.source(depth - 1)
+        rows, u = self.correlated_rows(t)
+        negation = self.pick("", "NOT ")
+        value = self.pick(
+            f"({self.aggregate_row(t)}) {self.operator()} {self.rng.randrange(3)}",
+            f"{t}.n {negation}IN ({self.aggregate_row(t)})",
+            f"{negation}EXISTS (SELECT {self.pick('1', '*', f'{u}.k')} {rows})",
+            f"{negation}EXISTS (SELECT 1 {rows} GROUP BY {u}.n HAVING count(*) > 1)",
+            f"{t}.n {negation}IN (SELECT {self.pick(f'{u}.k', f'{u}.n AS k')} {rows})",
+        )
+        return self.pick(
+            f"SELECT {t}.id, ({self.aggregate_row(t)}) AS v FROM {source}",
+            f"SELECT {t}.id, {value} AS v FROM {source}",
+            f"SELECT {t}.id FROM {source} WHERE {value}",
+        )
+
+    def lateral(self, _: int) -> str:
+        source, t = self.source(0)
+        rows, u = self.correlated_rows(t)
+        subquery = self.pick(self.aggregate_row(t), f"SELECT {self.pick('', 'DISTINCT ')}{u}.k AS v {rows}")
+        join = self.pick(
+            "JOIN LATERAL ({}) l ON true", "JOIN LATERAL ({}) l ON l.v > 0", "LEFT JOIN LATERAL ({}) l ON true"
+        )
+        return f"SELECT {t}.id, l.v FROM {source} {join.format(subquery)}"
+
+    def repeated(self, depth: int) -> str:
+        """A common subexpression that fails for the rows which its guards keep from it."""
+        source, t = self.source(depth - 1)
+        term = self.pick(f"12 / {t}.n", f"{t}.id % {t}.n")
+        uses = [
+            f"CASE WHEN {t}.n <> 0 THEN {term} END",
+            f"CASE WHEN {t}.n = 0 THEN 0 WHEN {term} > 1 THEN {term} + 1 ELSE {t}.k END",
+            f"CASE {t}.n WHEN 0 THEN NULL ELSE {term} END",
+            f"CASE WHEN {t}.n > 0 THEN coalesce({t}.k, {term}) END",
+        ]
+        one, other = self.rng.choices(uses, k=2)
+        return self.pick(
+            f"SELECT id, {one} AS v, {other} AS w FROM {source}",
+            f"SELECT id FROM {source} WHERE {one} > 1 OR {other} < 0",
+            f"SELECT k, sum({one}) AS v, max({other}) AS w FROM {source} GROUP BY k",
+        )
 
     def using(self, depth: int) -> str:
         keys = ["id"] if self.is_large else self.rng.sample(COLUMNS, self.rng.randint(1, 2))
@@ -214,7 +323,7 @@ class QueryGenerator:
         return query
 
     def aggregate(self) -> str:
-        of_any = f"{self.pick('min', 'max', 'count')}({self.pick(*COLUMNS, 'x')})"
+        of_any = f"{self.pick('min', 'max', 'count')}({self.pick(*COLUMNS, 'x', 'id - k')})"
         return self.pick(of_any, of_any, "count(*)", f"{self.pick('sum', 'avg')}({self.pick('k', 'n', 'x', 'k + 1')})")
 
     def grouped(self, depth: int) -> str:
@@ -351,4 +460,27 @@ class QueryGenerator:
             f"SELECT id FROM edges WHERE {self.edge_test()}",
             f"SELECT id FROM edges WHERE ({self.edge_test()}) {self.pick('AND', 'OR', 'AND NOT')} ({self.edge_test()})",
             f"SELECT id, {self.edge_test()} AS v FROM edges",
+        )
+
+    def arithmetic(self, depth: int) -> str:
+        """An expression over `edges` that may overflow. Its literals have types, since DuckDB's take the smallest."""
+        if depth == 0:
+            literals = [f"CAST({number} AS INT)" for number in (-1, 1, 2, 2**31 - 1)]
+            literals += [f"CAST({number} AS BIGINT)" for number in (-1, 2, 2**32, 2**63 - 1)]
+            return self.pick("e.small", "e.large", "e.id", "CAST(e.id AS TINYINT)", self.pick(*literals))
+        left, right = self.arithmetic(depth - 1), self.arithmetic(self.rng.randrange(depth))
+        return self.pick(f"({left} + {right})", f"({left} - {right})", f"({left} * {right})", f"(- {left})")
+
+    def arithmetic_rows(self, _: int) -> str:
+        """A query that needs an expression's value for all rows of its source."""
+        value = self.arithmetic(self.rng.randint(1, 2))
+        source = self.pick("edges e", f"(SELECT * FROM edges ORDER BY id LIMIT 3 OFFSET {self.rng.randrange(20)}) e")
+        self.overflow_probe = f"SELECT {value} FROM {source}"
+        return self.pick(
+            f"SELECT id, {value} AS v FROM {source}",
+            f"SELECT id FROM {source} WHERE {value} % 7 = e.id % 7",
+            f"SELECT {value} AS v, count(*) AS w FROM {source} GROUP BY 1",
+            f"SELECT min({value}) AS v, max({value}) AS w FROM {source}",
+            f"SELECT id, max({value}) OVER (ORDER BY id ROWS 1 PRECEDING) AS v FROM {source}",
+            f"SELECT e.id, f.id AS v FROM {source} FULL JOIN edges f ON {value} = f.large",
         )
