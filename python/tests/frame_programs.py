@@ -9,8 +9,6 @@ import numpy as np
 import pandas as pd
 from frame_templates import TEMPLATES, WORDS
 
-
-
 AGGREGATES = ["min", "max", "count", "size", "sum", "mean", "std", "var", "median"]
 SCOPE = {"pd": pd, "np": np, "datetime": datetime}
 PANDAS = {

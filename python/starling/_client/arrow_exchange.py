@@ -7,7 +7,7 @@ import math
 import os
 import uuid
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from starling._client.session import FINISHED, Question, Session, Task
 from starling._protocol.partitions import as_partition, load_table
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from starling.query import Table
 
 __all__ = ["CsvFiles", "Partitions", "StoredRows", "as_partition", "fetch_rows", "store_rows"]
+
+FILE_NUMBER_COLUMN: Final = "__starling_file"
 
 
 class Partitions:
@@ -45,6 +47,13 @@ class Partitions:
         if self._futures is None:
             raise ValueError("an earlier query has released these partitions: give release=False to use them again")
         return self._futures
+
+
+class NumberedFiles(NamedTuple):
+    """A table of exactly these Parquet files, with the number of each row's file in `FILE_NUMBER_COLUMN`."""
+
+    paths: list[str]
+    first_number: int = 0
 
 
 class CsvFiles:
@@ -87,7 +96,7 @@ class StoredRows(list[Future]):
         self.schema = schema
 
 
-TemporaryTable: TypeAlias = "list[str] | Table | Partitions | CsvFiles"
+TemporaryTable: TypeAlias = "list[str] | Table | Partitions | NumberedFiles | CsvFiles"
 """A table for one query. A list has exactly its Parquet files: no globs, directories or partition columns."""
 
 
@@ -199,6 +208,8 @@ def _describe_table(name: str, table: TemporaryTable, inputs: list[Task]) -> dic
     if isinstance(table, CsvFiles):
         syntax = {"delimiter": ord(table.delimiter), "nulls": table.nulls}
         return {"csv": {"paths": _absolute(table.paths), "schema": _encode_schema(table.schema), **syntax}}
+    if isinstance(table, NumberedFiles):
+        return {"parquet": {"paths": _absolute(table.paths), "first_number": table.first_number}}
     if isinstance(table, list):
         return {"parquet": {"paths": _absolute(table)}}
     from starling.query import _paths

@@ -94,6 +94,11 @@ def pin_reads(exprs: Iterable[Expr]) -> dict[str, Expr]:
     }
 
 
+def is_sampled(expr: Expr) -> bool:
+    """True for a sort whose partitions Dask chooses by a sample."""
+    return operation_of(expr) in ("SortValues", "SetIndex") and partition_bound(expr) > 1
+
+
 def divisions_of(expr: Expr) -> tuple[Any, ...] | None:
     """None if only a computation can tell."""
     for each in walk([expr]):

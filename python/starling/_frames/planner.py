@@ -9,9 +9,18 @@ from typing import Final
 from starling._frames.convert import Field
 from starling._frames.costs import HEAVY, Costs, persisted_futures
 from starling._frames.decline import Decline, require
-from starling._frames.expressions import Expr, is_frame_expr, operation_of, pin_reads, substitute, tune, walk
+from starling._frames.expressions import (
+    Expr,
+    is_frame_expr,
+    is_sampled,
+    operation_of,
+    pin_reads,
+    substitute,
+    tune,
+    walk,
+)
 from starling._frames.piece import Piece, make_piece
-from starling._frames.translator import RULES, UNTUNED, PythonTable, Translator
+from starling._frames.translator import RULES, SAMPLED, UNTUNED, PythonTable, Translator
 from starling._frames.writing import Write, plan_write
 
 _ROUNDS_MAX: Final = 32
@@ -102,7 +111,7 @@ def _needs_tuning(plan: Plan) -> bool:
 class _Planner:
     def __init__(self, plan: Plan) -> None:
         self._plan, self._request = plan, plan.request
-        self._forbidden: set[str] = set()
+        self._forbidden: dict[str, str] = {}
 
     def run(self) -> Plan:
         plan = self._plan
@@ -110,7 +119,7 @@ class _Planner:
             self._request.costs.check_inputs(plan.roots)
             for _ in range(_ROUNDS_MAX):
                 self._cut()
-                if not self._forbid_repeated_work():
+                if not (self._forbid_repeated_work() or self._forbid_other_samples()):
                     self._request.costs.check_scans(plan.pieces.values(), plan.translator)
                     return plan
             raise Decline("too many steps that Python and the engine would share")
@@ -133,7 +142,7 @@ class _Planner:
                 read_by_python.update(each._name for each in expr.dependencies())
 
     def _piece(self, expr: Expr, is_result: bool) -> Piece:
-        require(expr._name not in self._forbidden, "Python computes the same input")
+        require(expr._name not in self._forbidden, self._forbidden.get(expr._name, ""))
         require(is_frame_expr(expr), operation_of(expr))
         translate = self._plan.translator
         while True:
@@ -158,7 +167,17 @@ class _Planner:
             for name, piece in plan.pieces.items()
             if any(expr._name in plan.reasons and not _is_repeatable(expr) for expr in walk([piece.expr]))
         ]
-        self._forbidden.update(conflicts)
+        self._forbidden.update(dict.fromkeys(conflicts, "Python computes the same input"))
+        return bool(conflicts)
+
+    def _forbid_other_samples(self) -> bool:
+        """To sample one column for a sort, Dask fuses files anew. It could not do so for those of a piece."""
+        plan = self._plan
+        sorts = [expr for expr in walk(plan.roots, plan.pieces) if expr._name in plan.reasons and is_sampled(expr)]
+        reads = pin_reads(walk(sorts)) if self._request.is_tuned else {}
+        conflicts = [name for name, it in plan.pieces.items() if any(each._name in reads for each in walk([it.expr]))]
+        self._forbidden.update(dict.fromkeys(conflicts, SAMPLED.reason))
+        plan.lacks_layout |= bool(conflicts)
         return bool(conflicts)
 
 

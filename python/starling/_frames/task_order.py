@@ -17,7 +17,7 @@ from dask.dataframe.dask_expr._reductions import Chunk, NFirst, TreeReduce
 from dask.dataframe.dask_expr._shuffle import SortIndexBlockwise, _SetPartitionsPreSetIndex
 from toolz import compose_left  # type: ignore[import-untyped]
 
-from starling._frames.dtypes import Dtype, index_dtypes, is_narrow_integer, kind_of
+from starling._frames.dtypes import INT64, Dtype, index_dtypes, is_narrow_integer, kind_of
 from starling._frames.expressions import Expr, operation_of, options_of, walk
 
 _STABLE: Final = {"kind": "stable"}
@@ -38,10 +38,12 @@ class SortGroups(Blockwise):  # type: ignore[misc]
 
     @property
     def _kwargs(self) -> dict[str, Any]:
-        return {"dtypes": index_dtypes(self._meta.index)}
+        return {"dtypes": index_dtypes(self._meta.index), "is_unnamed": self.ndim == 1 and self._meta.name is None}
 
     @staticmethod
-    def operation(groups: Any, dtypes: list[Dtype]) -> Any:
+    def operation(groups: Any, dtypes: list[Dtype], is_unnamed: bool) -> Any:
+        # Dask's shuffle gives an unnamed series the name NaN.
+        groups = groups.rename(None) if is_unnamed else groups
         index = groups.index
         if index.nlevels == 1:
             return groups.set_axis(_restore_width(index, dtypes[0])).sort_index()
@@ -58,7 +60,11 @@ class SortGroups(Blockwise):  # type: ignore[misc]
 
 def _restore_width(keys: pd.Index, dtype: Dtype) -> pd.Index:
     """After a shuffle, pandas makes a range of `int64` of narrower keys if these happen to be evenly spaced."""
-    return keys.astype(dtype) if isinstance(keys, pd.RangeIndex) and is_narrow_integer(dtype) else keys
+    if keys.dtype != INT64 or not is_narrow_integer(dtype):
+        return keys
+    # Dask's `meta`, which gives the dtype, may be wrong.
+    narrow = keys.astype(dtype)
+    return narrow if narrow.equals(keys) else keys
 
 
 class TopK(NFirst):  # type: ignore[misc]

@@ -14,7 +14,7 @@ import pyarrow as pa
 from dask.dataframe.io.parquet.arrow import ArrowDatasetEngine
 from fsspec.implementations.local import LocalFileSystem
 
-from starling._client.arrow_exchange import CsvFiles, receive_rows, start_write
+from starling._client.arrow_exchange import CsvFiles, NumberedFiles, receive_rows, start_write
 from starling._frames.column import Column, known
 from starling._frames.decline import Decline, require
 from starling._frames.dtypes import Dtype, Kind, arrow_type, labels_of, plain_type, same_dtype
@@ -135,9 +135,9 @@ def _publish(drafts: list[str], paths: list[str]) -> None:
             raise PartlyWritten(f"to_parquet has written only {done} of {len(paths)} files: {error}") from error
 
 
-def _one_file(source: list[str] | CsvFiles, path: str) -> list[str] | CsvFiles:
-    if not isinstance(source, CsvFiles):
-        return [path]
+def _one_file(source: NumberedFiles | CsvFiles, path: str) -> NumberedFiles | CsvFiles:
+    if isinstance(source, NumberedFiles):
+        return NumberedFiles([path], source.paths.index(path))
     source = copy.copy(source)
     source.paths = [path]
     return source

@@ -3,9 +3,12 @@
 
 use std::sync::Arc;
 
+use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::catalog::Session;
+use datafusion::common::ScalarValue;
 use datafusion::datasource::file_format::parquet::ParquetFormat;
-use datafusion::datasource::listing::ListingTableUrl;
+use datafusion::datasource::listing::{ListingTableUrl, PartitionedFile};
+use datafusion::datasource::table_schema::TableSchema;
 use datafusion::error::DataFusionError;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use object_store::{ObjectMeta, ObjectStoreExt};
@@ -16,6 +19,9 @@ use super::listing::{FileNames, Listed};
 use super::locations::literal_url;
 use super::{FileTable, TableError, TableFormat};
 use crate::files::MeshFiles;
+
+/// Unlike `input_file_name()`, which works only in a scan, a column can be used anywhere in a query.
+const FILE_NUMBER_COLUMN: &str = "__starling_file";
 
 /// A file as it was found.
 pub(crate) struct ExactFile {
@@ -51,14 +57,24 @@ pub(crate) async fn find_exact(
     stream::iter(lookups).buffered(FILES_AT_ONCE).try_collect().await
 }
 
-/// The table of these Parquet files, whatever their names are.
-pub(crate) async fn open_parquet(state: &dyn Session, found: Vec<ExactFile>) -> Result<FileTable, TableError> {
+/// The table of these Parquet files, whatever their names are. With `first_number` it also has the column
+/// [`FILE_NUMBER_COLUMN`], which counts the files from there.
+pub(crate) async fn open_parquet(
+    state: &dyn Session,
+    found: Vec<ExactFile>,
+    first_number: Option<i64>,
+) -> Result<FileTable, TableError> {
     let mut files = TableFiles::new(state, found.iter().map(|file| &file.url))?;
-    for ExactFile { url, meta, .. } in found {
+    let mut exact_files = Vec::with_capacity(found.len());
+    for (index, ExactFile { url, meta, .. }) in (0..).zip(found) {
+        let number = first_number.map(|first| ScalarValue::from(first.saturating_add(index)));
+        exact_files.push(PartitionedFile::from(meta.clone()).with_partition_values(Vec::from_iter(number)));
         files.add(url, FileNames::All, Listed { files: vec![meta], skipped: Vec::new(), is_file: true })?;
     }
-    let exact_files = Some(files.files.clone());
     let format = Arc::new(ParquetFormat::default());
     let table = files.into_table(state, TableFormat::Parquet, format, None, Vec::new()).await?;
-    Ok(FileTable { exact_files, ..table })
+    let numbers = Vec::from_iter(first_number.map(|_| Field::new(FILE_NUMBER_COLUMN, DataType::Int64, false)));
+    let schema =
+        TableSchema::builder(Arc::clone(table.schema.file_schema())).with_table_partition_cols(numbers).build();
+    Ok(FileTable { exact_files: Some(exact_files), schema, ..table })
 }

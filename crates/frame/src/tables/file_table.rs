@@ -37,7 +37,7 @@ pub(crate) struct FileTable {
     /// At least one, all in one store.
     pub(super) locations: Vec<(ListingTableUrl, FileNames)>,
     /// The files of a table for one query, whose scans list nothing.
-    pub(super) exact_files: Option<Vec<ObjectMeta>>,
+    pub(super) exact_files: Option<Vec<PartitionedFile>>,
     pub(super) format: Arc<dyn FileFormat>,
     pub(super) schema: TableSchema,
     /// True if a filter such as `month = 1` tells the name of the only directory to list: there is no `month=01`.
@@ -77,9 +77,16 @@ impl FileTable {
         store: &dyn ObjectStore,
         filters: &[Expr],
     ) -> Result<Vec<PartitionedFile>> {
-        if let Some(files) = &self.exact_files {
-            return Ok(files.iter().cloned().map(PartitionedFile::from).collect());
-        }
+        let mut files = match &self.exact_files {
+            Some(files) => files.clone(),
+            None => self.list_files(store, filters).await?,
+        };
+        let value_of = |file: &PartitionedFile, column: usize| Ok(file.partition_values[column].clone());
+        partitions::prune(state, self.partition_columns(), filters, &mut files, value_of)?;
+        Ok(files)
+    }
+
+    async fn list_files(&self, store: &dyn ObjectStore, filters: &[Expr]) -> Result<Vec<PartitionedFile>> {
         let within = &self.directory_for(filters);
         let mut listings = Vec::with_capacity(self.locations.len());
         for (url, names) in &self.locations {
@@ -92,8 +99,6 @@ impl FileTable {
                 files.push(PartitionedFile::from(file).with_partition_values(values));
             }
         }
-        let value_of = |file: &PartitionedFile, column: usize| Ok(file.partition_values[column].clone());
-        partitions::prune(state, self.partition_columns(), filters, &mut files, value_of)?;
         Ok(files)
     }
 

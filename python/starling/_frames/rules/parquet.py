@@ -15,6 +15,7 @@ import pyarrow.parquet as pq
 from dask.dataframe.io.parquet.arrow import ArrowDatasetEngine
 from fsspec.implementations.local import LocalFileSystem
 
+from starling._client.arrow_exchange import FILE_NUMBER_COLUMN, NumberedFiles
 from starling._frames import operators, sql
 from starling._frames.column import Column, Value, attempt, cast_to, known, literal, stored
 from starling._frames.convert import ROW_BITS
@@ -104,6 +105,7 @@ class _Dataset:
         require(len(self.paths) <= _FILES_MAX, f"more than {_FILES_MAX} files")
         require(len(set(self.info["ds"].files)) == len(self.info["ds"].files), "a file that is listed twice")
         self.footers = [_footer(path) for path in self.paths]
+        require(all(FILE_NUMBER_COLUMN not in it.types for it in self.footers), f"a column named {FILE_NUMBER_COLUMN}")
         self.is_file_by_file = len(parts) == len(self.paths) == expr.npartitions
 
     def column(self, name: Any, dtype: Dtype) -> Value:
@@ -137,13 +139,12 @@ class _Dataset:
         values = [pyarrow.dataset.get_partition_keys(fragments[path]).get(name) for path in self.paths]
         codes = list(column.dtype.categories.get_indexer(values))
         require(min(codes) >= 0, "a partition column with missing values")
-        return Column(self._by_file(codes), column.dtype, may_be_null=False)
+        return replace(self._by_file(codes), dtype=column.dtype)
 
-    def _by_file(self, numbers: Sequence[int]) -> str:
-        """A number for each file. The query fails if the engine names a file otherwise."""
-        names = (sql.string(path.removeprefix("/")) for path in self.paths)
-        cases = " ".join(f"WHEN {name} THEN {number}" for name, number in zip(names, numbers, strict=True))
-        return operators.never_null(Column(f"(CASE input_file_name() {cases} END)", INT64)).sql
+    def _by_file(self, numbers: Sequence[int]) -> Column:
+        """A number for each file."""
+        cases = " ".join(f"WHEN {file} THEN {number}" for file, number in enumerate(numbers))
+        return Column(f"(CASE {FILE_NUMBER_COLUMN} {cases} END)", INT64, may_be_null=False)
 
     def index(self, meta: Any) -> list[Value]:
         if names := self.info["index"]:
@@ -153,17 +154,14 @@ class _Dataset:
         return [_ROW if is_plain else Hole("the labels of these files")]
 
     def position(self) -> Value:
-        if len(self.paths) == 1:
-            return _ROW
-        starts = [number << ROW_BITS for number in range(len(self.paths))]
-        return attempt(lambda: Column(f"({self._by_file(starts)} + {_ROW.sql})", INT64, may_be_null=False))
+        return replace(_ROW, sql=f"({FILE_NUMBER_COLUMN} * {2**ROW_BITS} + {_ROW.sql})") if self.paths[1:] else _ROW
 
     def partition(self, buckets: Sequence[Sequence[int]]) -> Value:
         """Each bucket has the numbers of the files of one partition."""
         if not self.is_file_by_file:
             return Hole("partitions that are not whole files", is_layout=True)
         numbers = [number for number, files in enumerate(buckets) for _ in files]
-        return attempt(lambda: Column(self._by_file(numbers), INT64, may_be_null=False))
+        return self._by_file(numbers)
 
     def condition(self, filters: Any) -> str:
         """pyarrow's filters: conjunctions, of which a row must meet one."""
@@ -212,7 +210,7 @@ def _scan(translate: Translator, origin: Expr, expr: Expr, buckets: Sequence[Seq
     named = zip(labels_of(meta), dtypes_of(meta), strict=True)
     return translate.scan(
         origin,
-        FileTable(dataset.paths, dataset.paths, dataset.is_file_by_file),
+        FileTable(NumberedFiles(dataset.paths), dataset.paths, dataset.is_file_by_file),
         [attempt(functools.partial(dataset.column, *each)) for each in named],
         dataset.index(meta),
         dataset.position(),

@@ -1,0 +1,173 @@
+"""The engine and Python's tasks give a frame the same labels, order and partitions."""
+
+import random
+
+import dask
+import dask.dataframe as dd
+import numpy as np
+import pandas as pd
+import pytest
+from frame_comparison import strict_difference
+from frame_sources import awkward_table
+from pandas.testing import assert_frame_equal
+
+import starling
+from starling._frames import group_layout, hash_check
+from starling._frames.compute import outcomes
+
+pytestmark = pytest.mark.full_program
+
+RANDOM = np.random.default_rng(0)
+SALES = pd.DataFrame(
+    {"shop": RANDOM.integers(0, 30, 360), "day": RANDOM.integers(0, 4, 360), "cost": RANDOM.integers(0, 9, 360) / 2}
+).assign(tip=1.0, note="")
+SHOPS = pd.DataFrame({"shop": RANDOM.integers(5, 40, 40), "area": np.arange(40) / 2})
+KEYS = awkward_table(random.Random(0), 80).to_pandas().drop(columns="day")
+KEYS = KEYS.assign(
+    nullable=KEYS.gap.astype("Int64"),
+    maybe=KEYS.gap.astype("Int64") > 0,
+    unsigned=KEYS.big.astype("uint64"),
+    day=KEYS.t.astype("timestamp[us][pyarrow]").dt.date,
+    label=pd.Categorical(KEYS.s, ["b", "unused", "a", "ab"]),
+    grade=pd.Categorical(KEYS.gap, [2, 0, 1]),
+)
+
+
+@pytest.fixture(autouse=True)
+def _on_for_small_inputs(client):
+    outcomes.clear()
+    with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 0}):
+        yield
+
+
+def mode(name):
+    return dask.config.set({"starling.native": name})
+
+
+@pytest.fixture(scope="module")
+def tables(tmp_path_factory):
+    folder, options = tmp_path_factory.mktemp("tables"), {"compute_kwargs": {"scheduler": "sync"}, "write_index": False}
+    sources = {"sales": (SALES, 18), "shops": (SHOPS, 2), "one": (SHOPS, 1)}
+    for name, (data, count) in sources.items():
+        dd.from_pandas(data, count).to_parquet(folder / name, **options)
+    SALES.to_csv(folder / "sales.csv", index=False)
+    return {name: dd.read_parquet(folder / name) for name in sources} | {
+        "csv": dd.read_csv(folder / "sales.csv", blocksize=1500)
+    }
+
+
+def partitions(lazy):
+    kept = lazy.persist()
+    with mode("off"):
+        return list(dask.compute(*kept.to_delayed(optimize_graph=False)))
+
+
+def assert_same_for_both(lazy, observe):
+    outcomes.clear()
+    found = observe(lazy)
+    assert outcomes == {"native": 1}
+    with mode("off"):
+        assert strict_difference({"seen": found}, {"seen": observe(lazy)}) is None
+
+
+@pytest.mark.parametrize("key", [*KEYS, ["s", "t", "x"], ["tiny", "label"]], ids=str)
+def test_keys_have_the_hash_of_the_installed_pandas(key):
+    assert_same_for_both(
+        dd.from_pandas(KEYS, 2).groupby(key, dropna=False, observed=True).size(split_out=5), partitions
+    )
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        # Dask fuses the files, and chooses `split_out` for the number that is left.
+        "sales.groupby(['shop', 'day', 'tip']).cost.sum().reset_index()",
+        "sales.groupby('shop').sum(split_out=2, split_every=4)[['cost', 'day']]",
+        "sales.groupby('shop').cost.median()",
+        "sales.shop.value_counts()",
+        "sales.shop.value_counts(sort=True)",
+        "sales.shop.unique()",
+        "sales[['shop', 'day']].drop_duplicates(keep='last')",
+        "csv[['shop']].drop_duplicates().repartition(npartitions=1).reset_index(drop=True).reset_index()",
+        "sales.merge(one)",
+        "one.merge(sales)",
+        "sales.merge(shops)",
+        "sales.merge(shops, how='left', broadcast=True)[['shop', 'area']]",
+        "sales.merge(shops, how='right', broadcast=False)[['shop', 'cost']]",
+        "sales.merge(shops, how='outer')[['shop', 'cost', 'area']].repartition(npartitions=4)",
+        "sales.merge(shops, broadcast=False).groupby(['shop', 'day']).area.sum(split_out=True)",
+        "dd.concat([sales.merge(one), sales.merge(shops)]).reset_index()",
+        # Dask moves the filter before the numbering.
+        "(lambda it: it[it.cost > 50])(sales.groupby('shop').cost.sum().reset_index() * 2)",
+        "(lambda it: it[it.cost > 25])(sales.groupby('shop').cost.sum().reset_index())",
+        "sales.merge(shops).sort_values('cost').head(20, compute=False)",
+        "sales.groupby('shop').cost.sum(split_out=3).reset_index().sort_values('cost').reset_index(drop=True)",
+    ],
+)
+def test_both_executors_give_the_same_rows_and_partitions(tables, program):
+    lazy = eval(program, {"dd": dd, **tables})
+    with mode("require"):
+        assert_same_for_both(lazy, lambda it: it.compute())
+        assert_same_for_both(lazy, partitions)
+
+
+def test_a_sort_in_python_takes_the_same_sample(tables):
+    lazy = tables["sales"].merge(tables["shops"]).sort_values("cost")
+    found = partitions(lazy)
+    with mode("off"):
+        assert strict_difference({"seen": found}, {"seen": partitions(lazy)}) is None
+
+
+def test_python_reads_the_same_partitions_beside_the_engine(tables):
+    sales = tables["sales"][["shop", "day", "cost", "tip"]]
+    assert_same_for_both(sales.cost - sales.groupby(["shop", "day"]).tip.sum().max(), partitions)
+
+
+@pytest.mark.parametrize("native", ["on", "off"])
+def test_groups_of_one_partition_are_sorted(native):
+    with mode(native):
+        found = dd.from_pandas(KEYS, 3).groupby(["t", "s"], dropna=False).agg({"n": "max"}).compute()
+    expected = KEYS.groupby(["t", "s"], dropna=False).agg({"n": "max"})
+    assert_frame_equal(found.reset_index(), expected.reset_index(), check_dtype=False)
+
+
+@pytest.mark.parametrize("native", ["on", "off"])
+@pytest.mark.parametrize("na_position", ["first", "last"])
+def test_sorts_are_stable(native, na_position):
+    rows = SALES[["cost", "shop"]].assign(cost=SALES.cost.where(SALES.shop > 1))
+    expected = rows.sort_values("cost", na_position=na_position, kind="stable")
+    with mode(native):
+        lazy = dd.from_pandas(rows, 3).sort_values("cost", na_position=na_position)
+        assert_frame_equal(lazy.head(40), expected.head(40))
+        assert_frame_equal(pd.concat(partitions(lazy)), expected)
+        assert_frame_equal(
+            dd.from_pandas(rows, 3).set_index("shop").compute(), rows.set_index("shop").sort_index(kind="stable")
+        )
+
+
+def test_require_warns_if_only_tasks_give_the_order(tables):
+    lazy = tables["sales"].sort_values("cost").reset_index(drop=True)
+    with mode("require"), pytest.warns(RuntimeWarning, match="sample of a sort"):
+        assert list(lazy.compute().cost) == sorted(SALES.cost)
+
+
+@pytest.mark.parametrize("observe", ["compute", "persist", "to_parquet"])
+def test_compare_finds_another_layout(tables, observe, tmp_path, monkeypatch):
+    def run(folder):
+        lazy = tables["sales"].groupby(["shop", "day"])[["cost"]].sum(split_out=3).reset_index()
+        getattr(lazy, observe)(*[tmp_path / folder] * (observe == "to_parquet"))
+
+    with mode("compare"):
+        run("right")
+        hash_partition = group_layout.hash_partition
+        monkeypatch.setattr(group_layout, "hash_partition", lambda keys, count: hash_partition(keys[:1], count))
+        with pytest.raises(starling.NativeError, match="disagree"):
+            run("wrong")
+
+
+def test_tasks_take_over_if_pandas_hashes_differently(tables, monkeypatch):
+    hash_array = pd.core.util.hashing.hash_array
+    monkeypatch.setattr(pd.core.util.hashing, "hash_array", lambda *args, **kwargs: ~hash_array(*args, **kwargs))
+    monkeypatch.setattr(hash_check, "_checked", set())
+    assert tables["sales"].groupby("shop").size(split_out=2).compute().sum() == len(SALES)
+    assert outcomes == {"failed": 1}
