@@ -221,6 +221,7 @@ class Generator:
         lists = {name: self.rng.sample(aggregates, 2) for name in self.shuffled(columns)}
         splits = self.splits()
         calls = [f"agg({it!r}{splits})" for it in (by_column, lists, functions, functions[0])]
+        calls.append(f"{calls[1]}[{columns[0]!r}]")
         return f"{self.groups(keys)}[{columns}].{self.one(*calls, f'{functions[0]}({splits[2:]})')}"
 
     def by_column(self):

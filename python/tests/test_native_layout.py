@@ -145,6 +145,32 @@ def test_sorts_are_stable(native, na_position):
         )
 
 
+@pytest.mark.parametrize("native", ["on", "off"])
+@pytest.mark.parametrize(
+    "program",
+    [
+        lambda it: it.groupby("shop").agg({"cost": ["sum", "max"], "day": ["min"]})["cost"],
+        lambda it: it.groupby("shop").cost.sum().reset_index().nlargest(3, "cost")[["shop"]],
+        lambda it: it.groupby("shop")[["cost"]].sum().sort_values("cost").set_index("cost", drop=False).head(1),
+        lambda it: (
+            it.groupby(it.day.replace({0: "none"})).cost.sum().to_frame().nlargest(1, "cost").reset_index(drop=True)
+        ),
+    ],
+)
+def test_steps_around_groups_and_sorts_give_the_values_of_pandas(tables, native, program):
+    with mode(native):
+        assert_frame_equal(dask.compute(program(tables["sales"]))[0], program(SALES))
+
+
+def test_missing_keys_of_ordered_partitions_are_where_dask_leaves_them():
+    lazy = (
+        dd.from_pandas(pd.DataFrame({"key": [0, np.nan, 1, 2, np.nan, 3], "row": range(6)}), 2).sort_values("key").row
+    )
+    found = lazy.compute()
+    with mode("off"):
+        assert list(found) == list(lazy.compute())
+
+
 def test_require_warns_if_only_tasks_give_the_order(tables):
     lazy = tables["sales"].sort_values("cost").reset_index(drop=True)
     with mode("require"), pytest.warns(RuntimeWarning, match="sample of a sort"):

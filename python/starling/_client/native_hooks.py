@@ -24,6 +24,8 @@ _is_decided: Final = ContextVar("is_decided", default=False)
 """True inside of a computation whose pieces are chosen. Dask's optimizer starts others, to sample for a sort."""
 _ORDER_HOOKS: Final = (
     ("_reductions", "ApplyConcatApply", "_lower", "lower_reduction"),
+    ("_reductions", "Reduction", "_simplify_up", "simplify_reduction"),
+    ("_shuffle", "SetIndex", "_simplify_up", "simplify_set_index"),
     ("_shuffle", "SortValues", "_simplify_up", "simplify_sort"),
     ("_shuffle", "SortValues", "_lower", "lower_sort"),
     ("_shuffle", "SetIndex", "_lower", "lower_set_index"),

@@ -1,6 +1,7 @@
 """Gives Python's tasks a definite order where Dask's is an accident, so that the engine can have the same one.
 
-Groups are sorted by their keys within each partition, and sorts are stable.
+Groups are sorted by their keys within each partition, and sorts are stable. Faults of Dask's optimizer around sorts
+are corrected, since the engine does not have them.
 """
 
 from __future__ import annotations
@@ -11,14 +12,14 @@ from typing import Any, ClassVar, Final
 import numpy as np
 import pandas as pd
 from dask.dataframe.core import _concat
-from dask.dataframe.dask_expr._expr import Blockwise
+from dask.dataframe.dask_expr._expr import Blockwise, plain_column_projection
 from dask.dataframe.dask_expr._groupby import GroupByBase
-from dask.dataframe.dask_expr._reductions import Chunk, NFirst, TreeReduce
+from dask.dataframe.dask_expr._reductions import Chunk, NFirst, NLargest, TreeReduce
 from dask.dataframe.dask_expr._shuffle import SortIndexBlockwise, _SetPartitionsPreSetIndex
 from toolz import compose_left  # type: ignore[import-untyped]
 
 from starling._frames.dtypes import INT64, Dtype, index_dtypes, is_narrow_integer, kind_of
-from starling._frames.expressions import Expr, operation_of, options_of, walk
+from starling._frames.expressions import Expr, as_list, operation_of, options_of, walk
 
 _STABLE: Final = {"kind": "stable"}
 _ENDS: Final = {"NFirst": "head", "NLast": "tail"}
@@ -29,33 +30,38 @@ class SortIndex(SortIndexBlockwise):  # type: ignore[misc]
 
 
 class SortGroups(Blockwise):  # type: ignore[misc]
-    _parameters: ClassVar = ["frame"]
-    _projection_passthrough = _preserves_partitioning_information = _is_length_preserving = True
+    _parameters: ClassVar = ["frame", "example"]
+    _preserves_partitioning_information = _is_length_preserving = True
 
     @property
     def _meta(self) -> Any:
-        return self.frame._meta
-
-    @property
-    def _kwargs(self) -> dict[str, Any]:
-        return {"dtypes": index_dtypes(self._meta.index), "is_unnamed": self.ndim == 1 and self._meta.name is None}
+        return self.example
 
     @staticmethod
-    def operation(groups: Any, dtypes: list[Dtype], is_unnamed: bool) -> Any:
-        # Dask's shuffle gives an unnamed series the name NaN.
-        groups = groups.rename(None) if is_unnamed else groups
-        index = groups.index
-        if index.nlevels == 1:
-            return groups.set_axis(_restore_width(index, dtypes[0])).sort_index()
-        # `sort_index` would put NaT first.
-        levels, codes, ranks = [], [], []
-        for level, old_codes, dtype in zip(index.levels, index.codes, dtypes, strict=True):
-            values, order = _restore_width(level, dtype).sort_values(return_indexer=True)
-            levels.append(values)
-            ranks.append(np.append(np.argsort(order), len(order))[old_codes])
-            codes.append(np.where(old_codes < 0, -1, ranks[-1]))
-        index = pd.MultiIndex(levels, codes, names=index.names, verify_integrity=False)
-        return groups.set_axis(index).take(np.lexsort(ranks[::-1]))
+    def operation(groups: Any, example: Any) -> Any:
+        if example.ndim == 1 and example.name is None:
+            # Dask's shuffle gives an unnamed series the name NaN.
+            groups = groups.rename(None)
+        try:
+            return _sort_groups(groups, index_dtypes(example.index))
+        except TypeError:
+            # The keys have mixed types, whatever `meta` says.
+            return groups
+
+
+def _sort_groups(groups: Any, dtypes: list[Dtype]) -> Any:
+    index = groups.index
+    if index.nlevels == 1:
+        return groups.set_axis(_restore_width(index, dtypes[0])).sort_index()
+    # `sort_index` would put NaT first.
+    levels, codes, ranks = [], [], []
+    for level, old_codes, dtype in zip(index.levels, index.codes, dtypes, strict=True):
+        values, order = _restore_width(level, dtype).sort_values(return_indexer=True)
+        levels.append(values)
+        ranks.append(np.append(np.argsort(order), len(order))[old_codes])
+        codes.append(np.where(old_codes < 0, -1, ranks[-1]))
+    index = pd.MultiIndex(levels, codes, names=index.names, verify_integrity=False)
+    return groups.set_axis(index).take(np.lexsort(ranks[::-1]))
 
 
 def _restore_width(keys: pd.Index, dtype: Dtype) -> pd.Index:
@@ -83,7 +89,7 @@ class TopK(NFirst):  # type: ignore[misc]
 def lower_reduction(lower: Any, expr: Expr) -> Expr:
     if operation_of(expr) in _ENDS and _is_pandas(expr):
         return TopK(*expr.operands, "last", _ENDS[operation_of(expr)])._lower()
-    return SortGroups(lower(expr)) if _has_sortable_groups(expr) else lower(expr)
+    return SortGroups(lower(expr), expr._meta) if _has_sortable_groups(expr) else lower(expr)
 
 
 def _has_sortable_groups(expr: Expr) -> bool:
@@ -101,6 +107,20 @@ def simplify_sort(simplify_up: Any, sort: Expr, parent: Expr, dependents: Any) -
     if simpler is not None and operation_of(simpler) in _ENDS and sort.na_position == "first" and _is_pandas(sort):
         return TopK(*simpler.operands, "first", _ENDS[operation_of(simpler)])
     return simpler
+
+
+def simplify_set_index(simplify_up: Any, expr: Expr, parent: Expr, dependents: Any) -> Expr:
+    """Dask forgets `drop` when it moves a `head` or `tail` before the sort."""
+    simpler = simplify_up(expr, parent, dependents)
+    is_moved = simpler is not None and operation_of(parent) in ("Head", "Tail")
+    return simpler.substitute_parameters({"drop": expr.operand("drop")}) if is_moved else simpler
+
+
+def simplify_reduction(simplify_up: Any, expr: Expr, parent: Expr, dependents: Any) -> Expr:
+    """Dask drops the keys of a top-k if the program selects other columns of it."""
+    if isinstance(expr, NLargest) and expr._columns is not None and operation_of(parent) == "Projection":
+        return plain_column_projection(expr, parent, dependents, as_list(expr._columns))
+    return simplify_up(expr, parent, dependents)
 
 
 def lower_sort(lower: Any, sort: Expr) -> Expr:

@@ -22,10 +22,21 @@ def _sort(expr: Expr, frame: Frame, keys: list[SortKey]) -> Frame:
     return replace(frame, order=(*keys, *frame.order), origin=expr._name).partitioned(SAMPLED, count)
 
 
+def _sort_partitions(translate: Translator, expr: Expr, frame: Frame, keys: list[SortKey]) -> Frame:
+    """As :func:`_sort`, for all rows."""
+    if frame.partition and getattr(keys[0].value, "may_be_missing", False):
+        # If the partitions already follow each other, Dask leaves the missing keys in each.
+        keys = [SortKey(SAMPLED if translate.is_tuned else UNTUNED)]
+    return _sort(expr, frame, keys)
+
+
 def _sort_keys(expr: Expr, frame: Frame, by: Any, ascending: Any, nulls_first: bool = False) -> list[SortKey]:
     values = list(frame.columns) if by is None else [lookup(frame, expr.frame._meta, it) for it in as_list(by)]
     directions = list(ascending) if isinstance(ascending, (list, tuple)) else [ascending] * len(values)
     require(values and len(directions) == len(values), "sorting with these arguments")
+    if nulls_first and len(values) > 1 and any(getattr(value, "kind", None) is Kind.FLOAT for value in values):
+        # pandas mixes NaN with infinity there.
+        return [SortKey(layout_hole("a sort by several keys with NaN first"))]
     return [SortKey(value, bool(up), nulls_first) for value, up in zip(values, directions, strict=True)]
 
 
@@ -34,7 +45,8 @@ def _sort_values(translate: Translator, expr: Expr) -> Frame:
     options = options_of(expr)
     require(not any(options[name] for name in ("sort_function", "sort_function_kwargs", "options")), "a custom sort")
     frame = translate.select(translate.input(expr.frame))
-    frame = _sort(expr, frame, _sort_keys(expr, frame, expr.by, expr.ascending, expr.na_position == "first"))
+    keys = _sort_keys(expr, frame, expr.by, expr.ascending, expr.na_position == "first")
+    frame = _sort_partitions(translate, expr, frame, keys)
     if not options["ignore_index"]:
         return frame
     # Dask's optimizer drops the option before a `head`, and gathers the rows of a result before it sorts them.
@@ -52,7 +64,7 @@ def _set_index(translate: Translator, expr: Expr) -> Frame:
     # pandas makes them a range of `int64` in each partition in which they happen to be evenly spaced.
     label = layout_hole("an index of narrow integers") if is_narrow_integer(key.dtype) else key
     frame = replace(frame, columns=tuple(by_label[label] for label in labels_of(expr._meta)), index=(label,))
-    return _sort(expr, frame, [SortKey(key)])
+    return _sort_partitions(translate, expr, frame, [SortKey(key)])
 
 
 def _limit(translate: Translator, expr: Expr, frame: Frame) -> Frame:
