@@ -104,10 +104,14 @@ def choose_settings(client: Client, rng: random.Random, low_memory: bool) -> Non
 
 
 def overflows(oracle: duckdb.DuckDBPyConnection, query: str) -> bool:
+    """DuckDB's optimizer would skip an operand if statistics show that the other one is 0 or NULL."""
+    oracle.execute("PRAGMA disable_optimizer")
     try:
         oracle.sql(query).fetchall()
     except duckdb.OutOfRangeException:
         return True
+    finally:
+        oracle.execute("PRAGMA enable_optimizer")
     return False
 
 

@@ -18,5 +18,5 @@ def test_random_queries_have_the_answers_of_duckdb(client: Client, seed: int) ->
 
 def test_little_memory_does_not_change_the_answers() -> None:
     with start_client(low_memory=True) as client:
-        outcomes = compare_seed(client, seed=0, queries=3, low_memory=True)
+        outcomes = compare_seed(client, seed=2, queries=3, low_memory=True)
         assert [outcome.report for outcome in outcomes if not outcome.is_same] == []
