@@ -1,6 +1,7 @@
 """Compares results of dask.dataframe, independently of the comparison that the package itself has."""
 
 from typing import Any, NamedTuple
+from unittest import mock
 
 import numpy as np
 import pandas as pd
@@ -13,6 +14,11 @@ CONTAINERS = (pd.DataFrame, pd.Series, pd.Index)
 class Difference(NamedTuple):
     kind: str
     details: str
+
+
+def single_precision() -> Any:
+    """A context for programs that compute with `float32`."""
+    return mock.patch.dict(TOLERANCES, float64=TOLERANCES["float32"])
 
 
 def difference_in_any_order(found: Any, expected: Any) -> str | None:
@@ -51,9 +57,12 @@ def difference_from_pandas(found: Any, expected: Any, has_column_order: bool, ha
     """Like `difference_in_any_order`, but allows for what Dask does not promise."""
     if not has_column_order and expected.ndim == 2 and set(found) == set(expected):
         expected = expected[list(found)]
+    if TOLERANCES["float64"] == TOLERANCES["float32"]:
+        # Dask's mean of `float32` is a double.
+        found, expected = _with_floats(found, "float32"), _with_floats(expected, "float32")
     if has_late_blanks:
         # Integers stay integers if a filter drops the rows with blanks before the engine looks at them.
-        found, expected = _with_floats(found), _with_floats(expected)
+        found, expected = _with_floats(found, "int64"), _with_floats(expected, "int64")
     return difference_in_any_order(found, expected)
 
 
@@ -121,11 +130,11 @@ def _sort_key(column: pd.Series) -> Any:
     return pd.factorize(column.astype(str) if column.dtype == object else column, sort=True)[0]
 
 
-def _with_floats(data: Any) -> Any:
+def _with_floats(data: Any, dtype: str) -> Any:
     if not isinstance(data, (pd.DataFrame, pd.Series)):
-        return float(data) if isinstance(data, (int, np.integer)) else data
+        return float(data) if np.asarray(data).dtype == dtype else data
     frame = pd.DataFrame(data).reset_index(drop=data.index.names == [None], allow_duplicates=True)
-    return frame.astype(dict.fromkeys(frame.select_dtypes("int64"), float))
+    return frame.astype(dict.fromkeys(frame.select_dtypes(dtype), float))
 
 
 def misalignment(found: Any, expected: Any) -> str | None:

@@ -5,6 +5,7 @@ native as a whole must also have pandas' values. The one exception is "Dask diff
 and the tasks do not.
 """
 
+import contextlib
 import os
 import random
 import shutil
@@ -19,9 +20,9 @@ from typing import Any, NamedTuple
 
 import dask
 from dask.dataframe.dask_expr._shuffle import divisions_lru
-from frame_comparison import difference_from_pandas, misalignment, strict_difference
+from frame_comparison import difference_from_pandas, misalignment, single_precision, strict_difference
 from frame_observations import STEPS, Context, Observation, Seen, choose_observations, compute
-from frame_programs import Generator, Program, evaluate
+from frame_programs import PANDAS, Generator, Program, evaluate
 from frame_sources import Sources, make_layouts, make_sources
 
 import starling
@@ -65,7 +66,8 @@ class Trial:
         self.values: list[Any] = []
         """The collections of the lines so far."""
 
-    def run(self, frames: dict[str, Any]) -> Verdict:
+    def run(self, sources: Sources) -> Verdict:
+        frames, self.whole = sources
         verdicts = []
         for line in self.program.lines:
             if line in STEPS:
@@ -127,21 +129,22 @@ class Trial:
         if isinstance(expected, Exception):
             return Verdict("refused by Dask")
         if difference := strict_difference(found.shown, expected.shown):
-            return Verdict("Dask differs") if self.dask_differs() else Verdict("WRONG", *difference)
+            return Verdict("Dask differs", *difference) if self.dask_differs() else Verdict("WRONG", *difference)
         return Verdict("native" if counted["native"] else "fell back" if counted["failed"] else "declined")
 
-    def against_pandas(self, found: Any, line: int) -> str | None:
+    def against_pandas(self, found: Any, line: int, expected: Any) -> str | None:
         program = self.program
         has_column_order = program.has_column_order or line < len(program.lines) - 1
         has_late_blanks = any("late" in each for each in program.lines)
-        return difference_from_pandas(found, program.expected[line], has_column_order, has_late_blanks)
+        return difference_from_pandas(found, expected, has_column_order, has_late_blanks)
 
     def wrong_values(self, found: Seen) -> str | None:
         """If Python's tasks run a part, the values may be Dask's and not those of pandas."""
         if found.whole is None or len(self.values) > len(self.program.expected):
             return None
         line = len(self.values) - 1
-        problem = self.against_pandas(found.whole, line) or misalignment(found.whole, self.program.expected[line])
+        expected = self.program.expected[line]
+        problem = self.against_pandas(found.whole, line, expected) or misalignment(found.whole, expected)
         return problem if problem and self.is_wholly_native() else None
 
     def is_wholly_native(self) -> bool:
@@ -151,14 +154,22 @@ class Trial:
         return "engine:" in plan and by_python <= {"Python: FromPandas", "Python: FromPandas, Projection"}
 
     def dask_differs(self) -> bool:
-        """True if only the engine has pandas' values, at the latest line for which pandas can tell."""
-        line = min(len(self.values), len(self.program.expected)) - 1
+        """True if only the engine has pandas' values: at the latest line for which pandas can tell, or in a later one."""
+        last = min(len(self.values), len(self.program.expected)) - 1
+        return any(self.dask_differs_at(line, line == last) for line in range(last, len(self.values)))
 
-        def has_values(settings: dict[str, Any]) -> bool | None:
-            seen = self.observe(compute, self.values[line], settings)
-            return not self.against_pandas(seen.whole, line) if isinstance(seen, Seen) else None
-
-        return has_values(self.tasks) is False and has_values(self.engine) is True
+    def dask_differs_at(self, line: int, is_known: bool) -> bool:
+        seen = [self.observe(compute, self.values[line], settings) for settings in (self.engine, self.tasks)]
+        if is_known:
+            expected = self.program.expected[line]
+        else:
+            # The rows depend on Dask's partitions, so pandas continues from those of the tasks.
+            before = self.observe(compute, self.values[line - 1], self.tasks)
+            if not isinstance(before, Seen):
+                return False
+            expected = evaluate(self.program.lines[line], before.whole, self.whole, PANDAS)
+        has_values = [not self.against_pandas(it.whole, line, expected) for it in seen if isinstance(it, Seen)]
+        return has_values == [True, False]
 
 
 def load_sources(client: starling.Client, folder: Path, seed: int) -> Sources:
@@ -173,10 +184,11 @@ def load_sources(client: starling.Client, folder: Path, seed: int) -> Sources:
 
 def run_seed(client: starling.Client, folder: Path, seed: int, sources: Sources) -> list[str]:
     """Prints the program if it is wrong or falls back. Returns what it counts as."""
-    frames, whole = sources
     mode = random.Random(f"mode {seed}").choice(["require", "require", "on", "on", "default"])
-    program = Generator(seed, whole, LARGE_SOURCES if mode == "default" else SMALL_SOURCES).generate()
-    verdict = Trial(client, folder, seed, program, mode).run(frames)
+    program = Generator(seed, sources[1], LARGE_SOURCES if mode == "default" else SMALL_SOURCES).generate()
+    has_float32 = any(word in line for line in program.lines for word in ("half", "float32", "f4"))
+    with single_precision() if has_float32 else contextlib.nullcontext():
+        verdict = Trial(client, folder, seed, program, mode).run(sources)
     title = f"{verdict.outcome} ({verdict.kind})" if verdict.kind else verdict.outcome
     if verdict.details:
         heading = f"seed {seed}: {title}, mode {mode}, observation {verdict.observation}"

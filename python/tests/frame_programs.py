@@ -56,8 +56,8 @@ class Program:
         return value
 
 
-def evaluate(line, previous, frames):
-    return eval(line, {**SCOPE, **DASK, **frames, "f": previous})
+def evaluate(line, previous, frames, library=DASK):
+    return eval(line, {**SCOPE, **library, **frames, "f": previous})
 
 
 def family(dtype):

@@ -118,6 +118,11 @@ def test_a_sort_in_python_takes_the_same_sample(tables):
         assert strict_difference({"seen": found}, {"seen": partitions(lazy)}) is None
 
 
+@pytest.mark.parametrize("functions", [["sum", "mean", "std"], ["mean", "median"]])
+def test_aggregates_of_float32_have_the_dtypes_of_tasks(functions):
+    assert_same_for_both(dd.from_pandas(KEYS, 2).groupby("k").agg({"half": functions}).round(4), partitions)
+
+
 def test_python_reads_the_same_partitions_beside_the_engine(tables):
     sales = tables["sales"][["shop", "day", "cost", "tip"]]
     assert_same_for_both(sales.cost - sales.groupby(["shop", "day"]).tip.sum().max(), partitions)

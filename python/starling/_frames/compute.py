@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import itertools
 import logging
 import warnings
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import dask
@@ -13,7 +14,7 @@ from dask._expr import FinalizeCompute, _ExprSequence
 from dask.dataframe.dask_expr._collection import FrameBase, new_collection
 from dask.dataframe.dask_expr._repartition import Repartition
 
-from starling._frames.compare import difference, difference_of_partitions
+from starling._frames.compare import difference, difference_of_partitions, tolerance_for
 from starling._frames.costs import Costs
 from starling._frames.execution import local_result, run_plan
 from starling._frames.explanation import describe
@@ -48,7 +49,7 @@ def compute(
     computed = iter(by_tasks(missing) if missing else ())
     results = [next(computed) if is_expr(each) else each for each in rest]
     if settings.mode is Mode.COMPARE and not written:
-        _raise_difference(map(difference, results, by_tasks(roots)))
+        _compare(difference, results, by_tasks(roots), roots)
     return results
 
 
@@ -73,11 +74,11 @@ def _compare_partitions(client: Client, native: list[Expr], roots: list[Expr]) -
         graph = _ExprSequence(*exprs).optimize()
         return client.get(graph, graph.__dask_keys__())  # type: ignore[no-any-return]
 
-    _raise_difference(map(difference_of_partitions, partitions(native), partitions(roots)))
+    _compare(difference_of_partitions, partitions(native), partitions(roots), roots)
 
 
-def _raise_difference(problems: Iterable[str | None]) -> None:
-    for problem in filter(None, problems):
+def _compare(check: Callable[..., str | None], native: list[Any], expected: list[Any], roots: list[Expr]) -> None:
+    for problem in filter(None, map(check, native, expected, itertools.repeat(tolerance_for(roots)))):
         raise NativeError(f"the engine and Python's tasks disagree: {problem}")
 
 

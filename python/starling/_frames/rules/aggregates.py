@@ -28,7 +28,8 @@ _OF_FLOATS: Final = {"mean": "avg", "std": "stddev", "var": "var", "median": "me
 _ROW_COUNT: Final = Column("count(*)", INT64, may_be_null=False)
 
 
-def _aggregate(name: Any, is_grouped: bool, column: Column) -> Column:
+def _aggregate(name: Any, is_grouped: bool, is_holistic: bool, column: Column) -> Column:
+    """`is_holistic` is true if Dask has pandas aggregate whole groups, and does not combine partial results."""
     require(type(name) is str, "an aggregation by a function")
     reason = f"{name} of {column.dtype}"
     if name in ("count", "size", "nunique"):
@@ -47,7 +48,9 @@ def _aggregate(name: Any, is_grouped: bool, column: Column) -> Column:
     values = cast(column, FLOAT64).without_nan
     text = f"coalesce(sum({values}), 0)" if name == "sum" else f"{_OF_FLOATS[name]}({values})"
     result = Column(text, FLOAT64, may_be_null=name != "sum", may_be_nan=True)
-    return cast(result, column.dtype) if column.kind is Kind.FLOAT else result
+    # Dask divides sums by counts, which makes doubles.
+    keeps_width = column.kind is Kind.FLOAT and (is_holistic or name in ("sum", "median"))
+    return cast(result, column.dtype) if keeps_width else result
 
 
 def _count(name: str, is_grouped: bool, column: Column) -> Column:
@@ -81,7 +84,7 @@ def reduce_to_row(translate: Translator, expr: Expr) -> Frame:
     columns = frame.columns
     if expr.frame.ndim == 2:
         columns = tuple(lookup(frame, expr.frame._meta, label) for label in reduced_labels(expr))
-    values = tuple(_aggregate(operation_of(expr).lower(), False, known(column)) for column in columns)
+    values = tuple(_aggregate(operation_of(expr).lower(), False, False, known(column)) for column in columns)
     if expr.frame.ndim == 2:
         is_numeric = all(known(it).kind in NUMBERS and is_numpy(known(it).dtype) for it in columns)
         require(values and (is_numeric or operation_of(expr) == "Count"), "a reduction of a frame with these dtypes")
@@ -164,7 +167,8 @@ def _group_values(expr: Expr, columns: dict[Any, Value]) -> list[Value]:
     if expr.frame.ndim == 1:
         wanted = [(function, expr.frame._meta.name) for function, _ in wanted]
     require(all(label in columns for _, label in wanted), "a grouping of these columns")
-    return [attempt(partial(_aggregate, function, True), columns[label]) for function, label in wanted]
+    is_holistic = any(function == "median" for function, _ in wanted)
+    return [attempt(partial(_aggregate, function, True, is_holistic), columns[label]) for function, label in wanted]
 
 
 def _specified(expr: Expr) -> list[tuple[Any, Any]]:
