@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import random
+import shutil
 import struct
 import zlib
 
@@ -160,3 +161,12 @@ def test_a_file_with_another_size_than_in_the_log_is_refused(sql, tmp_path):
     file.write_bytes(file.read_bytes()[:100])
     with pytest.raises(StarlingError, match="has 100 bytes, but the log says"):
         sql.open(tmp_path).rows()
+
+
+def test_a_table_that_was_created_again_has_no_old_checkpoint(sql, tmp_path):
+    write_deltalake(tmp_path / "t", pa.table({"id": [1]}))
+    DeltaTable(tmp_path / "t").create_checkpoint()
+    assert sql.open(tmp_path / "t").ids() == [1]
+    shutil.rmtree(tmp_path / "t")
+    write_deltalake(tmp_path / "t", pa.table({"id": [9]}))
+    assert sql.open(tmp_path / "t").ids() == [9]

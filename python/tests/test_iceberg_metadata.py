@@ -275,3 +275,16 @@ def test_a_delta_table_that_iceberg_has_continued_is_refused(sql: Session, catal
         read(sql, folder)
     assert read(sql, folder, version=0) == [1]
     assert sql.create(folder, "ICEBERG").ids() == [9]
+
+
+def test_a_copy_of_a_table_that_delta_has_continued_is_read(sql: Session, catalog: SqlCatalog, tmp_path: Path) -> None:
+    create(catalog, 1)
+    folder = tmp_path / "db/t"
+    write_deltalake(folder, rows(9))
+    age(folder / "_delta_log")
+    assert read(sql, folder) == [9]
+
+
+def test_a_metadata_file_needs_nothing_in_the_folder(sql: Session, catalog: SqlCatalog, tmp_path: Path) -> None:
+    table = create(catalog, 1, **{"write.data.path": f"{tmp_path}/rows", "write.metadata.path": f"{tmp_path}/log"})
+    assert read(sql, table, metadata_file=table.metadata_location) == [1]

@@ -19,10 +19,11 @@ pub(crate) fn is_hadoop_metadata(name: &str) -> bool {
     name.starts_with('v') && !name.contains('-')
 }
 
-/// True for a name that Iceberg's writers could give to a Parquet file. It has a UUID, but not the prefix of Spark's and
-/// Delta Lake's files. Other programs use such names, too.
+/// True for a name that Iceberg's writers could give to a Parquet file. It has a UUID, but not the prefix of the files
+/// of Spark, Delta Lake or DuckDB. Other programs use such names, too.
 pub fn is_iceberg_data_name(name: &str) -> bool {
-    name.ends_with(".parquet") && !name.starts_with("part-") && name.as_bytes().windows(UUID_BYTES).any(is_uuid)
+    let has_other_prefix = ["part-", "data_"].iter().any(|prefix| name.starts_with(prefix));
+    name.ends_with(".parquet") && !has_other_prefix && name.as_bytes().windows(UUID_BYTES).any(is_uuid)
 }
 
 const UUID_BYTES: usize = 36;

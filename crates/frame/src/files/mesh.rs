@@ -151,6 +151,15 @@ impl MeshFiles {
         if known.files.len() + listing.files.len() > KNOWN_MAX {
             *known = RememberedFiles::default();
         }
+        if listing.is_directory {
+            // Forgets deleted files, such as the `_last_checkpoint` of a table that was created again.
+            let prefix = format!("{}/", listing.path.trim_end_matches('/'));
+            let below = known.files.range(prefix.clone()..).map(|(path, _)| path);
+            let below: Vec<String> = below.take_while(|path| path.starts_with(&prefix)).cloned().collect();
+            for path in below {
+                known.files.remove(&path);
+            }
+        }
         let mut lacking: BTreeMap<Vec<NodeId>, Vec<&str>> = BTreeMap::new();
         for file in &listing.files {
             let without: Vec<NodeId> = listing.lacking(file).collect();

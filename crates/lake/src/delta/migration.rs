@@ -1,21 +1,25 @@
 //! Notices a table that was migrated to Iceberg in its folder. The log of Delta Lake stays there, and becomes stale.
 
 use futures::{TryStreamExt, future};
-use object_store::ObjectMeta;
 use object_store::path::Path;
+use object_store::{ObjectMeta, ObjectStoreExt};
+use serde_json::{Deserializer, Value};
 
-use crate::names::{is_iceberg_data_name, metadata_stem};
+use crate::names::{is_iceberg_data_name, metadata_version};
 use crate::{LakeError, LakeFormat, TableFolder};
 
 /// Fails if Iceberg has metadata and data files that are newer than the log. UniForm and XTable write only metadata.
 pub(super) async fn check_not_migrated(folder: &TableFolder) -> Result<(), LakeError> {
-    let Some(iceberg) =
-        last_written(folder, LakeFormat::Iceberg.log_folder(), |name| metadata_stem(name).is_some()).await?
-    else {
-        return Ok(());
-    };
-    let delta = last_written(folder, LakeFormat::Delta.log_folder(), |_| true).await?;
-    if Some(iceberg) > delta && last_written(folder, "data", is_iceberg_data_name).await? > delta {
+    let by_version = |file: &ObjectMeta| metadata_version(file.location.filename()?);
+    let Some(iceberg) = last_file(folder, LakeFormat::Iceberg.log_folder(), by_version).await? else { return Ok(()) };
+    let by_commit = |file: &ObjectMeta| file.location.filename()?.strip_suffix(".json")?.parse::<u64>().ok();
+    let Some(delta) = last_file(folder, LakeFormat::Delta.log_folder(), by_commit).await? else { return Ok(()) };
+    let by_time = |file: &ObjectMeta| is_iceberg_data_name(file.location.filename()?).then_some(file.last_modified);
+    let data = last_file(folder, "data", by_time).await?;
+    if data.is_some_and(|data| data.last_modified > delta.last_modified)
+        && commit_ms(folder, &iceberg, "/last-updated-ms").await?
+            > commit_ms(folder, &delta, "/commitInfo/timestamp").await?
+    {
         return Err(LakeError::NoSnapshot(
             "Iceberg has written to the folder after the last commit: use STORED AS ICEBERG, or the option version for \
              the rows of Delta Lake"
@@ -25,16 +29,24 @@ pub(super) async fn check_not_migrated(folder: &TableFolder) -> Result<(), LakeE
     Ok(())
 }
 
-/// The latest time of a file with such a name in a subfolder, in milliseconds.
-async fn last_written(
+/// The file with the greatest key in a subfolder, of those that have one.
+async fn last_file<K: Ord>(
     folder: &TableFolder,
     subfolder: &str,
-    is_meant: fn(&str) -> bool,
-) -> Result<Option<i64>, LakeError> {
+    key_of: fn(&ObjectMeta) -> Option<K>,
+) -> Result<Option<ObjectMeta>, LakeError> {
     let path = Path::from_url_path(folder.url.path()).map_err(LakeError::read)?.join(subfolder);
-    let later = |last: Option<i64>, file: ObjectMeta| {
-        let time = file.location.filename().is_some_and(is_meant).then(|| file.last_modified.timestamp_millis());
-        future::ok(last.max(time))
+    let later = |last: Option<ObjectMeta>, file: ObjectMeta| {
+        future::ok(if key_of(&file) > last.as_ref().and_then(key_of) { Some(file) } else { last })
     };
     folder.store.list(Some(&path)).try_fold(None, later).await.map_err(LakeError::read)
+}
+
+/// The time at this JSON pointer in a file, or else that of the file, which a copy changes.
+async fn commit_ms(folder: &TableFolder, file: &ObjectMeta, pointer: &str) -> Result<i64, LakeError> {
+    let opened = folder.store.get(&file.location).await.map_err(LakeError::read)?;
+    let bytes = opened.bytes().await.map_err(LakeError::read)?;
+    let mut values = Deserializer::from_slice(&bytes).into_iter::<Value>().map_while(Result::ok);
+    let recorded = values.find_map(|value| value.pointer(pointer)?.as_i64());
+    Ok(recorded.unwrap_or(file.last_modified.timestamp_millis()))
 }

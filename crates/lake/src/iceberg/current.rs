@@ -31,7 +31,7 @@ const COMMIT_MS_MAX: u64 = 600_000;
 /// The metadata file with the highest version.
 pub(super) struct NewestMetadata {
     pub(super) file: MetadataFile,
-    /// When the last file in `metadata/` was written; `None` if the times are those of a copy.
+    /// When the last file of a commit in `metadata/` was written; `None` if the times are those of a copy.
     log_written_ms: Option<i64>,
 }
 
@@ -83,7 +83,10 @@ impl NewestMetadata {
         .await?;
 
         let is_original = written_ms(newest).abs_diff(file.updated_ms()) <= COMMIT_MS_MAX;
-        Ok(NewestMetadata { log_written_ms: log.iter().map(written_ms).max().filter(|_| is_original), file })
+        let is_of_commit =
+            |file: &&ObjectMeta| metadata_stem(name_of(file)).is_some() || name_of(file).ends_with(".avro");
+        let log_written_ms = log.iter().filter(is_of_commit).map(written_ms).max().filter(|_| is_original);
+        Ok(NewestMetadata { log_written_ms, file })
     }
 
     /// Fails if the table may have later commits outside `metadata/`.

@@ -13,6 +13,7 @@ use object_store::path::Path;
 use starling_lake::{LakeFormat, is_iceberg_data_name};
 
 use crate::tables::locations::{shown, url_of};
+use crate::tables::options::Settings;
 use crate::tables::{FileKind, is_hidden};
 
 /// The number of objects among which a data file of Iceberg is looked for: one page of a listing.
@@ -21,8 +22,16 @@ const SEARCHED_OBJECTS_MAX: usize = 1_000;
 const SEARCHED_LOCATIONS_MAX: usize = 4;
 
 /// The format of the table whose folder is the only location. Errors are left to the listing that follows.
-pub(in crate::tables) async fn detect(state: &dyn Session, locations: &[String]) -> Option<LakeFormat> {
+pub(in crate::tables) async fn detect(
+    state: &dyn Session,
+    locations: &[String],
+    settings: &Settings,
+) -> Option<LakeFormat> {
     let [location] = locations else { return None };
+    // The folder may be empty, or not exist.
+    if settings.contains_key("format.metadata_file") {
+        return Some(LakeFormat::Iceberg);
+    }
     let url = url_of(location).ok().filter(|url| url.get_glob().is_none())?;
     let is_named_as_file = url.scheme().starts_with("http") || url.prefix().filename().and_then(FileKind::of).is_some();
     if is_named_as_file && !url.is_collection() {

@@ -61,7 +61,7 @@ impl TableProviderFactory for StatementTables {
         };
         let explain = |error| into_query_error(explained(error, kind));
         if kind == TableFormat::Parquet
-            && let Some(format) = lake::detect(state, &command.locations).await
+            && let Some(format) = lake::detect(state, &command.locations, &command.options).await
         {
             return LakeTables(format).create(state, &command).await;
         }
