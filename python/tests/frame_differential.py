@@ -154,7 +154,7 @@ class Trial:
         return "engine:" in plan and by_python <= {"Python: FromPandas", "Python: FromPandas, Projection"}
 
     def dask_differs(self) -> bool:
-        """True if only the engine has pandas' values: at the latest line for which pandas can tell, or in a later one."""
+        """True if only the engine has pandas' values: at the latest line that pandas can check, or in a later one."""
         last = min(len(self.values), len(self.program.expected)) - 1
         return any(self.dask_differs_at(line, line == last) for line in range(last, len(self.values)))
 

@@ -23,8 +23,10 @@ starling_runtime::task::inventory::collect!(LinkedFunctions);
 pub(super) fn register_linked(registry: &mut dyn FunctionRegistry) -> Result<()> {
     super::semantics::register_aggregates(registry)?;
     limit_functions(registry)?;
+    registry.register_udf(super::semantics::array_has_function())?;
     registry.register_udf(chain_function())?;
     registry.register_udf(nan_to_null_function())?;
+    registry.register_udf(super::python::dask_partition_function())?;
     registry.register_udf(super::semantics::opaque_function())?;
     starling_runtime::task::inventory::iter::<LinkedFunctions>().try_for_each(|linked| (linked.0)(registry))
 }

@@ -8,6 +8,7 @@
 //! ```
 
 mod convert;
+mod dask_partition;
 mod input_table;
 mod layout;
 mod partition_file;
@@ -30,6 +31,7 @@ use starling_runtime::value::Value;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, oneshot};
 
+pub(super) use self::dask_partition::dask_partition_function;
 use self::input_table::MeasureInputs;
 use self::partition_file::{scan_in_order, write_rows};
 use self::request::QueryRequest;
@@ -51,6 +53,7 @@ fn rows(cluster: Cluster, query: Bytes, inputs: Vec<Future<Value>>) -> BoxFuture
         let mut query: QueryRequest =
             serde_json::from_slice(&query).map_err(|error| format!("this release cannot read the query: {error}"))?;
         let (frames, destination, file) = (cluster.frames(), query.destination, query.file.take());
+        let partition_column = query.partition_column.take();
         let planning = if query.is_isolated { None } else { Some(PLANNING.lock().await) };
         let logical = on_planner_thread(Box::pin(async move {
             let (state, plan) = query.plan(&frames, &inputs).await?.into_parts();
@@ -77,7 +80,7 @@ fn rows(cluster: Cluster, query: Bytes, inputs: Vec<Future<Value>>) -> BoxFuture
             with_deep_stack(write_rows(cluster, state, plan, file).boxed()).await?;
             return Ok(QueryRows::Fetched(Bytes::new()));
         }
-        with_deep_stack(run_plan(cluster, state, plan, destination).boxed()).await
+        with_deep_stack(run_plan(cluster, state, plan, destination, partition_column).boxed()).await
     })
 }
 
