@@ -13,7 +13,7 @@ pub(crate) const NAME_BYTES_MAX: usize = 128;
 /// The longest address, in bytes. An IPv6 one with a port and a peer id has 61.
 const ADDR_BYTES_MAX: usize = 128;
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemberProfile {
     pub(crate) info: MemberInfo,
     pub(crate) addrs: Vec<Multiaddr>,

@@ -123,6 +123,15 @@ impl ConnTable {
         self.sender_to(node).is_some()
     }
 
+    /// The access that a node has proved on its control connections, if it has any.
+    pub(crate) fn access_of(&self, node: NodeId) -> Option<Access> {
+        self.peers.get(&node)?.control.iter().map(|(conn, _)| conn.admitted().access()).max()
+    }
+
+    pub(crate) fn has_peer_with(&self, access: Access) -> bool {
+        self.peers.keys().any(|node| self.access_of(*node) >= Some(access))
+    }
+
     /// The nodes with a control connection, and the senders to them.
     pub(crate) fn neighbours(&self) -> impl Iterator<Item = (NodeId, &LinkSender)> {
         self.peers.keys().filter_map(|node| Some((*node, self.sender_to(*node)?)))

@@ -9,6 +9,7 @@ mod faulty_peers;
 mod http;
 mod links;
 mod members;
+mod roles;
 mod routes;
 mod size;
 mod tickets;

@@ -1,30 +1,107 @@
 //! Takes in what peers say, as far as their access makes it credible.
 
-use std::time::SystemTime;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant, SystemTime};
 
+use libp2p::Multiaddr;
 use libp2p::swarm::ConnectionId;
 use starling_core::ids::NodeId;
-use starling_membership::{Message, Report};
+use starling_membership::{Ident, Message, Profile, Report, State};
 
 use super::MeshDriver;
 use crate::mesh::profile::MemberProfile;
 use crate::mesh::wire::{Dismissal, PeerMsg};
 use crate::mesh::{Access, Offence, Refusal};
 
-/// A message without the reports that its sender may not make. Nobody may claim a role beyond its access, and a client
-/// with a ticket may speak only of itself.
-pub(super) fn credible(mut message: Message<MemberProfile>, sender: NodeId, access: Access) -> Message<MemberProfile> {
-    let is_credible = |report: &Report<MemberProfile>| {
-        let is_own = report.ident.node() == sender;
-        access >= if is_own { Access::needed_for(report.ident.profile().info.role) } else { Access::Worker }
-    };
-    if let Message::Hello(reports) | Message::News(reports) = &mut message {
-        reports.retain(is_credible);
+/// The largest number of [`UnprovenLeaders`].
+const UNPROVEN_MAX: usize = 8;
+/// The time for which such a node is dialed.
+const UNPROVEN_VALID: Duration = Duration::from_secs(10);
+
+/// The nodes that may lead if the holder of a ticket is to be believed. They are dialed, and become members only by
+/// their own report, on a connection that has proved the secret.
+#[derive(Default)]
+pub(super) struct UnprovenLeaders(BTreeMap<NodeId, (Vec<Multiaddr>, Instant)>);
+
+impl UnprovenLeaders {
+    /// False if the node is among them already, or there is no room.
+    fn insert(&mut self, now: Instant, ident: &Ident<MemberProfile>) -> bool {
+        let is_new = self.0.len() < UNPROVEN_MAX && !self.0.contains_key(&ident.node());
+        if is_new {
+            self.0.insert(ident.node(), (ident.profile().addrs.clone(), now + UNPROVEN_VALID));
+        }
+        is_new
     }
-    message
+
+    /// True if any has expired.
+    pub(super) fn expire(&mut self, now: Instant) -> bool {
+        self.0.extract_if(.., |_, (_, until)| *until <= now).count() > 0
+    }
+
+    pub(super) fn wanted(&self) -> impl Iterator<Item = (NodeId, &[Multiaddr])> {
+        self.0.iter().map(|(node, (addrs, _))| (*node, addrs.as_slice()))
+    }
+}
+
+/// The least access of a node with this identity.
+fn needed_for(ident: &Ident<MemberProfile>) -> Access {
+    Access::needed_for(ident.profile().info.role)
 }
 
 impl MeshDriver {
+    /// A message without the reports that its sender may not make.
+    pub(super) fn credible(
+        &mut self,
+        mut message: Message<MemberProfile>,
+        sender: NodeId,
+        access: Access,
+    ) -> Message<MemberProfile> {
+        let (Message::Hello(reports) | Message::News(reports)) = &mut message else { return message };
+        reports.retain(|report| self.is_allowed(&report.ident, sender, access));
+        if access == Access::Full || self.depends_on(sender) {
+            return message;
+        }
+        let doubted: Vec<_> = reports.extract_if(.., |report| self.changes_leaders(&report.ident, sender)).collect();
+        let is_dialed = |report: &&Report<MemberProfile>| {
+            report.state == State::Alive
+                && needed_for(&report.ident) == Access::Full
+                && report.ident.profile().is_valid()
+        };
+        let now = Instant::now();
+        if doubted.iter().filter(is_dialed).filter(|report| self.unproven.insert(now, &report.ident)).count() > 0 {
+            self.plan_dials();
+        }
+        message
+    }
+
+    /// A client with a ticket speaks only of itself, and nobody gets a role beyond the access that it has proved here.
+    fn is_allowed(&self, ident: &Ident<MemberProfile>, sender: NodeId, access: Access) -> bool {
+        if ident.node() == sender {
+            return access >= needed_for(ident);
+        }
+        let proven = self.shared.table().access_of(ident.node());
+        access >= Access::Worker && proven.is_none_or(|proven| proven >= needed_for(ident))
+    }
+
+    /// True if this node has to take a worker's word on who may lead: while it joins through that worker, or if neither
+    /// it nor any of its peers has the secret.
+    fn depends_on(&self, sender: NodeId) -> bool {
+        self.syncing.iter().any(|(conn, (node, _))| *node == sender && self.joins.contains(conn))
+            || self.shared.keyring().own().access() < Access::Full && !self.shared.table().has_peer_with(Access::Full)
+    }
+
+    /// True if this identity of a third node would add a member that may lead, or change one.
+    fn changes_leaders(&self, ident: &Ident<MemberProfile>, sender: NodeId) -> bool {
+        // This node refutes what is said about it.
+        if ident.node() == sender || ident.node() == self.shared.node {
+            return false;
+        }
+        let known = self.membership.member(ident.node());
+        let is_same =
+            known.is_some_and(|it| it.incarnation() == ident.incarnation() && it.profile() == ident.profile());
+        !is_same && known.into_iter().chain([ident]).any(|it| needed_for(it) == Access::Full)
+    }
+
     pub(super) fn on_access_news(&self, conn: ConnectionId, sender: NodeId, access: Access, news: PeerMsg) {
         if access < Access::Full {
             if let Some(conn) = self.swarm.behaviour().conn(conn) {

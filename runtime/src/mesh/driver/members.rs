@@ -85,6 +85,7 @@ impl MeshDriver {
         let always_dialed = self.shared.always_dialed.borrow();
         let chosen = self.membership.wanted().map(|ident| (ident.node(), ident.profile().addrs.as_slice()));
         let wanted = chosen.chain(always_dialed.iter().map(|(node, addrs)| (*node, addrs.as_slice())));
+        let wanted = wanted.chain(self.unproven.wanted());
         self.redials.members = self.membership.node_count();
         self.redials.want(now, wanted.filter(|(node, _)| *node != self.shared.node && !table.has_control(*node)));
         // Without any peer, the known members may be out of date.

@@ -22,6 +22,7 @@ use starling_core::ids::NodeId;
 use starling_membership::{Departure, Disconnect, Membership, Message, Profile, State};
 use tokio::sync::{Semaphore, mpsc};
 
+use self::access::UnprovenLeaders;
 use self::handshake::{admit_dialed, admit_inbound};
 use super::access::Access;
 use super::access::guard::guard;
@@ -79,6 +80,7 @@ pub(crate) struct MeshDriver {
     sweep_at: Instant,
     seeds: SeedAddresses,
     siblings: Siblings,
+    unproven: UnprovenLeaders,
     leaving: bool,
 }
 
@@ -103,6 +105,7 @@ impl MeshDriver {
             joins: HashSet::new(),
             sweep_at: Instant::now(),
             seeds: SeedAddresses::default(),
+            unproven: UnprovenLeaders::default(),
             leaving: false,
         }
     }
@@ -409,7 +412,10 @@ impl MeshDriver {
     fn on_message(&mut self, conn: ConnectionId, sender: NodeId, access: Access, msg: PeerMsg) {
         match msg {
             _ if self.leaving => {}
-            PeerMsg::Gossip(message) => self.on_gossip(conn, sender, &access::credible(message, sender, access)),
+            PeerMsg::Gossip(message) => {
+                let message = self.credible(message, sender, access);
+                self.on_gossip(conn, sender, &message);
+            }
             PeerMsg::Revoked(_) | PeerMsg::Rotated(_) | PeerMsg::Dismissed(_) => {
                 self.on_access_news(conn, sender, access, msg)
             }
@@ -477,6 +483,9 @@ impl MeshDriver {
         self.membership.tick(now - self.started, |ident| {
             (self.shared.dialable || ident.profile().is_dialable()) && self.siblings.contains(ident.node())
         });
+        if self.unproven.expire(now) {
+            self.plan_dials();
+        }
         if now >= self.sweep_at {
             self.sweep_idle(now);
         }
