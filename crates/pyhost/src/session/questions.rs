@@ -60,6 +60,8 @@ pub(super) enum Question {
     Release { token: u64 },
     Holders { name: String, leases: Option<u32> },
     Shared { request: SharedRequest },
+    Stalls { tasks: Vec<u64> },
+    IsIdle,
 }
 
 impl Session {
@@ -87,6 +89,11 @@ impl Session {
             Question::WhoHas { tasks } => self.who_has(&self.futures(&tasks)?, tasks).await.map_err(text),
             Question::Nbytes { tasks } => self.nbytes(&self.futures(&tasks)?, tasks).await.map_err(text),
             Question::Processing { tasks } => self.processing(&self.futures(&tasks)?, tasks).await.map_err(text),
+            Question::Stalls { tasks } => {
+                let tasks = tasks.into_iter().filter_map(|number| Some((number, self.future(number).ok()?.task())));
+                Ok(json!(crate::stalls::find(&cluster, tasks.collect()).await.map_err(text)?))
+            }
+            Question::IsIdle => Ok(crate::stalls::is_idle(&cluster).await.map_err(text)?.into()),
             Question::Scheduler => Ok(self.describe_scheduler().await),
             Question::GetMetadata { path } => {
                 let value = cluster.metadata().get::<Value>(path).await.map_err(|error| error.to_string())?;
