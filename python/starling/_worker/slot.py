@@ -25,7 +25,7 @@ from starling import errors
 from starling._client.session import Session
 from starling._protocol import call_format, oom, pinned_results, task_keys, wire
 from starling._protocol.wire import Connection, Frame, Received, Value
-from starling._worker import heap, lifeline, profiler
+from starling._worker import events, heap, lifeline, profiler, thread_context
 from starling._worker.events import to_node
 from starling._worker.prefetch import Call, PrefetchBuffer
 from starling._worker.shared_arrays import shared_arrays
@@ -298,7 +298,7 @@ def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tu
 def raised_frame(number: int, error: BaseException, name: str = "a call") -> bytes:
     """The frame that reports the exception of a task or call. The worker's log gets it, too."""
     text, pickled = errors.pack(_for_client(error))
-    to_node.log_line("ERROR", f"{name} has failed: {text}")
+    events.current().log_line("ERROR", f"{name} has failed: {text}")
     told = text.encode(errors="replace")[: 8 * 1024]
     body = struct.pack("<I", len(told)) + told + pickled
     return wire.HEADER.pack(len(body), wire.RAISED, 0, 0, number) + body
@@ -344,6 +344,11 @@ def is_waiting_for_tasks() -> bool:
     return _slot is not None and not _called
 
 
+def current() -> Slot | None:
+    """The slot of this thread, or else that of this process."""
+    return thread_context.slot.get() or _slot
+
+
 def get_worker() -> Worker:
     """The :class:`Worker` that runs this task. Raises `ValueError` outside of tasks.
 
@@ -352,8 +357,10 @@ def get_worker() -> Worker:
     >>> client.submit(lambda: get_worker().name).result()
     'worker-...'
     """
+    if (of_thread := thread_context.worker.get()) is not None:
+        return of_thread.info
     if _slot is None:
-        raise ValueError("no task runs in this process: call get_worker in a task")
+        raise ValueError("no task runs here: call get_worker in a task")
     return _slot.worker
 
 
