@@ -126,6 +126,9 @@ def write_some(descriptor: int, pieces: list[memoryview]) -> int:
 def stream_pair() -> tuple[socket.socket, socket.socket]:
     """Two connected streams with buffers for bulk data."""
     pair = socket.socketpair()
+    for end in pair:
+        # The program may have set a default timeout for sockets.
+        end.setblocking(True)
     if IS_PORTABLE:
         for end in pair:
             end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SOCKET_BUFFER_BYTES)

@@ -15,8 +15,10 @@ from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
 
 from starling import errors
+from starling._client import plain_results
 from starling._client.session import PENDING, Task
 from starling._protocol import call_format, serialization, wire
+from starling._worker import thread_context
 from starling.future import Future, called_back, deadline
 
 if TYPE_CHECKING:
@@ -61,8 +63,13 @@ _owners: weakref.WeakKeyDictionary[Task, _Ownership] = weakref.WeakKeyDictionary
 _windows: weakref.WeakValueDictionary[str, threading.Semaphore] = weakref.WeakValueDictionary()
 _unanswered: dict[Task, Actor] = {}
 """The calls without an answer. Each keeps its actor alive."""
-hosted: dict[str, Any] = {}
-"""In the process of an actor: its object, by its name."""
+hosted: dict[tuple[object, str], Any] = {}
+"""The objects of the actors in this process, by :func:`hosted_key`."""
+
+
+def hosted_key(name: str) -> tuple[object, str]:
+    """The key under which an actor finds its own object. Other threads of its process do not."""
+    return thread_context.slot.get(), name
 
 
 class Actor:
@@ -116,16 +123,16 @@ class Actor:
         # Notebooks, NumPy and Dask look for such names on every object.
         if name.startswith("_"):
             raise AttributeError(f"a handle does not read the private attribute {name!r}: return it from a method")
-        if self._info.name in hosted:
-            return getattr(hosted[self._info.name], name)
+        if (key := hosted_key(self._info.name)) in hosted:
+            return getattr(hosted[key], name)
         value = self._send([name.encode()])
         return value if self.client.asynchronous else value.result()
 
     def _call(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
-        if self._info.name not in hosted:
+        if (key := hosted_key(self._info.name)) not in hosted:
             return self._send([name.encode(), *serialization.dumps((args, kwargs))])
         # The actor would wait for itself.
-        result = getattr(hosted[self._info.name], name)(*args, **kwargs)
+        result = getattr(hosted[key], name)(*args, **kwargs)
         return result if inspect.iscoroutine(result) else EagerActorFuture(result)
 
     def _send(self, pieces: list[wire.Buffer]) -> ActorFuture[Any]:
@@ -208,6 +215,9 @@ class EagerActorFuture(BaseActorFuture[_T]):
     def result(self, timeout: float | str | None = None) -> _T:
         return self._result
 
+    def _confirm(self) -> None:
+        """The call has returned."""
+
     def done(self) -> bool:
         return True
 
@@ -252,6 +262,11 @@ class ActorFuture(BaseActorFuture[_T]):
     def __await__(self) -> Generator[Any, None, _T]:
         yield from called_back(self._task.when_done).__await__()
         return self._load()
+
+    def _confirm(self) -> None:
+        """Waits for a call of which the user wants no result, so that no answer can run code here."""
+        incarnation, address, _ = plain_results.load(self._task)
+        self._actor._note_incarnation(incarnation, address)
 
     def _load(self) -> _T:
         result: _T

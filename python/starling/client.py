@@ -8,11 +8,21 @@ import gc
 import itertools
 import os
 import uuid
+import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
-from starling._client import addresses, connecting, event_loop, everywhere, gathering, open_clients
+from starling._client import (
+    addresses,
+    connecting,
+    event_loop,
+    everywhere,
+    gathering,
+    open_clients,
+    plain_results,
+    stalls,
+)
 from starling._client.assignable import assignable_property
 from starling._client.cluster_methods import ClusterMethods
 from starling._client.companion import Companion
@@ -27,9 +37,11 @@ from starling._client.state_methods import StateMethods
 from starling._client.task_options import _options, _timeout_ms
 from starling._distributed.refused import REFUSED_METHODS, no_attribute
 from starling._protocol import call_format, serialization, wire
+from starling._worker import thread_context
 from starling.actor import submit_actor
 from starling.cluster import Cluster
 from starling.datasets import Datasets
+from starling.errors import KilledWorker
 from starling.future import Future, futures_of, seconds, wait_for
 from starling.local_cluster import _WITHOUT_EFFECT
 from starling.local_cluster import LOCAL_DIRECTORY as LOCAL_DIRECTORY
@@ -80,8 +92,9 @@ class Client(
     loop
         Accepted for Dask's sake, and has no effect.
     **options
-        The options of a new :class:`LocalCluster`. `security=None` or `True`, `serializers`, `deserializers`,
-        `extensions` and `connection_limit` are accepted for Dask's sake, and have no effect.
+        The options of a new :class:`LocalCluster`. `security=None` or `True` and `connection_limit` are accepted for
+        Dask's sake, and have no effect. `serializers` and `deserializers` warn unless they allow pickle, and so does
+        `extensions`.
 
     Examples
     --------
@@ -91,6 +104,8 @@ class Client(
     """
 
     _key_scope = KeyScope()
+    _address: str | None = None
+    """The address by which it has joined."""
 
     def __new__(cls, *args: Any, asynchronous: bool = False, **options: Any) -> Client:
         """With `asynchronous=True`, a client whose methods and futures are awaited."""
@@ -118,13 +133,17 @@ class Client(
         if address is not None and not isinstance(address, (str, Cluster)):
             raise TypeError(f"a {type(address).__qualname__} is not a Starling cluster: give a node's address")
         options = connecting.cluster_options(options)
-        if address is None and scheduler_file is None and options.keys() <= _WITHOUT_EFFECT:
+        for_new_cluster = options.keys() - _WITHOUT_EFFECT - {"processes"}
+        if address is None and scheduler_file is None and not for_new_cluster:
             address = connecting.configured_address()
         if address is not None and scheduler_file is not None:
             raise ValueError("both an address and a scheduler file are given: leave out one")
-        if (running := address or scheduler_file) and (unknown := sorted(options.keys() - _WITHOUT_EFFECT)):
+        if (running := address or scheduler_file) and (unknown := sorted(for_new_cluster)):
             where = "of this ticket" if addresses.is_ticket(running) else f"at {running}"
             raise TypeError(f"{', '.join(unknown)}: the cluster {where} is already running with its own options")
+        has_threads = isinstance(address, Cluster) and address._runs_in_threads
+        if running and (processes := options.get("processes")) is not None and bool(processes) == has_threads:
+            warnings.warn(f"processes={processes} has no effect, since the cluster is already running", stacklevel=2)
         if isinstance(address, Cluster):
             self.cluster = address
             self._session = address._companion.session
@@ -137,19 +156,26 @@ class Client(
             self._key_scope = PrivateKeyScope(self._session)
         else:
             self._owned = connecting.join(address, scheduler_file, name, secret_file, insecure, seconds(timeout))
-            self._session = self._owned.session
+            self._session, self._address = self._owned.session, address
         self._start(set_as_default)
         # The client of a task would print on its worker, and a viewer may not read topics.
-        if self._session.before_waiting is None and not (isinstance(self._owned, Companion) and self._owned.is_viewer):
+        is_of_task = self.cluster is None and self._session.before_waiting is not None
+        if not is_of_task and not (isinstance(self._owned, Companion) and self._owned.is_viewer):
             self._subscriptions.add_defaults()
 
     @classmethod
     def _of_session(cls, session: Session) -> Client:
-        """The client of the tasks of a slot."""
+        """The client of the tasks of a process."""
+        client = open_clients.of_slot = cls._without_subscriptions(session, None)
+        stalls.watch_for_tasks(session)
+        return client
+
+    @classmethod
+    def _without_subscriptions(cls, session: Session, cluster: Cluster | None) -> Client:
+        """A client for tasks, which prints no events."""
         client = cls.__new__(cls)
-        client.cluster, client._owned, client._session = None, None, session
+        client.cluster, client._owned, client._session = cluster, None, session
         client._start(False)
-        open_clients.of_slot = client
         return client
 
     def _start(self, set_as_default: bool) -> None:
@@ -164,14 +190,16 @@ class Client(
         Parameters
         ----------
         allow_global
-            Accepted for Dask's sake, and has no effect.
+            False to warn outside of :meth:`as_current`, where Dask raises `ValueError`.
 
         Examples
         --------
         >>> Client.current() is client
         True
         """
-        return open_clients.current.get() or default_client()
+        if (client := open_clients.current.get()) is None and not allow_global:
+            warnings.warn("allow_global=False has no effect: outside of as_current, the default is used", stacklevel=2)
+        return client or default_client()
 
     @contextlib.contextmanager
     def as_current(self) -> Iterator[None]:
@@ -231,6 +259,7 @@ class Client(
             True if equal calls may share one task. Give false for functions with side effects or random results.
         task_timeout
             Seconds, or a string like `"10s"`. A task that runs longer is stopped, and raises :class:`TaskTimeout`.
+            With `processes=False` it cannot be stopped, and this warns.
         fifo_timeout
             Accepted for Dask's sake, and has no effect.
 
@@ -242,6 +271,8 @@ class Client(
         """
         function = call_format.pickle_function(func)
         limit = _timeout_ms(task_timeout)
+        if limit is not None:
+            self._check_task_timeout(limit)
         options = _options(workers, resources, retries, priority, allow_other_workers, function.name, timeout_ms=limit)
         if actor or actors:
             return submit_actor(self, func, args, kwargs, options, key)
@@ -316,6 +347,7 @@ class Client(
         workers = [workers] if isinstance(workers, str) else list(workers or ())
         options_of = functools.partial(_options, workers, resources, retries, priority, allow_other_workers)
         options = options_of(function.name, timeout_ms=_timeout_ms(task_timeout))
+        self._check_task_timeout(task_timeout)
         calls = list(zip(*iterables, strict=False))
         keys: list[Any] = [None] * len(calls)
         if key is not None and not isinstance(key, str):
@@ -428,11 +460,16 @@ class Client(
         wait_for(all_futures, timeout, len(all_futures))
         for future in all_futures:
             if future._task.failure is not None:
-                raise future._task.failure.exception()
+                raise plain_results.exception(future._task.failure)
         return futures
 
     def _scatter(self, value: Any, options: bytes, may_share: bool, key: Any = None) -> Future:
-        pieces = serialization.dumps(value)
+        try:
+            pieces = serialization.dumps(value)
+        except TypeError:
+            if not self._runs_in_threads:
+                raise
+            return self._hand_to_thread(value, options, key)
         if key is None:
             name = type(value).__name__
             same = call_format.PickledFunction(name, options, False).key(pieces) if may_share else None
@@ -443,6 +480,16 @@ class Client(
         task = self._session.scatter(f"{key}-{uuid.uuid4()}" if self._session.is_taken(key) else key, pieces, options)
         task.is_named = True
         return Future(task, self)
+
+    def _hand_to_thread(self, value: Any, options: bytes, key: Any) -> Future:
+        """Scatters a value that cannot be pickled: a task in this process takes it, and returns it."""
+        token = uuid.uuid4().hex
+        if key is None or self._session.is_taken(key):
+            key = f"{type(value).__name__ if key is None else key}-{token}"
+        _handed[token] = value
+        future = self._submit(call_format.pickle_function(_take_handed), (token,), {}, key, False, options)
+        future._task.when_done(lambda: _handed.pop(token, None))
+        return future
 
     # Results.
 
@@ -793,7 +840,7 @@ class Client(
         wait
             False to return `None` at once.
         nanny
-            Accepted for Dask's sake, and has no effect.
+            Workers have no nannies, so with true the call runs in their processes all the same, with a warning.
         on_error
             `"raise"` the first exception, `"return"` exceptions as results, or `"ignore"` these workers.
 
@@ -809,6 +856,8 @@ class Client(
         """
         if on_error not in ("raise", "return", "ignore"):
             raise ValueError(f"on_error is {on_error!r}: give 'raise', 'return' or 'ignore'")
+        if nanny:
+            warnings.warn("workers have no nannies: the call runs in the processes of their tasks", stacklevel=3)
         tasks = everywhere.start(self._session, everywhere.pickle_call(function, args, kwargs), workers, sets_up=True)
         return everywhere.results(self._session, tasks, on_error) if wait else everywhere.keep(tasks)
 
@@ -838,7 +887,7 @@ class Client(
         """Cancels all tasks of this client, drops their results, and gives all later tasks new processes.
 
         These import modules again, and have nothing that tasks or :meth:`run` have set. Running tasks of other clients
-        continue.
+        continue. With `processes=False` there are no new processes, so all state stays, and the call warns.
 
         Parameters
         ----------
@@ -855,6 +904,8 @@ class Client(
         >>> future.status
         'cancelled'
         """
+        if self._runs_in_threads:
+            warnings.warn("with processes=False, restart cancels tasks, but modules keep their state", stacklevel=3)
         self._session.restart(seconds(timeout))
         if self.cluster is not None:
             self.cluster._import_script()
@@ -883,6 +934,9 @@ class Client(
         >>> other.status, cluster.status
         ('closed', 'running')
         """
+        # A task in a thread has the program's client, and may use it in a `with` statement.
+        if (worker := thread_context.worker.get()) and self.cluster is worker.host.cluster:
+            return
         open_clients.remove(self)
         self._subscriptions.close()
         if self._owned is not None:
@@ -963,6 +1017,16 @@ def _argument(value: Any) -> Any:
     return value
 
 
+_handed: dict[str, Any] = {}
+"""Scattered values that cannot be pickled, until their tasks have ended."""
+
+
+def _take_handed(token: str) -> Any:
+    if token not in _handed:
+        raise KilledWorker("a scattered value that cannot be pickled was lost with its worker: scatter it again")
+    return _handed[token]
+
+
 def _with_worker(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     from starling._worker.slot import get_worker
 
@@ -973,10 +1037,25 @@ def _client_of_task_at(address: str) -> Client | None:
     """In a task whose cluster has a node at this address: the client of the tasks."""
     from starling._worker import slot
 
-    if addresses.is_ticket(address) or slot._slot is None or slot._is_forked or slot.is_waiting_for_tasks():
+    if addresses.is_ticket(address) or slot._is_forked or slot.is_waiting_for_tasks():
         return None
-    client = slot._slot.client()
-    return client if addresses.is_among(address, client._describe_scheduler()["endpoints"]) else None
+    client = _client_of_task()
+    return client if client is not None and _is_at(client, address) else None
+
+
+def _client_of_task() -> Client | None:
+    from starling._worker import slot
+
+    if (own := slot.current()) is not None:
+        return own.client()
+    return None if (worker := thread_context.worker.get()) is None else worker.host.client()
+
+
+def _is_at(client: Client, address: str) -> bool:
+    """True if the client's cluster has a node at this address, or at one of those of this ticket."""
+    given = address.strip().rpartition("@")[2].split(",") if addresses.is_ticket(address) else [address]
+    endpoints = client._describe_scheduler()["endpoints"]
+    return any(addresses.is_among(each, endpoints) for each in given)
 
 
 def default_client(c: Client | None = None) -> Client:
@@ -1011,7 +1090,7 @@ def get_client(address: str | None = None, timeout: float | None = None, resolve
     Parameters
     ----------
     address
-        The cluster to connect to if there is no such client.
+        The cluster to connect to if there is no such client, or if that belongs to another cluster.
     timeout
         The longest wait for that connection in seconds; 60 by default.
     resolve_address
@@ -1025,7 +1104,7 @@ def get_client(address: str | None = None, timeout: float | None = None, resolve
     >>> client.submit(total, [-1, -2]).result()
     3
     """
-    from starling._worker import slot
-
-    client = open_clients.current.get() or (open_clients.default() if slot._slot is None else slot._slot.client())
-    return Client(address, timeout=timeout or 60) if address and client is None else default_client(client)
+    client = open_clients.current.get() or _client_of_task() or open_clients.default()
+    if address and (client is None or not (client._address == address or _is_at(client, address))):
+        return open_clients.connected_to(address) or Client(address, timeout=timeout or 60)
+    return default_client(client)

@@ -13,11 +13,10 @@ import warnings
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
-from starling._client import dashboard, event_loop, node_logs
+from starling._client import dashboard, event_loop, node_logs, stalls
 from starling._client.companion import Companion
 from starling._client.event_loop import awaitable
 from starling._client.scaler import Policy, Scaler
-from starling._client.session import Question
 from starling.future import deadline, seconds
 
 if TYPE_CHECKING:
@@ -87,6 +86,8 @@ class Cluster:
     """The number of jobs that there is room for, including those that are leaving."""
     _replaces_jobs = True
     """False if jobs end only when somebody wants that. Then a size that was reached is not kept up."""
+    _runs_in_threads = False
+    """True if the tasks run in threads of this program."""
 
     def __init__(
         self,
@@ -118,6 +119,7 @@ class Cluster:
         threads = self._threads_per_worker
         self._scaler = Scaler(self, *self._first_jobs(), threads and threads * workers_per_job)
         _open.add(self)
+        stalls.watch(self._companion.session, self)
 
     # What subclasses implement.
 
@@ -216,6 +218,10 @@ class Cluster:
             counts.append(rounded(min(size / (per_worker * self._workers_per_job), _UNBOUNDED)))
         return counts
 
+    def _planned_workers(self) -> int:
+        """The number of workers that have joined or will join, without a change of the load."""
+        return max(self._scaler.policy.minimum, self._scaler.size) * self._workers_per_job
+
     def _check_room(self, jobs: int) -> None:
         if jobs >= _UNBOUNDED:
             raise ValueError("this size is too large: give a finite one")
@@ -240,7 +246,7 @@ class Cluster:
         Exception
             That with which a job could not be started.
         """
-        question, left = Question(self._companion.session, "wait_for_workers", {"count": n_workers}), deadline(timeout)
+        question, left = stalls.workers_question(self._companion.session, n_workers, timeout), deadline(timeout)
         try:
             question.ask()
             while not question.arrived.wait(_POLL_SECONDS):

@@ -203,6 +203,7 @@ def _submit(
     done = session.usable({key: task for key, task in found.items() if key not in named})
     culled = cull({key: node for key, node in graph.items() if key not in done}, wanted - done.keys())
     options_of = _options_of(annotations, options)
+    client._check_task_timeout(options.get("task_timeout") or annotations.get("task_timeout") or None)
     run, split, take = (call_format.PickledFunction("dask", pickled, True) for pickled in (_RUN, _SPLIT, _TAKE))
     # The client has to hear only of the end of these.
     told = {_end(culled, key) for key in wanted}

@@ -8,9 +8,10 @@ import pickle
 import sys
 import traceback
 import types
+from collections.abc import Callable
 from typing import Final
 
-from starling._protocol import exception_pickles
+from starling._protocol import exception_pickles, plain_pickles
 
 _PICKLE_MAX: Final = 16 * 1024
 _FRAMING_BYTES: Final = 64
@@ -57,6 +58,10 @@ class VersionMismatchWarning(Warning):
     """A worker has other versions than the client, with which tasks may fail or give other results."""
 
 
+class StallWarning(RuntimeWarning):
+    """A task or a wait cannot end until somebody changes the cluster. The message says why. The wait goes on."""
+
+
 class ProcessEnded(KilledWorker):
     """Every process that ran the task ended, as by `os._exit`, a crash in compiled code, or lack of memory."""
 
@@ -98,19 +103,26 @@ def _pack(error: BaseException, room: int) -> bytes:
     return pickle.dumps((pickled, places, _pack(cause, room - len(pickled)) if cause is not None else b""), 5)
 
 
-def unpack(reason: int, text: str, pickled: bytes) -> BaseException:
-    """The exception, as it was raised in the task."""
+def _unpickle(pickled: bytes, text: str) -> BaseException:
+    try:
+        error: BaseException = pickle.loads(pickled)
+    except Exception as failure:
+        return TaskError(f"{text} (the exception itself cannot be loaded here: {failure})")
+    return error
+
+
+def unpack(
+    reason: int, text: str, pickled: bytes, load: Callable[[bytes, str], BaseException] = _unpickle
+) -> BaseException:
+    """The exception, as it was raised in the task. `load` makes it and each of its causes from a pickle and a text."""
     text = text.translate(_CONTROL_ESCAPES)
     if not pickled:
         return _BY_REASON.get(reason, StarlingError)(text)
-    own, places, cause = pickle.loads(pickled)
-    try:
-        error: BaseException = pickle.loads(own) if own else TaskError(text)
-    except Exception as failure:
-        error = TaskError(f"{text} (the exception itself cannot be loaded here: {failure})")
+    own, places, cause = plain_pickles.loads(pickled)
+    error = load(own, text) if own else TaskError(text)
     if cause:
         # The class may be frozen.
-        object.__setattr__(error, "__cause__", unpack(reason, "an earlier exception", cause))
+        object.__setattr__(error, "__cause__", unpack(reason, "an earlier exception", cause, load))
     return error.with_traceback(_traceback(places))
 
 

@@ -12,7 +12,7 @@ import tempfile
 import uuid
 import warnings
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from starling import _os
 from starling._client import connecting, dask_config
@@ -22,6 +22,9 @@ from starling._client.program import Program
 from starling.cluster import Cluster, Job
 from starling.plugins._preload import Preload, Scripts
 
+if TYPE_CHECKING:
+    from starling._worker.threads import ThreadHost
+
 _WITHOUT_EFFECT: Final = {
     "dashboard",
     "dashboard_address",
@@ -30,7 +33,6 @@ _WITHOUT_EFFECT: Final = {
     "heartbeat_interval",
     "loop",
     "name",
-    "processes",
     "protocol",
     "scheduler_port",
     "scheduler_sync_interval",
@@ -59,6 +61,10 @@ class LocalCluster(Cluster):
     threads_per_worker
         The number of tasks that each runs at a time, each task in a process of its own. By default the first workers
         share the cores that this program may use. With `n_workers=0` the default is 1.
+    processes
+        False to run tasks in threads of this program, so that they share its modules and their state. Then a timeout
+        or a cancellation cannot stop a task, a crash in a task ends the program, and `memory_limit` covers only
+        results.
     memory_limit
         The memory of each worker with its processes. By default they share it as they share the cores.
     resources
@@ -66,7 +72,7 @@ class LocalCluster(Cluster):
     local_directory
         The folder for temporary files, also for results that do not fit into `memory_limit`.
     env
-        Further environment variables for the tasks.
+        Further environment variables for the processes of tasks.
     preload, preload_argv
         Scripts or modules that each process runs before its first task, and their arguments.
     name, host, interface, scheduler_port, dashboard_address, secret_file, timeout, asynchronous
@@ -77,8 +83,8 @@ class LocalCluster(Cluster):
         Another name for `host`.
     **others
         `dashboard=False` gives no dashboard. `death_timeout`, `direct_to_workers`, `heartbeat_interval`, `loop`,
-        `processes`, `protocol`, `scheduler_sync_interval`, `security=None` or `True`, `silence_logs` and
-        `worker_dashboard_address` are accepted for Dask's sake, and have no effect.
+        `protocol`, `scheduler_sync_interval`, `security=None` or `True`, `silence_logs` and `worker_dashboard_address`
+        are accepted for Dask's sake, and have no effect.
 
     Examples
     --------
@@ -90,6 +96,7 @@ class LocalCluster(Cluster):
 
     _replaces_jobs = False
     _checked_policy: object = None
+    _threads: ThreadHost | None = None
 
     def __init__(
         self,
@@ -102,6 +109,7 @@ class LocalCluster(Cluster):
         env: Mapping[str, str] | None = None,
         *,
         name: str | None = None,
+        processes: bool | None = True,
         host: str | None = None,
         ip: str | None = None,
         interface: str | None = None,
@@ -138,9 +146,15 @@ class LocalCluster(Cluster):
         if resources:
             arguments += ["--resources", ",".join(f"{name}={amount}" for name, amount in resources.items())]
         env = {name: str(value) for name, value in (env or {}).items()}
-        self._program = Program.of_this_process(env.get("PYTHONPATH", ""))
+        self.processes = processes is None or bool(processes)
+        self._runs_in_threads = not self.processes
         self._preload = Preload.of(preload, preload_argv)
-        environment = self._program.environment() | dask_config.for_tasks() | self._preload.environment()
+        self._program = Program.of_this_process(env.get("PYTHONPATH", "")) if self.processes else None
+        environment = self._preload.environment()
+        if self._program is not None:
+            environment |= self._program.environment() | dask_config.for_tasks()
+        elif env:
+            warnings.warn("env has no effect on tasks in threads: set os.environ, or leave out processes", stacklevel=2)
         if local_directory is not None:
             os.makedirs(local_directory, exist_ok=True)
             environment["TMPDIR"] = os.path.abspath(local_directory)
@@ -161,10 +175,28 @@ class LocalCluster(Cluster):
         self._import_script()
 
     def _start_companion(self, arguments: list[str], timeout: float | None) -> Companion:
-        companion = Companion([*self._arguments, *arguments], timeout, self._environment)
+        arguments = [*self._arguments, *arguments]
+        if self.processes:
+            companion = Companion(arguments, timeout, self._environment)
+        else:
+            companion = self._start_with_threads(arguments, timeout)
         hosted = companion.hello["hosted"]
         self._threads_per_worker, self._memory_per_worker = hosted["threads"], hosted["memory_limit"]
         return companion
+
+    def _start_with_threads(self, arguments: list[str], timeout: float | None) -> Companion:
+        from starling._worker.threads import ThreadHost
+
+        self._threads = threads = ThreadHost(self._folder, self._preload)
+        try:
+            with threads.companion_socket as its:
+                arguments += ["--threads-fd", str(its.fileno())]
+                self._companion = Companion(arguments, timeout, self._environment, descriptors=[its.fileno()])
+        except BaseException:
+            threads.close()
+            raise
+        threads.start(self)
+        return self._companion
 
     def _first_jobs(self) -> tuple[str, int]:
         return _PREFIX, self._first_workers
@@ -194,7 +226,7 @@ class LocalCluster(Cluster):
 
     def _import_script(self) -> None:
         """Has the processes run the script's top level now. It may clear a folder that tasks are about to fill."""
-        if self._program.script is not None or self._preload.scripts:
+        if (self._program is not None and self._program.script is not None) or self._preload.scripts:
             self._companion.session.ask("start_processes")
 
     @awaitable
@@ -206,7 +238,11 @@ class LocalCluster(Cluster):
         timeout
             Accepted for Dask's sake, and has no effect.
         """
+        if self._threads is not None:
+            self._threads.close_workers()
         super().close()
+        if self._threads is not None:
+            self._threads.close()
         shutil.rmtree(self._folder, ignore_errors=True)
 
 

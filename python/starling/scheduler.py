@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import atexit
 import contextlib
 import functools
 import inspect
@@ -51,9 +50,9 @@ class Scheduler:
         import asyncio
 
         from starling import Variable, get_client
-        from starling._worker import slot
+        from starling._worker import slot, thread_context
 
-        if args or options or slot._slot is None:
+        if args or options or slot.current() is None:
             raise TypeError(
                 "a scheduler is not a Python object: use LocalCluster(n_workers=0), or `starling --role scheduler`"
             )
@@ -69,8 +68,9 @@ class Scheduler:
         with contextlib.suppress(TimeoutError):
             self._registered = self._stored.get(0)
         event_loop.run_on(self.loop, self._restore_plugins)
+        self._is_closed = False
         self.loop.add_callback(self._poll)
-        atexit.register(event_loop.run_on, self.loop, self._close)
+        thread_context.at_exit(functools.partial(event_loop.run_on, self.loop, self._close))
 
     def identity(self) -> dict[str, Any]:
         """As :meth:`Client.scheduler_info`."""
@@ -200,7 +200,7 @@ class Scheduler:
     async def _poll(self) -> None:
         import asyncio
 
-        while True:
+        while not self._is_closed:
             await asyncio.sleep(_POLL_SECONDS)
             # The cluster has no leader at the moment, or is ending.
             with contextlib.suppress(errors.StarlingError):
@@ -225,6 +225,7 @@ class Scheduler:
                 await self._call_hooks("remove_worker", scheduler=self, worker=worker, stimulus_id=stimulus)
 
     async def _close(self) -> None:
+        self._is_closed = True
         await self._call_hooks("before_close")
         await self._call_hooks("close")
 

@@ -24,7 +24,7 @@ def test_a_client_is_current_in_its_block_and_thread(client: Client) -> None:
             assert threads.submit(get_client).result() is default
             assert client.futures_of(dask.delayed(os.getpid)().persist())[0].client is client
         assert get_client() is dask.config.get("scheduler") is default
-        assert Client.current(allow_global=False) is default
+        assert Client.current() is default
 
 
 def test_the_client_of_a_task_is_its_default(client: Client) -> None:

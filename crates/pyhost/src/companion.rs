@@ -89,7 +89,7 @@ impl Companion {
 
 /// A copy of the open file with this number, which this process was started with.
 #[allow(unsafe_code)]
-fn inherited(descriptor: u16) -> std::io::Result<OwnedFd> {
+pub(crate) fn inherited(descriptor: u16) -> std::io::Result<OwnedFd> {
     // SAFETY: the number is used only to duplicate the file, which fails if nothing is open under it.
     unsafe { BorrowedFd::borrow_raw(descriptor.into()) }.try_clone_to_owned()
 }

@@ -76,10 +76,12 @@ pub(crate) enum Kind {
     Invoke = 40,
     /// Has a slot drop results that cannot be pickled.
     Unpin = 41,
+    /// Tells a thread the priority of the tasks that its next task submits.
+    Priority = 48,
 }
 
 impl Kind {
-    const ALL: [Kind; 32] = [
+    const ALL: [Kind; 33] = [
         Kind::Hello,
         Kind::Submit,
         Kind::Scatter,
@@ -112,6 +114,7 @@ impl Kind {
         Kind::Events,
         Kind::Invoke,
         Kind::Unpin,
+        Kind::Priority,
     ];
 
     fn of(byte: u8) -> Option<Kind> {

@@ -1,6 +1,6 @@
 //! The Python interpreter of a node: its version, and the command and environment of its processes.
 
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, mpsc};
@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use starling_core::spec::{Amount, Requirements, Resources};
 
+use crate::companion::inherited;
 use crate::error::HostError;
 use crate::frame::PROTOCOL;
+use crate::threads::ThreadHost;
 
 /// The longest time that an interpreter takes to start.
 pub(crate) const START_MAX: Duration = Duration::from_secs(120);
@@ -37,6 +39,8 @@ pub struct Interpreter {
     pub(crate) version: String,
     /// The scripts and modules that each process runs at its start.
     preload: Vec<String>,
+    /// The running program whose threads take the place of processes.
+    pub(crate) threads: Option<Arc<ThreadHost>>,
 }
 
 /// The interpreter beside this program, if a wheel has installed both.
@@ -49,7 +53,7 @@ pub fn beside_program() -> Option<PathBuf> {
 impl Interpreter {
     /// An interpreter of which the version is known, such as `3.11.7`.
     pub fn of_version(path: PathBuf, version: String) -> Interpreter {
-        Interpreter { path, version, preload: Vec::new() }
+        Interpreter { path, version, preload: Vec::new(), threads: None }
     }
 
     /// Starts the interpreter once, and asks the package for the versions.
@@ -80,6 +84,14 @@ impl Interpreter {
     #[must_use]
     pub fn with_preload(self, preload: Vec<String>) -> Interpreter {
         Interpreter { preload, ..self }
+    }
+
+    /// Runs tasks in threads of the program that has started this process, which listens on the socket with this number.
+    ///
+    /// # Errors
+    /// No file with this number is open.
+    pub fn in_threads(self, descriptor: u16) -> io::Result<Interpreter> {
+        Ok(Interpreter { threads: Some(Arc::new(ThreadHost::new(inherited(descriptor)?.into()))), ..self })
     }
 
     pub(crate) fn has_preload(&self) -> bool {

@@ -32,8 +32,10 @@ mod session;
 mod setup;
 mod slot;
 mod socket;
+mod stalls;
 mod state;
 mod task;
+mod threads;
 mod value;
 mod worker;
 

@@ -14,6 +14,7 @@ use crate::interpreter::Interpreter;
 use crate::plugins::sync::catch_up;
 use crate::process::Process;
 use crate::slot::Slot;
+use crate::threads::ThreadHost;
 use crate::worker::PythonWorker;
 use crate::{ending, memory};
 
@@ -70,6 +71,7 @@ impl AddedSlots {
         let Some(host) = HOST.get() else { return };
         host.of_node(node).iter().for_each(|process| process.retire());
         host.drop_retired();
+        host.interpreter.threads.iter().for_each(|threads| threads.end_worker(node));
     }
 }
 
@@ -115,6 +117,11 @@ pub(crate) enum Need {
 impl PythonHost {
     pub(crate) fn get() -> Result<&'static PythonHost, HostError> {
         HOST.get().ok_or(HostError::NoPython)
+    }
+
+    /// The program whose threads run the tasks, if these have no processes.
+    pub(crate) fn threads() -> Option<&'static ThreadHost> {
+        HOST.get()?.interpreter.threads.as_deref()
     }
 
     fn processes(&self) -> MutexGuard<'_, Processes> {

@@ -22,8 +22,10 @@ use crate::worker::PythonWorker;
 
 /// A process, which ends in order when this is dropped.
 pub(crate) struct Process {
-    /// `None` only while this is dropped.
+    /// `None` for a [thread](crate::threads), and while this is dropped.
     child: Mutex<Option<Child>>,
+    /// For a thread: true until its socket is closed.
+    thread_is_open: Option<AtomicBool>,
     pub(crate) id: u32,
     /// The node's end of the socket for tasks.
     socket: UnixStream,
@@ -41,7 +43,7 @@ pub(crate) struct Process {
     is_retired: AtomicBool,
     /// True while it runs a call of `client.run`, which may never end.
     is_called: AtomicBool,
-    pub(crate) setup: SetUpProgress,
+    pub(crate) setup: Arc<SetUpProgress>,
     pub(crate) memory: ProcessMemory,
     pub(crate) loans: Arc<Loans>,
     /// The results that cannot be pickled, and end with this process.
@@ -81,9 +83,20 @@ impl Lifeline {
 impl Process {
     /// The process of `child`, which leads a process group and ends with `socket`.
     pub(crate) fn new(child: Child, socket: UnixStream, worker: Arc<PythonWorker>) -> Process {
+        Process::of(child.id(), Some(child), socket, worker)
+    }
+
+    /// The thread that serves the other end of `socket`, in the program that has started this process.
+    pub(crate) fn of_thread(socket: UnixStream, worker: Arc<PythonWorker>) -> Process {
+        Process::of(std::os::unix::process::parent_id(), None, socket, worker)
+    }
+
+    fn of(id: u32, child: Option<Child>, socket: UnixStream, worker: Arc<PythonWorker>) -> Process {
         Process {
-            id: child.id(),
-            child: Mutex::new(Some(child)),
+            id,
+            thread_is_open: child.is_none().then(|| AtomicBool::new(true)),
+            setup: if child.is_none() { Arc::clone(&worker.setup_of_threads) } else { Arc::default() },
+            child: Mutex::new(child),
             socket,
             worker,
             last_task: AtomicU64::new(0),
@@ -92,7 +105,6 @@ impl Process {
             is_left: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             is_called: AtomicBool::new(false),
-            setup: SetUpProgress::default(),
             memory: ProcessMemory::default(),
             loans: Arc::default(),
             results: Arc::default(),
@@ -131,6 +143,10 @@ impl Process {
     /// Measures its memory in bytes, with that of its descendants and the segments that it has borrowed.
     pub(crate) fn measure_bytes(&self) -> u64 {
         tree_bytes(self.id) + self.loans.nbytes()
+    }
+
+    pub(crate) fn is_thread(&self) -> bool {
+        self.thread_is_open.is_some()
     }
 
     /// The number for a new task.
@@ -203,6 +219,9 @@ impl Process {
 
     /// False if the process has ended.
     pub(crate) fn is_alive(&self) -> bool {
+        if let Some(is_open) = &self.thread_is_open {
+            return is_open.load(Ordering::Acquire);
+        }
         self.child.lock().as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
@@ -219,13 +238,18 @@ impl Process {
 
     /// Tells the process to end in order, even if it runs a task.
     pub(crate) fn close(&self) {
-        // If this fails, the process has closed the socket.
-        let _ = self.socket.shutdown(Shutdown::Write);
+        self.thread_is_open.iter().for_each(|is_open| is_open.store(false, Ordering::Release));
+        // Nobody waits for a thread. If this fails, the process has closed the socket.
+        let _ = self.socket.shutdown(if self.is_thread() { Shutdown::Both } else { Shutdown::Write });
         self.signal(Signal::CONT);
     }
 
-    /// Kills the process and all of its tasks, with the processes that these have started.
+    /// Kills the process and all of its tasks, with the processes that these have started. A thread is only cut off.
     pub(crate) fn end(&self) -> io::Result<ExitStatus> {
+        if self.is_thread() {
+            self.close();
+            return Ok(ExitStatus::default());
+        }
         self.lifeline.lock().take();
         let mut child = self.child.lock();
         let child = child.as_mut().ok_or(io::ErrorKind::NotFound)?;

@@ -134,6 +134,8 @@ fn run(host: &PythonHost, node: &CurrentNode, call: SetUpCall, sets_up: bool) ->
     let worker = PythonWorker::of(node);
     let restarts = worker.setup.restarts();
     let mut slot = host.take(node, Need::AtOnce)?;
+    // Other threads see the effects of the call without repeating it.
+    let sets_up = sets_up && !slot.process().is_thread();
     let answer = match slot.outside(node, |slot| slot.set_up().and_then(|()| slot.run_call(&call)))? {
         Outcome::Returned(value) => {
             // Another call has ended meanwhile, which this process would run after this one, and all others before.

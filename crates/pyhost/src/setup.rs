@@ -61,6 +61,8 @@ pub(crate) struct SetUpProgress {
     seen: AtomicU64,
     /// The numbers of the calls that it has run, those of plugins with their teardown calls.
     done: Mutex<BTreeMap<u64, Option<PyValue>>>,
+    /// Held by the thread that runs calls, if several threads share this progress.
+    pub(crate) turn: Mutex<()>,
 }
 
 impl SetUpList {

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use starling_client::{Cluster, CurrentNode};
 use starling_core::ids::{Attempt, TaskId};
-use starling_runtime::executor::{TakesAhead, block_on, is_cancelled, pass_on, preparing, take_all_back};
+use starling_runtime::executor::{TakesAhead, block_on, current_task, is_cancelled, pass_on, preparing, take_all_back};
 use starling_runtime::os;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -96,6 +96,17 @@ impl Slot {
         own.set_read_timeout(Some(POLL_INTERVAL))?;
         let (written, closed) = (own.try_clone()?, own.try_clone()?);
         let (profiles, its_profiles) = ProfileSocket::pair()?;
+        let (outlet, incoming) =
+            (Arc::new(Mutex::new(FrameWriter::new(written))), Incoming::Direct(FrameReader::new(own)));
+        if let Some(threads) = &interpreter.threads {
+            let its = OwnedFd::from(its);
+            threads.start_thread(&its)?;
+            let process = Process::of_thread(closed, Arc::clone(worker)).profiled_by(profiles);
+            let mut slot = Slot::new(Arc::new(process), outlet, incoming);
+            slot.files.push((Kind::Profile, its_profiles));
+            slot.files_in_flight.extend(os::is_portable().then_some((Kind::Hello, its)));
+            return Ok(slot);
+        }
         let (lifeline, its_lifeline) = Lifeline::pair()?;
         let child = interpreter
             .command()
@@ -114,8 +125,7 @@ impl Slot {
             (Kind::Prefetch, memory),
             (Kind::Ahead, tickets),
         ];
-        let outlet = Arc::new(Mutex::new(FrameWriter::new(written)));
-        let mut slot = Slot::new(process, outlet, Incoming::Direct(FrameReader::new(own)));
+        let mut slot = Slot::new(process, outlet, incoming);
         (slot.ahead, slot.files) = (Some(Arc::new(ahead)), files);
         Ok(slot)
     }
@@ -143,7 +153,7 @@ impl Slot {
             return Ok(());
         }
         // Only a worker watches its memory, and frees spare segments.
-        if node.worker_info().is_some() && !os::is_portable() {
+        if node.worker_info().is_some() && !os::is_portable() && !self.process.is_thread() {
             let segment_bytes_max =
                 self.process.worker.memory.as_ref().map_or(u64::MAX, WorkerMemory::segment_bytes_max);
             files.extend(self.process.loans.start(Arc::clone(node.store().segments()), segment_bytes_max)?);
@@ -159,7 +169,7 @@ impl Slot {
             files.iter().try_for_each(|(kind, file)| writer.frame_with(*kind, file))
         });
         if os::is_portable() {
-            self.files_in_flight = files;
+            self.files_in_flight.extend(files);
         }
         match self.next() {
             Ok(frame) if frame.kind == Kind::Hello => {
@@ -226,6 +236,12 @@ impl Slot {
 
     /// Runs the set-up calls that the process has not seen. That does not count toward the time limit of a task.
     pub(crate) fn set_up(&mut self) -> Result<(), HostError> {
+        if self.process.worker.setup.is_seen(&self.process.setup) {
+            return Ok(());
+        }
+        // One thread of a worker runs the calls for all, and the others wait for it.
+        let shared = self.process.is_thread().then(|| Arc::clone(&self.process.setup));
+        let _turn = shared.as_ref().map(|progress| preparing(|| progress.turn.lock()));
         while let Some(call) = self.process.worker.setup.next_for(&self.process.setup) {
             // It has worked once. A call that makes a folder, say, need not work again.
             if let Outcome::Raised { message, .. } = preparing(|| self.run_call(&call))? {
@@ -248,7 +264,9 @@ impl Slot {
     pub(crate) fn run_call(&mut self, call: &SetUpCall) -> Result<Outcome, HostError> {
         let inputs: Vec<Arc<PyValue>> = call.inputs.iter().cloned().map(Arc::new).collect();
         let outcome = self.run(&call.call, &inputs, None)?;
+        // The program whose thread has made such a result takes it out itself.
         if let Outcome::Returned(value) = &outcome
+            && !self.process.is_thread()
             && let Some(reference) = Reference::of(value)
         {
             reference.release(self);
@@ -289,8 +307,14 @@ impl Slot {
     ) -> Result<Outcome, HostError> {
         let task = self.process.number_task();
         self.begin(task)?;
-        let written =
-            self.write(|writer| task_frames(call, inputs, |kind, body, value| writer.frame(kind, task, body, value)));
+        let written = self.write(|writer| {
+            if self.process.is_thread() {
+                // A thread submits through the program's client, which knows nothing of this task.
+                let priority = current_task().map_or(0, |current| current.user_priority.saturating_add(1));
+                writer.frame(Kind::Priority, task, &priority.to_le_bytes(), None)?;
+            }
+            task_frames(call, inputs, |kind, body, value| writer.frame(kind, task, body, value))
+        });
         if written.is_err() {
             return Err(self.ended()?);
         }
@@ -439,6 +463,7 @@ impl Slot {
         // The tasks that it waits for must not wait for its memory.
         self.process.memory.expect(0);
         match host {
+            _ if self.process.is_thread() => self.enter(TaskState::WaitsAlone),
             Some(host) if flags & KEEPS_PROCESS == 0 => {
                 self.enter(TaskState::Waits);
                 self.another().into_iter().for_each(|other| host.put_back(other));
@@ -458,7 +483,8 @@ impl Slot {
     fn next(&mut self) -> Result<Frame, HostError> {
         let began = Instant::now();
         loop {
-            if is_cancelled() {
+            // A thread cannot be stopped, so a cancelled task keeps its slot there until it returns, or until a restart.
+            if is_cancelled() && (!self.process.is_thread() || self.process.is_retired()) {
                 return Err(HostError::Cancelled);
             }
             let received = match &mut self.incoming {

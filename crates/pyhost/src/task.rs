@@ -145,8 +145,8 @@ fn run_in_slot(call: &PyValue, inputs: &[Arc<PyValue>], mut need: Need) -> Resul
     let host = PythonHost::get()?;
     let node = CurrentNode::get().ok_or(HostError::NoPython)?;
     let _place = host.enter()?;
-    // If the input is on another worker, Python raises the error that says so.
-    let pinned = Reference::among(inputs).filter(|reference| reference.node == node.node());
+    // If the input is on another worker, Python raises the error that says so. Threads share all inputs.
+    let pinned = Reference::among(inputs).filter(|it| it.node == node.node() && PythonHost::threads().is_none());
     if pinned.is_some() {
         catch_up(host, &node, &PythonWorker::of(&node))?;
     }

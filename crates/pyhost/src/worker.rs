@@ -15,7 +15,8 @@ use crate::events::WorkerLog;
 use crate::interpreter::{python_of, version_of};
 use crate::memory::WorkerMemory;
 use crate::plugins::sync::PluginSync;
-use crate::setup::SetUpList;
+use crate::pool::PythonHost;
+use crate::setup::{SetUpList, SetUpProgress};
 
 /// The largest number of a client's calls that run beside the worker's tasks. Further ones wait.
 const CALLS_MAX: usize = 8;
@@ -24,9 +25,11 @@ const CALLS_MAX: usize = 8;
 pub(crate) struct PythonWorker {
     pub(crate) node: NodeId,
     pub(crate) setup: SetUpList,
+    /// The part of that list that the worker has run, if its slots are threads.
+    pub(crate) setup_of_threads: Arc<SetUpProgress>,
     pub(crate) plugins: PluginSync,
     pub(crate) log: WorkerLog,
-    /// `None` without a memory limit.
+    /// `None` without a memory limit, or without processes.
     pub(crate) memory: Option<WorkerMemory>,
     /// Limits the calls that need no slot.
     pub(crate) calls: Semaphore,
@@ -38,6 +41,7 @@ impl PythonWorker {
         PythonWorker {
             node,
             setup: SetUpList::default(),
+            setup_of_threads: Arc::default(),
             plugins: PluginSync::default(),
             log: WorkerLog::default(),
             memory,
@@ -47,7 +51,10 @@ impl PythonWorker {
 
     /// That of this node.
     pub(crate) fn of(node: &CurrentNode) -> Arc<PythonWorker> {
-        node.extension(|| PythonWorker::new(node.node(), TaskProcessMemory::of(node.store(), node.memory())))
+        node.extension(|| {
+            let memory = PythonHost::threads().is_none().then(|| TaskProcessMemory::of(node.store(), node.memory()));
+            PythonWorker::new(node.node(), memory.flatten())
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import warnings
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -23,6 +24,19 @@ class ClientBase:
     _session: Session
     _is_async = False
     """True for a client that was made with `asynchronous=True`."""
+
+    @property
+    def _runs_in_threads(self) -> bool:
+        """True if the cluster is this program's, with `processes=False`."""
+        return self.cluster is not None and self.cluster._runs_in_threads
+
+    def _check_task_timeout(self, task_timeout: object) -> None:
+        if task_timeout is not None and self._runs_in_threads:
+            warnings.warn(
+                "task_timeout cannot stop a thread: with processes=False, the future fails with TaskTimeout, but its "
+                "function runs on",
+                stacklevel=3,
+            )
 
     @assignable_property
     def asynchronous(self) -> bool:

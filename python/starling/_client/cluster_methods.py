@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from typing import Any, Final
 
-from starling._client import addresses, dashboard, everywhere, versions
+from starling._client import addresses, dashboard, everywhere, stalls, versions
 from starling._client.assignable import assignable_property
 from starling._client.base import ClientBase
 from starling._client.event_loop import awaitable
@@ -118,7 +118,7 @@ class ClusterMethods(ClientBase):
         """
         if n_workers < 1:
             raise ValueError(f"n_workers is {n_workers}: give at least 1")
-        question = Question(self._session, "wait_for_workers", {"count": n_workers})
+        question = stalls.workers_question(self._session, n_workers, timeout)
         try:
             question.answer(deadline(timeout)())
         except BaseException:
@@ -149,7 +149,8 @@ class ClusterMethods(ClientBase):
         """
         names = (*versions.PACKAGES, *(packages or ()))
         own, call = versions.here(names), everywhere.pickle_call(versions.here, (names,), {})
-        workers = everywhere.results(self._session, everywhere.start(self._session, call, None))
+        tasks = everywhere.start(self._session, call, None)
+        workers = {address: versions.of_worker(task) for address, task in tasks.items()}
         for address, its in workers.items() if check else ():
             if difference := versions.differences(own, its):
                 raise VersionMismatch(versions.told(address, difference))

@@ -61,7 +61,12 @@ class Companion:
     """A running companion with its session."""
 
     def __init__(
-        self, arguments: Sequence[str], timeout: float | None, environment: dict[str, str], ticket: str | None = None
+        self,
+        arguments: Sequence[str],
+        timeout: float | None,
+        environment: dict[str, str],
+        ticket: str | None = None,
+        descriptors: Sequence[int] = (),
     ) -> None:
         global _has_started
         own, its = _os.stream_pair()
@@ -75,7 +80,7 @@ class Companion:
             # A session of its own keeps Ctrl-C in the terminal from ending it.
             self._process = subprocess.Popen(
                 command,
-                pass_fds=[its.fileno()],
+                pass_fds=[its.fileno(), *descriptors],
                 stdin=subprocess.PIPE if ticket else subprocess.DEVNULL,
                 start_new_session=True,
                 env={"STARLING_LOG": _LOG, **inherited, **environment},

@@ -5,21 +5,29 @@ from __future__ import annotations
 import os
 import sys
 import threading
+import warnings
 from typing import Any, Final
 
-from starling._client import addresses, versions
+from starling._client import addresses, stalls, versions
 from starling._client.companion import Companion
 from starling._protocol.call_format import StandIn
 
-_WITHOUT_EFFECT: Final = {"connection_limit", "deserializers", "extensions", "security", "serializers"}
-"""Options of Dask's client that no result depends on. Connections are always encrypted."""
+_OF_CLIENT: Final = {"connection_limit", "deserializers", "extensions", "security", "serializers"}
+"""Options of Dask's client that have no effect. Connections are always encrypted."""
+_LIKE_PICKLE: Final = {"cuda", "dask", "error", "msgpack", "pickle"}
+"""Dask's own serializers, which give the same values as pickle."""
 
 
 def cluster_options(options: dict[str, Any]) -> dict[str, Any]:
     """Those keyword arguments of a client that are for its cluster."""
     if options.get("security") not in (None, False, True):
         raise TypeError("Starling takes no certificates: leave out security, and give the cluster's secret_file")
-    return {name: value for name, value in options.items() if name not in _WITHOUT_EFFECT}
+    for name in ("serializers", "deserializers"):
+        if (given := options.get(name)) is not None and not {"pickle"} <= set(given) <= _LIKE_PICKLE:
+            warnings.warn(f"{name}={given!r} has no effect: all values are sent and loaded as pickles", stacklevel=3)
+    if options.get("extensions"):
+        warnings.warn("extensions has no effect: the client does not create them", stacklevel=3)
+    return {name: value for name, value in options.items() if name not in _OF_CLIENT}
 
 
 def configured_address() -> str | None:
@@ -55,4 +63,5 @@ def join(
         threading.Thread(
             target=versions.watch, args=(companion.session,), name="starling-versions", daemon=True
         ).start()
+        stalls.watch(companion.session)
     return companion

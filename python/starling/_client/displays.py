@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
-from starling._client import event_loop
+from starling._client import event_loop, plain_results
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -41,9 +41,8 @@ def future_html(future: Future) -> str:
     """The key and status, and the exception of a failed task. It neither waits nor fetches a result."""
     status = future.status
     parts = [_element("strong", "Future"), _element("code", future.key), _element("span", status)]
-    if status == "error":
-        with event_loop.blocking():
-            parts.append(_element("code", repr(future.exception())[:_ERROR_LENGTH_MAX]))
+    if status == "error" and (failure := future._task.failure):
+        parts.append(_element("code", repr(plain_results.exception(failure))[:_ERROR_LENGTH_MAX]))
     return " ".join(parts)
 
 

@@ -195,7 +195,8 @@ def _print(event: Event) -> None:
 
 def _warn(event: Event) -> None:
     call = event[1] if isinstance(event[1], dict) and "message" in event[1] else {"message": event[1]}
-    known = (getattr(sys.modules.get(module), name, None) for module, name in call.get("categories", ()))
+    # A lazy module would answer an attribute by an import.
+    known = (getattr(sys.modules.get(module), "__dict__", {}).get(name) for module, name in call.get("categories", ()))
     category = next((it for it in known if isinstance(it, type) and issubclass(it, Warning)), UserWarning)
     # The category's own constructor may take other arguments than a message.
     warnings.warn(category.__new__(category, str(call["message"])), stacklevel=1)

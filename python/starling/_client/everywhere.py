@@ -11,7 +11,7 @@ from typing import Any
 from starling import errors
 from starling._client import addresses, versions
 from starling._client.session import Failure, Session, Task
-from starling._protocol import call_format
+from starling._protocol import call_format, pinned_results, serialization
 from starling._protocol.call_format import PickledCall
 from starling.future import call_when_done
 
@@ -60,7 +60,10 @@ def results(session: Session, tasks: dict[str, Task], on_error: str = "raise") -
         error = task.failure.exception() if task.failure else None
         try:
             if error is None:
-                found[name] = task.fetch().load(session)
+                pieces = task.fetch().pieces(session)
+                found[name] = serialization.loads(pieces)
+                # A thread of this process has left a result here that cannot be pickled.
+                pinned_results.unpin_reference(pieces[0])
         except TypeError as unpicklable:
             error = unpicklable
         if error is not None and on_error == "raise":

@@ -6,6 +6,7 @@ import inspect
 import logging
 import math
 import time
+import warnings
 from collections.abc import Iterable
 from typing import Any
 
@@ -161,13 +162,15 @@ class LogMethods(PluginMethods):
         workers
             Names, hosts or addresses. The default is all workers.
         nanny
-            Accepted for Dask's sake, and has no effect.
+            Workers have no nannies, so true gives the same logs, with a warning.
 
         Examples
         --------
         >>> client.get_worker_logs(n=10)
         {'tcp://...': (...), 'tcp://...': (...)}
         """
+        if nanny:
+            warnings.warn("workers have no nannies: these are the logs of the workers", stacklevel=3)
         return node_logs.of_workers(self._session, workers, n)
 
     @awaitable

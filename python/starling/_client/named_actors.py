@@ -6,14 +6,17 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
-from starling._client.session import Task
-from starling.actor import Actor, submit_actor
+from starling._client import plain_results
+from starling._client.session import Failure, Task
+from starling.actor import Actor, ActorInfo, submit_actor
 from starling.datasets import ACTOR_PREFIX
 
 if TYPE_CHECKING:
     from starling.client import Client
 
 _NAME_BYTES_MAX: Final = 200
+SCHEDULER: Final = "starling.scheduler"
+"""The name of the actor that stands in for Dask's scheduler."""
 
 
 def start(client: Client, name: str, make: Callable[..., Any], args: Any, kwargs: Any, options: bytes) -> Actor | None:
@@ -25,12 +28,12 @@ def start(client: Client, name: str, make: Callable[..., Any], args: Any, kwargs
         client._session.ask("publish", name=_data_set(name), tasks=[task.number])
     except errors.StarlingError:
         if task.failure is not None:
-            raise task.failure.exception() from None
+            raise _exception(name, task.failure) from None
         if _task_of(client, name):
             return None
         raise
     try:
-        return _handle(client, task)
+        return _handle(client, name, task)
     except BaseException:
         stop(client, name)
         raise
@@ -39,7 +42,7 @@ def start(client: Client, name: str, make: Callable[..., Any], args: Any, kwargs
 def find(client: Client, name: str) -> Actor | None:
     """Waits until the actor runs. `None` if there is none. Raises the error of a restart that has failed."""
     task = _task_of(client, name)
-    return _handle(client, task) if task else None
+    return _handle(client, name, task) if task else None
 
 
 def stop(client: Client, name: str) -> bool:
@@ -58,8 +61,26 @@ def _task_of(client: Client, name: str) -> Task | None:
     return task if client._session.ask("data_set", name=data_set, tasks=[task.number]) == 1 else None
 
 
-def _handle(client: Client, task: Task) -> Actor:
+def _exception(name: str, failure: Failure) -> BaseException:
+    """That of the constructor, which is the user's own code unless the actor is ours."""
+    return plain_results.exception(failure) if name == SCHEDULER else failure.exception()
+
+
+def _handle(client: Client, name: str, task: Task) -> Actor:
     task.wait()
-    handle: Actor = task.fetch().load(client._session)
+    if task.failure is not None:
+        raise _exception(name, task.failure)
+    handle = Actor(ActorInfo(*plain_results.load(task, _resolve)))
     handle._client = client
     return handle
+
+
+def _resolve(module: str, name: str) -> Any:
+    """Has the pickle of a handle give the fields of its :class:`ActorInfo`."""
+    stand_ins = {
+        "Actor": lambda fields, source: fields,
+        "ActorInfo": type("Fields", (), {"__new__": lambda _, *fields: fields}),
+    }
+    if module != Actor.__module__ or name not in stand_ins:
+        raise LookupError(f"it names {module}.{name}")
+    return stand_ins[name]

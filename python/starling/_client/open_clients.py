@@ -61,6 +61,12 @@ def default() -> Client | None:
         return next(filter(is_open, reversed(_defaults)), of_slot)
 
 
+def connected_to(address: str) -> Client | None:
+    """An open client that was made with this address."""
+    with _lock:
+        return next((client for client in _clients if client._address == address and is_open(client)), None)
+
+
 @contextlib.contextmanager
 def as_current(client: Client) -> Iterator[None]:
     """Makes a client the current one of this context."""

@@ -7,11 +7,12 @@ import json
 import os
 import pickle
 import uuid
+import warnings
 from collections.abc import Callable, Iterable
 from typing import Any, Final, cast
 
 from starling import errors
-from starling._client import everywhere
+from starling._client import everywhere, plain_results
 from starling._client.base import ClientBase
 from starling._client.event_loop import awaitable
 from starling._client.events import Subscriptions
@@ -73,6 +74,9 @@ class PluginMethods(ClientBase):
             return cast(Any, self).register_scheduler_plugin(plugin, name=name, idempotent=idempotent)
         if not any(hasattr(plugin, method) for method in ("setup", "teardown", "transition")):
             raise TypeError(f"a {type(plugin).__qualname__} is not a plugin: derive it from WorkerPlugin")
+        if self._runs_in_threads and is_kind(plugin, "NannyPlugin"):
+            advice = "tasks run in this process, so set it up here, or leave out processes=False"
+            warnings.warn(f"{type(plugin).__name__} is a plugin for nannies, and does not run: {advice}", stacklevel=3)
         id = uuid.uuid4().hex
         name = name or getattr(plugin, "name", None) or f"{type(plugin).__name__}-{id}"
         if not isinstance(name, str):
@@ -107,13 +111,16 @@ class PluginMethods(ClientBase):
         plugin, name
             As for :meth:`register_plugin`.
         nanny
-            Accepted for Dask's sake, and has no effect.
+            The plugin's class decides that. The call warns if this says otherwise.
 
         Examples
         --------
         >>> client.register_worker_plugin(WorkerPlugin(), name="empty")
         {'tcp://...': {'status': 'OK'}, ...}
         """
+        if nanny is not None and nanny != is_kind(plugin, "NannyPlugin"):
+            advice = "derive the plugin from NannyPlugin or WorkerPlugin to choose"
+            warnings.warn(f"nanny={nanny} has no effect: {advice}", stacklevel=3)
         return self.register_plugin(plugin, name)
 
     @awaitable
@@ -220,7 +227,13 @@ class PluginMethods(ClientBase):
         outcomes: dict[str, Any] = {}
         workers = None
         for _ in range(_TRIES):
-            outcomes |= everywhere.results(session, everywhere.start(session, call, workers), "return")
+            tasks = everywhere.start(session, call, workers)
+            everywhere.keep(tasks)
+            for address, task in tasks.items():
+                try:
+                    outcomes[address] = plain_results.load(task)
+                except Exception as error:
+                    outcomes[address] = error
             if not (workers := [address for address, it in outcomes.items() if isinstance(it, errors.ProcessEnded)]):
                 break
         for outcome in outcomes.values():

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import urllib.parse
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from starling import errors
 from starling._client import event_loop, named_actors
@@ -13,8 +13,6 @@ from starling.scheduler import Scheduler, no_handler
 
 if TYPE_CHECKING:
     from starling.client import Client
-
-_NAME: Final = "starling.scheduler"
 
 
 def ensure(client: Client) -> Actor:
@@ -29,12 +27,12 @@ def ensure(client: Client) -> Actor:
 def find(client: Client) -> Actor | None:
     """The handle of the process, if there is one."""
     try:
-        return named_actors.find(client, _NAME)
+        return named_actors.find(client, named_actors.SCHEDULER)
     except (errors.ClusterLost, errors.VersionMismatch):
         raise
     except (errors.StarlingError, errors.FutureCancelledError):
         # The cluster has given it up, and the next one needs its name.
-        named_actors.stop(client, _NAME)
+        named_actors.stop(client, named_actors.SCHEDULER)
         return None
 
 
@@ -43,7 +41,7 @@ def _start(client: Client) -> Actor | None:
     with event_loop.blocking():
         host = urllib.parse.urlsplit(client.scheduler_info().get("address", "")).hostname
     options = _options(host, None, None, _PRIORITY_MAX, True, "scheduler")
-    return named_actors.start(client, _NAME, Scheduler, (), {}, options)
+    return named_actors.start(client, named_actors.SCHEDULER, Scheduler, (), {}, options)
 
 
 def start_handler(client: Client, name: str, /, **kwargs: Any) -> ActorFuture[Any]:

@@ -118,7 +118,8 @@ class StateMethods(ClientBase):
         >>> client.run_on_scheduler(lambda dask_scheduler: len(dask_scheduler.workers))
         2
         """
-        return scheduler_process.ensure(cast("Client", self))._run(function, args, kwargs, wait).result()
+        call = scheduler_process.ensure(cast("Client", self))._run(function, args, kwargs, wait)
+        return call.result() if wait else call._confirm()
 
     @awaitable
     def register_scheduler_plugin(self, plugin: Any, name: str | None = None, idempotent: bool | None = None) -> None:
@@ -144,7 +145,7 @@ class StateMethods(ClientBase):
             warnings.warn(f"{type(plugin).__name__}: {', '.join(unused)} will not be called: {advice}", stacklevel=3)
         is_idempotent = getattr(plugin, "idempotent", False) if idempotent is None else idempotent
         pickled, name = serialization.dumps_by_value(plugin), name or scheduler_plugin.name_of(plugin)
-        scheduler_process.ensure(cast("Client", self))._register(pickled, name, is_idempotent).result()
+        scheduler_process.ensure(cast("Client", self))._register(pickled, name, is_idempotent)._confirm()
 
     @awaitable
     def unregister_scheduler_plugin(self, name: str) -> None:
@@ -160,7 +161,7 @@ class StateMethods(ClientBase):
         >>> client.register_scheduler_plugin(SchedulerPlugin(), name="empty")
         >>> client.unregister_scheduler_plugin("empty")
         """
-        scheduler_process.ensure(cast("Client", self))._unregister(name).result()
+        scheduler_process.ensure(cast("Client", self))._unregister(name)._confirm()
 
 
 def _no_actor(name: str) -> KeyError:

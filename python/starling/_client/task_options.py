@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextvars
 import functools
 import json
 import math
@@ -11,6 +12,10 @@ from typing import Any, Final
 from starling.future import seconds
 
 _PRIORITY_MAX: Final = 2**31 - 1
+
+base_priority: Final = contextvars.ContextVar("base_priority", default=0)
+"""In a task that runs in a thread: what is added to the priorities of the tasks that it submits, so that they go before
+its siblings. For a task in a process, its node does that."""
 
 
 def _timeout_ms(task_timeout: float | str | None) -> int | None:
@@ -31,6 +36,8 @@ def _options(
 ) -> bytes:
     """The options of a task for the cluster, in JSON; nothing if all have their defaults. The cluster counts tasks by
     their labels."""
+    if base := base_priority.get():
+        priority = max(min((priority or 0) + base, _PRIORITY_MAX), -_PRIORITY_MAX)
     if workers is None and not (resources or retries or priority or allow_other_workers or any(others.values())):
         return _label_only(label) if label else b""
     named = [workers] if isinstance(workers, str) else list(workers or ())

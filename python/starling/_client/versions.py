@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from starling import errors
+from starling._client import plain_results
 from starling._client.session import PENDING, Question, Session, Task
 from starling._client.task_options import _PRIORITY_MAX, _options
 from starling._protocol import call_format, task_keys
@@ -34,6 +35,14 @@ def here(packages: tuple[str, ...] = PACKAGES) -> Versions:
     for name in packages:
         with contextlib.suppress(metadata.PackageNotFoundError):
             versions[name] = metadata.version(name)
+    return versions
+
+
+def of_worker(task: Task) -> Versions:
+    """Waits for a worker's result of :func:`here`."""
+    versions = plain_results.load(task)
+    if not isinstance(versions, dict) or not {*map(type, [*versions, *versions.values()])} <= {str, type(None)}:
+        raise errors.StarlingError("a worker's answer is refused, since it is not a dict of versions")
     return versions
 
 
@@ -82,10 +91,12 @@ def watch(session: Session) -> None:
             warnings.warn(message, errors.VersionMismatchWarning, stacklevel=1)
 
     def compare(worker: str, task: Task) -> None:
-        # The worker may have left.
-        with contextlib.suppress(errors.StarlingError, errors.FutureCancelledError):
-            difference = differences(here(), task.fetch().load(session))
-            warn(difference, told(worker, difference))
+        try:
+            difference = differences(here(), of_worker(task))
+        except Exception:
+            # The worker may have left. If it is faulty, the user's own tasks will show that.
+            return
+        warn(difference, told(worker, difference))
 
     while not session.is_over:
         with contextlib.suppress(errors.StarlingError):

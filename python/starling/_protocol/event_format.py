@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import binascii
+import logging
 import numbers
 import pickle
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
+
+from starling._protocol import plain_pickles
 
 _BATCH: Final = "starling.python"
 _MESSAGE_BYTES_MAX: Final = 48_000
@@ -34,9 +37,15 @@ def encode(message: Any) -> str:
 
 def decode(event: Any) -> list[Any]:
     """The messages in an event. One that a program in Rust has logged is a message itself."""
-    if isinstance(event, dict) and _BATCH in event:
-        return [pickle.loads(binascii.a2b_base64(message)) for message in event[_BATCH]]
-    return [event]
+    if not isinstance(event, dict) or not isinstance(event.get(_BATCH), list):
+        return [event]
+    messages = []
+    for encoded in event[_BATCH]:
+        try:
+            messages.append(plain_pickles.loads(binascii.a2b_base64(encoded)))
+        except (TypeError, ValueError) as error:
+            logging.getLogger("starling.client").warning("an event is dropped: %s", error)
+    return messages
 
 
 def plain(value: Any) -> Any:

@@ -9,11 +9,14 @@ import os
 import pickle
 from typing import Any, Final
 
+from starling._protocol.wire import Buffer
+
 _ID_BYTES: Final = 16
 _SUFFIX: Final = b"pinned"
 _REASON_MAX: Final = 1024
 
-_results: dict[bytes, Any] = {}
+_results: dict[bytes, tuple[str, Any]] = {}
+"""By id, each with the id of its node."""
 
 
 class UnpicklableResultError(TypeError):
@@ -31,7 +34,7 @@ class _Reference:
 def pin(result: Any, reason: str, node: str) -> bytes:
     """Keeps a result on the node with this id, and returns its reference. `reason` says why it has no pickle."""
     id = os.urandom(_ID_BYTES)
-    _results[id] = result
+    _results[id] = node, result
     return pickle.dumps(_Reference(id, reason[:_REASON_MAX]), 5) + bytes.fromhex(node) + id + _SUFFIX
 
 
@@ -41,6 +44,17 @@ def unpin(ids: bytes) -> None:
         _results.pop(ids[at : at + _ID_BYTES], None)
 
 
+def unpin_all(node: str) -> None:
+    """Drops the results of a node that has ended."""
+    unpin(b"".join(id for id, (its, _) in list(_results.items()) if its == node))
+
+
+def unpin_reference(piece: Buffer) -> None:
+    """Drops the result that this first piece of a value refers to, if it is a reference."""
+    if piece[-len(_SUFFIX) :] == _SUFFIX:
+        unpin(bytes(piece[-len(_SUFFIX) - _ID_BYTES : -len(_SUFFIX)]))
+
+
 def _resolve(id: bytes, reason: str) -> Any:
     """Called by pickles: the result itself."""
     if id not in _results:
@@ -48,4 +62,4 @@ def _resolve(id: bytes, reason: str) -> Any:
             f"{reason}. Only tasks in its own process can use it: pass its future to a task that may run on its "
             "worker, and return such values from one task if another needs several of them"
         )
-    return _results[id]
+    return _results[id][1]

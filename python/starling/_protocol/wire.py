@@ -56,6 +56,7 @@ ALLOCATOR: Final = 28
 LOANS: Final = 29
 EVENTS: Final = 32
 UNPIN: Final = 41
+PRIORITY: Final = 48
 # From a client to its host, and from a node to the process of an actor.
 INVOKE: Final = 40
 # From a slot to its node.
@@ -105,7 +106,7 @@ _RELEASE_INTERVAL: Final = 0.002
 _ATOMIC_BYTES_MAX: Final = 2048
 """A Unix socket takes up to so many bytes whole or not at all, even with the smallest buffer."""
 _DESCRIPTORS_SPACE: Final = socket.CMSG_SPACE(16 * 4)
-_WITHOUT_WAITING: Final = int(socket.MSG_DONTWAIT)
+_WITHOUT_WAITING: Final = int(socket.MSG_DONTWAIT) | _os.SEND_FLAGS
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 _Share: TypeAlias = Callable[[Sequence[Buffer]], tuple[Sequence[int], int]]
@@ -230,7 +231,7 @@ class Connection:
             self._queue.append((frame, descriptor))
             return self.flush()
         with self._writing:
-            self._socket.sendall(frame)
+            self._socket.sendall(frame, _os.SEND_FLAGS)
 
     def flush(self) -> None:
         """Writes the queue on this thread."""
@@ -245,7 +246,7 @@ class Connection:
                     self._queued_bytes -= _DESCRIPTOR_BYTES
                 else:
                     data = self._joined(data) if self._queue else data
-                    self._socket.sendall(data)
+                    self._socket.sendall(data, _os.SEND_FLAGS)
                 self._queued_bytes -= len(data)
             # Threads that count at the same time may miscount.
             self._queued_bytes = 0
@@ -266,11 +267,11 @@ class Connection:
                 time.sleep(0.001)
         finally:
             os.close(descriptor)
-        self._socket.sendall(memoryview(data)[sent:])
+        self._socket.sendall(memoryview(data)[sent:], _os.SEND_FLAGS)
 
     def _try_to_send(self, data: bytes, rights: tuple[int, int, array.array[int]]) -> int | None:
         try:
-            return self._socket.sendmsg([data], [rights])
+            return self._socket.sendmsg([data], [rights], _os.SEND_FLAGS)
         except OSError as error:
             if error.errno in _os.NO_ROOM_FOR_DESCRIPTOR:
                 return None

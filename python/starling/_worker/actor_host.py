@@ -1,4 +1,4 @@
-"""Runs the calls of the actor that this process hosts.
+"""Runs the calls of the actor that a slot hosts.
 
 One thread runs the constructor and then the plain methods, in order. Coroutines and reads of attributes run beside it,
 on the client's event loop.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import concurrent.futures
 import contextlib
+import contextvars
 import functools
 import inspect
 import queue
@@ -21,7 +22,7 @@ from starling import actor
 from starling._client import event_loop
 from starling._protocol import serialization, wire
 from starling._protocol.wire import Buffer, Connection, Frame, Value
-from starling._worker import slot
+from starling._worker import slot, thread_context
 
 
 class ActorHost:
@@ -30,10 +31,13 @@ class ActorHost:
     def __init__(self, name: str, make: Callable[[], Any], connection: Connection) -> None:
         self._connection = connection
         # The callers' windows bound this queue.
-        self._calls: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
+        self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         made: concurrent.futures.Future[Any] = concurrent.futures.Future()
-        threading.Thread(target=self._serve, args=([make], made), name="starling-actor", daemon=True).start()
-        self._object = actor.hosted[name] = made.result()
+        arguments = (self._serve, [make], made)
+        threading.Thread(
+            target=contextvars.copy_context().run, args=arguments, name="starling-actor", daemon=True
+        ).start()
+        self._object = actor.hosted[actor.hosted_key(name)] = made.result()
         kind = type(self._object)
         members = {name: getattr(kind, name, None) for name in dir(kind) if not name.startswith("__")}
         self._coroutines = {name for name, member in members.items() if inspect.iscoroutinefunction(member)}
@@ -47,8 +51,17 @@ class ActorHost:
             made.set_result(constructor.pop()())
         except BaseException as error:
             return made.set_exception(error)
-        while True:
-            self._calls.get()()
+        while call := self._calls.get():
+            call()
+            del call
+
+    def close(self) -> None:
+        """Drops the actor of a thread. The calls that have not begun do not run."""
+        del actor.hosted[actor.hosted_key(self.info.name)]
+        with contextlib.suppress(queue.Empty):
+            while True:
+                self._calls.get_nowait()
+        self._calls.put(None)
 
     def take(self, frame: Frame) -> None:
         """Begins an INVOKE, on the thread that reads. Its pieces are a name, and for a method its arguments."""
@@ -85,9 +98,16 @@ class ActorHost:
 
 
 def start(name: str, make: Callable[[], Any]) -> actor.ActorInfo:
-    """Makes this process that of an actor."""
-    assert slot._slot is not None
-    # A client has a thread that reads all the time, so that calls can overlap.
-    host = ActorHost(name, make, slot._slot.client()._session._connection)
-    slot._slot.invoke = host.take
+    """Makes this slot that of an actor."""
+    own = slot.current()
+    assert own is not None
+    # The connection of a client is read all the time, so that calls can overlap.
+    own.client()
+    own._connection.start_writer()
+    host = ActorHost(name, make, own._connection)
+    own.invoke = host.take
+    if (thread := thread_context.slot.get()) is not None:
+        thread.exits.callback(host.close)
+        # The two would keep each other, and the actor's object, until the garbage collector runs.
+        thread.exits.callback(setattr, own, "invoke", None)
     return host.info

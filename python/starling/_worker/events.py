@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from starling import _os
 from starling._protocol import event_format
+from starling._worker import thread_context
 
 _TIMEOUT_MS: Final = 10_000
 """The longest wait for a cluster that takes no events."""
@@ -45,13 +46,24 @@ class EventSocket:
         return self._socket is not None
 
     def open(self, descriptor: int) -> None:
+        """As :meth:`attach`, in a process for tasks."""
+        self.attach(descriptor)
+        keep_worker_logs(True)
+        logging.getLogger("distributed.worker").setLevel(logging.INFO)
+
+    def attach(self, descriptor: int) -> None:
         """Takes the node's socket, which does not block."""
         os.set_inheritable(descriptor, False)
         self._socket = socket.socket(fileno=descriptor)
         self._socket.setblocking(False)
-        for logger in map(logging.getLogger, _LOGGERS):
-            logger.addHandler(_LogHandler())
-        logging.getLogger("distributed.worker").setLevel(logging.INFO)
+
+    def close(self) -> None:
+        """Delivers what was sent. Later messages are dropped."""
+        if self.needs_flush:
+            self.flush()
+        own, self._socket = self._socket, None
+        if own is not None:
+            own.close()
 
     def log_event(self, topic: str | Iterable[str], message: Any) -> None:
         """Logs a message under one topic or several."""
@@ -72,8 +84,8 @@ class EventSocket:
                 self.log_line("WARNING", f"{dropped} events were dropped while the cluster accepted none")
             self.needs_flush, number = False, next(self._flush_numbers)
             self._write({"flush": number})
-            while self._socket is not None and self._wait(self._socket, select.POLLIN):
-                answer, self._is_stalled = self._socket.recv(8), False
+            while (own := self._socket) is not None and self._wait(own, select.POLLIN):
+                answer, self._is_stalled = own.recv(8), False
                 if not answer or int.from_bytes(answer, "little") == number:
                     break
             self.needs_flush |= self._dropped > 0
@@ -86,12 +98,12 @@ class EventSocket:
     def _write(self, message: dict[str, Any]) -> bool:
         packet = json.dumps(message).encode()
         waited_ms = 0
-        while self._socket is not None:
+        while (own := self._socket) is not None:
             try:
-                self._socket.send(packet, _os.SEND_FLAGS)
+                own.send(packet, _os.SEND_FLAGS)
                 return True
             except BlockingIOError:
-                if not self._wait(self._socket, select.POLLOUT):
+                if not self._wait(own, select.POLLOUT):
                     break
             except OSError as error:
                 # With any other error, the node has ended.
@@ -113,7 +125,8 @@ class EventSocket:
 class _LogHandler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         try:
-            to_node.log_line(record.levelname, f"{record.name}: {self.format(record)}")
+            if (events := current()).is_open:
+                events.log_line(record.levelname, f"{record.name}: {self.format(record)}")
         except Exception:
             self.handleError(record)
         # Without this handler, `logging` would have printed the record.
@@ -122,3 +135,26 @@ class _LogHandler(logging.Handler):
 
 
 to_node: Final = EventSocket()
+"""That of a process for tasks."""
+_log_handler: Final = _LogHandler()
+
+
+def current(worker_id: str | None = None) -> EventSocket:
+    """The socket of the worker with this id, or of the one for which this code runs."""
+    worker = thread_context.worker.get() if worker_id is None else thread_context.workers.get(worker_id)
+    return to_node if worker is None else worker.events
+
+
+def keep_worker_logs(are_kept: bool) -> None:
+    """Begins or ends copying the records of the workers' loggers to their logs."""
+    for logger in map(logging.getLogger, _LOGGERS):
+        if are_kept or to_node.is_open:
+            logger.addHandler(_log_handler)
+        else:
+            logger.removeHandler(_log_handler)
+
+
+def refuse(descriptor: int) -> None:
+    """Closes a socket that is not needed. In the portable form, only an empty packet tells the node so."""
+    with socket.socket(fileno=descriptor) as unused, contextlib.suppress(OSError):
+        unused.send(b"", _os.SEND_FLAGS)

@@ -9,7 +9,7 @@ import warnings
 from typing import Any, TextIO
 
 from starling._protocol.event_format import TEXT_CHARACTERS_MAX, shorten
-from starling._worker.events import to_node
+from starling._worker import events
 
 
 def print(
@@ -33,7 +33,7 @@ def print(
     >>> starling.print("loading", "Monday")
     loading Monday
     """
-    if to_node.is_open:
+    if (to_node := events.current()).is_open:
         if file not in (None, sys.stdout, sys.stderr):
             raise TypeError(f"clients cannot print to {file!r}: give sys.stdout or sys.stderr")
         builtins.print(*args, sep=sep, end=end, file=(printed := io.StringIO()))
@@ -59,7 +59,7 @@ def warn(
     --------
     >>> client.submit(lambda: warn("Monday has gaps")).result()
     """
-    if to_node.is_open:
+    if (to_node := events.current()).is_open:
         kind = type(message) if isinstance(message, Warning) else category or UserWarning
         categories = [(base.__module__, base.__name__) for base in kind.__mro__ if issubclass(base, Warning)]
         to_node.log_event("warn", {"message": shorten(str(message)), "categories": categories})

@@ -37,29 +37,31 @@ Stacks: TypeAlias = Counter[tuple[str, tuple[str, ...]]]
 """The samples of each function with each stack, whose outermost frame is the first."""
 
 
-def start(asking: socket.socket, called: Called) -> None:
-    """Has a thread answer what comes over this socket."""
-    arguments = (Connection(asking), called)
+def start(asking: socket.socket, called: Called, thread: int | None = None) -> None:
+    """Has a thread answer what comes over this socket, about all tasks or about that of one `thread`."""
+    asking.setblocking(True)
+    arguments = (asking, called, thread)
     threading.Thread(target=_answer, args=arguments, name="starling-profile", daemon=True).start()
 
 
-def _answer(connection: Connection, called: Called) -> None:
-    # The socket fails only when the node has ended, and then this process ends, too.
-    with contextlib.suppress(OSError):
+def _answer(asking: socket.socket, called: Called, thread: int | None) -> None:
+    connection = Connection(asking)
+    # The socket fails only when the slot has ended.
+    with asking, contextlib.suppress(OSError):
         while frames := connection.receive():
             for frame in frames:
                 (milliseconds,) = struct.unpack("<I", frame.body)
-                stacks = sample(called, milliseconds / 1000)
+                stacks = sample(called, milliseconds / 1000, thread)
                 connection.put(wire.PROFILE, frame.number, json.dumps(_table(stacks)).encode())
                 connection.flush()
 
 
-def sample(called: Called, seconds: float) -> Stacks:
-    """Samples the threads in `called` for some seconds."""
+def sample(called: Called, seconds: float, only: int | None = None) -> Stacks:
+    """Samples the threads in `called`, or `only` one of them, for some seconds."""
     stacks: Stacks = Counter()
     ends = time.monotonic() + seconds
     while time.monotonic() < ends:
-        _look(called, stacks)
+        _look({thread: it for thread, it in list(called.items()) if only in (None, thread)}, stacks)
         time.sleep(_EVERY)
     return stacks
 
@@ -67,7 +69,7 @@ def sample(called: Called, seconds: float) -> Stacks:
 def _look(called: Called, stacks: Stacks) -> None:
     # No frame may outlive this function, since it would keep the values of its task in memory.
     frames = sys._current_frames()
-    for thread, function in list(called.items()):
+    for thread, function in called.items():
         name = call_format.name_of(function)
         stack = (name, _names(frames.get(thread)))
         if len(stacks) >= _STACKS_MAX and stack not in stacks:

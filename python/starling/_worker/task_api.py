@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 import contextlib
+import contextvars
 import functools
 import threading
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, Final
 
 from starling._client.session import Task
+from starling._protocol import wire
+from starling._worker import slot
 from starling.client import Client, get_client
 from starling.future import futures_of
+
+_SECEDE_AFTER_SECONDS: Final = 1.0
+"""The time for which a task in :func:`worker_client` keeps its slot. If each gave it up at once, all queued tasks would
+begin before the first one had submitted anything."""
 
 
 class _Place(threading.local):
@@ -37,7 +44,7 @@ def secede() -> None:
     >>> client.submit(pause).result()
     """
     before_waiting = get_client()._session.before_waiting
-    if before_waiting is None:
+    if before_waiting is None or slot.current() is None:
         raise ValueError("no task runs here: call secede in a task")
     rejoin()
     _place.take_back = before_waiting(0)
@@ -68,8 +75,11 @@ def worker_client(timeout: float | None = None, separate_thread: bool = True) ->
 
     Parameters
     ----------
-    timeout, separate_thread
-        Accepted for Dask's sake, and have no effect.
+    timeout
+        Accepted for Dask's sake, and has no effect: the client needs no new connection.
+    separate_thread
+        True to free the task's slot once the block has taken a second, so that the task may poll its futures. A task
+        that waits for futures frees its slot in any case.
 
     Examples
     --------
@@ -79,7 +89,25 @@ def worker_client(timeout: float | None = None, separate_thread: bool = True) ->
     >>> client.submit(total, [-1, -2]).result()
     3
     """
-    yield get_client()
+    client = get_client()
+    before_waiting = client._session.before_waiting
+    if before_waiting is None or not separate_thread:
+        yield client
+        return
+    has_ended = threading.Event()
+
+    def free_slot() -> None:
+        if not has_ended.wait(_SECEDE_AFTER_SECONDS):
+            with client._session.waiting(wire.NOT_FOR_TASKS | wire.KEEPS_PROCESS):
+                has_ended.wait()
+
+    helper = threading.Thread(target=contextvars.copy_context().run, args=(free_slot,), daemon=True)
+    helper.start()
+    try:
+        yield client
+    finally:
+        has_ended.set()
+        helper.join()
 
 
 def fire_and_forget(futures: Any) -> None:

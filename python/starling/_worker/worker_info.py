@@ -12,7 +12,7 @@ from typing import Any, ClassVar
 from starling._client import addresses, event_loop
 from starling._client.scheduler_proxy import SchedulerProxy
 from starling._distributed.refused import REFUSED_OF_WORKER, no_attribute
-from starling._worker.events import to_node
+from starling._worker import events, thread_context
 from starling.client import Client, get_client
 from starling.local_cluster import LOCAL_DIRECTORY
 from starling.plugins import _host as plugin_host
@@ -22,7 +22,7 @@ class Worker:
     """The worker that runs a task, as :func:`starling.get_worker` returns it.
 
     It has `name`, `address`, `id`, `nthreads`, `total_resources` and `memory_limit`, the last three also where Dask has
-    them: in `state` and `memory_manager`. Each process of the worker has an object of its own.
+    them: in `state` and `memory_manager`. Each process of the worker has one object for all its threads.
 
     Examples
     --------
@@ -32,7 +32,7 @@ class Worker:
     """
 
     _instances: ClassVar[weakref.WeakSet[Worker]] = weakref.WeakSet()
-    """Not empty in a process for tasks. fsspec and others look here to see where they run."""
+    """Not empty in a process that runs tasks. fsspec and others look here to see where they run."""
     status = "running"
 
     def __init__(self, hello: dict[str, Any]) -> None:
@@ -45,7 +45,10 @@ class Worker:
         self.total_resources: dict[str, float] = hello.get("resources", {})
         self.memory_limit: int | None = hello.get("memory_limit") or None
         self.state = types.SimpleNamespace(
-            address=self.address, nthreads=self.nthreads, total_resources=self.total_resources, tasks=plugin_host.tasks
+            address=self.address,
+            nthreads=self.nthreads,
+            total_resources=self.total_resources,
+            tasks=plugin_host.state_of(self.id).tasks,
         )
         self.memory_manager = types.SimpleNamespace(memory_limit=self.memory_limit)
         self._instances.add(self)
@@ -78,7 +81,8 @@ class Worker:
     @property
     def local_directory(self) -> str:
         """A folder that only this worker's tasks use. It is made when one of them first asks for it."""
-        above = os.environ.get(LOCAL_DIRECTORY) or tempfile.gettempdir()
+        of_threads = thread_context.workers.get(self.id)
+        above = of_threads.host.folder if of_threads else os.environ.get(LOCAL_DIRECTORY) or tempfile.gettempdir()
         folder = os.path.join(above, f"starling-worker-{self.id}")
         os.makedirs(folder, mode=0o700, exist_ok=True)
         if os.lstat(folder).st_uid != os.getuid():
@@ -88,7 +92,7 @@ class Worker:
     @property
     def plugins(self) -> dict[str, Any]:
         """This process's copies of the registered plugins, by name."""
-        return plugin_host.plugins
+        return plugin_host.state_of(self.id).plugins
 
     def log_event(self, topic: str | Iterable[str], msg: Any) -> None:
         """Adds an event to a topic, from any thread.
@@ -98,7 +102,7 @@ class Worker:
         topic, msg
             As for :meth:`Client.log_event`. A dict gets the worker's address under `worker`.
         """
-        to_node.log_event(topic, {**msg, "worker": self.address} if isinstance(msg, dict) else msg)
+        events.current(self.id).log_event(topic, {**msg, "worker": self.address} if isinstance(msg, dict) else msg)
 
     def __getattr__(self, name: str) -> Any:
         raise no_attribute("Worker", name, REFUSED_OF_WORKER)

@@ -10,6 +10,7 @@ import inspect
 import json
 import logging
 import os
+import threading
 import types
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
@@ -18,16 +19,13 @@ from starling._client import event_loop
 from starling._protocol import serialization
 from starling._protocol.task_keys import TaskKeys
 from starling._protocol.wire import Buffer
+from starling._worker import thread_context
 from starling.plugins.base import Nanny, is_kind, observes_tasks
 
 _logger: Final = logging.getLogger("starling.worker")
 
-plugins: Final[dict[str, Any]] = {}
-"""The plugins that are set up, by name."""
 observers: Final[list[Any]] = []
-"""Those of them that have a `transition`."""
-tasks: Final[dict[Any, types.SimpleNamespace]] = {}
-"""The running tasks that these observe, by key."""
+"""The plugins in this process that have a `transition`."""
 
 
 @dataclasses.dataclass
@@ -41,54 +39,76 @@ class _Registration:
     numbered_steps: int = 0
 
 
-_registrations: Final[dict[str, _Registration]] = {}
-"""By id."""
-_current: _Registration | None = None
-"""The one whose `setup` or `teardown` runs, or has run last."""
+class PluginState:
+    """The plugins that one worker has in this process."""
+
+    def __init__(self) -> None:
+        self.plugins: dict[str, Any] = {}
+        """The plugins that are set up, by name."""
+        self.observers: list[Any] = []
+        """Those of them that have a `transition`."""
+        self.tasks: dict[Any, types.SimpleNamespace] = {}
+        """The running tasks that these observe, by key."""
+        self.registrations: dict[str, _Registration] = {}
+        """By id."""
+        self.current: _Registration | None = None
+        """The one whose `setup` or `teardown` runs, or has run last."""
+
+
+_of_process: Final = PluginState()
+_observers_lock: Final = threading.Lock()
+
+
+def state_of(worker_id: str | None = None) -> PluginState:
+    """That of the worker with this id, or of the one for which this code runs."""
+    worker = thread_context.worker.get() if worker_id is None else thread_context.workers.get(worker_id)
+    return _of_process if worker is None else worker.plugins
 
 
 def install(name: str, id: str, pieces: Sequence[Buffer], dask_worker: Any) -> None:
     """Sets a plugin up. Then tries those again that lacked a module, which this one may have brought."""
-    atexit.unregister(_tear_all_down)
-    atexit.register(_tear_all_down)
-    _registrations[id] = _Registration(name, id, dask_worker, pieces)
-    has_succeeded = _set_up(_registrations[id])
+    if (state := state_of()) is _of_process:
+        atexit.unregister(tear_all_down)
+        atexit.register(tear_all_down)
+    state.registrations[id] = _Registration(name, id, dask_worker, pieces)
+    has_succeeded = _set_up(state.registrations[id])
     while has_succeeded:
-        has_succeeded = any(_set_up(it) for it in _registrations.values() if isinstance(it.error, ImportError))
+        has_succeeded = any(_set_up(it) for it in state.registrations.values() if isinstance(it.error, ImportError))
 
 
 def uninstall(id: str) -> None:
     """Tears a plugin down, if it was set up."""
-    global _current
-    _current = _registrations.pop(id, None)
-    if _current is None or _current.name not in plugins:
+    state = state_of()
+    registration = state.current = state.registrations.pop(id, None)
+    if registration is None or registration.name not in state.plugins:
         return
-    plugin = plugins.pop(_current.name)
+    plugin = state.plugins.pop(registration.name)
     _update_observers()
     try:
-        _call(plugin, "teardown", _current.worker)
+        _call(plugin, "teardown", registration.worker)
     except Exception as error:
-        _current.error = error
-        _logger.exception("the teardown of the plugin %r has failed", _current.name)
+        registration.error = error
+        _logger.exception("the teardown of the plugin %r has failed", registration.name)
 
 
 def check(id: str) -> bool:
     """Raises the exception of a plugin's `setup`, or of the `teardown` that has just run. Returns false if this
     process does not have the plugin."""
-    registration = _registrations.get(id, _current)
+    state = state_of()
+    registration = state.registrations.get(id, state.current)
     if registration is not None and registration.id == id and registration.error is not None:
         raise registration.error
-    return id in _registrations
+    return id in state.registrations
 
 
 def _set_up(registration: _Registration) -> bool:
-    global _current
-    _current, registration.numbered_steps = registration, 0
+    state = state_of()
+    state.current, registration.numbered_steps = registration, 0
     try:
-        plugin = plugins[registration.name] = serialization.loads(registration.pieces)
+        plugin = state.plugins[registration.name] = serialization.loads(registration.pieces)
         _call(plugin, "setup", registration.worker)
     except (Exception, SystemExit) as error:
-        plugins.pop(registration.name, None)
+        state.plugins.pop(registration.name, None)
         if registration.error is None:
             _logger.exception("the setup of the plugin %r has failed", registration.name)
         registration.error = error if isinstance(error, Exception) else RuntimeError(f"the setup raised {error!r}")
@@ -108,22 +128,29 @@ def _call(plugin: Any, method_name: str, worker: Any) -> None:
         wait_for(method(nanny))
         return {name: str(value) for name, value in nanny.env.items()}
 
-    if is_kind(plugin, "NannyPlugin"):
-        os.environ.update(once_per_worker(method_name, call_with_nanny))
-    else:
+    if not is_kind(plugin, "NannyPlugin"):
         wait_for(method(worker))
+    elif thread_context.worker.get() is None:
+        # As in Dask, a worker of threads has no nanny. The environment there is the program's.
+        os.environ.update(once_per_worker(method_name, call_with_nanny))
 
 
-def _tear_all_down() -> None:
-    for registration in reversed(list(_registrations.values())):
+def tear_all_down() -> None:
+    """Tears the plugins down at the end of the current worker, or of one of its processes."""
+    state = state_of()
+    for registration in reversed(list(state.registrations.values())):
         # The worker's other processes still need what a nanny's plugin has made.
-        if not is_kind(plugins.get(registration.name), "NannyPlugin"):
+        if not is_kind(state.plugins.get(registration.name), "NannyPlugin"):
             uninstall(registration.id)
 
 
 def _update_observers() -> None:
-    observers[:] = filter(observes_tasks, plugins.values())
-    TaskKeys.are_sent = bool(observers)
+    state = state_of()
+    state.observers = list(filter(observes_tasks, state.plugins.values()))
+    with _observers_lock:
+        states = [_of_process, *(worker.plugins for worker in list(thread_context.workers.values()))]
+        observers[:] = [observer for each in states for observer in each.observers]
+    TaskKeys.are_sent = bool(_of_process.observers)
 
 
 def wait_for(result: Any) -> None:
@@ -134,18 +161,18 @@ def wait_for(result: Any) -> None:
 
 def number_step(step: str) -> str:
     """A name for a step that a plugin may take several times. It is the same in each process."""
-    if _current is None:
+    if (current := state_of().current) is None:
         return step
-    _current.numbered_steps += 1
-    return f"{step}-{_current.numbered_steps}"
+    current.numbered_steps += 1
+    return f"{step}-{current.numbered_steps}"
 
 
 def once_per_worker(step: str, action: Callable[[], Any]) -> Any:
     """Runs a step of the current plugin, unless another process of the worker has. Its result is kept as JSON."""
-    if _current is None:
+    if (current := state_of().current) is None:
         return action()
     # A node that is started again may have the same folder.
-    folder = os.path.join(_current.worker.local_directory, ".plugins", f"{os.getppid()}-{_current.id}")
+    folder = os.path.join(current.worker.local_directory, ".plugins", f"{os.getppid()}-{current.id}")
     os.makedirs(folder, exist_ok=True)
     with open(os.path.join(folder, step), "a+") as file:
         fcntl.lockf(file, fcntl.LOCK_EX)
@@ -158,6 +185,7 @@ def once_per_worker(step: str, action: Callable[[], Any]) -> Any:
 @contextlib.contextmanager
 def observed(key: Any) -> Iterator[None]:
     """Reports the states of the task that runs inside of the block."""
+    tasks = state_of().tasks
     task = tasks[key] = types.SimpleNamespace(key=key, state="released", exception=None, traceback=None)
     try:
         for state in ("waiting", "ready", "executing"):
@@ -175,7 +203,7 @@ def observed(key: Any) -> Iterator[None]:
 
 def _transition(task: types.SimpleNamespace, finish: str) -> None:
     start, task.state = task.state, finish
-    for plugin in list(observers):
+    for plugin in state_of().observers:
         try:
             plugin.transition(task.key, start, finish)
         except Exception:

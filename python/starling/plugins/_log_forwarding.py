@@ -3,25 +3,34 @@
 from __future__ import annotations
 
 import logging
+import uuid
 from typing import Any, Final
 
 from starling._protocol import event_format
+from starling._worker import thread_context
 from starling.plugins.base import WorkerPlugin
 
 _CUT_CHARACTERS: Final = 2000
 """The length of each attribute of a record that is too large for an event."""
+_THIS_PROCESS: Final = uuid.uuid4().hex
 
 
 class ForwardLogging(WorkerPlugin):
     """Logs the records of a logger as events. The topic has the plugin's name."""
 
+    _origin = ""
+    """The process of the client that has asked for the records."""
+
     def __init__(self, logger_name: str | None, level: int | str = logging.NOTSET) -> None:
         self.name = f"forward-logging-{logger_name or '<root>'}"
         self._logger_name, self._level = logger_name, logging.Handler(level).level
+        self._origin = _THIS_PROCESS
 
     def setup(self, worker: Any) -> None:
         self._handler = _EventHandler(worker, self.name, self._level)
-        logging.getLogger(self._logger_name).addHandler(self._handler)
+        # The records of threads in the client's own process reach its loggers anyway.
+        if self._origin != _THIS_PROCESS:
+            logging.getLogger(self._logger_name).addHandler(self._handler)
 
     def teardown(self, worker: Any) -> None:
         logging.getLogger(self._logger_name).removeHandler(self._handler)
@@ -31,6 +40,9 @@ class _EventHandler(logging.Handler):
     def __init__(self, worker: Any, topic: str, level: int) -> None:
         super().__init__(level)
         self._worker, self._topic = worker, topic
+        # A worker of threads shares the loggers with its program, and with other workers.
+        own = thread_context.worker.get()
+        self.addFilter(lambda _: thread_context.worker.get() is own)
 
     def emit(self, record: logging.LogRecord) -> None:
         try:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import atexit
 import contextlib
 import importlib
 import importlib.util
@@ -16,6 +15,7 @@ import types
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from starling._worker import thread_context
 from starling.plugins._host import wait_for
 
 Scripts: TypeAlias = str | os.PathLike[str] | Iterable[str | os.PathLike[str]]
@@ -105,7 +105,7 @@ def _set_up(module: types.ModuleType, worker: Any, argv: list[str]) -> None:
     elif setup is not None:
         wait_for(setup(worker))
     if teardown := getattr(module, "dask_teardown", None):
-        atexit.register(lambda: wait_for(teardown(worker)))
+        thread_context.at_exit(lambda: wait_for(teardown(worker)))
 
 
 def _may_be_configured() -> bool:

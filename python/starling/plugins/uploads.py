@@ -9,6 +9,7 @@ import os
 import pickle
 import sys
 import tempfile
+import threading
 import time
 import types
 import weakref
@@ -26,6 +27,8 @@ _BYTES_MAX: Final = 512 * 1024 * 1024
 
 _replaced: Final[weakref.WeakKeyDictionary[types.ModuleType, str]] = weakref.WeakKeyDictionary()
 """Earlier versions of modules that some code still holds, with their names."""
+_reloading: Final = threading.RLock()
+"""Several workers may have their threads in one process."""
 
 
 class _Upload(WorkerPlugin):
@@ -50,7 +53,8 @@ class _Upload(WorkerPlugin):
         _add_to_path(worker.local_directory)
         importlib.invalidate_caches()
         if self.load:
-            _reload(self._modules(target))
+            with _reloading:
+                _reload(self._modules(target))
 
     def _write(self, staged: str, target: str) -> None:
         """Writes the data to `staged`, and renames that, so that running tasks never read half of a file."""

@@ -86,6 +86,10 @@ pub(super) struct ClientOptions {
     /// The version of that interpreter. Without it, the interpreter is started once to find out.
     #[arg(long, value_name = "VERSION")]
     python_version: Option<String>,
+
+    /// The file descriptor of a socket on which the Python program starts threads for tasks, in place of processes.
+    #[arg(long, value_name = "NUMBER", requires = "python")]
+    threads_fd: Option<u16>,
 }
 
 /// Carries out the requests of the Python program until it ends.
@@ -121,7 +125,11 @@ async fn cluster(options: &ClientOptions) -> Result<(Cluster, Option<HostedInfo>
         Some(version) => Ok(Interpreter::of_version(path, version)),
         None => Interpreter::probe(path),
     });
-    let hosting = interpreter.transpose()?.map(|interpreter| {
+    let interpreter = match (interpreter.transpose()?, options.threads_fd) {
+        (Some(interpreter), Some(fd)) => Some(interpreter.in_threads(fd).map_err(HostError::from)?),
+        (interpreter, _) => interpreter,
+    };
+    let hosting = interpreter.map(|interpreter| {
         interpreter.add_to(&mut local.resources);
         starling_pyhost::host(interpreter, 0)
     });

@@ -66,13 +66,16 @@ impl Reference {
     pub(crate) fn pin(self, value: PyValue, slot: &Slot) -> Result<Value, HostError> {
         let node = CurrentNode::get().ok_or(HostError::NoPython)?;
         let (pinned, output) = PinnedOutput::new(&node, PinKind::Local, value).inspect_err(|_| self.release(slot))?;
-        let held = &slot.process().results;
+        let (held, process, outlet) = match PythonHost::threads() {
+            Some(threads) => (&threads.results, None, Arc::clone(&threads.outlet)),
+            None => (&slot.process().results, Some(Arc::downgrade(slot.process())), slot.outlet()),
+        };
         let mut outputs = held.outputs.lock();
         if outputs.is_empty() {
-            let (held, process, outlet) = (Arc::clone(held), Arc::downgrade(slot.process()), slot.outlet());
+            let held = Arc::clone(held);
             std::thread::Builder::new()
                 .name("python-results".to_owned())
-                .spawn(move || held.poll(&process, &outlet))?;
+                .spawn(move || held.poll(process.as_ref(), &outlet))?;
         }
         outputs.insert(self.id, pinned);
         Ok(output)
@@ -80,7 +83,7 @@ impl Reference {
 
     /// Has the slot's process drop a result that is not a task's output.
     pub(crate) fn release(self, slot: &Slot) {
-        release(&[self.id], &slot.outlet());
+        release(&[self.id], &PythonHost::threads().map_or_else(|| slot.outlet(), |it| Arc::clone(&it.outlet)));
     }
 
     /// Waits until the result's process is free. That does not count toward the time limit of the current task.
@@ -126,14 +129,16 @@ impl HeldResults {
         self.is_over_limit.store(true, Ordering::Relaxed);
     }
 
-    /// Drops the results that are released or lost, until there are none.
-    fn poll(&self, process: &Weak<Process>, outlet: &Outlet) {
+    /// Drops the results that are released or lost, until there are none. Those of threads have no process to lose.
+    fn poll(&self, process: Option<&Weak<Process>>, outlet: &Outlet) {
         loop {
             std::thread::sleep(POLL_INTERVAL);
             // A task that has ended the process reports that first, so that its tries are counted.
-            let is_lost = process
-                .upgrade()
-                .is_none_or(|it| !it.is_running() && (it.is_retired() || it.is_left() || !it.is_alive()));
+            let is_lost = process.is_some_and(|process| {
+                process
+                    .upgrade()
+                    .is_none_or(|it| !it.is_running() && (it.is_retired() || it.is_left() || !it.is_alive()))
+            });
             let mut outputs = self.outputs.lock();
             // All are lost at once, or a task could get a new one with an old one.
             let is_lost = is_lost && outputs.values().all(|output| output.was_stored);

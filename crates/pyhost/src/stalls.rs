@@ -1,0 +1,107 @@
+//! Finds out why a client's tasks cannot start. `python/starling/_client/stalls.py` asks, and warns.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+use starling_client::{Cluster, Scope};
+use starling_core::explain::{Awaited, Explanation, Obstacle, ObstacleKind, Why};
+use starling_core::ids::TaskId;
+use starling_core::task_state::TaskState;
+use starling_runtime::task::ClientError;
+
+/// The largest number of tasks that one search looks at.
+const VISITS_MAX: usize = 20_000;
+/// The largest number of workers that a reason names.
+const NAMED_MAX: usize = 3;
+
+/// A task that cannot start until somebody changes the cluster.
+#[derive(Debug, Serialize)]
+pub(crate) struct Stall {
+    /// The client's number of that task, or of one that depends on it.
+    number: u64,
+    /// The name of its function.
+    name: String,
+    /// The same for all tasks that are held up in the same way.
+    reason: String,
+}
+
+/// The stalls that hold up these tasks, which come with their numbers.
+pub(crate) async fn find(cluster: &Cluster, tasks: Vec<(u64, TaskId)>) -> Result<Vec<Stall>, ClientError> {
+    let (mut visited, mut stalls, mut was_idle) = (BTreeSet::new(), Vec::new(), None);
+    for (number, task) in tasks {
+        let Some(Explanation { name, why, .. }) = first_blocker(cluster, task, &mut visited).await else { continue };
+        let Some(reason) = reason_of(&why) else { continue };
+        // Running tasks may free what the task needs, unless no worker has it at all.
+        if !matches!(why, Why::NoWorker { .. }) {
+            if was_idle.is_none() {
+                was_idle = Some(is_idle(cluster).await?);
+            }
+            if was_idle == Some(false) {
+                continue;
+            }
+        }
+        stalls.push(Stall { number, name, reason });
+    }
+    Ok(stalls)
+}
+
+/// True if every task on a worker waits for something else.
+pub(crate) async fn is_idle(cluster: &Cluster) -> Result<bool, ClientError> {
+    for (task, _) in cluster.processing(Scope::All).await?.into_values().flatten() {
+        match cluster.explain_task(task).await?.why {
+            Why::Processing { is_suspended, inputs, .. } if is_suspended || !inputs.is_empty() => {}
+            _ => return Ok(false),
+        }
+    }
+    Ok(true)
+}
+
+/// Follows unfinished inputs to a task that has none. `None` if the search has been there before.
+async fn first_blocker(cluster: &Cluster, mut task: TaskId, visited: &mut BTreeSet<TaskId>) -> Option<Explanation> {
+    while visited.len() < VISITS_MAX && visited.insert(task) {
+        // A task that could not be submitted reports its own error.
+        let explanation = cluster.explain_task(task).await.ok()?;
+        let (Why::Waiting { inputs, .. } | Why::Processing { inputs, .. }) = &explanation.why else {
+            return Some(explanation);
+        };
+        let rank = |input: &&Awaited| (input.state != TaskState::NoWorker, input.state == TaskState::Processing);
+        let Some(input) = inputs.iter().min_by_key(rank) else { return Some(explanation) };
+        task = input.task;
+    }
+    None
+}
+
+/// `None` if the task will start by itself.
+fn reason_of(why: &Why) -> Option<String> {
+    let has_turn = |obstacle: &Obstacle| matches!(obstacle.what, ObstacleKind::Free | ObstacleKind::Full { .. });
+    match why {
+        // Python reports a cluster without workers, since only it knows whether some are being started.
+        Why::NoWorker { obstacles, .. } | Why::Queued { obstacles, .. } if obstacles.is_empty() => None,
+        Why::NoWorker { obstacles, more } => Some(format!(
+            "no worker may run it ({}): start a worker that fits, or cancel the task",
+            describe(obstacles, *more)
+        )),
+        Why::Queued { obstacles, more, .. } if !obstacles.iter().any(has_turn) => Some(format!(
+            "no worker has room for it, and no task is running that could make some ({}): add a worker, or release \
+             what fills these",
+            describe(obstacles, *more)
+        )),
+        Why::Kept { tasks_max } => Some(format!(
+            "the scheduler has its limit of {tasks_max} tasks: release futures, or start it with a larger --tasks-max"
+        )),
+        Why::Waiting { .. } => Some(
+            "it is a scattered value that no worker has taken: check `workers` of the scatter, and that its client \
+             is running"
+                .to_owned(),
+        ),
+        _ => None,
+    }
+}
+
+fn describe(obstacles: &[Obstacle], more: u32) -> String {
+    let mut parts: Vec<String> =
+        obstacles.iter().take(NAMED_MAX).map(|obstacle| format!("{} {}", obstacle.worker, obstacle.what)).collect();
+    let others = obstacles.len() - parts.len() + more as usize;
+    parts.extend((others > 0).then(|| format!("and {others} more")));
+    parts.join("; ")
+}

@@ -1,0 +1,55 @@
+//! Slots that are threads of the program that has started a local cluster, as with Dask's `processes=False`.
+//!
+//! In place of starting a process, the pool sends the program one end of a new socket, and a thread there serves it.
+//! `python/starling/_worker/threads.py` is the other side. Such a [`Process`](crate::process::Process) differs from a
+//! real one:
+//!
+//! - It cannot be killed. Ending it closes its socket, and its function runs on.
+//! - It has one task at a time, and none ahead.
+//! - It shares its memory with all others. So a worker runs each set-up call once, any thread can take a result that
+//!   cannot be pickled, and the memory guard has nothing to measure.
+
+use std::fmt;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use starling_core::ids::NodeId;
+
+use crate::frame::Kind;
+use crate::slot::Outlet;
+use crate::socket::FrameWriter;
+use crate::state::results::HeldResults;
+
+/// The program whose threads run the tasks.
+pub(crate) struct ThreadHost {
+    pub(crate) outlet: Outlet,
+    /// The results that cannot be pickled. They outlast their threads.
+    pub(crate) results: Arc<HeldResults>,
+}
+
+impl ThreadHost {
+    pub(crate) fn new(socket: UnixStream) -> ThreadHost {
+        ThreadHost { outlet: Arc::new(Mutex::new(FrameWriter::new(socket))), results: Arc::default() }
+    }
+
+    /// Has the program start a thread that serves this socket.
+    pub(crate) fn start_thread(&self, socket: &OwnedFd) -> io::Result<()> {
+        self.outlet.lock().frame_with(Kind::Hello, socket)
+    }
+
+    /// Has the program tear down the plugins of a worker that has stopped.
+    pub(crate) fn end_worker(&self, node: NodeId) {
+        let mut writer = self.outlet.lock();
+        // If this fails, the program has closed the cluster.
+        let _ = writer.frame(Kind::Cancel, 0, node.hex().as_bytes(), None).and_then(|()| writer.flush());
+    }
+}
+
+impl fmt::Debug for ThreadHost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ThreadHost").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,90 @@
+"""The outcomes of the calls that a client makes for its own purposes. None of them can run code in the client."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import re
+import sys
+from collections.abc import Callable
+from typing import Any, Final
+
+from starling import errors
+from starling._client.session import Failure, Task
+from starling._protocol import exception_pickles, plain_pickles, wire
+
+_ASSEMBLE: Final = ("starling._exceptions", "_assemble")
+_TEXT: Final = re.compile(r"^(?:([\w.]+)\.)?(\w+)(?:: (.*)|$)", re.MULTILINE | re.DOTALL)
+"""The module, class and message in the text of an exception. A `SyntaxError` has indented lines before them."""
+
+
+def load(task: Task, resolve: plain_pickles.Resolve | None = None) -> Any:
+    """Waits for a task, and returns its result as :func:`plain_pickles.loads` does, or raises its exception."""
+    task.wait()
+    fetch = task.fetch()
+    if fetch.arrived is not None:
+        task._session.wait_for(fetch.arrived)
+    if fetch.failure is not None:
+        raise exception(fetch.failure)
+    assert fetch.value is not None
+    try:
+        return plain_pickles.loads(b"".join(wire.pieces_of(fetch.value)[:1]), resolve)
+    except plain_pickles.NotPlainError as error:
+        raise errors.StarlingError(f"a worker's answer is refused, since {error}") from None
+
+
+def exception(failure: Failure) -> BaseException:
+    """As `failure.exception()`, without calling a constructor. The exception keeps its class if this process has
+    imported that, and its arguments and attributes if they are plain data."""
+    try:
+        return errors.unpack(failure.reason, failure.text, failure.pickled, _load_exception)
+    except Exception:
+        return errors.unpack(failure.reason, failure.text, b"")
+
+
+@dataclasses.dataclass
+class _Parts:
+    """What a pickle makes in place of an exception."""
+
+    kind: type[Exception]
+    args: tuple[Any, ...]
+    attributes: dict[str, Any]
+
+    def __setstate__(self, attributes: dict[str, Any]) -> None:
+        self.attributes = attributes
+
+    def assemble(self) -> BaseException:
+        attributes = {name: value for name, value in self.attributes.items() if not name.startswith("__")}
+        error = exception_pickles._assemble(self.kind, self.args, attributes)
+        # The class may need attributes that are missing.
+        str(error)
+        return error
+
+
+def _load_exception(pickled: bytes, text: str) -> BaseException:
+    with contextlib.suppress(Exception):
+        if isinstance(parts := plain_pickles.loads(pickled, _resolve), _Parts):
+            return parts.assemble()
+    # A class of the program's script comes with its code, and tblib has a pickle of its own for all exceptions.
+    if found := _TEXT.search(text):
+        module, name, message = found.groups()
+        with contextlib.suppress(Exception):
+            kind = _find_class(module or "__main__", name, "" if module else "builtins")
+            return _Parts(kind, (message,) if message else (), {}).assemble()
+    return errors.TaskError(text)
+
+
+def _resolve(module: str, name: str) -> Callable[..., _Parts]:
+    if (module, name) == _ASSEMBLE:
+        return lambda make, args, attributes: _Parts(make().kind, args, attributes)
+    kind = _find_class(module, name)
+    return lambda *args: _Parts(kind, args, {})
+
+
+def _find_class(module: str, name: str, fallback: str = "") -> type[Exception]:
+    for source in (module.replace("__mp_main__", "__main__"), fallback):
+        # A lazy module would answer an attribute by an import.
+        found = getattr(sys.modules.get(source), "__dict__", {}).get(name)
+        if isinstance(found, type) and issubclass(found, Exception):
+            return found
+    raise LookupError(f"{module}.{name} is not an imported exception class")

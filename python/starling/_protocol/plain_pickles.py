@@ -1,0 +1,57 @@
+"""Loads pickles from other nodes without running their code.
+
+A pickle can call any function that it names. So whatever the user has not asked for, such as events and versions, is
+loaded here. The format stays a pickle, which every release writes and reads.
+"""
+
+from __future__ import annotations
+
+import io
+import pickle
+import pickletools
+from collections.abc import Callable
+from typing import Any, Final, TypeAlias
+
+from starling._protocol.wire import Buffer
+
+Resolve: TypeAlias = Callable[[str, str], Any]
+"""Gives the stand-in for a module's member that a pickle names, or raises an exception."""
+
+_OF_DATA: Final = frozenset(
+    """PROTO FRAME STOP MARK MEMOIZE BINGET LONG_BINGET NONE NEWTRUE NEWFALSE BININT BININT1 BININT2 LONG1 LONG4
+    BINFLOAT SHORT_BINUNICODE BINUNICODE SHORT_BINBYTES BINBYTES EMPTY_TUPLE TUPLE TUPLE1 TUPLE2 TUPLE3 EMPTY_LIST
+    APPEND APPENDS EMPTY_DICT SETITEM SETITEMS EMPTY_SET ADDITEMS FROZENSET""".split()  # noqa: SIM905
+)
+"""The opcodes with which protocol 5 writes built-in data."""
+_WITH_OBJECTS: Final = _OF_DATA | {"STACK_GLOBAL", "REDUCE", "NEWOBJ", "BUILD"}
+
+
+class NotPlainError(ValueError):
+    """A pickle is damaged, or has more than built-in data."""
+
+
+def loads(pickled: Buffer, resolve: Resolve | None = None) -> Any:
+    """The numbers, strings, bytes and built-in containers in a pickle.
+
+    With `resolve`, it may also name classes and functions. It can call and change their stand-ins, so these have to be
+    new objects without effects.
+    """
+    data, allowed = bytes(pickled), _OF_DATA if resolve is None else _WITH_OBJECTS
+    try:
+        for opcode, _, _ in pickletools.genops(data):
+            if opcode.name not in allowed:
+                raise pickle.UnpicklingError(f"it has the opcode {opcode.name}")
+        return _Unpickler(data, resolve).load()
+    except Exception as error:
+        raise NotPlainError(f"the pickle is not plain data: {error}") from None
+
+
+class _Unpickler(pickle.Unpickler):
+    def __init__(self, data: bytes, resolve: Resolve | None) -> None:
+        super().__init__(io.BytesIO(data))
+        self._resolve = resolve
+
+    def find_class(self, module: str, name: str) -> Any:
+        if self._resolve is None:
+            raise pickle.UnpicklingError(f"it names {module}.{name}")
+        return self._resolve(module, name)

@@ -1,0 +1,252 @@
+"""Runs the tasks of a cluster with `processes=False` in threads of the program.
+
+Each thread serves a socket as a process for tasks does, but leaves the process as it is: its signals, `__main__`,
+allocators, exit handlers, streams and environment. `crates/pyhost/src/threads.rs` is the other side.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import contextvars
+import json
+import logging
+import os
+import socket
+import struct
+import sys
+import threading
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from starling import _os, errors
+from starling._client import open_clients, task_options
+from starling._protocol import pinned_results, wire
+from starling._protocol.wire import Connection, Frame, Received
+from starling._worker import events, profiler, slot, thread_context
+from starling._worker.prefetch import Call
+from starling._worker.worker_info import Worker
+from starling.client import Client
+from starling.plugins import _host as plugin_host
+from starling.plugins._preload import Preload
+
+if TYPE_CHECKING:
+    from starling.cluster import Cluster
+
+_logger: Final = logging.getLogger("starling.worker")
+
+
+class ThreadHost:
+    """The threads and workers of one cluster. The companion asks for threads on `companion_socket`."""
+
+    def __init__(self, folder: str, preload: Preload) -> None:
+        self.folder, self.preload = folder, preload
+        own, self.companion_socket = _os.stream_pair()
+        self._connection = Connection(own)
+        self._lock = threading.Lock()
+        self._workers: dict[str, ThreadWorker] = {}
+        self._is_closed = False
+        self.cluster: Cluster | None = None
+        self._own_client: Client | None = None
+
+    def start(self, cluster: Cluster) -> None:
+        """Begins to serve a cluster whose companion is running."""
+        self.cluster = cluster
+        cluster._companion.session.before_waiting = _before_waiting
+        threading.Thread(target=self._serve, name="starling-threads", daemon=True).start()
+
+    def _serve(self) -> None:
+        with contextlib.closing(self):
+            while frames := self._connection.receive():
+                for frame in frames:
+                    self._take(frame)
+
+    def _take(self, frame: Frame) -> None:
+        if frame.kind == wire.HELLO:
+            own = socket.socket(fileno=frame.descriptor)
+            # The program may have set a default timeout for sockets.
+            own.setblocking(True)
+            try:
+                threading.Thread(
+                    target=ThreadSlot(Connection(own), self).serve, name="starling-task", daemon=True
+                ).start()
+            except RuntimeError as error:
+                own.close()
+                _logger.error("no thread can be started for a task: %s", error)
+        elif frame.kind == wire.UNPIN:
+            pinned_results.unpin(frame.body)
+        elif frame.kind == wire.CANCEL and (worker := self._workers.get(frame.body.decode())):
+            # Its plugins may take their time.
+            threading.Thread(target=worker.close, name="starling-teardown", daemon=True).start()
+
+    def worker(self, hello: dict[str, Any]) -> ThreadWorker:
+        """The worker that a greeting describes."""
+        with self._lock:
+            if self._is_closed:
+                raise errors.ClusterLost("the cluster is closed")
+            if hello["node"] not in self._workers:
+                self._workers = {id: worker for id, worker in self._workers.items() if id in thread_context.workers}
+                self._workers[hello["node"]] = ThreadWorker(hello, self)
+            return self._workers[hello["node"]]
+
+    def client(self) -> Client:
+        """The client for tasks: as in Dask the program's own, if that is the default and blocks."""
+        assert self.cluster is not None
+        session, default = self.cluster._companion.session, open_clients.default()
+        if default is not None and default._session is session and not default._is_async:
+            return default
+        with self._lock:
+            if session.is_over:
+                raise errors.ClusterLost("the cluster of this task is closed")
+            if self._own_client is None:
+                self._own_client = Client._without_subscriptions(session, self.cluster)
+            return self._own_client
+
+    def close_workers(self) -> None:
+        """Tears down the plugins, which may still use the cluster."""
+        with self._lock:
+            self._is_closed = True
+        for worker in list(self._workers.values()):
+            worker.close()
+
+    def close(self) -> None:
+        """Frees the rest once the companion has ended. Tasks that are still running are not waited for."""
+        self.close_workers()
+        with self._lock:
+            client, self._own_client = self._own_client, None
+        if client is not None:
+            open_clients.remove(client)
+        self._connection.close()
+        self._connection.forget()
+        self.companion_socket.close()
+        for entry in [entry for entry in sys.path if isinstance(entry, str) and entry.startswith(self.folder)]:
+            # Uploads have added these.
+            with contextlib.suppress(ValueError):
+                sys.path.remove(entry)
+
+
+class ThreadWorker:
+    """What the threads of one worker share."""
+
+    def __init__(self, hello: dict[str, Any], host: ThreadHost) -> None:
+        self.host, self.info = host, Worker(hello)
+        self.events, self.plugins = events.EventSocket(), plugin_host.PluginState()
+        self.info.state.tasks = self.plugins.tasks
+        self.exits = contextlib.ExitStack()
+        """What :func:`thread_context.at_exit` has registered."""
+        self._starting, self._closing = threading.Lock(), threading.RLock()
+        self._is_started = False
+        thread_context.workers[self.info.id] = self
+        events.keep_worker_logs(True)
+
+    def start(self, events_descriptor: int) -> None:
+        """Takes the socket for events of a new thread. The first thread runs the preload, and the others wait."""
+        with self._starting:
+            if self._is_started:
+                return events.refuse(events_descriptor)
+            self._is_started = True
+            self.events.attach(events_descriptor)
+            self.host.preload.run(self.info)
+
+    def close(self) -> None:
+        """Does what the end of a process would do for this worker."""
+        with self._closing:
+            if self.info.id in thread_context.workers:
+                contextvars.Context().run(self._close)
+
+    def _close(self) -> None:
+        thread_context.worker.set(self)
+        try:
+            plugin_host.tear_all_down()
+            self.exits.close()
+        except Exception:
+            _logger.exception("the teardown of %s has failed", self.info.name)
+        finally:
+            thread_context.workers.pop(self.info.id, None)
+            events.keep_worker_logs(bool(thread_context.workers))
+            Worker._instances.discard(self.info)
+            pinned_results.unpin_all(self.info.id)
+            self.events.close()
+
+
+class ThreadSlot(slot.Slot):
+    """A thread that runs one task at a time. While that one waits, the node asks for another thread."""
+
+    def __init__(self, connection: Connection, host: ThreadHost) -> None:
+        super().__init__(connection)
+        Worker._instances.discard(self.worker)
+        self._host = host
+        self._is_client = False
+        self.exits = contextlib.ExitStack()
+        """What ends with this slot, such as its actor."""
+
+    def serve(self) -> None:
+        """Runs tasks until the node closes the connection, which it may do in the middle of one."""
+        thread_context.slot.set(self)
+        with self.exits, contextlib.suppress(OSError, errors.ClusterLost):
+            self.exits.callback(self._connection.forget)
+            self.exits.callback(self._connection.close)
+            while frames := self._connection.receive():
+                self._run_sent(frames)
+                # They may have large values.
+                del frames
+
+    def _take(self, frame: Frame) -> Call | None:
+        if frame.kind == wire.HELLO:
+            self._shared = self._host.worker(json.loads(frame.body))
+            self.worker = self._shared.info
+            thread_context.worker.set(self._shared)
+        elif frame.kind == wire.PROFILE:
+            profiler.start(socket.socket(fileno=frame.descriptor), slot._called, threading.get_ident())
+        elif frame.kind == wire.EVENTS:
+            self._shared.start(frame.descriptor)
+            self._connection.put(wire.HELLO, 0, slot.hello().encode())
+            self._connection.flush()
+        elif frame.kind == wire.PRIORITY:
+            task_options.base_priority.set(struct.unpack("<i", frame.body)[0])
+        else:
+            return super()._take(frame)
+        return None
+
+    def _run(self, number: int, call: Received, inputs: list[Received]) -> tuple[bytes, int]:
+        ended = super()._run(number, call, inputs)
+        if self._shared.events.needs_flush:
+            self._shared.events.flush()
+        return ended
+
+    def client(self) -> Client:
+        """The client for tasks."""
+        if slot._is_forked:
+            return super().client()
+        if self._running:
+            self._tell(None)
+        return self._host.client()
+
+    def _waits(self, flags: int) -> Callable[[], None] | None:
+        if (task := max(dict(self._running).values(), default=None)) is None:
+            return None
+        self._tell(wire.WAITS, task, flags)
+        return lambda: self._tell(wire.GOES_ON, task)
+
+    def _tell(self, kind: int | None, task: int = 0, flags: int = 0) -> None:
+        """Sends a frame, or none. The node lends a slot, and serves an actor, only after the first one of a client."""
+        # The node has cut off a task that was cancelled while it waited.
+        with self._lock, contextlib.suppress(OSError):
+            if not self._is_client:
+                self._is_client = True
+                self._connection.put(wire.RELEASE, 0)
+            if kind is not None:
+                self._connection.put(kind, task, flags=flags)
+            self._connection.flush()
+
+
+def _before_waiting(flags: int) -> Callable[[], None] | None:
+    current = thread_context.slot.get()
+    return None if current is None else current._waits(flags)
+
+
+def _after_fork() -> None:
+    if (current := thread_context.slot.get()) is not None:
+        current.forked()
+
+
+os.register_at_fork(after_in_child=_after_fork)
