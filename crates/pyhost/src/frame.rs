@@ -80,10 +80,12 @@ pub(crate) enum Kind {
     Unpin = 41,
     /// A text that the client shows to its user.
     Warning = 48,
+    /// Tells a thread the priority of the tasks that its next task submits.
+    Priority = 49,
 }
 
 impl Kind {
-    const ALL: [Kind; 33] = [
+    const ALL: [Kind; 34] = [
         Kind::Hello,
         Kind::Submit,
         Kind::Scatter,
@@ -117,6 +119,7 @@ impl Kind {
         Kind::Invoke,
         Kind::Unpin,
         Kind::Warning,
+        Kind::Priority,
     ];
 
     fn of(byte: u8) -> Option<Kind> {
