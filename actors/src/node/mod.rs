@@ -40,7 +40,7 @@ use actix::{Actor, Addr, Context};
 use futures::future::BoxFuture;
 use starling_core::directory::ActorStatus;
 use starling_core::ids::{NodeId, TaskId};
-use starling_core::ledger::Ledger;
+use starling_core::protocol::LedgerState;
 use starling_core::worker;
 use starling_remote::{Actors, RegisterError, RemoteAddr, RemoteError};
 use starling_runtime::inbox::Inbox;
@@ -179,7 +179,7 @@ impl Node {
     /// The data directory from which this node has resumed, and the cluster's state as far as the node knows it now.
     /// `None` if the node has started without stored state.
     #[doc(hidden)]
-    pub fn resumed(&self) -> Option<(&Path, Arc<Ledger>)> {
+    pub fn resumed(&self) -> Option<(&Path, Arc<LedgerState>)> {
         let NodeParts { claimed: Some(claimed), quorum_member: Some(member), has_resumed: true, .. } = self.parts()
         else {
             return None;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use starling_core::ledger::Ledger;
+use starling_core::protocol::{Input, LedgerState};
 use starling_core::wire::KeptName;
 
 /// The largest number of names of each kind in the message.
@@ -11,7 +11,7 @@ const NAMES_MAX: usize = 3;
 const INTERNAL: &str = "starling.";
 
 /// Says what was restored.
-pub(super) fn message(directory: &Path, ledger: &Ledger) -> String {
+pub(super) fn message(directory: &Path, ledger: &LedgerState) -> String {
     let state = &ledger.coordination;
     let data_sets = ledger.kept.keys().filter_map(|name| match name {
         KeptName::DataSet(name) => Some(name.clone()),
@@ -23,10 +23,15 @@ pub(super) fn message(directory: &Path, ledger: &Ledger) -> String {
         KeptName::DataSet(_) => None,
     });
     let python_actors = internal.iter().filter_map(|name| name.strip_prefix("starling.actor/")).map(str::to_owned);
+    let fired = ledger.restored().into_iter().filter_map(|input| match input {
+        Input::RestoredFired(fired) => Some(fired.job.0.to_string()),
+        _ => None,
+    });
     let kinds = [
         list("uploaded files and plugins", starling_pyhost::stored_plugin_names(state)),
         list("data sets", data_sets),
         list("detached jobs", jobs),
+        list("fire-and-forget tasks of jobs", fired),
         list("actors", ledger.actors.keys().cloned().chain(python_actors)),
         list("events that are set", state.set_events().cloned()),
         list("queues", state.filled_queues().cloned()),
