@@ -119,7 +119,6 @@ pub use starling_collections::{Bag, BagError, bag, csv, files, stackexchange};
 pub use starling_collections::{frame, functions};
 /// The released modules of the scheduler's and the worker's inside. Later ones are not exported, so that their types can
 /// grow.
-#[doc(hidden)]
 pub mod core {
     pub use starling_core::{
         coordination, directory, election, explain, failure, fixed, graph, ids, label, ledger, order, query, record,

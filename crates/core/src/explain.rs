@@ -11,6 +11,12 @@ use crate::task_state::TaskState;
 /// The largest number of inputs or workers that an explanation names. It counts the others.
 pub const NAMED_MAX: usize = 16;
 
+/// The reason in an [`ObstacleKind::InUse`] for a worker that a retry avoids.
+pub(crate) const AVOIDED: &str = "avoided";
+
+/// The reason in an [`ObstacleKind::InUse`] for a quarantined worker.
+pub(crate) const QUARANTINED: &str = "quarantined";
+
 /// A task's state at this moment, and the reason for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
@@ -64,6 +70,9 @@ pub enum ObstacleKind {
         total: u64,
     },
     /// Running tasks use a resource that the task needs.
+    ///
+    /// If `needed` is 0, failures keep the task from the worker for a while, and `resource` is the reason: `avoided` by
+    /// this retry, or `quarantined`.
     InUse {
         /// The resource's name.
         resource: String,
@@ -78,6 +87,17 @@ pub enum ObstacleKind {
     Retiring,
     /// There is no obstacle: the worker is about to get a task.
     Free,
+}
+
+impl ObstacleKind {
+    pub(crate) fn suspicion(reason: &str) -> ObstacleKind {
+        ObstacleKind::InUse { resource: reason.to_owned(), needed: 0, left: 0 }
+    }
+
+    /// True if the obstacle is due to recent failures on the worker. It ends by itself.
+    pub fn is_suspicion(&self) -> bool {
+        matches!(self, ObstacleKind::InUse { needed: 0, .. })
+    }
 }
 
 /// A task's state and the reason for it.
@@ -171,7 +191,9 @@ impl fmt::Display for Explanation {
                 write_awaited(f, inputs, *more)
             }
             Why::Queued { queue_len, next, obstacles, more } => {
-                write!(f, " is queued: its inputs are there, and no worker has room for it")?;
+                let has_suspects = obstacles.iter().any(|obstacle| obstacle.what.is_suspicion());
+                let lack = if has_suspects { "takes it now" } else { "has room for it" };
+                write!(f, " is queued: its inputs are there, and no worker {lack}")?;
                 write!(f, "\n  {queue_len} tasks are in its queue")?;
                 if let Some(next) = next {
                     write!(f, "; the next is {next}")?;
@@ -242,6 +264,13 @@ impl fmt::Display for ObstacleKind {
             }
             ObstacleKind::Lacks { resource, needed, total } => {
                 write!(f, "has {} of the resource {resource}, and the task takes {}", Amount(*total), Amount(*needed))
+            }
+            ObstacleKind::InUse { resource, needed: 0, .. } if resource == AVOIDED => write!(
+                f,
+                "has failed this task or another of its function, and gets it only after a wait for the other workers"
+            ),
+            ObstacleKind::InUse { resource, needed: 0, .. } if resource == QUARANTINED => {
+                write!(f, "has failed several tasks in a row, and gets none for up to 30 s")
             }
             ObstacleKind::InUse { resource, needed, left } => {
                 let (left, needed) = (Amount(*left), Amount(*needed));

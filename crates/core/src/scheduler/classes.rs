@@ -73,14 +73,26 @@ impl Class {
         self.is_eligible(slot) || (self.requirements.allow_other_workers && self.others.binary_search(&slot).is_ok())
     }
 
+    /// True if this worker is avoided, and meets the requirements.
+    pub(super) fn only_avoids(&self, worker: &PoolWorker) -> bool {
+        self.avoided.contains(&worker.id)
+            && (self.requirements.workers.is_empty()
+                || (self.requirements.allow_other_workers && self.named.is_empty())
+                || self.is_named(&worker.info))
+            && self.has_resources(&worker.info)
+    }
+
+    fn has_resources(&self, info: &WorkerInfo) -> bool {
+        let needs = &self.requirements.resources;
+        needs.iter().all(|(name, needed)| info.resources.get(name).is_some_and(|has| has >= needed))
+    }
+
     fn is_open_to(&self, workers: usize) -> bool {
         self.others.len() == workers && self.requirements.are_only_capabilities()
     }
 
     fn add_worker(&mut self, slot: PoolSlot, PoolWorker { id, info, .. }: &PoolWorker) {
-        let needs = &self.requirements.resources;
-        let has_all = needs.iter().all(|(name, needed)| info.resources.get(name).is_some_and(|has| has >= needed));
-        if has_all && !self.avoided.contains(id) {
+        if self.has_resources(info) && !self.avoided.contains(id) {
             let list = if self.is_named(info) { &mut self.named } else { &mut self.others };
             if let Err(place) = list.binary_search(&slot) {
                 list.insert(place, slot);

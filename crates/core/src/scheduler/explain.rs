@@ -1,6 +1,6 @@
 //! The scheduler's explanations of a task's state.
 
-use crate::explain::{Awaited, Explanation, NAMED_MAX, Obstacle, ObstacleKind, Why};
+use crate::explain::{AVOIDED, Awaited, Explanation, NAMED_MAX, Obstacle, ObstacleKind, QUARANTINED, Why};
 use crate::ids::{JobId, TaskId};
 
 use super::Scheduler;
@@ -114,6 +114,7 @@ impl Board {
 
     fn obstacle(&self, class_id: ClassId, slot: PoolSlot, worker: &PoolWorker) -> ObstacleKind {
         let class = self.classes.get(class_id);
+        let is_avoided = class.is_some_and(|class| class.only_avoids(worker));
         if let Some(class) = class {
             for (name, needed) in &class.requirements.resources {
                 let total = worker.info.resources.get(name);
@@ -122,7 +123,7 @@ impl Board {
                     return ObstacleKind::Lacks { resource: name.clone(), needed: needed.0, total };
                 }
             }
-            if !class.is_eligible(slot) {
+            if !class.is_eligible(slot) && !is_avoided {
                 return ObstacleKind::Restricted;
             }
         }
@@ -139,6 +140,12 @@ impl Board {
                     return ObstacleKind::InUse { resource: name.clone(), needed: needed.0, left: left.0 };
                 }
             }
+        }
+        if worker.is_quarantined {
+            return ObstacleKind::suspicion(QUARANTINED);
+        }
+        if is_avoided {
+            return ObstacleKind::suspicion(AVOIDED);
         }
         if worker.room() == WorkerRoom::Idle {
             return ObstacleKind::Free;

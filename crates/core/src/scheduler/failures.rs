@@ -1,11 +1,12 @@
 //! Keeps retries away from the workers on which they have failed, and finds workers that are broken.
 //!
 //! A task that has failed gets a [class](super::classes) that excludes these workers, if another one may run it. It
-//! waits for room there like any task with requirements.
+//! waits for room there like any task with requirements, until it [returns](super::returns).
 //!
-//! A broken worker fails fast, so it would take a retry from every queued task. After some failures of one function in a
-//! row it is therefore *quarantined*: it gets no tasks for a time that doubles with each further failure. If other
-//! workers complete those tasks, it is named in a warning. Neither happens if the function fails on other workers too.
+//! A broken worker fails fast, so it would take a retry from every queued task. After some tasks of one function in a
+//! row have had their first failure there, it is therefore *quarantined*: it gets no tasks for a time that doubles with
+//! each further one. If other workers complete those tasks, it is named in a warning. Neither happens if the function
+//! fails on all workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use super::board::Board;
 use super::classes::{Class, ClassId};
 use super::pool::{PoolSlot, PoolWorker, WorkerPool, WorkerRoom};
 use super::record::QueuedAt;
+use super::returns::Returns;
 use super::transitions::is_queued;
 
 /// The number of failures in a row from which a worker is quarantined, and of tasks that others must complete before
@@ -56,12 +58,13 @@ pub(super) struct Failures {
     flaky: BTreeSet<KindId>,
     /// All and only the quarantined workers, each with the end of its quarantine.
     quarantined: BTreeMap<PoolSlot, Time>,
+    pub(super) returns: Returns,
 }
 
 /// The failures of one label or function on one worker, since the last of its tasks that finished there.
 #[derive(Debug, Default)]
 struct Streak {
-    /// The number of failures that were retried.
+    /// The number of failures that were their task's first, and were retried.
     retried: u32,
     /// The number of failed tasks that other workers have completed.
     completed_elsewhere: u32,
@@ -77,9 +80,15 @@ impl Failures {
         !self.by_task.is_empty() && self.by_task.contains_key(&task)
     }
 
+    /// The workers on which a task has failed, the latest last.
+    pub(super) fn workers_of(&self, task: TaskId) -> &[WorkerId] {
+        self.by_task.get(&task).map_or(&[], |workers| workers)
+    }
+
     pub(super) fn forget_task(&mut self, task: TaskId) {
         if !self.by_task.is_empty() {
             self.by_task.remove(&task);
+            self.returns.forget_task(task);
         }
     }
 
@@ -106,7 +115,10 @@ impl Board {
     ) {
         let Some((kind, worker)) = self.streak_key(task, slot).filter(|_| self.rules.retries_elsewhere) else { return };
         self.set_avoided(task, Vec::new());
+        self.failures.returns.note_failure(task, worker);
         let failed_on = self.failures.by_task.entry(task).or_default();
+        // Further failures of one task say more about the task than about the worker.
+        let counts = is_retried && failed_on.is_empty();
         failed_on.retain(|other| *other != worker);
         if failed_on.len() == AVOIDED_MAX {
             failed_on.remove(0);
@@ -126,10 +138,10 @@ impl Board {
         }
         let streak = self.failures.streaks.entry((kind, worker)).or_default();
         streak.last_error = cause.to_string().chars().take(ERROR_CHARS_MAX).collect();
-        streak.retried = streak.retried.saturating_add(is_retried.into());
-        if let Some(doublings) = streak.retried.checked_sub(STREAK_MIN).filter(|_| is_retried)
+        streak.retried = streak.retried.saturating_add(counts.into());
+        if let Some(doublings) = streak.retried.checked_sub(STREAK_MIN).filter(|_| counts)
             && !self.failures.flaky.contains(&kind)
-            && self.can_run_without(task, &[worker])
+            && self.can_run_without(task, |other| self.failures.streaks.contains_key(&(kind, other)))
         {
             self.quarantine(slot, (QUARANTINE_US.0 << doublings.min(16)).min(QUARANTINE_US.1), effects);
         }
@@ -148,7 +160,7 @@ impl Board {
             }
             return self.blame_function(kind);
         }
-        let failed_on = self.failures.by_task.get(&task).cloned().unwrap_or_default();
+        let failed_on = Workers::from_slice(self.failures.workers_of(task));
         if failed_on.is_empty() {
             self.failures.flaky.remove(&kind);
         }
@@ -204,7 +216,7 @@ impl Board {
         self.set_avoided(task, Vec::new());
         let Some(record) = self.jobs.get(task).filter(|_| self.pinned_worker(task).is_none()) else { return };
         let kind = self.kinds.shown_id(record.kind);
-        let mut failed_on = self.failures.by_task.get(&task).cloned().unwrap_or_default();
+        let mut failed_on = Workers::from_slice(self.failures.workers_of(task));
         failed_on.retain(|worker| self.pool.slot(*worker).is_some());
         let mut suspects = failed_on.clone();
         if !self.failures.flaky.contains(&kind) {
@@ -212,7 +224,9 @@ impl Board {
         }
         let latest = &failed_on[failed_on.len().saturating_sub(1)..];
         let choices = [&suspects[..], &failed_on[..], latest];
-        if let Some(avoided) = choices.into_iter().find(|avoided| self.can_run_without(task, avoided)) {
+        if let Some(avoided) =
+            choices.into_iter().find(|avoided| self.can_run_without(task, |id| avoided.contains(&id)))
+        {
             let mut avoided = avoided.to_vec();
             avoided.sort_unstable();
             avoided.dedup();
@@ -229,8 +243,8 @@ impl Board {
     }
 
     /// True if a worker other than these takes tasks, and may run this one. The task must not avoid any yet.
-    fn can_run_without(&self, task: TaskId, avoided: &[WorkerId]) -> bool {
-        let is_left = |slot: PoolSlot| self.pool.get(slot).is_some_and(|worker| !avoided.contains(&worker.id));
+    fn can_run_without(&self, task: TaskId, is_avoided: impl Fn(WorkerId) -> bool) -> bool {
+        let is_left = |slot: PoolSlot| self.pool.get(slot).is_some_and(|worker| !is_avoided(worker.id));
         match self.jobs.get(task).and_then(|record| self.classes.get(record.class)) {
             Some(class) => class.eligible_among(is_left).any(|slot| self.takes_tasks(slot)),
             None => self.pool.iter().any(|(slot, worker)| worker.takes_tasks() && is_left(slot)),
@@ -242,7 +256,7 @@ impl Board {
     }
 
     /// Moves a task that is neither queued nor assigned to the class of its requirements that avoids these workers.
-    fn set_avoided(&mut self, task: TaskId, avoided: Vec<WorkerId>) {
+    pub(super) fn set_avoided(&mut self, task: TaskId, avoided: Vec<WorkerId>) {
         let Some(record) = self.jobs.get_mut(task) else { return };
         let class = self.classes.get(record.class);
         if class.map_or(&[][..], |class| &class.avoided) == avoided {
@@ -336,6 +350,7 @@ impl Board {
 
     /// Panics if the failures name a task or a worker that is gone, or if a task avoids workers without a failure.
     pub(super) fn check_failures(&self) {
+        self.check_returns();
         let Failures { by_task, streaks, quarantined, .. } = &self.failures;
         assert!(by_task.keys().all(|task| self.jobs.get(*task).is_some()), "a forgotten task has failures");
         assert!(streaks.keys().all(|(_, worker)| self.pool.slot(*worker).is_some()), "a lost worker has a streak");

@@ -45,7 +45,8 @@
 //! - `transitions`: the consequences of a change of state; `place`: the choice of a worker; `ahead`: tasks that are
 //!   sent before their inputs; `steal`: tasks that are asked back; `moves`: copies on request, and workers that leave;
 //!   `copies`: the upkeep of replicas; `listing`: the outputs that workers list in the registry.
-//! - `failures`: the workers that retries avoid, and those that are quarantined.
+//! - `failures`: the workers that retries avoid, and those that are quarantined; `returns`: retries that go back to
+//!   a worker that they avoid.
 //! - `stream`: the records of the task stream; `rules`: the rules that differ between protocols.
 //! - `invariants`: the conditions that hold between events.
 
@@ -76,6 +77,7 @@ mod recover;
 mod report;
 mod resend;
 mod retry;
+mod returns;
 mod rules;
 mod shares;
 mod steal;
@@ -343,6 +345,7 @@ impl Scheduler {
                 self.look_at_refused(effects);
                 self.tell_listed(effects);
                 self.log_fired_ends(effects);
+                self.board.review_returns(effects);
                 self.board.review_failures(effects);
             }
             Input::WorkerJoined { worker, info, protocol } => self.on_worker_joined(worker, info, protocol, effects),

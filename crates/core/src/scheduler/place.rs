@@ -60,6 +60,9 @@ impl Board {
     fn place(&mut self, task: TaskId, effects: &mut Outputs) {
         if self.failures.has_failed(task) && self.jobs.get(task).is_some_and(|record| record.state.is_ready()) {
             self.avoid_failed_workers(task);
+            if let Some(slot) = self.plan_return(task) {
+                return self.assign(task, slot, effects);
+            }
         }
         let Some(record) = self.jobs.get(task) else { return };
         if !record.state.is_ready() {

@@ -108,7 +108,7 @@ impl Board {
         }
     }
 
-    fn ask_for(&mut self, task: TaskId, slot: PoolSlot, thief: PoolSlot, effects: &mut Outputs) {
+    pub(super) fn ask_for(&mut self, task: TaskId, slot: PoolSlot, thief: PoolSlot, effects: &mut Outputs) {
         let Some(record) = self.jobs.get(task) else { return };
         let StateData::Processing { expected_us, .. } = record.state else { return };
         let attempt = record.attempt;

@@ -328,7 +328,7 @@ impl Board {
         self.queue_changed(at);
     }
 
-    fn leave_queue(&mut self, task: TaskId, at: QueuedAt) {
+    pub(super) fn leave_queue(&mut self, task: TaskId, at: QueuedAt) {
         if let Some((queue, jobs)) = self.queue_mut(at)
             && let Some(record) = jobs.get(task)
         {

@@ -280,10 +280,11 @@ impl Scheduler {
             return;
         }
         self.board.take_back(task, effects);
+        let is_free = self.board.is_free_return(task, slot);
         let Some(record) = self.board.jobs.get_mut(task) else { return };
-        let is_lost = self.board.rules.survives_processes && has_process_ended;
+        let is_lost = self.board.rules.survives_processes && has_process_ended && !is_free;
         record.workers_lost = record.workers_lost.saturating_add(is_lost.into());
-        let is_excused = is_lost && u32::from(record.workers_lost) <= self.allowed_failures;
+        let is_excused = is_free || (is_lost && u32::from(record.workers_lost) <= self.allowed_failures);
         let is_retried = is_excused || record.retries_left > 0;
         record.retries_left -= u16::from(is_retried && !is_excused);
         let (kind, workers_lost) = (record.kind, record.workers_lost);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::env::{Env, spec, task};
+use crate::explain::Why;
 use crate::ids::WorkerId;
 use crate::scheduler::{Event, TaskState};
 use crate::spec::{Requirements, TaskSpec};
@@ -98,7 +99,7 @@ fn a_retry_waits_for_a_busy_worker_but_not_for_one_that_is_lost_or_paused() {
         env.quietly(|env| {
             env.submit(vec![retried(0, 1), restricted(spec(1, &[]), 2, false), restricted(spec(2, &[]), 2, false)]);
             env.fail(1, 0, 1);
-            env.tick_after(60_000_000);
+            env.tick_after(4_000_000);
         });
         assert_eq!(env.state(0), TaskState::Queued);
         match is_lost {
@@ -155,4 +156,111 @@ fn a_quarantined_worker_gets_the_tasks_that_only_it_may_run() {
     env.submit(vec![restricted(spec(20, &[]), 2, false)]);
     env.tick_after(50_000);
     assert_eq!(assigned(&env, 2), [(20, 1)]);
+}
+
+fn quarantined(env: &Env) -> usize {
+    env.scheduler.board.pool.iter().filter(|(_, worker)| worker.is_quarantined).count()
+}
+
+#[test]
+fn a_function_that_fails_on_all_workers_quarantines_none() {
+    for (tasks, retries) in [(1, 2_000), (100, 2)] {
+        let mut env = Env::new(&[2, 2, 2]);
+        env.submit((0..tasks).map(|index| retried(index, retries)).collect());
+        for worker in (1..=3).cycle().take(250) {
+            if let Some(&(index, attempt)) = assigned(&env, worker).first() {
+                env.fail(worker, index, attempt);
+            }
+            assert_eq!(quarantined(&env), 0);
+        }
+    }
+}
+
+/// Task 0 has failed on worker 1. The last worker has `blockers` tasks that do not end.
+fn beside_a_blocked_worker(workers: u32, blockers: u32, retries: u16) -> Env {
+    let mut env = Env::new(&vec![1; workers as usize]);
+    env.quietly(|env| {
+        let blockers = (1..=blockers).map(|index| restricted(spec(index, &[]), workers, false));
+        env.submit(std::iter::once(retried(0, retries)).chain(blockers).collect());
+        env.fail(1, 0, 1);
+    });
+    env
+}
+
+/// Fails task 0 whenever one of these workers gets it, until it has erred. Returns the seconds before each attempt.
+fn waits_until_erred(env: &mut Env, workers: &[u32]) -> Vec<u64> {
+    let (mut waits, mut waited) = (Vec::new(), 0);
+    while env.state(0) != TaskState::Erred {
+        assert!(waited < 20_000, "the task is stuck after {waits:?}");
+        match workers.iter().find_map(|worker| Some((*worker, assigned(env, *worker).first()?.1))) {
+            Some((worker, attempt)) => {
+                waits.push(std::mem::take(&mut waited));
+                env.fail(worker, 0, attempt);
+            }
+            None => {
+                env.tick_after(5_000_000);
+                waited += 5;
+            }
+        }
+    }
+    waits
+}
+
+#[test]
+fn a_retry_behind_a_task_that_does_not_end_returns_to_the_idle_worker() {
+    let mut env = beside_a_blocked_worker(2, 1, 1);
+    env.tick_after(4_000_000);
+    env.expect(&[]);
+    env.tick_after(1_000_000);
+    env.expect(&["w2 < steal 0#2"]);
+    env.steal_answer(2, 0, 2, true);
+    env.expect(&["w1 < compute 0#3"]);
+    env.finish(1, 0, 3);
+    assert_eq!(env.state(0), TaskState::Memory);
+}
+
+#[test]
+fn returns_to_one_worker_use_no_retry_for_hours_and_then_end() {
+    let mut env = beside_a_blocked_worker(2, 2, 1);
+    let expected: Vec<u64> = (0..12).map(|doublings| 5 << doublings).chain([60]).collect();
+    assert_eq!(waits_until_erred(&mut env, &[1]), expected);
+    assert_eq!(quarantined(&env), 0);
+}
+
+#[test]
+fn returns_use_retries_once_the_task_has_failed_on_two_workers() {
+    let mut env = beside_a_blocked_worker(3, 2, 4);
+    assert_eq!(waits_until_erred(&mut env, &[1, 2]), [0, 5, 10, 20]);
+}
+
+#[test]
+fn a_retry_does_not_return_to_a_worker_that_it_may_not_use() {
+    let mut env = Env::new(&[1, 1, 1]);
+    let workers = vec!["worker 1".to_owned(), "worker 2".to_owned()];
+    let mut limited = retried(4, 1);
+    limited.options.requirements = Some(Arc::new(Requirements { workers, ..Default::default() }));
+    env.quietly(|env| {
+        env.submit((0..3).map(|index| restricted(spec(index, &[]), 2 + index / 2, false)).collect());
+        env.fail(3, 2, 1);
+        env.submit(vec![limited]);
+        env.fail(1, 4, 1);
+    });
+    env.tick_after(5_000_000);
+    env.expect(&["w1 < compute 4#2"]);
+}
+
+#[test]
+fn explanations_name_avoided_and_quarantined_workers() {
+    let text = beside_a_blocked_worker(2, 2, 1).scheduler.explain(task(0)).to_string();
+    assert!(text.contains("no worker takes it now"), "{text}");
+    assert!(text.contains("worker 1: has failed this task or another of its function"), "{text}");
+
+    let mut env = Env::new(&[1, 1]);
+    env.submit((0..20).map(|index| retried(index, 1)).collect());
+    while let Some(&(index, attempt)) = assigned(&env, 2).first() {
+        env.fail(2, index, attempt);
+    }
+    let Why::Queued { obstacles, .. } = env.scheduler.explain(task(19)).why else { panic!("it is not queued") };
+    assert!(!obstacles[0].what.is_suspicion() && obstacles[1].what.is_suspicion(), "{obstacles:?}");
+    assert_eq!(obstacles[1].what.to_string(), "has failed several tasks in a row, and gets none for up to 30 s");
 }

@@ -354,7 +354,7 @@ proptest! {
                 0 => env.lose(worker),
                 1 => env.join_with(worker, &["gpu=2"]),
                 2 => env.worker(worker, pause(choice % 2 == 0)),
-                3 => env.tick_after(choice as u64 % 2_000_000),
+                3 => env.tick_after(choice as u64 % [2_000_000, 20_000_000][choice % 2]),
                 4 => env.client(0, FromClient::Retry { token: 0, tasks: vec![task(choice as u32 % 30)] }),
                 _ => drop(end_attempt(&mut env, choice, step > 7)),
             }
