@@ -237,16 +237,16 @@ fn returns_use_retries_once_the_task_has_failed_on_two_workers() {
 fn a_retry_does_not_return_to_a_worker_that_it_may_not_use() {
     let mut env = Env::new(&[1, 1, 1]);
     let workers = vec!["worker 1".to_owned(), "worker 2".to_owned()];
-    let mut limited = retried(4, 1);
+    let mut limited = retried(3, 1);
     limited.options.requirements = Some(Arc::new(Requirements { workers, ..Default::default() }));
     env.quietly(|env| {
         env.submit((0..3).map(|index| restricted(spec(index, &[]), 2 + index / 2, false)).collect());
         env.fail(3, 2, 1);
         env.submit(vec![limited]);
-        env.fail(1, 4, 1);
+        env.fail(1, 3, 1);
     });
     env.tick_after(5_000_000);
-    env.expect(&["w1 < compute 4#2"]);
+    env.expect(&["w1 < compute 3#2"]);
 }
 
 #[test]
