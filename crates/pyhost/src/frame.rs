@@ -81,10 +81,14 @@ pub(crate) enum Kind {
     Invoke = 40,
     /// Has a slot drop results that cannot be pickled.
     Unpin = 41,
+    /// A text that the client shows to its user.
+    Warning = 48,
+    /// Tells a thread the priority of the tasks that its next task submits.
+    Priority = 49,
 }
 
 impl Kind {
-    const ALL: [Kind; 32] = [
+    const ALL: [Kind; 34] = [
         Kind::Hello,
         Kind::Submit,
         Kind::Scatter,
@@ -117,6 +121,8 @@ impl Kind {
         Kind::Events,
         Kind::Invoke,
         Kind::Unpin,
+        Kind::Warning,
+        Kind::Priority,
     ];
 
     fn of(byte: u8) -> Option<Kind> {

@@ -22,6 +22,8 @@ from starling._protocol import wire
 from starling._protocol.wire import Connection
 
 _END_SECONDS = 10.0
+_HAND_OVER_SECONDS = 60.0
+"""The longest time that the companion waits for the cluster to take fire-and-forget tasks."""
 _LOG = "error,openraft=off,starling_runtime=warn,starling_pyhost=warn"
 """What the companion writes into the program's terminal, unless `STARLING_LOG` says otherwise. It leaves out that nodes
 join and leave, which those of a local cluster do at each start and end."""
@@ -61,7 +63,12 @@ class Companion:
     """A running companion with its session."""
 
     def __init__(
-        self, arguments: Sequence[str], timeout: float | None, environment: dict[str, str], ticket: str | None = None
+        self,
+        arguments: Sequence[str],
+        timeout: float | None,
+        environment: dict[str, str],
+        ticket: str | None = None,
+        descriptors: Sequence[int] = (),
     ) -> None:
         global _has_started
         own, its = _os.stream_pair()
@@ -75,7 +82,7 @@ class Companion:
             # A session of its own keeps Ctrl-C in the terminal from ending it.
             self._process = subprocess.Popen(
                 command,
-                pass_fds=[its.fileno()],
+                pass_fds=[its.fileno(), *descriptors],
                 stdin=subprocess.PIPE if ticket else subprocess.DEVNULL,
                 start_new_session=True,
                 env={"STARLING_LOG": _LOG, **inherited, **environment},
@@ -132,7 +139,7 @@ class Companion:
         self.session.lose("this client was closed: create a new one")
         self.connection.close()
         try:
-            self._process.wait(_END_SECONDS)
+            self._process.wait(_END_SECONDS + _HAND_OVER_SECONDS * self.session.has_fired)
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()

@@ -3,6 +3,7 @@
 use smallvec::smallvec;
 
 use crate::ids::{Attempt, TaskId};
+use crate::protocol::WorkerEffects;
 use crate::wire::FromWorker;
 
 use super::run::ResultFate;
@@ -10,13 +11,13 @@ use super::{AssignedState, Effect, Worker};
 
 impl Worker {
     /// Begins no further task from the next event on. Running tasks go on, and all others are given back.
-    pub fn drain(&mut self, effects: &mut Vec<Effect>) {
+    pub fn drain(&mut self, effects: &mut WorkerEffects) {
         if !std::mem::replace(&mut self.is_draining, true) {
             self.take_all_back(effects);
         }
     }
 
-    pub(super) fn give_back_if_draining(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn give_back_if_draining(&mut self, effects: &mut WorkerEffects) {
         if !self.is_draining {
             return;
         }
@@ -40,7 +41,7 @@ impl Worker {
         task: TaskId,
         attempt: Attempt,
         is_lost: impl Fn(TaskId) -> bool,
-        effects: &mut Vec<Effect>,
+        effects: &mut WorkerEffects,
     ) {
         let is_reported = self.running.get(&task).is_some_and(|running| matches!(running.fate, ResultFate::Reported));
         let (Some(own), Some(assigned), true) = (self.own_id, self.assignments.get(&task), is_reported) else { return };

@@ -32,6 +32,7 @@ pub(super) enum Question {
     GetMetadata { path: Vec<String> },
     SetMetadata { path: Vec<String>, value: Value },
     Retry { tasks: Vec<u64> },
+    FireAndForget { tasks: Vec<u64> },
     Restart,
     StartProcesses,
     RetireProcesses,
@@ -60,12 +61,14 @@ pub(super) enum Question {
     Release { token: u64 },
     Holders { name: String, leases: Option<u32> },
     Shared { request: SharedRequest },
+    Stalls { tasks: Vec<u64> },
+    IsIdle,
 }
 
 impl Session {
     /// The answer to the question with this number.
-    pub(super) async fn answer(self: Arc<Session>, number: u64, question: &[u8]) -> Value {
-        let answered = match serde_json::from_slice(question) {
+    pub(super) async fn answer(self: Arc<Session>, number: u64, question: serde_json::Result<Question>) -> Value {
+        let answered = match question {
             Ok(question) => self.find_answer(number, question).await,
             Err(error) => Err(format!("this release does not support the request: {error}")),
         };
@@ -87,6 +90,11 @@ impl Session {
             Question::WhoHas { tasks } => self.who_has(&self.futures(&tasks)?, tasks).await.map_err(text),
             Question::Nbytes { tasks } => self.nbytes(&self.futures(&tasks)?, tasks).await.map_err(text),
             Question::Processing { tasks } => self.processing(&self.futures(&tasks)?, tasks).await.map_err(text),
+            Question::Stalls { tasks } => {
+                let tasks = tasks.into_iter().filter_map(|number| Some((number, self.future(number).ok()?.task())));
+                Ok(json!(crate::stalls::find(&cluster, tasks.collect()).await.map_err(text)?))
+            }
+            Question::IsIdle => Ok(crate::stalls::is_idle(&cluster).await.map_err(text)?.into()),
             Question::Scheduler => Ok(self.describe_scheduler().await),
             Question::GetMetadata { path } => {
                 let value = cluster.metadata().get::<Value>(path).await.map_err(|error| error.to_string())?;
@@ -107,6 +115,8 @@ impl Session {
                 }
                 Ok(Value::Null)
             }
+            // `Session::ask` has done this.
+            Question::FireAndForget { .. } => Ok(Value::Null),
             Question::StartProcesses => Ok(self.start_processes().await?.into()),
             Question::RetireProcesses => Ok(plugins::broadcast(&cluster, &Request::RetireProcesses).await?.into()),
             Question::UnregisterPlugin { name } => Ok(plugins::unregister(&cluster, &name).await?.into()),

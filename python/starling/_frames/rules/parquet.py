@@ -15,8 +15,10 @@ import pyarrow.parquet as pq
 from dask.dataframe.io.parquet.arrow import ArrowDatasetEngine
 from fsspec.implementations.local import LocalFileSystem
 
+from starling._client.arrow_exchange import FILE_NUMBER_COLUMN, NumberedFiles
 from starling._frames import operators, sql
 from starling._frames.column import Column, Value, attempt, cast_to, known, literal, stored
+from starling._frames.convert import ROW_BITS
 from starling._frames.decline import Decline, Hole, require
 from starling._frames.dtypes import (
     FLOAT64,
@@ -31,7 +33,7 @@ from starling._frames.dtypes import (
     labels_of,
     plain_type,
 )
-from starling._frames.expressions import Expr, options_of
+from starling._frames.expressions import Expr, operation_of, options_of
 from starling._frames.frame import Frame
 from starling._frames.translator import FileTable, Translator, rule
 
@@ -103,6 +105,7 @@ class _Dataset:
         require(len(self.paths) <= _FILES_MAX, f"more than {_FILES_MAX} files")
         require(len(set(self.info["ds"].files)) == len(self.info["ds"].files), "a file that is listed twice")
         self.footers = [_footer(path) for path in self.paths]
+        require(all(FILE_NUMBER_COLUMN not in it.types for it in self.footers), f"a column named {FILE_NUMBER_COLUMN}")
         self.is_file_by_file = len(parts) == len(self.paths) == expr.npartitions
 
     def column(self, name: Any, dtype: Dtype) -> Value:
@@ -136,13 +139,12 @@ class _Dataset:
         values = [pyarrow.dataset.get_partition_keys(fragments[path]).get(name) for path in self.paths]
         codes = list(column.dtype.categories.get_indexer(values))
         require(min(codes) >= 0, "a partition column with missing values")
-        return Column(self._by_file(codes), column.dtype, may_be_null=False)
+        return replace(self._by_file(codes), dtype=column.dtype)
 
-    def _by_file(self, numbers: Sequence[int]) -> str:
-        """A number for each file. The query fails if the engine names a file otherwise."""
-        names = (sql.string(path.removeprefix("/")) for path in self.paths)
-        cases = " ".join(f"WHEN {name} THEN {number}" for name, number in zip(names, numbers, strict=True))
-        return operators.never_null(Column(f"(CASE input_file_name() {cases} END)", INT64)).sql
+    def _by_file(self, numbers: Sequence[int]) -> Column:
+        """A number for each file."""
+        cases = " ".join(f"WHEN {file} THEN {number}" for file, number in enumerate(numbers))
+        return Column(f"(CASE {FILE_NUMBER_COLUMN} {cases} END)", INT64, may_be_null=False)
 
     def index(self, meta: Any) -> list[Value]:
         if names := self.info["index"]:
@@ -151,10 +153,15 @@ class _Dataset:
         is_plain = self.is_file_by_file and not self._is_filtered and all(it.counts_from_zero for it in self.footers)
         return [_ROW if is_plain else Hole("the labels of these files")]
 
-    def order(self) -> list[Value]:
-        if len(self.paths) == 1:
-            return [_ROW]
-        return [attempt(lambda: Column(self._by_file(range(len(self.paths))), INT64, may_be_null=False)), _ROW]
+    def position(self) -> Value:
+        return replace(_ROW, sql=f"({FILE_NUMBER_COLUMN} * {2**ROW_BITS} + {_ROW.sql})") if self.paths[1:] else _ROW
+
+    def partition(self, buckets: Sequence[Sequence[int]]) -> Value:
+        """Each bucket has the numbers of the files of one partition."""
+        if not self.is_file_by_file:
+            return Hole("partitions that are not whole files", is_layout=True)
+        numbers = [number for number, files in enumerate(buckets) for _ in files]
+        return self._by_file(numbers)
 
     def condition(self, filters: Any) -> str:
         """pyarrow's filters: conjunctions, of which a row must meet one."""
@@ -183,6 +190,17 @@ _ROW: Final = Column("file_row_index()", INT64, may_be_null=False)
 
 @rule("ReadParquetFSSpec")
 def _read_parquet(translate: Translator, expr: Expr) -> Frame:
+    return _scan(translate, expr, expr, [[number] for number in range(expr.npartitions)])
+
+
+@rule("FusedIO")
+def _read_fused(translate: Translator, expr: Expr) -> Frame:
+    read = expr.operand("_expr")
+    require(operation_of(read) == "ReadParquetFSSpec", operation_of(read))
+    return _scan(translate, expr, read, expr._fusion_buckets)
+
+
+def _scan(translate: Translator, origin: Expr, expr: Expr, buckets: Sequence[Sequence[int]]) -> Frame:
     options, meta = options_of(expr), expr._meta
     require(type(expr._dataset_info["fs"]) is LocalFileSystem, "files in an object store")
     is_plain = expr.engine is ArrowDatasetEngine and set(options["kwargs"] or ()) <= {"dtype_backend"}
@@ -191,10 +209,11 @@ def _read_parquet(translate: Translator, expr: Expr) -> Frame:
     dataset = _Dataset(expr)
     named = zip(labels_of(meta), dtypes_of(meta), strict=True)
     return translate.scan(
-        expr,
-        FileTable(dataset.paths, dataset.paths, dataset.is_file_by_file),
+        origin,
+        FileTable(NumberedFiles(dataset.paths), dataset.paths, dataset.is_file_by_file),
         [attempt(functools.partial(dataset.column, *each)) for each in named],
         dataset.index(meta),
-        dataset.order(),
+        dataset.position(),
+        dataset.partition(buckets),
         filters=(dataset.condition(options["filters"]),) if options["filters"] else (),
     )
