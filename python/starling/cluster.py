@@ -17,6 +17,7 @@ from starling._client import dashboard, event_loop, node_logs, stalls
 from starling._client.companion import Companion
 from starling._client.event_loop import awaitable
 from starling._client.scaler import Policy, Scaler
+from starling._worker import thread_context
 from starling.future import deadline, seconds
 
 if TYPE_CHECKING:
@@ -382,9 +383,12 @@ _open: set[Cluster] = set()
 # This is registered at import, so that the program's own handlers run first and can use their clusters.
 @atexit.register
 def _close_all() -> None:
-    for cluster in list(_open):
-        if not cluster._companion.session._is_forked:
-            cluster.__exit__()
+    try:
+        for cluster in list(_open):
+            if not cluster._companion.session._is_forked:
+                cluster.__exit__()
+    finally:
+        thread_context.stop_threads()
 
 
 class Adaptive:

@@ -59,7 +59,7 @@ class VersionMismatchWarning(Warning):
 
 
 class StallWarning(RuntimeWarning):
-    """A task or a wait cannot end until somebody changes the cluster. The message says why. The wait goes on."""
+    """A task or a wait cannot or may not end until somebody changes the cluster. The message says why. It goes on."""
 
 
 class ProcessEnded(KilledWorker):

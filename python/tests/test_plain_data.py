@@ -80,6 +80,19 @@ def test_the_payload_works(tmp_path: Path) -> None:
     assert (tmp_path / "marker").exists()
 
 
+def test_the_type_of_a_future_loads_its_result_and_watching_does_not(tmp_path: Path) -> None:
+    class Folder:
+        def __reduce__(self) -> tuple[Any, ...]:
+            return Path.mkdir, (tmp_path / "loaded",)
+
+    with starling.Client(threads_per_worker=1, dashboard_address=None) as client:
+        starling.wait(future := client.submit(Folder))
+        assert all("finished" in text for text in (future.status, repr(future), future._repr_html_()))
+        assert not (tmp_path / "loaded").exists()
+        assert future.type is type(None)
+        assert (tmp_path / "loaded").exists()
+
+
 @pytest.mark.parametrize("way", ["result", "outer", "exception"])
 def test_versions_and_statuses_run_no_code(nodes: Nodes, marker: Path, way: str) -> None:
     start_faulty_worker(nodes, marker, way)

@@ -78,7 +78,7 @@ def test_a_task_that_holds_what_its_subtask_needs(client: Client, warned: Warned
         return int(get_client().submit(abs, -1, resources={"gpu": 1}).result())
 
     future = client.submit(outer, resources={"gpu": 1})
-    warned.wait_for("in a task", "has 0 of the resource gpu left")
+    warned.wait_for("in a task", "may be in a deadlock", "has 0 of the resource gpu left")
     assert future.status == "pending"
 
 
@@ -92,6 +92,35 @@ def test_work_that_is_only_slow_does_not_warn(client: Client, warned: Warned) ->
     assert Event("late").wait()
     client.gather(futures)
     assert warned.all() == []
+
+
+@pytest.mark.parametrize("way", ["secede", "worker_client"])
+def test_a_task_that_works_without_a_slot_warns_late_and_says_may(
+    client: Client, warned: Warned, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, way: str
+) -> None:
+    def work() -> None:
+        with starling.worker_client(separate_thread=way == "worker_client"):
+            if way == "secede":
+                starling.secede()
+            Event("begun").set()
+            while not (tmp_path / "enough").exists():
+                time.sleep(0.05)
+
+    looks: list[list[stalls._Stall]] = []
+    report = stalls._Watcher._report
+    monkeypatch.setattr(stalls._Watcher, "_report", lambda self, found: (report(self, found), looks.append(found)))
+    working = client.submit(work, resources={"gpu": 1})
+    assert Event("begun").wait(PATIENCE)
+    behind = client.submit(abs, -1, resources={"gpu": 1})
+    in_background(Queue("found").get)
+    until(lambda: sum(len(found) == 2 for found in looks) >= 5)
+    assert warned.all() == []
+    monkeypatch.setattr(stalls, "_POSSIBLE_SECONDS", 0.1)
+    warned.wait_for("may be in a deadlock", "or have seceded", "has 0 of the resource gpu left")
+    warned.wait_for("the queue 'found' is empty", "or have seceded", "may be a deadlock")
+    assert not any("no task is running" in message or "cannot finish" in message for message in warned.all())
+    (tmp_path / "enough").touch()
+    assert client.gather([working, behind]) == [None, 1]
 
 
 def test_shared_objects_that_no_task_can_change(client: Client, warned: Warned) -> None:

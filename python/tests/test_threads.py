@@ -11,6 +11,7 @@ import threading
 import time
 import weakref
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -118,6 +119,57 @@ def test_nested_tasks_need_no_further_slot() -> None:
     with one_thread() as client:
         # It has more tasks that wait than a node allows at a time.
         assert client.submit(fibonacci, 13).result(PATIENCE) == 233
+
+
+def compute_in_own_pool(number: int) -> int:
+    with ThreadPoolExecutor(1) as pool:
+        computed = pool.submit(dask.delayed(abs)(-number).compute)
+        # Only the origin of the pool's thread can tell that this task waits.
+        while not computed.done():
+            time.sleep(0.01)
+        return int(computed.result())
+
+
+def compute_in_shared_pool(number: int) -> int:
+    return int(seen[0].submit(dask.delayed(abs)(-number).compute).result())
+
+
+def test_a_thread_of_a_task_frees_its_slot() -> None:
+    with Client(processes=False, threads_per_worker=2, dashboard_address=None) as client:
+        assert [future.result(PATIENCE) for future in client.map(compute_in_own_pool, range(6))] == list(range(6))
+
+
+def test_a_pool_that_outlives_its_task_frees_the_slots_of_later_ones() -> None:
+    with ThreadPoolExecutor(1) as pool, Client(processes=False, threads_per_worker=2, dashboard_address=None) as client:
+        seen.append(pool)
+        assert client.submit(compute_in_shared_pool, 9).result(PATIENCE) == 9
+        assert [future.result(PATIENCE) for future in client.map(compute_in_shared_pool, range(6))] == list(range(6))
+
+
+def test_a_thread_of_the_program_frees_no_slot() -> None:
+    with one_thread() as client, ThreadPoolExecutor(1) as pool:
+        first = client.submit(hold)
+        until(lambda: seen)
+        second = client.submit(note, "second")
+        assert isinstance(pool.submit(second.result, 1.5).exception(), TimeoutError)
+        gate.set()
+        client.gather([first, second])
+    assert seen == ["begun", "ended", "second"]
+
+
+@pytest.mark.parametrize("processes", [False, True])
+def test_worker_client_frees_the_slot_of_its_own_task(processes: bool) -> None:
+    def parent() -> bool:
+        with worker_client() as client:
+            # This is the newest task of the process when the block frees its slot.
+            client.submit(time.sleep, 2).result()
+            polled, deadline = client.submit(abs, -1), time.monotonic() + PATIENCE / 2
+            while not polled.done() and time.monotonic() < deadline:
+                time.sleep(0.05)
+            return polled.done()
+
+    with Client(processes=processes, threads_per_worker=1, dashboard_address=None, set_as_default=False) as client:
+        assert client.submit(parent).result(PATIENCE)
 
 
 def test_run_calls_once_on_each_worker(client: Client) -> None:
@@ -273,6 +325,7 @@ def state():
     logs = list(logging.getLogger("distributed.worker").handlers)
     files = sorted(os.listdir("/proc/self/fd")), open("/proc/self/oom_score_adj").read()
     allocator = numpy._core.multiarray.get_handler_name()
+    handlers.append(threading.Thread.start)
     return handlers, streams, names, logs, files, allocator, dict(os.environ), list(sys.path), list(sys.argv)
 
 print("imported")
@@ -305,3 +358,36 @@ def test_the_process_of_the_program_stays_as_it_is(tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": str(Path(starling.__file__).parent.parent)}
     ended = subprocess.run([sys.executable, script], env=environment, capture_output=True, text=True, timeout=PATIENCE)
     assert (ended.returncode, ended.stdout.splitlines()) == (0, ["imported", "ended", "exit handler"]), ended.stderr
+
+
+UNFINISHED = """
+import os, sys, numpy, scipy.fft, starling
+
+def transform():
+    try:
+        starling.Queue("begun").put(1)
+        while True:
+            scipy.fft.fft(numpy.ones(1 << 16))
+    finally:
+        os.write(1, b"stopped ")
+
+class Model:
+    def fit(self):
+        transform()
+
+client = starling.Client(processes=False, threads_per_worker=2, dashboard_address=None)
+model = client.submit(Model, actor=True).result()
+running = model.fit(), client.submit(transform)
+for _ in running:
+    starling.Queue("begun").get()
+if sys.argv[1] == "closed":
+    client.close()
+"""
+
+
+@pytest.mark.parametrize("state", ["open", "closed"])
+def test_the_program_ends_cleanly_while_compiled_code_runs(state: str) -> None:
+    environment = {**os.environ, "PYTHONPATH": str(Path(starling.__file__).parent.parent)}
+    command = [sys.executable, "-c", UNFINISHED, state]
+    ended = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=PATIENCE)
+    assert (ended.returncode, ended.stdout, ended.stderr) == (0, "stopped stopped ", "")

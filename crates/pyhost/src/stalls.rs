@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde::Serialize;
+use serde_json::{Value, json};
 use starling_client::{Cluster, Scope};
 use starling_core::explain::{Awaited, Explanation, Obstacle, ObstacleKind, Why};
 use starling_core::ids::TaskId;
@@ -23,37 +24,60 @@ pub(crate) struct Stall {
     name: String,
     /// The same for all tasks that are held up in the same way.
     reason: String,
+    /// The number of suspended tasks that could still free what it needs.
+    suspended: usize,
+}
+
+/// What the tasks on workers do.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Activity {
+    /// A task has a slot, or is about to get one.
+    Busy,
+    /// No task has a slot. A suspended task may be blocked, or may have seceded and still be running.
+    Idle { suspended: usize },
+}
+
+impl From<Activity> for Value {
+    fn from(activity: Activity) -> Value {
+        match activity {
+            Activity::Busy => Value::Null,
+            Activity::Idle { suspended } => json!({ "suspended": suspended }),
+        }
+    }
 }
 
 /// The stalls that hold up these tasks, which come with their numbers.
 pub(crate) async fn find(cluster: &Cluster, tasks: Vec<(u64, TaskId)>) -> Result<Vec<Stall>, ClientError> {
-    let (mut visited, mut stalls, mut was_idle) = (BTreeSet::new(), Vec::new(), None);
+    let (mut visited, mut stalls, mut activity) = (BTreeSet::new(), Vec::new(), None);
     for (number, task) in tasks {
         let Some(Explanation { name, why, .. }) = first_blocker(cluster, task, &mut visited).await else { continue };
         let Some(reason) = reason_of(&why) else { continue };
         // Running tasks may free what the task needs, unless no worker has it at all.
-        if !matches!(why, Why::NoWorker { .. }) {
-            if was_idle.is_none() {
-                was_idle = Some(is_idle(cluster).await?);
+        let suspended = if matches!(why, Why::NoWorker { .. }) {
+            0
+        } else {
+            if activity.is_none() {
+                activity = Some(is_idle(cluster).await?);
             }
-            if was_idle == Some(false) {
-                continue;
-            }
-        }
-        stalls.push(Stall { number, name, reason });
+            let Some(Activity::Idle { suspended }) = activity else { continue };
+            suspended
+        };
+        stalls.push(Stall { number, name, reason, suspended });
     }
     Ok(stalls)
 }
 
-/// True if every task on a worker waits for something else.
-pub(crate) async fn is_idle(cluster: &Cluster) -> Result<bool, ClientError> {
+/// Finds out whether every task on a worker is suspended or lacks inputs.
+pub(crate) async fn is_idle(cluster: &Cluster) -> Result<Activity, ClientError> {
+    let mut suspended = 0;
     for (task, _) in cluster.processing(Scope::All).await?.into_values().flatten() {
         match cluster.explain_task(task).await?.why {
-            Why::Processing { is_suspended, inputs, .. } if is_suspended || !inputs.is_empty() => {}
-            _ => return Ok(false),
+            Why::Processing { is_suspended: true, .. } => suspended += 1,
+            Why::Processing { inputs, .. } if !inputs.is_empty() => {}
+            _ => return Ok(Activity::Busy),
         }
     }
-    Ok(true)
+    Ok(Activity::Idle { suspended })
 }
 
 /// Follows unfinished inputs to a task that has none. `None` if the search has been there before.
@@ -82,8 +106,7 @@ fn reason_of(why: &Why) -> Option<String> {
             describe(obstacles, *more)
         )),
         Why::Queued { obstacles, more, .. } if !obstacles.iter().any(has_turn) => Some(format!(
-            "no worker has room for it, and no task is running that could make some ({}): add a worker, or release \
-             what fills these",
+            "no worker has room for it ({}): add a worker, or release what fills these",
             describe(obstacles, *more)
         )),
         Why::Kept { tasks_max } => Some(format!(

@@ -29,6 +29,8 @@ _CERTAIN_SECONDS: Final = 3.0
 """The time for which a stall has to last if nothing that is known could end it."""
 _LIKELY_SECONDS: Final = 10.0
 """The same for one that another program may be about to end."""
+_POSSIBLE_SECONDS: Final = 600.0
+"""The same for one that a task without a slot may still end, since it may have seceded."""
 _SAMPLE_SIZE: Final = 16
 """The number of pending tasks that are chosen at random for a look, besides the first and the last one."""
 _WARNED_MAX: Final = 1000
@@ -136,8 +138,25 @@ class _Watcher:
         self._suspects = list({stall["reason"]: stall["number"] for stall in stalls}.values())[:_SAMPLE_SIZE]
         for stall in stalls:
             subject = f"the task {stall['name']}" if stall["name"] else "a task"
-            message = f"{keys[stall['number']]} cannot finish, since {subject} cannot start: {stall['reason']}"
-            yield _Stall(stall["reason"], message.translate(errors._CONTROL_ESCAPES), _CERTAIN_SECONDS)
+            key, reason = keys[stall["number"]], stall["reason"]
+            if stall["suspended"]:
+                others, delay = self._describe_suspended(stall["suspended"])
+                message = f"{key} may be in a deadlock, since {others}, and {subject} cannot start: {reason}"
+            else:
+                others, delay = "", _CERTAIN_SECONDS
+                message = f"{key} cannot finish, since {subject} cannot start: {reason}"
+            yield _Stall(others + reason, message.translate(errors._CONTROL_ESCAPES), delay)
+
+    def _describe_suspended(self, count: int) -> tuple[str, float]:
+        """What is known of the tasks that have given up their slots, and the time until that is worth a warning.
+
+        The cluster cannot tell a blocked task from a seceded one. A process can, for its own tasks.
+        """
+        from starling._worker import slot
+
+        if count == sum(thread in self._session._awaited for thread in list(slot._called)):
+            return "all tasks that have begun are waiting", _LIKELY_SECONDS
+        return "all tasks that have begun are waiting or have seceded", _POSSIBLE_SECONDS
 
     def _sample_pending(self) -> dict[int, Any]:
         """The keys of some tasks that were pending at the last look, too, by their numbers."""
@@ -157,10 +176,13 @@ class _Watcher:
                 message = f"wait_for_workers({count}) has only {len(_ask(self._session, 'workers'))}: {self._advice()}"
                 yield _Stall(message, message, self._workers_delay())
         states = set(filter(None, map(_awaited_state, questions)))
-        if states and _ask(self._session, "is_idle"):
+        if states and (idle := _ask(self._session, "is_idle")):
+            others, delay = "no task is running", _LIKELY_SECONDS
+            outlook = "only another client, thread or actor can end this wait"
+            if idle["suspended"]:
+                (others, delay), outlook = self._describe_suspended(idle["suspended"]), "this may be a deadlock"
             for state in states:
-                advice = "only another client, thread or actor can end this wait; give a timeout to limit it"
-                yield _Stall(state, f"{state}, and no task is running: {advice}", _LIKELY_SECONDS)
+                yield _Stall(others + state, f"{state}, and {others}: {outlook}; give a timeout to limit it", delay)
 
     def _advice(self) -> str:
         if self._cluster is None:

@@ -18,7 +18,7 @@ import uuid
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from starling import actor
+from starling import actor, errors
 from starling._client import event_loop
 from starling._protocol import serialization, wire
 from starling._protocol.wire import Buffer, Connection, Frame, Value
@@ -46,6 +46,8 @@ class ActorHost:
         self.info = actor.ActorInfo(name, kind.__name__, methods, uuid.uuid4().hex, address, sys.version_info[:2])
 
     def _serve(self, constructor: list[Callable[[], Any]], made: concurrent.futures.Future[Any]) -> None:
+        if thread_context.slot.get() is not None:
+            thread_context.threads.add(threading.current_thread())
         try:
             # The thread would otherwise keep the constructor's arguments.
             made.set_result(constructor.pop()())
@@ -94,7 +96,9 @@ class ActorHost:
         try:
             yield
         except BaseException as error:
-            self._connection.send(slot.raised_frame(number, error))
+            # The cluster may have been closed during the call.
+            with contextlib.suppress(OSError, errors.ClusterLost):
+                self._connection.send(slot.raised_frame(number, error))
 
 
 def start(name: str, make: Callable[[], Any]) -> actor.ActorInfo:

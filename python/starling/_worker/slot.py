@@ -6,6 +6,7 @@ The node starts it, and ends it when a task is cancelled or runs out of time.
 from __future__ import annotations
 
 import contextlib
+import contextvars
 import ctypes
 import json
 import os
@@ -45,6 +46,8 @@ _called: dict[int, Callable[..., Any]] = {}
 """The functions of the tasks that run, by their threads."""
 _is_forked = False
 """True in a process that a task has forked."""
+acts_for: Final[contextvars.ContextVar[int]] = contextvars.ContextVar("acts_for")
+"""In a thread that waits on behalf of a task: the thread of that task."""
 
 
 class Slot:
@@ -231,8 +234,8 @@ class Slot:
     def _waits(self, flags: int) -> Callable[[], None] | None:
         """Tells the node that a task waits, so that it sends another one."""
         running = dict(self._running)
-        # A thread that a task has started is taken for one of the last task.
-        task = running.get(threading.get_ident()) or max(running.values(), default=None)
+        # Any other thread that a task has started is taken for one of the last task.
+        task = running.get(acts_for.get(threading.get_ident())) or max(running.values(), default=None)
         if task is None:
             return None
         if not self._free and not flags & wire.KEEPS_PROCESS:

@@ -94,9 +94,10 @@ def worker_client(timeout: float | None = None, separate_thread: bool = True) ->
     if before_waiting is None or not separate_thread:
         yield client
         return
-    has_ended = threading.Event()
+    has_ended, own_thread = threading.Event(), threading.get_ident()
 
     def free_slot() -> None:
+        slot.acts_for.set(own_thread)
         if not has_ended.wait(_SECEDE_AFTER_SECONDS):
             with client._session.waiting(wire.NOT_FOR_TASKS | wire.KEEPS_PROCESS):
                 has_ended.wait()

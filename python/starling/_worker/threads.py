@@ -22,7 +22,7 @@ from starling import _os, errors
 from starling._client import open_clients, task_options
 from starling._protocol import pinned_results, wire
 from starling._protocol.wire import Connection, Frame, Received
-from starling._worker import events, profiler, slot, thread_context
+from starling._worker import events, profiler, slot, task_threads, thread_context
 from starling._worker.prefetch import Call
 from starling._worker.worker_info import Worker
 from starling.client import Client
@@ -33,6 +33,8 @@ if TYPE_CHECKING:
     from starling.cluster import Cluster
 
 _logger: Final = logging.getLogger("starling.worker")
+_POOL_POLL_SECONDS: Final = 0.25
+"""The interval at which a waiting thread of a task looks for other tasks that it may be holding up."""
 
 
 class ThreadHost:
@@ -44,6 +46,7 @@ class ThreadHost:
         self._connection = Connection(own)
         self._lock = threading.Lock()
         self._workers: dict[str, ThreadWorker] = {}
+        self.slots: set[ThreadSlot] = set()
         self._is_closed = False
         self.cluster: Cluster | None = None
         self._own_client: Client | None = None
@@ -51,7 +54,8 @@ class ThreadHost:
     def start(self, cluster: Cluster) -> None:
         """Begins to serve a cluster whose companion is running."""
         self.cluster = cluster
-        cluster._companion.session.before_waiting = _before_waiting
+        cluster._companion.session.before_waiting = self._before_waiting
+        task_threads.track(self)
         threading.Thread(target=self._serve, name="starling-threads", daemon=True).start()
 
     def _serve(self) -> None:
@@ -77,6 +81,37 @@ class ThreadHost:
         elif frame.kind == wire.CANCEL and (worker := self._workers.get(frame.body.decode())):
             # Its plugins may take their time.
             threading.Thread(target=worker.close, name="starling-teardown", daemon=True).start()
+
+    def _before_waiting(self, flags: int) -> Callable[[], None] | None:
+        if (current := thread_context.slot.get()) is not None:
+            return current._waits(flags)
+        if (origin := task_threads.origin.get()) is None:
+            return None
+        goes_on = origin.slot._waits(flags) if origin.slot.task == origin.task else None
+        has_ended = threading.Event()
+        threading.Thread(target=self._free_blocked, args=(flags, has_ended), name="starling-pool", daemon=True).start()
+
+        def end() -> None:
+            has_ended.set()
+            if goes_on is not None:
+                goes_on()
+
+        return end
+
+    def _free_blocked(self, flags: int, has_ended: threading.Event) -> None:
+        """Frees the slots of tasks that are blocked in `threading`, until a wait has ended.
+
+        The waiting thread may belong to a pool, which serves other tasks than the one that has started it.
+        """
+        freed: set[tuple[ThreadSlot, int | None]] = set()
+        with contextlib.ExitStack() as take_back:
+            while not has_ended.wait(_POOL_POLL_SECONDS):
+                blocked = _blocked_threads()
+                for other in list(self.slots):
+                    is_new = other.thread in blocked and (other, other.task) not in freed
+                    if is_new and (goes_on := other._waits(flags)):
+                        freed.add((other, other.task))
+                        take_back.callback(goes_on)
 
     def worker(self, hello: dict[str, Any]) -> ThreadWorker:
         """The worker that a greeting describes."""
@@ -111,6 +146,7 @@ class ThreadHost:
     def close(self) -> None:
         """Frees the rest once the companion has ended. Tasks that are still running are not waited for."""
         self.close_workers()
+        task_threads.untrack(self)
         with self._lock:
             client, self._own_client = self._own_client, None
         if client is not None:
@@ -178,11 +214,21 @@ class ThreadSlot(slot.Slot):
         self._is_client = False
         self.exits = contextlib.ExitStack()
         """What ends with this slot, such as its actor."""
+        self.thread: int | None = None
+
+    @property
+    def task(self) -> int | None:
+        """The number of the task that runs."""
+        return max(dict(self._running).values(), default=None)
 
     def serve(self) -> None:
         """Runs tasks until the node closes the connection, which it may do in the middle of one."""
         thread_context.slot.set(self)
+        thread_context.threads.add(threading.current_thread())
+        self.thread = threading.get_ident()
+        self._host.slots.add(self)
         with self.exits, contextlib.suppress(OSError, errors.ClusterLost):
+            self.exits.callback(self._host.slots.discard, self)
             self.exits.callback(self._connection.forget)
             self.exits.callback(self._connection.close)
             while frames := self._connection.receive():
@@ -222,7 +268,7 @@ class ThreadSlot(slot.Slot):
         return self._host.client()
 
     def _waits(self, flags: int) -> Callable[[], None] | None:
-        if (task := max(dict(self._running).values(), default=None)) is None:
+        if (task := self.task) is None:
             return None
         self._tell(wire.WAITS, task, flags)
         return lambda: self._tell(wire.GOES_ON, task)
@@ -239,9 +285,9 @@ class ThreadSlot(slot.Slot):
             self._connection.flush()
 
 
-def _before_waiting(flags: int) -> Callable[[], None] | None:
-    current = thread_context.slot.get()
-    return None if current is None else current._waits(flags)
+def _blocked_threads() -> set[int]:
+    """The threads that wait for a thread, condition, event, queue or `concurrent.futures.Future`."""
+    return {thread for thread, frame in sys._current_frames().items() if frame.f_globals is vars(threading)}
 
 
 def _after_fork() -> None:

@@ -1,0 +1,73 @@
+"""Tells for which task a thread was started, where tasks run in threads of the program.
+
+Python does not record who has started a thread, and a guess would let the program's own threads free the slots of
+tasks. So `threading.Thread.start` is wrapped while such a cluster is open. It only passes on the calls of the program.
+"""
+
+from __future__ import annotations
+
+import contextvars
+import functools
+import threading
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from starling._client import task_options
+from starling._worker import thread_context
+
+if TYPE_CHECKING:
+    from starling._worker.threads import ThreadHost, ThreadSlot
+
+
+class Origin(NamedTuple):
+    """The task that has started a thread, directly or through other threads. It may have ended since."""
+
+    slot: ThreadSlot
+    task: int | None
+
+
+origin: Final[contextvars.ContextVar[Origin | None]] = contextvars.ContextVar("thread_origin", default=None)
+_lock: Final = threading.Lock()
+_hosts: Final[set[ThreadHost]] = set()
+_wrapper: object = None
+
+
+def track(host: ThreadHost) -> None:
+    """Records the origins of new threads, until :func:`untrack`."""
+    global _wrapper
+    with _lock:
+        _hosts.add(host)
+        if _wrapper is None:
+            start = threading.Thread.start
+
+            @functools.wraps(start)
+            def start_with_origin(self: threading.Thread) -> None:
+                _pass_on_origin(self)
+                start(self)
+
+            _wrapper = threading.Thread.start = start_with_origin  # type: ignore[method-assign]
+
+
+def untrack(host: ThreadHost) -> None:
+    """Removes the wrapper with the last cluster, unless a library has wrapped it in turn."""
+    global _wrapper
+    with _lock:
+        _hosts.discard(host)
+        if not _hosts and threading.Thread.start is _wrapper:
+            threading.Thread.start = vars(_wrapper)["__wrapped__"]  # type: ignore[method-assign]
+            _wrapper = None
+
+
+def _pass_on_origin(thread: threading.Thread) -> None:
+    slot = thread_context.slot.get()
+    if (found := origin.get() if slot is None else Origin(slot, slot.task)) is None:
+        return
+    run, priority = thread.run, task_options.base_priority.get()
+
+    def run_for_task() -> None:
+        # It refers to the thread, which would otherwise be freed only by the garbage collector.
+        vars(thread).pop("run", None)
+        origin.set(found)
+        task_options.base_priority.set(priority)
+        run()
+
+    vars(thread)["run"] = run_for_task
