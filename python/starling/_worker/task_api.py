@@ -97,7 +97,7 @@ def worker_client(timeout: float | None = None, separate_thread: bool = True) ->
     def free_slot() -> None:
         slot.acts_for.set(own_thread)
         if not has_ended.wait(_SECEDE_AFTER_SECONDS):
-            with client._session.waiting(wire.NOT_FOR_TASKS | wire.KEEPS_PROCESS):
+            with client._session.waiting(wire.NOT_FOR_TASKS | wire.KEEPS_PROCESS | wire.SECEDES):
                 has_ended.wait()
 
     helper = threading.Thread(target=contextvars.copy_context().run, args=(free_slot,), daemon=True)

@@ -271,7 +271,7 @@ class ThreadSlot(slot.Slot):
         if (task := self.task) is None:
             return None
         self._tell(wire.WAITS, task, flags)
-        return lambda: self._tell(wire.GOES_ON, task)
+        return lambda: self._tell(wire.GOES_ON, task, flags & wire.SECEDES)
 
     def _tell(self, kind: int | None, task: int = 0, flags: int = 0) -> None:
         """Sends a frame, or none. The node lends a slot, and serves an actor, only after the first one of a client."""
