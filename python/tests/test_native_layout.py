@@ -7,7 +7,7 @@ import dask.dataframe as dd
 import numpy as np
 import pandas as pd
 import pytest
-from frame_comparison import strict_difference
+from frame_comparison import difference_in_any_order, strict_difference
 from frame_sources import awkward_table
 from pandas.testing import assert_frame_equal
 
@@ -165,6 +165,18 @@ def test_sorts_are_stable(native, na_position):
 def test_steps_around_groups_and_sorts_give_the_values_of_pandas(tables, native, program):
     with mode(native):
         assert_frame_equal(dask.compute(program(tables["sales"]))[0], program(SALES))
+
+
+@pytest.mark.parametrize("native", ["on", "off"])
+@pytest.mark.parametrize("split_out", [1, 2])
+@pytest.mark.parametrize(("function", "options"), [("mean", {}), ("std", {}), ("nunique", {"dropna": False})])
+def test_missing_keys_are_dropped_as_in_pandas(native, split_out, function, options):
+    def program(rows, **splits):
+        return getattr(rows.groupby(["gap", "t"], **options).n, function)(**splits)
+
+    with mode(native):
+        found = program(dd.from_pandas(KEYS, 3), split_out=split_out, split_every=2).compute()
+    assert difference_in_any_order(found, program(KEYS)) is None
 
 
 def test_missing_keys_of_ordered_partitions_are_where_dask_leaves_them():

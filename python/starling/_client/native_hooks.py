@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import importlib
 import sys
 import types
 from collections.abc import Callable, Iterator, Mapping
@@ -22,16 +23,17 @@ if TYPE_CHECKING:
 _FRAMES: Final = "dask.dataframe"
 _is_decided: Final = ContextVar("is_decided", default=False)
 """True inside of a computation whose pieces are chosen. Dask's optimizer starts others, to sample for a sort."""
-_ORDER_HOOKS: Final = (
-    ("_reductions", "ApplyConcatApply", "_lower", "lower_reduction"),
-    ("_reductions", "Reduction", "_simplify_up", "simplify_reduction"),
-    ("_shuffle", "SetIndex", "_simplify_up", "simplify_set_index"),
-    ("_shuffle", "SortValues", "_simplify_up", "simplify_sort"),
-    ("_shuffle", "SortValues", "_lower", "lower_sort"),
-    ("_shuffle", "SetIndex", "_lower", "lower_set_index"),
-    ("_shuffle", "SetPartition", "_lower", "lower_set_index"),
+_TASK_HOOKS: Final = (
+    ("_reductions", "ApplyConcatApply", "_lower", "task_order.lower_reduction"),
+    ("_shuffle", "SortValues", "_lower", "task_order.lower_sort"),
+    ("_shuffle", "SetIndex", "_lower", "task_order.lower_set_index"),
+    ("_shuffle", "SetPartition", "_lower", "task_order.lower_set_index"),
+    ("_reductions", "ApplyConcatApply", "_lower", "task_faults.lower_grouping"),
+    ("_reductions", "Reduction", "_simplify_up", "task_faults.simplify_reduction"),
+    ("_shuffle", "SetIndex", "_simplify_up", "task_faults.simplify_set_index"),
+    ("_shuffle", "SortValues", "_simplify_up", "task_faults.simplify_sort"),
 )
-"""Methods of Dask's expressions, each with its wrapper in `_frames.task_order`."""
+"""Methods of Dask's expressions, each with the wrapper in `_frames` that makes tasks agree with the engine."""
 
 _has_clients = False
 
@@ -57,8 +59,8 @@ def _wrap(_: types.ModuleType) -> None:
     if finalize := getattr(sys.modules.get("dask._expr"), "FinalizeCompute", None):
         finalize.optimize = _optimize_later(finalize)
         import_hooks.wrap(_class("_collection", "FrameBase"), "persist", _persist)
-        for module, kind, method, wrapper in _ORDER_HOOKS:
-            import_hooks.wrap(_class(module, kind), method, functools.partial(_in_definite_order, wrapper))
+        for module, kind, method, wrapper in _TASK_HOOKS:
+            import_hooks.wrap(_class(module, kind), method, functools.partial(_as_the_engine, wrapper))
         import_hooks.wrap(_class("_shuffle", "TaskShuffle"), "_layer", _shuffle_layer)
         # Dask seeds the sample for a sort by the name of its input, which changes if the engine computes that.
         getattr(_class("_quantiles", "RepartitionQuantiles"), "_defaults", {})["random_state"] = 0
@@ -74,15 +76,14 @@ def _shuffle_layer(layer: Callable[[Any], Any], expression: Any) -> Any:
     return shuffle_tasks(expression) or layer(expression)
 
 
-def _in_definite_order(wrapper: str, method: Callable[..., Any], *args: Any) -> Any:
+def _as_the_engine(wrapper: str, method: Callable[..., Any], *args: Any) -> Any:
     """Also while the engine is off, so that this setting changes no result."""
     from starling._frames.settings import untested_package
 
     if not _has_clients or (untested_package() and not _is_on()):
         return method(*args)
-    from starling._frames import task_order
-
-    return getattr(task_order, wrapper)(method, *args)
+    module, function = wrapper.split(".")
+    return getattr(importlib.import_module(f"starling._frames.{module}"), function)(method, *args)
 
 
 def _optimize_later(kind: Any) -> Callable[..., Any]:

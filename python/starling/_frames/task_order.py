@@ -1,7 +1,6 @@
 """Gives Python's tasks a definite order where Dask's is an accident, so that the engine can have the same one.
 
-Groups are sorted by their keys within each partition, and sorts are stable. Faults of Dask's optimizer around sorts
-are corrected, since the engine does not have them.
+Groups are sorted by their keys within each partition, and sorts are stable.
 """
 
 from __future__ import annotations
@@ -12,17 +11,17 @@ from typing import Any, ClassVar, Final
 import numpy as np
 import pandas as pd
 from dask.dataframe.core import _concat
-from dask.dataframe.dask_expr._expr import Blockwise, plain_column_projection
+from dask.dataframe.dask_expr._expr import Blockwise
 from dask.dataframe.dask_expr._groupby import GroupByBase
-from dask.dataframe.dask_expr._reductions import Chunk, NFirst, NLargest, TreeReduce
+from dask.dataframe.dask_expr._reductions import Chunk, NFirst, TreeReduce
 from dask.dataframe.dask_expr._shuffle import SortIndexBlockwise, _SetPartitionsPreSetIndex
 from toolz import compose_left  # type: ignore[import-untyped]
 
 from starling._frames.dtypes import INT64, Dtype, index_dtypes, is_narrow_integer, kind_of
-from starling._frames.expressions import Expr, as_list, operation_of, options_of, walk
+from starling._frames.expressions import Expr, operation_of, options_of, walk
 
 _STABLE: Final = {"kind": "stable"}
-_ENDS: Final = {"NFirst": "head", "NLast": "tail"}
+TOP_K_ENDS: Final = {"NFirst": "head", "NLast": "tail"}
 
 
 class SortIndex(SortIndexBlockwise):  # type: ignore[misc]
@@ -87,8 +86,8 @@ class TopK(NFirst):  # type: ignore[misc]
 
 
 def lower_reduction(lower: Any, expr: Expr) -> Expr:
-    if operation_of(expr) in _ENDS and _is_pandas(expr):
-        return TopK(*expr.operands, "last", _ENDS[operation_of(expr)])._lower()
+    if operation_of(expr) in TOP_K_ENDS and is_pandas(expr):
+        return TopK(*expr.operands, "last", TOP_K_ENDS[operation_of(expr)])._lower()
     return SortGroups(lower(expr), expr._meta) if _has_sortable_groups(expr) else lower(expr)
 
 
@@ -96,35 +95,14 @@ def _has_sortable_groups(expr: Expr) -> bool:
     """True if there is one row for each group, and the program has not asked for the order of appearance."""
     if not isinstance(expr, GroupByBase) or operation_of(expr) in ("groupby.Head", "groupby.Tail"):
         return False
-    if options_of(expr).get("sort", False) is False or not _is_pandas(expr):
+    if options_of(expr).get("sort", False) is False or not is_pandas(expr):
         return False
     index = expr._meta.index
     return index.nlevels == len(expr.by) and all(map(kind_of, index_dtypes(index)))
 
 
-def simplify_sort(simplify_up: Any, sort: Expr, parent: Expr, dependents: Any) -> Expr:
-    simpler = simplify_up(sort, parent, dependents)
-    if simpler is not None and operation_of(simpler) in _ENDS and sort.na_position == "first" and _is_pandas(sort):
-        return TopK(*simpler.operands, "first", _ENDS[operation_of(simpler)])
-    return simpler
-
-
-def simplify_set_index(simplify_up: Any, expr: Expr, parent: Expr, dependents: Any) -> Expr:
-    """Dask forgets `drop` when it moves a `head` or `tail` before the sort."""
-    simpler = simplify_up(expr, parent, dependents)
-    is_moved = simpler is not None and operation_of(parent) in ("Head", "Tail")
-    return simpler.substitute_parameters({"drop": expr.operand("drop")}) if is_moved else simpler
-
-
-def simplify_reduction(simplify_up: Any, expr: Expr, parent: Expr, dependents: Any) -> Expr:
-    """Dask drops the keys of a top-k if the program selects other columns of it."""
-    if isinstance(expr, NLargest) and expr._columns is not None and operation_of(parent) == "Projection":
-        return plain_column_projection(expr, parent, dependents, as_list(expr._columns))
-    return simplify_up(expr, parent, dependents)
-
-
 def lower_sort(lower: Any, sort: Expr) -> Expr:
-    if sort.operand("sort_function") or sort.operand("sort_function_kwargs") or not _is_pandas(sort):
+    if sort.operand("sort_function") or sort.operand("sort_function_kwargs") or not is_pandas(sort):
         return lower(sort)
     lowered = lower(sort.substitute_parameters({"sort_function_kwargs": _STABLE}))
     if sort.na_position == "first":
@@ -137,8 +115,8 @@ def lower_sort(lower: Any, sort: Expr) -> Expr:
 
 def lower_set_index(lower: Any, expr: Expr) -> Expr:
     lowered = lower(expr)
-    return SortIndex(lowered.frame) if type(lowered) is SortIndexBlockwise and _is_pandas(expr) else lowered
+    return SortIndex(lowered.frame) if type(lowered) is SortIndexBlockwise and is_pandas(expr) else lowered
 
 
-def _is_pandas(expr: Expr) -> bool:
+def is_pandas(expr: Expr) -> bool:
     return type(expr._meta) in (pd.DataFrame, pd.Series)
