@@ -77,8 +77,10 @@ class Checks:
         with tempfile.TemporaryDirectory() as folder:
             path = Path(folder, "numbers.csv")
             path.write_text("n\n1\n2\n3\n")
+            # Checked arithmetic and a guarded cast, which older workers get as substitutes.
+            query = "SELECT sum(CAST(s AS BIGINT)) FROM (SELECT CAST(n * n / n AS VARCHAR) AS s FROM numbers)"
             try:
-                return self.client.sql("SELECT sum(n) FROM numbers", numbers=str(path)).to_arrow()[0][0].as_py()
+                return self.client.sql(query, numbers=str(path)).to_arrow()[0][0].as_py()
             except Exception as error:
                 return str(error)
 

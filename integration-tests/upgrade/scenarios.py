@@ -89,6 +89,9 @@ def a_task_that_the_worker_lacks_fails_with_its_name(cluster, old, new):
     if new.has_command("sql") and not old.has_command("sql"):
         answer = str(client.ask("sql"))
         assert re.search(r"task starling_\w+::.* is not in the nodes' program", answer), answer
+    elif new.has_command("sql"):
+        answer = client.ask("sql")
+        assert answer == 6, answer
     upgrade(cluster, "local", new)
 
 

@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef};
-use datafusion::common::{ScalarValue, SplitPoint, plan_err};
+use datafusion::arrow::datatypes::{DataType, Schema};
+use datafusion::common::{ScalarValue, SplitPoint, assert_eq_or_internal_err, plan_err};
 use datafusion::error::Result;
 use datafusion::physical_expr::expressions::{Column, cast};
 use datafusion::physical_expr::{LexOrdering, Partitioning, PhysicalExpr, PhysicalSortExpr, RangePartitioning};
+use datafusion::physical_plan::repartition::RepartitionExec;
 use starling_bag::partition_size::partition_bytes_max;
 use starling_client::{Cluster, CurrentNode, PartitionLayout};
 use starling_macros::task;
@@ -78,15 +79,16 @@ pub(super) async fn export_partitions(result: &StoredResult, layout: PartitionLa
     Ok(exporter.export_by_size(&outputs, &sizes, &[]))
 }
 
-/// Makes `count` partitions, whose numbers are the values of a column.
+/// Makes `count` partitions, whose numbers are the values of an `Int64` column.
 async fn export_numbered(result: &StoredResult, column: &str, count: usize) -> Result<Vec<Future<Value>>> {
-    let StoredResult { cluster, state, gather, .. } = result;
-    let (schema, column) = (Buffer(result.schema.clone()), gather.schema().index_of(column)?);
-    let outputs =
-        if gather.is::<StoredExec>() { result.outputs.to_vec() } else { store(Arc::clone(gather), state).await?.0 };
-    let split = |output| cluster.submit(split_by_number::task(schema.clone(), column, count, output));
-    let outputs: Vec<_> = outputs.iter().map(split).collect();
-    Ok((0..count).map(|part| cluster.submit(export_call(&schema, &outputs, part, count))).collect())
+    let key = PhysicalSortExpr::new_default(Arc::new(Column::new_with_schema(column, &result.gather.schema())?));
+    let points = (1..count as i64).map(|number| SplitPoint::new(vec![ScalarValue::from(number)])).collect();
+    let ranges = Partitioning::Range(RangePartitioning::try_new(LexOrdering::from([key]), points)?);
+    let plan = RepartitionExec::try_new(Arc::clone(&result.gather), ranges)?;
+    let (outputs, _) = store(Arc::new(plan), &result.state).await?;
+    assert_eq_or_internal_err!(outputs.len(), count, "each partition must be one output");
+    let schema = Buffer(result.schema.clone());
+    Ok(outputs.chunks(1).map(|output| result.cluster.submit(export_call(&schema, output, 0, 1))).collect())
 }
 
 struct Exporter<'a> {
@@ -138,27 +140,15 @@ impl Exporter<'_> {
 /// Splits an output into `count` parts by the hash of the columns `keys`, or without any by position.
 #[task(crate = starling_runtime, json = false)]
 fn split_output(schema: &Buffer, keys: &[usize], count: usize, output: &Parts) -> Result<Parts> {
+    let batches = batches_of(output, 0)?;
     if keys.is_empty() {
-        return Ok(Parts::live(batches_of(output, 0)?.split(count)?));
+        return Ok(Parts::live(batches.split(count)?));
     }
     let schema = read_schema(schema)?;
     let keys = keys.iter().map(|index| hash_key(&schema, *index)).collect::<Result<_>>()?;
-    repartition(&schema, &Partitioning::Hash(keys, count), output)
-}
-
-/// Splits an output into `count` parts, whose numbers are the values of an `Int64` column.
-#[task(crate = starling_runtime, json = false)]
-fn split_by_number(schema: &Buffer, column: usize, count: usize, output: &Parts) -> Result<Parts> {
-    let schema = read_schema(schema)?;
-    let key = PhysicalSortExpr::new_default(Arc::new(Column::new(schema.field(column).name(), column)));
-    let points = (1..count as i64).map(|number| SplitPoint::new(vec![ScalarValue::from(number)])).collect();
-    repartition(&schema, &Partitioning::Range(RangePartitioning::try_new(LexOrdering::from([key]), points)?), output)
-}
-
-fn repartition(schema: &SchemaRef, partitioning: &Partitioning, output: &Parts) -> Result<Parts> {
     let room = CurrentNode::get().and_then(|node| OutputRoom::of(node.memory(), node.store()));
-    let mut sink = OutputSink::new(schema, Some(partitioning), BATCH_ROWS, 0, 1, room)?;
-    batches_of(output, 0)?.iter().try_for_each(|batch| sink.push(batch?))?;
+    let mut sink = OutputSink::new(&schema, Some(&Partitioning::Hash(keys, count)), BATCH_ROWS, 0, 1, room)?;
+    batches.iter().try_for_each(|batch| sink.push(batch?))?;
     Ok(Parts::live(sink.finish()?))
 }
 
