@@ -111,6 +111,9 @@ def a_task_that_the_worker_lacks_fails_with_its_name(cluster, old, new):
     wait_for("warning", lambda: f"speaks protocol {old.protocol}: upgrade it" in cluster.log("scheduler", new))
     (cluster.home / "gate").touch()
     wait_for("end of the fired task", (cluster.home / "fired").exists)
+    elif new.has_command("sql"):
+        answer = client.ask("sql")
+        assert answer == 6, answer
     upgrade(cluster, "local", new)
 
 
