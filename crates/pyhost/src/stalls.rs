@@ -97,7 +97,9 @@ async fn first_blocker(cluster: &Cluster, mut task: TaskId, visited: &mut BTreeS
 
 /// `None` if the task will start by itself.
 fn reason_of(why: &Why) -> Option<String> {
-    let has_turn = |obstacle: &Obstacle| matches!(obstacle.what, ObstacleKind::Free | ObstacleKind::Full { .. });
+    let has_turn = |obstacle: &Obstacle| {
+        matches!(obstacle.what, ObstacleKind::Free | ObstacleKind::Full { .. }) || obstacle.what.is_suspicion()
+    };
     match why {
         // Python reports a cluster without workers, since only it knows whether some are being started.
         Why::NoWorker { obstacles, .. } | Why::Queued { obstacles, .. } if obstacles.is_empty() => None,
