@@ -104,6 +104,9 @@ def a_task_that_the_worker_lacks_fails_with_its_name(cluster, old, new):
     if new.has_command("sql") and not old.has_command("sql"):
         answer = str(client.ask("sql"))
         assert re.search(r"task starling_\w+::.* is not in the nodes' program", answer), answer
+    elif new.has_command("sql"):
+        answer = client.ask("sql")
+        assert answer == 6, answer
     assert_reports_arrive(cluster, old)
     cluster.connect(old).ask("converted", "local")
     # The ledger gets no entry that an old node could not read, and the task runs all the same.
@@ -111,9 +114,6 @@ def a_task_that_the_worker_lacks_fails_with_its_name(cluster, old, new):
     wait_for("warning", lambda: f"speaks protocol {old.protocol}: upgrade it" in cluster.log("scheduler", new))
     (cluster.home / "gate").touch()
     wait_for("end of the fired task", (cluster.home / "fired").exists)
-    elif new.has_command("sql"):
-        answer = client.ask("sql")
-        assert answer == 6, answer
     upgrade(cluster, "local", new)
 
 
