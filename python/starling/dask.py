@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from starling import _os
-from starling._client import dask_config, graph_fusion, graph_order, native_hooks
+from starling._client import dask_config, graph_fusion, graph_order, native_hooks, p2p
 from starling._client.session import Question, Session, Task, has_token, with_suffix
 from starling._client.task_options import _options, _timeout_ms
 from starling._protocol import call_format, serialization
@@ -202,6 +202,8 @@ def _submit(
     named = (set(graph) if is_named else _named_by_hand(session, graph)) if found or are_kept else set()
     done = session.usable({key: task for key, task in found.items() if key not in named})
     culled = cull({key: node for key, node in graph.items() if key not in done}, wanted - done.keys())
+    if type(client.cluster) is not LocalCluster:
+        p2p.warn_of_files(culled)
     options_of = _options_of(annotations, options)
     client._check_task_timeout(options.get("task_timeout") or annotations.get("task_timeout") or None)
     run, split, take = (call_format.PickledFunction("dask", pickled, True) for pickled in (_RUN, _SPLIT, _TAKE))

@@ -55,3 +55,11 @@ def test_bags_get_whole_groups_without_files(client, grouper, count, method, set
     assert groups.npartitions == (count or 4)
     found = sorted((key, sorted(items)) for key, items in groups.compute(scheduler=client))
     assert found == [(key, [(key, at) for at in range(key, 40, 5)]) for key in range(5)]
+
+
+def test_a_bag_that_was_grouped_before_the_client_warns(nodes, monkeypatch):
+    monkeypatch.setattr(p2p, "_is_replaced", False)
+    groups = db.from_sequence(range(4), npartitions=2).groupby(bool, shuffle="disk")
+    nodes.start_worker("only")
+    with nodes.client() as client, pytest.warns(RuntimeWarning, match="create the client first"):
+        assert len(groups.compute(scheduler=client)) == 2

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import functools
 import inspect
+import sys
 import types
-from collections.abc import Callable
+import warnings
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from starling._client import import_hooks
@@ -27,6 +29,18 @@ def replace(is_wanted: bool) -> None:
     _is_replaced = is_wanted
     if is_wanted:
         _install()
+
+
+def warn_of_files(keys: Iterable[Any]) -> None:
+    """For a graph whose shuffle by `disk` was made before any client, and so has not been replaced."""
+    singles = (key[0] for key in keys if type(key) is tuple and len(key) == 1)
+    if "partd" in sys.modules and any(type(name) is str and name.startswith("partd-") for name in singles):
+        warnings.warn(
+            "this bag was grouped before a client existed, and loses items unless all workers share one temporary "
+            "folder: create the client first, or give shuffle='tasks'",
+            RuntimeWarning,
+            stacklevel=1,
+        )
 
 
 @functools.cache
