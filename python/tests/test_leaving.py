@@ -106,7 +106,10 @@ def test_a_warned_worker_waits_for_its_task_until_sigterm(
 def test_a_signal_to_all_processes_of_a_job_loses_nothing(
     nodes: Nodes, joined: Client, tmp_path: Path, name: str, workers: int
 ) -> None:
+    # Under `nohup` the worker would inherit that SIGHUP is ignored.
+    action = signal.signal(signal.SIGHUP, signal.SIG_DFL)
     nodes.start_worker("old", options=[*PYTHON, *(["--nworkers", "2"] if workers == 2 else [])])
+    signal.signal(signal.SIGHUP, action)
     joined.wait_for_workers(workers)
     values = [os.urandom(300_000) for _ in range(4)]
     scattered = joined.scatter(values)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 import textwrap
@@ -22,7 +23,11 @@ def run(folder: Path, name: str, limit: int, code: str, log: Path | None = None)
     """Runs a program in a process of its own, since a limit cannot be raised again."""
     program = PROLOGUE.format(name=name, limit=limit) + textwrap.dedent(code)
     with (log or folder / "log").open("a") as file:
-        ended = subprocess.run([sys.executable, "-c", program], cwd=folder, stderr=file, timeout=4 * PATIENCE)
+        command, environment = (
+            [sys.executable, "-c", program],
+            {**os.environ, "PYTHONPATH": str(Path(__file__).parents[1])},
+        )
+        ended = subprocess.run(command, cwd=folder, env=environment, stderr=file, timeout=4 * PATIENCE)
     assert ended.returncode == 0, (log or folder / "log").read_text()[-3000:]
 
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling import errors
 from starling._client.session import PENDING, Question, Session
+from starling._client.task_threads import functions_by_thread
 from starling._protocol import event_format, task_keys
 
 if TYPE_CHECKING:
@@ -152,9 +153,7 @@ class _Watcher:
 
         The cluster cannot tell a blocked task from a seceded one. A process can, for its own tasks.
         """
-        from starling._worker import slot
-
-        if count == sum(thread in self._session._awaited for thread in list(slot._called)):
+        if count == sum(thread in self._session._awaited for thread in list(functions_by_thread)):
             return "all tasks that have begun are waiting", _LIKELY_SECONDS
         return "all tasks that have begun are waiting or have seceded", _POSSIBLE_SECONDS
 

@@ -16,6 +16,7 @@ from types import TracebackType
 from typing import Any, Final
 
 from starling._client import event_loop
+from starling._client.task_threads import functions_by_thread
 from starling._worker import slot
 from starling.future import seconds
 
@@ -26,7 +27,7 @@ class _ThreadState(threading.local):
     @property
     def execution_state(self) -> dict[str, Any]:
         """Exists only on the thread of a task."""
-        if threading.get_ident() not in slot._called:
+        if threading.get_ident() not in functions_by_thread:
             raise AttributeError("no task runs on this thread, so it has no execution_state")
         return {"worker": slot.get_worker()}
 

@@ -20,10 +20,11 @@ import threading
 import traceback
 import types
 from collections.abc import Callable
-from typing import Any, Final, NoReturn
+from typing import Final, NoReturn
 
 from starling import errors
 from starling._client.session import Session
+from starling._client.task_threads import functions_by_thread
 from starling._protocol import call_format, oom, pinned_results, task_keys, wire
 from starling._protocol.wire import Connection, Frame, Received, Value
 from starling._worker import events, heap, job_signals, lifeline, profiler, thread_context
@@ -42,8 +43,6 @@ _OPEN_INPUTS_MAX: Final = 32
 _ENDS_PROGRAM: Final = (SystemExit, KeyboardInterrupt, GeneratorExit)
 
 
-_called: dict[int, Callable[..., Any]] = {}
-"""The functions of the tasks that run, by their threads."""
 _is_forked = False
 """True in a process that a task has forked."""
 acts_for: Final[contextvars.ContextVar[int]] = contextvars.ContextVar("acts_for")
@@ -148,7 +147,7 @@ class Slot:
             lifeline.hold(frame.descriptor)
         elif frame.kind == wire.PROFILE:
             self._profiles = socket.socket(fileno=frame.descriptor)
-            profiler.start(self._profiles, _called)
+            profiler.start(self._profiles, functions_by_thread)
         elif frame.kind == wire.EVENTS:
             to_node.open(frame.descriptor)
         elif frame.kind == wire.ALLOCATOR:
@@ -178,7 +177,7 @@ class Slot:
         thread = threading.get_ident()
         self._running[thread] = number
         # Until the function is known, the time goes into loading it with its arguments.
-        _called[thread] = call_format.load_call
+        functions_by_thread[thread] = call_format.load_call
         if job_signals.received and len(self._running) == 1:
             job_signals.received.clear()
         try:
@@ -188,9 +187,9 @@ class Slot:
             return _run(number, call, inputs, thread)
         except BaseException as error:
             job_signals.end_process_if_received()
-            return raised_frame(number, error, call_format.name_of(_called[thread])), -1
+            return raised_frame(number, error, call_format.name_of(functions_by_thread[thread])), -1
         finally:
-            del self._running[thread], _called[thread]
+            del self._running[thread], functions_by_thread[thread]
             if shared_arrays.is_allocating:
                 shared_arrays.release()
             if to_node.needs_flush:
@@ -276,7 +275,7 @@ def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tu
         advice = "move it into a module, or make a local cluster below `if __name__ == '__main__':` in a script"
         raise AttributeError(f"{error}: it cannot be sent with its code; {advice}") from None
     inputs.clear()
-    _called[thread] = function
+    functions_by_thread[thread] = function
     try:
         result = function(*args, **kwargs)
         if type(result) is types.CoroutineType:
@@ -347,7 +346,7 @@ def hello() -> str:
 
 def is_waiting_for_tasks() -> bool:
     """True if the slot is ready, and no task runs."""
-    return _slot is not None and not _called
+    return _slot is not None and not functions_by_thread
 
 
 def current() -> Slot | None:

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from starling import _os, errors
 from starling._client import open_clients, task_options
+from starling._client.task_threads import functions_by_thread
 from starling._protocol import pinned_results, wire
 from starling._protocol.wire import Connection, Frame, Received
 from starling._worker import events, profiler, slot, task_threads, thread_context
@@ -242,7 +243,7 @@ class ThreadSlot(slot.Slot):
             self.worker = self._shared.info
             thread_context.worker.set(self._shared)
         elif frame.kind == wire.PROFILE:
-            profiler.start(socket.socket(fileno=frame.descriptor), slot._called, threading.get_ident())
+            profiler.start(socket.socket(fileno=frame.descriptor), functions_by_thread, threading.get_ident())
         elif frame.kind == wire.EVENTS:
             self._shared.start(frame.descriptor)
             self._connection.put(wire.HELLO, 0, slot.hello().encode())
