@@ -15,6 +15,8 @@ from waiting import PATIENCE, until
 
 from starling import Client, Event
 
+pytestmark = pytest.mark.full_program
+
 
 @pytest.fixture(params=["fixed port", "any port"])
 def jobs(request: pytest.FixtureRequest, nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Jobs:
@@ -127,7 +129,7 @@ def test_a_worker_that_outlives_its_scheduler_works_only_for_one_with_the_same_f
             assert not future.done()
 
 
-@pytest.mark.parametrize("has_fixed_ports", [False, pytest.param(True, marks=pytest.mark.full_program)])
+@pytest.mark.parametrize("has_fixed_ports", [False, True])
 def test_standbys_follow_the_cluster_that_they_join(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, has_fixed_ports: bool
 ) -> None:

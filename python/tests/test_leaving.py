@@ -16,6 +16,8 @@ from waiting import PATIENCE, until
 
 from starling import Client, secede, wait, worker_client
 
+pytestmark = pytest.mark.full_program
+
 PYTHON = ("--python", sys.executable)
 BEYOND_TIME_LIMIT = 70
 """More seconds than a leaving worker waits without a running task."""
@@ -195,7 +197,7 @@ def warn(nodes: Nodes, name: str) -> None:
     has_said(nodes, name, "leaving, once")
 
 
-@pytest.mark.parametrize("seconds", [4, pytest.param(BEYOND_TIME_LIMIT, marks=pytest.mark.full_program)])
+@pytest.mark.parametrize("seconds", [4, BEYOND_TIME_LIMIT])
 def test_the_only_worker_finishes_a_seceded_task(nodes: Nodes, joined: Client, tmp_path: Path, seconds: int) -> None:
     nodes.start_worker("old")
     running = joined.submit(work_seceded, tmp_path)
@@ -208,7 +210,6 @@ def test_the_only_worker_finishes_a_seceded_task(nodes: Nodes, joined: Client, t
     assert nodes.processes["old"].wait(PATIENCE) == 0
 
 
-@pytest.mark.full_program
 @pytest.mark.parametrize("is_seceded", [False, True])
 def test_the_only_worker_gives_up_a_task_whose_child_nobody_runs(
     nodes: Nodes, joined: Client, tmp_path: Path, is_seceded: bool
@@ -227,7 +228,6 @@ def test_the_only_worker_gives_up_a_task_whose_child_nobody_runs(
     assert (parent.result(timeout=PATIENCE), len(kept.result())) == (1, 500_000)
 
 
-@pytest.mark.full_program
 @pytest.mark.parametrize("leaving", [["old"], ["old", "other"]], ids="+".join)
 def test_a_parent_waits_for_its_child_on_another_worker_beyond_the_time_limit(
     nodes: Nodes, joined: Client, tmp_path: Path, leaving: list[str]

@@ -18,6 +18,8 @@ import starling
 from starling import Client, Event, LocalCluster, Lock, Queue, Semaphore, StallWarning, Variable, get_client
 from starling._client import stalls
 
+pytestmark = pytest.mark.full_program
+
 
 @pytest.fixture(autouse=True)
 def _short_delays(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,6 +11,8 @@ from pathlib import Path
 import pytest
 from waiting import PATIENCE
 
+pytestmark = pytest.mark.full_program
+
 PROLOGUE = """
 import glob, os, resource
 import numpy as np
@@ -70,8 +72,8 @@ def test_a_log_at_the_file_size_limit_stops_nothing(tmp_path: Path) -> None:
     ("name", "memory_limit"),
     [
         ("AS", "8GB"),
-        pytest.param("AS", "auto", marks=pytest.mark.full_program),
-        pytest.param("DATA", "auto", marks=pytest.mark.full_program),
+        ("AS", "auto"),
+        ("DATA", "auto"),
     ],
 )
 def test_more_results_than_the_address_space_holds(tmp_path: Path, name: str, memory_limit: str) -> None:
