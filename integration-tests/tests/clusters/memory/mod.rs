@@ -158,15 +158,13 @@ async fn an_output_whose_file_is_damaged_is_computed_again_for_who_fetches_it() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_whose_input_is_damaged_on_disk_is_told_so() {
+async fn an_input_that_is_damaged_on_disk_is_computed_again() {
     let (cluster, folder) = cluster(1, MemoryConfig::limited(MIB)).await;
     let part = cluster.submit(tasks::bytes::task(4 * MIB, 3_u8));
     part.wait().await.unwrap();
     let file = fs::OpenOptions::new().write(true).open(&spilled_files(folder.path())[0]).unwrap();
     file.write_all_at(b"damage", 2_000_000).unwrap();
-    let failed = cluster.submit(tasks::sum_bytes::task(&part, &part)).result().await.unwrap_err();
-    assert!(failed.to_string().contains("checksum"), "{failed}");
-    assert!(matches!(failed, ClientError::Failed(failure) if matches!(failure.cause, FailureCause::Store { .. })));
+    assert_eq!(cluster.submit(tasks::sum_bytes::task(&part, &part)).result().await.unwrap(), 2 * 3 * 4 * MIB);
 }
 
 #[tokio::test(flavor = "multi_thread")]
