@@ -138,7 +138,7 @@ def test_groups_of_one_partition_are_sorted(native):
 
 @pytest.mark.parametrize("native", ["on", "off"])
 @pytest.mark.parametrize("na_position", ["first", "last"])
-def test_sorts_are_stable(native, na_position):
+def test_sorts_of_several_partitions_are_stable(native, na_position):
     rows = SALES[["cost", "shop"]].assign(cost=SALES.cost.where(SALES.shop > 1))
     expected = rows.sort_values("cost", na_position=na_position, kind="stable")
     with mode(native):
@@ -148,6 +148,17 @@ def test_sorts_are_stable(native, na_position):
         assert_frame_equal(
             dd.from_pandas(rows, 3).set_index("shop").compute(), rows.set_index("shop").sort_index(kind="stable")
         )
+
+
+@pytest.mark.parametrize("native", ["on", "off"])
+def test_a_sort_of_one_partition_has_the_ties_of_pandas(tables, native):
+    def program(rows):
+        return rows.groupby(["shop", "day"]).size().to_frame("rows").sort_values("rows")
+
+    with mode(native):
+        lazy = program(tables["sales"].repartition(npartitions=1))
+        assert_frame_equal(lazy.compute(), program(SALES))
+        assert_frame_equal(lazy.head(30), program(SALES).head(30))
 
 
 @pytest.mark.parametrize("native", ["on", "off"])

@@ -1,6 +1,7 @@
 """Gives Python's tasks a definite order where Dask's is an accident, so that the engine can have the same one.
 
-Groups are sorted by their keys within each partition, and sorts are stable.
+Groups are sorted by their keys within each partition, and sorts of several partitions are stable. A sort of
+one partition stays as it is, since it equals that of pandas.
 """
 
 from __future__ import annotations
@@ -79,7 +80,8 @@ class TopK(NFirst):  # type: ignore[misc]
 
     def _lower(self) -> Expr:
         options = {"by": self._columns, "ascending": self.ascending, "na_position": self.na_position}
-        select = compose_left(methodcaller("sort_values", **options, **_STABLE), methodcaller(self.end, self.n))
+        options |= _STABLE if self.frame.npartitions > 1 else {}
+        select = compose_left(methodcaller("sort_values", **options), methodcaller(self.end, self.n))
         combine, kind = compose_left(_concat, select), type(self)
         chunks = Chunk(self.frame, kind, select, {})
         return TreeReduce(chunks, kind, self._meta, combine, combine, {}, {}, self.split_every)
@@ -102,7 +104,8 @@ def _has_sortable_groups(expr: Expr) -> bool:
 
 
 def lower_sort(lower: Any, sort: Expr) -> Expr:
-    if sort.operand("sort_function") or sort.operand("sort_function_kwargs") or not is_pandas(sort):
+    is_custom = sort.operand("sort_function") or sort.operand("sort_function_kwargs")
+    if is_custom or not is_pandas(sort) or sort.frame.npartitions == 1:
         return lower(sort)
     lowered = lower(sort.substitute_parameters({"sort_function_kwargs": _STABLE}))
     if sort.na_position == "first":
@@ -115,7 +118,10 @@ def lower_sort(lower: Any, sort: Expr) -> Expr:
 
 def lower_set_index(lower: Any, expr: Expr) -> Expr:
     lowered = lower(expr)
-    return SortIndex(lowered.frame) if type(lowered) is SortIndexBlockwise and is_pandas(expr) else lowered
+    has_several = expr.frame.npartitions > 1 and expr.operand("npartitions") != 1
+    return (
+        SortIndex(lowered.frame) if type(lowered) is SortIndexBlockwise and has_several and is_pandas(expr) else lowered
+    )
 
 
 def is_pandas(expr: Expr) -> bool:

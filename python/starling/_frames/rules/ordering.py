@@ -17,9 +17,22 @@ from starling._frames.translator import SAMPLED, UNTUNED, Translator, lookup, ru
 
 
 def _sort(expr: Expr, frame: Frame, keys: list[SortKey]) -> Frame:
-    """Ties keep their order, as in `task_order`."""
+    """Ties keep their order."""
     count = options_of(expr).get("npartitions") or frame.npartitions
     return replace(frame, order=(*keys, *frame.order), origin=expr._name).partitioned(SAMPLED, count)
+
+
+def _with_ties(translate: Translator, expr: Expr, frame: Frame, keys: list[SortKey]) -> list[SortKey]:
+    """The keys, or a hole if the ties have the order of pandas' quicksort, as they do for one partition."""
+    key = keys[0].value
+    if len(keys) > 1 or isinstance(key, Hole) or getattr(key.dtype, "storage", None) == "pyarrow":
+        return keys
+    # A key that gives the input its order has no ties.
+    if all(getattr(it.value, "sql", None) == key.sql for it in frame.order):
+        return keys
+    is_gathered = frame.npartitions == 1 or (operation_of(expr) == "SetIndex" and expr.operand("npartitions") == 1)
+    hole = layout_hole("the order of ties in a sort of one partition") if is_gathered else None
+    return [SortKey(found)] if (found := hole or translate.unknown_layout(expr.frame)) else keys
 
 
 def _sort_partitions(translate: Translator, expr: Expr, frame: Frame, keys: list[SortKey]) -> Frame:
@@ -27,7 +40,7 @@ def _sort_partitions(translate: Translator, expr: Expr, frame: Frame, keys: list
     if frame.partition and getattr(keys[0].value, "may_be_missing", False):
         # If the partitions already follow each other, Dask leaves the missing keys in each.
         keys = [SortKey(SAMPLED if translate.is_tuned else UNTUNED)]
-    return _sort(expr, frame, keys)
+    return _sort(expr, frame, _with_ties(translate, expr, frame, keys))
 
 
 def _sort_keys(expr: Expr, frame: Frame, by: Any, ascending: Any, nulls_first: bool = False) -> list[SortKey]:
@@ -97,7 +110,7 @@ def _first_rows(translate: Translator, expr: Expr) -> Frame:
     options, frame = options_of(expr), translate.select(translate.input(expr.frame))
     require(options.get("end", "head") == "head", "the tail of a sort")
     keys = _sort_keys(expr, frame, expr._columns, expr.ascending, options.get("na_position") == "first")
-    return _limit(translate, expr, _sort(expr, frame, keys))
+    return _limit(translate, expr, _sort(expr, frame, _with_ties(translate, expr, frame, keys)))
 
 
 @rule("NLargest", "NSmallest")
