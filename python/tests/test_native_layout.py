@@ -111,8 +111,17 @@ def test_both_executors_give_the_same_rows_and_partitions(tables, program):
         assert_same_for_both(lazy, partitions)
 
 
-def test_a_sort_in_python_takes_the_same_sample(tables):
-    lazy = tables["sales"].merge(tables["shops"]).sort_values("cost")
+@pytest.mark.parametrize(
+    "program",
+    [
+        # The sample must be the same.
+        "sales.merge(shops).sort_values('cost')",
+        # The integers are floats in some partitions.
+        "sales.merge(shops, how='outer')",
+    ],
+)
+def test_partitions_are_those_of_tasks_where_the_engine_declines(tables, program):
+    lazy = eval(program, dict(tables))
     found = partitions(lazy)
     with mode("off"):
         assert strict_difference({"seen": found}, {"seen": partitions(lazy)}) is None

@@ -7,9 +7,9 @@ from typing import Any
 
 from starling._frames.column import known
 from starling._frames.convert import Shape
-from starling._frames.decline import require
+from starling._frames.decline import Decline, layout_hole, require
 from starling._frames.expressions import Expr, divisions_of, ndim_of, operation_of, walk
-from starling._frames.frame import Frame
+from starling._frames.frame import Frame, Shuffle
 from starling._frames.rules.aggregates import GROUPINGS, REDUCTIONS, reduce_to_row, reduced_labels
 from starling._frames.translator import PythonTable, Translator
 
@@ -55,6 +55,8 @@ def make_piece(translate: Translator, expr: Expr, is_result: bool) -> Piece:
     divisions = None if is_result or reduces_frame else _kept_divisions(expr)
     select = f"SELECT {', '.join(f'{it} AS out{at}' for at, it in enumerate(outputs))} {frame.from_clause()} {order}"
     names = translate.steps.names_behind(select)
+    if partition_column and frame.shuffle is not Shuffle.GROUPS and not names.isdisjoint(translate.gap_checks):
+        raise Decline(layout_hole("integers that are floats only in the partitions with a gap"))
     tables = {name: it for name, it in translate.tables.items() if name in names and isinstance(it, PythonTable)}
     shape = replace(shape, has_group_keys=bool(tables) or any(operation_of(it) in GROUPINGS for it in walk([expr])))
     return Piece(expr, frame, goes_to_client, select, shape, partition_column, divisions, names, tables)
