@@ -118,6 +118,8 @@ def test_both_executors_give_the_same_rows_and_partitions(tables, program):
         "sales.merge(shops).sort_values('cost')",
         # The integers are floats in some partitions.
         "sales.merge(shops, how='outer')",
+        # Dask's `meta` has another dtype for the counts.
+        "sales.note.unique().to_frame().groupby('note').size().reset_index().note.value_counts()",
     ],
 )
 def test_partitions_are_those_of_tasks_where_the_engine_declines(tables, program):

@@ -12,7 +12,7 @@ from pandas.api.types import is_scalar
 from starling._frames import operators
 from starling._frames.column import Column, Value, attempt, cast, cast_to, dtype_in_pandas, known
 from starling._frames.decline import Hole, require
-from starling._frames.dtypes import FLOAT64, INT64, NUMBERS, Kind, holds_missing, is_numpy, labels_of
+from starling._frames.dtypes import FLOAT64, INT64, NUMBERS, Kind, is_numpy, labels_of
 from starling._frames.expressions import Expr, as_list, is_expr, operation_of, options_of
 from starling._frames.frame import Frame, SortKey
 from starling._frames.group_layout import group_layout
@@ -193,8 +193,7 @@ def _value_counts(translate: Translator, expr: Expr) -> Frame:
     options, frame = options_of(expr), translate.input(expr.frame)
     require(expr.frame.ndim == 1 and not options["normalize"], "value_counts with normalize")
     require(known(frame.columns[0]).kind is not Kind.CATEGORY, "value_counts of a categorical")
-    counts = replace(_ROW_COUNT, dtype=expr._meta.dtype)
-    require(not holds_missing(counts.dtype) or counts.kind, f"the dtype {counts.dtype}")
+    counts = replace(_ROW_COUNT, dtype=dtype_in_pandas(lambda series: series.value_counts(), known(frame.columns[0])))
     frame = _keyed(translate, frame, frame.columns)
     groups = _group(translate, expr, frame, [counts], options["dropna"] is not False)
     # Unlike pandas, Dask sorts by the counts only if it is asked to.
