@@ -30,9 +30,9 @@ def _with_ties(translate: Translator, expr: Expr, frame: Frame, keys: list[SortK
     # A key that gives the input its order has no ties.
     if all(getattr(it.value, "sql", None) == key.sql for it in frame.order):
         return keys
-    is_gathered = frame.npartitions == 1 or (operation_of(expr) == "SetIndex" and expr.operand("npartitions") == 1)
-    hole = layout_hole("the order of ties in a sort of one partition") if is_gathered else None
-    return [SortKey(found)] if (found := hole or translate.unknown_layout(expr.frame)) else keys
+    if frame.npartitions == 1 or (operation_of(expr) == "SetIndex" and expr.operand("npartitions") == 1):
+        return [SortKey(layout_hole("the order of ties in a sort of one partition"))]
+    return [SortKey(hole)] if (hole := translate.unknown_layout(expr.frame)) else keys
 
 
 def _sort_partitions(translate: Translator, expr: Expr, frame: Frame, keys: list[SortKey]) -> Frame:
