@@ -29,7 +29,7 @@ _MOVED: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
     "_profile": ("_worker.profiler", ()),
     "_query": ("query", ()),
     "_session": ("_client.session", ()),
-    "_settings": ("_client.dask_config", ("_Scheduler",)),
+    "_settings": ("_dask_hooks.dask_config", ("_Scheduler",)),
     "_slot": ("_worker.slot", ("Worker", "get_worker")),
     "_tasks": ("_worker.task_api", ("fire_and_forget", "rejoin", "secede", "worker_client")),
     "_tray": ("_worker.prefetch", ()),

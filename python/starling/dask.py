@@ -15,9 +15,10 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from starling import _os
-from starling._client import dask_config, graph_fusion, graph_order, native_hooks, p2p
+from starling._client import graph_fusion, graph_order
 from starling._client.session import Question, Session, Task, has_token, with_suffix
 from starling._client.task_options import _options, _timeout_ms
+from starling._dask_hooks import dask_config, native_hooks, p2p
 from starling._protocol import call_format, serialization
 from starling._protocol.fused_steps import FusedSteps
 from starling.actor import submit_actor

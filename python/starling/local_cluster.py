@@ -15,10 +15,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import _os
-from starling._client import connecting, dask_config
+from starling._client import connecting
 from starling._client.companion import Companion
 from starling._client.event_loop import awaitable
 from starling._client.program import Program
+from starling._dask_hooks import dask_config
 from starling.cluster import Cluster, Job
 from starling.plugins._preload import Preload, Scripts
 

@@ -14,8 +14,8 @@ from nodes import Nodes
 from waiting import PATIENCE, until
 
 from starling import Client, LocalCluster
-from starling._client import dask_config
 from starling._client.companion import Companion
+from starling._dask_hooks import dask_config
 from starling.errors import ClusterLost, StarlingError
 
 

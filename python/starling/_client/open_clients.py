@@ -10,7 +10,8 @@ import weakref
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from starling._client import dask_config, event_loop
+from starling._client import event_loop
+from starling._dask_hooks import dask_config
 
 if TYPE_CHECKING:
     from starling.client import Client

@@ -14,8 +14,9 @@ from typing import Any, cast
 import cloudpickle
 
 from starling import _distributed, local_cluster
-from starling._client import import_hooks, open_clients
+from starling._client import open_clients
 from starling._client.program import MAIN_IN_TASKS, Program
+from starling._dask_compat import import_hooks
 from starling._protocol.call_format import StandIn
 
 

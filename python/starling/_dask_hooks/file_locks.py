@@ -11,7 +11,7 @@ import types
 from collections.abc import Callable
 from typing import Any
 
-from starling._client import import_hooks
+from starling._dask_compat import import_hooks
 
 _is_installed = False
 
@@ -29,7 +29,7 @@ def install() -> None:
 
 def _is_ours(scheduler: Any = None, collection: Any = None) -> bool:
     """True if Dask would compute on a cluster of Starling."""
-    from starling._client.dask_config import _Scheduler
+    from starling._dask_hooks.dask_config import _Scheduler
     from starling.client import Client
 
     if (base := sys.modules.get("dask.base")) is None:

@@ -12,8 +12,10 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
-from starling._client import addresses, file_locks, import_hooks, native_hooks, p2p
+from starling._client import addresses
 from starling._client.base import ClientBase
+from starling._dask_compat import import_hooks
+from starling._dask_hooks import file_locks, native_hooks, p2p
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -27,9 +29,7 @@ _THRESHOLD_WANTED: Final = 16
 """Dask rechunks in several steps if one would cut more pieces than this for each block. Here the pieces are not tasks,
 while each step copies the whole array. A program's own threshold stays."""
 _HIDDEN: Final = "admin.traceback.shorten"
-_OWN_FRAMES: Final = (
-    r"starling[\\/](client|dask|_client[\\/](dask_config|event_loop|native_hooks)|_frames[\\/]compute)\.py"
-)
+_OWN_FRAMES: Final = r"starling[\\/](client|dask|_client[\\/]event_loop|_dask_hooks[\\/]\w+|_frames[\\/]compute)\.py"
 """Dask leaves the frames of these files out of the tracebacks of tasks, as it does with its own."""
 _PRE_SPAWN_ENVIRON: Final = "distributed.nanny.pre-spawn-environ"
 _ENVIRON: Final = "distributed.nanny.environ"

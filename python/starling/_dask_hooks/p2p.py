@@ -15,7 +15,7 @@ import warnings
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from starling._client import import_hooks
+from starling._dask_compat import import_hooks
 
 SHUFFLE_METHOD: Final = "dataframe.shuffle.method"
 RECHUNK_METHOD: Final = "array.rechunk.method"

@@ -14,8 +14,8 @@ from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from starling._client import import_hooks
 from starling._client.base import ClientBase
+from starling._dask_compat import import_hooks
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -147,7 +147,7 @@ def _persist(persist: Callable[..., Any], frame: Any, /, *args: Any, **options: 
 
 
 def _client_of(scheduler: Any) -> Client | None:
-    from starling._client.dask_config import _Scheduler
+    from starling._dask_hooks.dask_config import _Scheduler
 
     client = scheduler._choose_client() if isinstance(scheduler, _Scheduler) else getattr(scheduler, "__self__", None)
     return cast("Client", client) if isinstance(client, ClientBase) and not client.asynchronous else None

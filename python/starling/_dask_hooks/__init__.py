@@ -1,0 +1,1 @@
+"""What changes in Dask and xarray while a client is open: settings, shuffle methods, file locks and the engine."""
