@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import enum
+import functools
+import re
 from typing import Final, NamedTuple
 
 import dask
 import pandas as pd
 from dask.utils import parse_bytes
 
-TESTED_VERSIONS: Final = {"dask": ("2026.11",), "pandas": ("3.1",)}
-"""The translation reads Dask's private classes, and imitates pandas. With other releases it is off by default."""
+OLDEST_VERSIONS: Final = {"dask": (2025, 4), "pandas": (2, 2)}
+"""There is no upper bound: `self_checks` decides for each expression whether it is the one that the rules know."""
 _SIZE_MIN_DEFAULT: Final = "8 MiB"
 
 
@@ -26,12 +28,31 @@ class Settings(NamedTuple):
     nbytes_min: int
 
 
-def untested_package() -> str | None:
-    """Its name and version."""
+@functools.cache
+def engine_status() -> str | None:
+    """Why the engine cannot run data frames with the installed packages, and what to do about it. None if it can."""
     for package in (dask, pd):
-        if ".".join(package.__version__.split(".")[:2]) not in TESTED_VERSIONS[package.__name__]:
-            return f"{package.__name__} {package.__version__}"
+        name, oldest = package.__name__, OLDEST_VERSIONS[package.__name__]
+        # A build without a tag has the version 0.
+        if (1,) < tuple(map(int, re.findall(r"\d+", package.__version__)[:2])) < oldest:
+            return f"the engine needs {name} {oldest[0]}.{oldest[1]} or later: upgrade {name} {package.__version__}"
+    from starling._dask_compat.expressions import missing_essential
+
+    if path := missing_essential():
+        return f"dask {dask.__version__} has no {path}: upgrade Starling, or install an earlier dask"
     return None
+
+
+def tasks_are_adjusted() -> bool:
+    """True if the wrappers of Dask's expressions and the fixed seed apply, whatever `starling.native` is.
+
+    Each wrapper also checks its own target, and calls the original method if that has changed.
+    """
+    return engine_status() is None
+
+
+def untested_package() -> str | None:
+    return engine_status()
 
 
 def read_settings() -> Settings:

@@ -1,0 +1,87 @@
+"""The private classes and functions of dask.dataframe's expression system that the engine uses.
+
+Importing this module never fails for a missing name. The name is then a placeholder, which can be subclassed, has no
+instances, and raises :class:`InternalsChanged` when it is used.
+"""
+
+from __future__ import annotations
+
+import importlib
+from typing import Any, Final, NoReturn
+
+PACKAGE: Final = "dask.dataframe.dask_expr"
+
+
+class InternalsChanged(Exception):
+    """A private part of Dask or pandas is missing, or differs from what Starling knows."""
+
+
+class _Placeholder(type):
+    _missing_path: str
+
+    def __call__(cls, *args: Any, **kwargs: Any) -> NoReturn:
+        raise InternalsChanged(f"{cls._missing_path} is missing")
+
+    def __getattr__(cls, name: str) -> Any:
+        if name.startswith("__"):
+            raise AttributeError(name)
+        return cls()
+
+
+def import_private(module: str, name: str) -> Any:
+    """The member of a module, or a placeholder."""
+    try:
+        return getattr(importlib.import_module(module), name)
+    except (ImportError, AttributeError):
+        return _Placeholder(name, (), {"_missing_path": f"{module}.{name}"})
+
+
+def is_missing(member: object) -> bool:
+    return isinstance(member, _Placeholder)
+
+
+AnyExpr: Final = import_private("dask._expr", "Expr")
+ExprSequence: Final = import_private("dask._expr", "_ExprSequence")
+FinalizeCompute: Final = import_private("dask._expr", "FinalizeCompute")
+optimize_until: Final = import_private("dask._expr", "optimize_until")
+Task: Final = import_private("dask._task_spec", "Task")
+TaskRef: Final = import_private("dask._task_spec", "TaskRef")
+FrameBase: Final = import_private(f"{PACKAGE}._collection", "FrameBase")
+new_collection: Final = import_private(f"{PACKAGE}._collection", "new_collection")
+FrameExpr: Final = import_private(f"{PACKAGE}._expr", "Expr")
+Blockwise: Final = import_private(f"{PACKAGE}._expr", "Blockwise")
+BlockwiseIO: Final = import_private(f"{PACKAGE}.io", "BlockwiseIO")
+
+Elemwise: Final = import_private(f"{PACKAGE}._expr", "Elemwise")
+plain_column_projection: Final = import_private(f"{PACKAGE}._expr", "plain_column_projection")
+GroupByBase: Final = import_private(f"{PACKAGE}._groupby", "GroupByBase")
+NUnique: Final = import_private(f"{PACKAGE}._groupby", "NUnique")
+default_split_out: Final = import_private(f"{PACKAGE}._groupby", "_adjust_split_out_for_group_keys")
+RepartitionQuantiles: Final = import_private(f"{PACKAGE}._quantiles", "RepartitionQuantiles")
+Chunk: Final = import_private(f"{PACKAGE}._reductions", "Chunk")
+NFirst: Final = import_private(f"{PACKAGE}._reductions", "NFirst")
+NLargest: Final = import_private(f"{PACKAGE}._reductions", "NLargest")
+TreeReduce: Final = import_private(f"{PACKAGE}._reductions", "TreeReduce")
+Repartition: Final = import_private(f"{PACKAGE}._repartition", "Repartition")
+RepartitionToFewer: Final = import_private(f"{PACKAGE}._repartition", "RepartitionToFewer")
+AssignPartitioningIndex: Final = import_private(f"{PACKAGE}._shuffle", "AssignPartitioningIndex")
+SetPartitionsPreSetIndex: Final = import_private(f"{PACKAGE}._shuffle", "_SetPartitionsPreSetIndex")
+SortIndexBlockwise: Final = import_private(f"{PACKAGE}._shuffle", "SortIndexBlockwise")
+divisions_cache: Final = import_private(f"{PACKAGE}._shuffle", "divisions_lru")
+FusedIO: Final = import_private(f"{PACKAGE}.io.io", "FusedIO")
+
+_ESSENTIAL: Final = (
+    *(AnyExpr, ExprSequence, FinalizeCompute, optimize_until, Task, TaskRef),
+    *(FrameBase, new_collection, FrameExpr, Blockwise, BlockwiseIO),
+)
+_ESSENTIAL_MEMBERS: Final = (
+    *("_name", "_meta", "_parameters", "_divisions", "_task", "_lower", "_funcname", "deterministic_token"),
+    *("operand", "dependencies", "substitute_parameters", "unique_partition_mapping_columns_from_shuffle"),
+)
+
+
+def missing_essential() -> str | None:
+    """A missing name without which no expression can be translated."""
+    for member in filter(is_missing, _ESSENTIAL):
+        return str(member._missing_path)
+    return next((f"{PACKAGE}._expr.Expr.{name}" for name in _ESSENTIAL_MEMBERS if not hasattr(FrameExpr, name)), None)
