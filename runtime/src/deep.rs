@@ -74,13 +74,21 @@ fn stack_bytes(limit: Option<u64>, part: u64) -> impl Iterator<Item = usize> {
 }
 
 /// Runs `run`, which handles (for instance drops) a value of about `nbytes` bytes, with enough stack for a deeply
-/// nested value.
+/// nested value. If the address space has no room for another stack, it runs on the current one, which suffices for all
+/// but very deep values.
 pub fn on_deep_stack<R>(nbytes: u64, run: impl FnOnce() -> R) -> R {
     if nbytes <= DROPPED_BYTES {
         return run();
     }
     // A value that was measured, encoded or decoded has needed no more stack than this.
-    stacker::maybe_grow(*DEEP_STACK_BYTES / 2, *DEEP_STACK_BYTES, run)
+    let has_enough_stack = stacker::remaining_stack().is_some_and(|bytes| bytes >= *DEEP_STACK_BYTES / 2);
+    if has_enough_stack || !can_map_deep_stack() { run() } else { stacker::grow(*DEEP_STACK_BYTES, run) }
+}
+
+/// `stacker` panics if it cannot map a stack. The margin is for threads that map memory at the same time.
+fn can_map_deep_stack() -> bool {
+    static IS_LIMITED: LazyLock<bool> = LazyLock::new(|| memory::address_space_left().is_some());
+    !*IS_LIMITED || memory::address_space_left().is_none_or(|bytes| bytes >= 3 * *DEEP_STACK_BYTES as u64)
 }
 
 /// A value nests so deeply that no stack is large enough for it.

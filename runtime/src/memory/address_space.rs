@@ -18,7 +18,8 @@ fn left_by(limits: &str, status: &str) -> Option<u64> {
 }
 
 /// The address space of a process that has a limit.
-pub(super) struct AddressSpace {
+#[derive(Clone, Copy)]
+pub(crate) struct AddressSpace {
     left_at_start: u64,
 }
 
@@ -33,8 +34,13 @@ pub(super) struct Shortage {
 
 impl AddressSpace {
     /// `None` without a limit.
-    pub(super) fn of_process() -> Option<AddressSpace> {
+    pub(crate) fn of_process() -> Option<AddressSpace> {
         address_space_left().map(|left_at_start| AddressSpace { left_at_start })
+    }
+
+    /// True if new outputs have to go straight to disk now.
+    pub(crate) fn is_short(&self) -> bool {
+        address_space_left().is_some_and(|left| self.shortage(left).is_short)
     }
 
     /// The measures to take while `left` bytes are left. A third of the space is kept for transfers and running tasks.

@@ -12,8 +12,7 @@ use std::time::{Duration, Instant};
 
 use starling_core::wire::WorkerStatus;
 
-use self::address_space::AddressSpace;
-pub(crate) use self::address_space::address_space_left;
+pub(crate) use self::address_space::{AddressSpace, address_space_left};
 #[cfg(target_os = "linux")]
 pub(crate) use self::limits::limiting_group;
 pub use self::limits::{Limit, LimitedBy, SystemLimits};
@@ -144,7 +143,7 @@ fn excess(Thresholds { target, spill, .. }: Thresholds, process: u64, managed: u
 pub async fn watch(store: Arc<Store>, counts_process: bool, report: impl Fn(WorkerStatus) + Send) {
     let mut pressure = store.thresholds().map(Pressure::new);
     let counts_process = counts_process && pressure.is_some();
-    let address_space = store.spill_directory().and_then(|_| AddressSpace::of_process());
+    let address_space = store.address_space();
     let mut reported = WorkerStatus::default();
     let mut reported_at = Instant::now();
     loop {

@@ -57,6 +57,7 @@ use self::losses::Losses;
 pub use self::scratch::{ScratchBlock, ScratchFile};
 use self::spill::{SPILL_BYTES_MIN, Spill};
 use crate::deep;
+use crate::memory::AddressSpace;
 use crate::parts::encode_part;
 use crate::value::shared::SegmentPool;
 use crate::value::{CodecError, Encoded, Sizes, Value};
@@ -64,6 +65,9 @@ use crate::value::{CodecError, Encoded, Sizes, Value};
 /// The size in bytes up to which a value that cannot go to disk is kept in memory even if the process's other memory
 /// leaves no room for it.
 const TAKEN_BYTES_MAX: u64 = 1024 * 1024;
+
+/// The size from which an output is admitted only after a check of the address space, if that is limited.
+const ADDRESS_SPACE_CHECK_BYTES: u64 = 1 << 20;
 
 /// The divisor of the memory limit that gives the most bytes of spare segments.
 const SPARE_PART: u64 = 16;
@@ -536,6 +540,11 @@ impl Store {
         }
     }
 
+    /// The limited address space that spilling protects, if any.
+    pub(crate) fn address_space(&self) -> Option<AddressSpace> {
+        self.spill.as_ref()?.address_space
+    }
+
     /// Has all new outputs go straight to disk from the next [`relieve`](Store::relieve) on, or ends that.
     pub(crate) fn set_lacks_address_space(&self, lacks: bool) {
         if let Some(spill) = &self.spill {
@@ -557,6 +566,10 @@ impl Store {
     fn reserve(&self, nbytes: u64) -> bool {
         let before = self.nbytes.fetch_add(nbytes, Ordering::Relaxed);
         let Some(spill) = &self.spill else { return true };
+        // Large outputs can exhaust the address space between two samples of the memory monitor.
+        if nbytes >= ADDRESS_SPACE_CHECK_BYTES && spill.address_space.is_some_and(|space| space.is_short()) {
+            spill.is_short.store(true, Ordering::Relaxed);
+        }
         let now = before.saturating_add(nbytes);
         if now <= spill.thresholds.target.min(spill.refuse_above()) && !spill.is_short.load(Ordering::Relaxed) {
             return true;

@@ -17,6 +17,7 @@ use starling_core::ids::TaskId;
 use super::config::Thresholds;
 use super::disk::{OnDisk, SpillDirectory, SpillWriteError};
 use super::{Store, StoredValue};
+use crate::memory::AddressSpace;
 use crate::value::Value;
 
 /// The smallest value that is spilled, in bytes. For a smaller one the store would keep as much data about the copy on
@@ -72,6 +73,8 @@ pub(super) struct Spill {
     pub(super) clock: AtomicU64,
     /// True if the system is so short of memory that everything has to go straight to disk.
     pub(super) is_short: AtomicBool,
+    /// `None` without a `ulimit` on memory, or if nothing may be spilled.
+    pub(super) address_space: Option<AddressSpace>,
     /// True if the process is that short of address space. It implies `is_short`.
     pub(super) lacks_address_space: AtomicBool,
     /// The bytes that the process uses besides the values, if they count. They leave less room for values.
@@ -139,6 +142,7 @@ impl Spill {
     pub(super) fn new(thresholds: Thresholds, disk: Option<Arc<SpillDirectory>>) -> Spill {
         Spill {
             thresholds,
+            address_space: disk.as_ref().and_then(|_| AddressSpace::of_process()),
             disk,
             clock: AtomicU64::new(0),
             is_short: AtomicBool::new(false),
