@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING
 from starling import _distributed, _pickle_names
 from starling._client.notebook import performance_report, progress
 from starling._client.task_stream import get_task_stream
+from starling._dask_hooks import file_locks as _file_locks
+from starling._dask_hooks import scheduler as _scheduler
 from starling._distributed import as_distributed
 from starling._worker.output import print as print
 from starling._worker.output import warn
@@ -38,7 +40,7 @@ from starling.errors import (
 from starling.executor import ClientExecutor
 from starling.future import DoneAndNotDoneFutures, Future, as_completed, futures_of, wait
 from starling.local_cluster import LocalCluster
-from starling.lock import Lock, Semaphore
+from starling.lock import Lock, Semaphore, _FileLock
 from starling.multi_lock import MultiLock
 from starling.native import explain
 from starling.plugins import Environ, InstallPlugin, NannyPlugin, PipInstall, UploadDirectory, UploadFile, WorkerPlugin
@@ -50,6 +52,8 @@ from starling.shared import Event, Queue, Variable
 __version__ = "0.1.0"
 
 _pickle_names.install()
+# The hooks into Dask are a lower layer, and cannot import these.
+_scheduler.get_client, _file_locks.lock_file = get_client, _FileLock.of
 
 # Workers import this package, and need none of these.
 _IMPORTED_ON_USE = {

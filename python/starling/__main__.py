@@ -12,9 +12,12 @@ from starling import as_distributed
 
 _USAGE: Final = """\
 usage: python -m starling (SCRIPT | -m MODULE | -c CODE) [ARGUMENT ...]
+       python -m starling --doctor
 
 Runs a program as `python` does. In the program and its tasks, `dask.distributed`, `distributed` and `dask_jobqueue`
-are Starling."""
+are Starling.
+
+--doctor prints the versions of the packages, the state of Starling's patches of them, and that of the SQL engine."""
 
 
 def main() -> None:
@@ -23,6 +26,10 @@ def main() -> None:
     match sys.argv[1:]:
         case ["-h" | "--help", *_]:
             print(_USAGE)
+        case ["--doctor"]:
+            from starling import _doctor
+
+            _doctor.main()
         case ["-m", module, *arguments]:
             sys.argv[1:] = arguments
             runpy.run_module(module, run_name="__main__", alter_sys=True)

@@ -7,38 +7,32 @@ of the cluster, but for those that only name another one.
 from __future__ import annotations
 
 import functools
-import inspect
 import operator
 import sys
 import uuid
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
+from dask import config
+from dask.base import is_dask_collection
+from dask.core import flatten
+from dask.delayed import delayed
+from dask.utils import key_split
+
 from starling import _os
 from starling._client import graph_fusion, graph_order
 from starling._client.session import Question, Session, Task, has_token, with_suffix
 from starling._client.task_options import _options, _timeout_ms
-from starling._dask_hooks import dask_config, native_hooks, p2p
+from starling._dask_compat import graphs
+from starling._dask_compat.graphs import Alias, DataNode, Graph, GraphNode, TaskRef, cull
+from starling._dask_compat.graphs import Task as DaskTask
+from starling._dask_hooks import native_hooks, p2p
 from starling._protocol import call_format, serialization
 from starling._protocol.fused_steps import FusedSteps
 from starling.actor import submit_actor
 from starling.client import Client
-from starling.errors import VersionMismatch
 from starling.future import Future
 from starling.local_cluster import LocalCluster
-
-if _problem := dask_config.too_old():
-    raise VersionMismatch(_problem)
-
-from dask import config
-from dask._expr import FinalizeCompute, HLGExpr, _ExprSequence
-from dask._task_spec import Alias, DataNode, GraphNode, TaskRef, convert_legacy_graph, cull
-from dask._task_spec import Task as DaskTask
-from dask.base import collections_to_expr, is_dask_collection
-from dask.core import flatten
-from dask.delayed import delayed
-from dask.highlevelgraph import HighLevelGraph
-from dask.utils import key_split
 
 _SMALL_MAX: Final = 16 * 1024
 """A value of a graph with at most this size goes into the tasks that take it."""
@@ -48,9 +42,6 @@ _THREADS_ASSUMED: Final = 256
 
 _TRAVERSED: Final = (list, set, tuple, dict, Iterator)
 
-Graph = Mapping[Any, GraphNode]
-_Lowered = tuple[Graph, Any, Mapping[str, Any]]
-"""A graph, the wanted keys in it, and the annotations by name and key."""
 _Item = int | tuple[tuple[int, int], ...]
 """A piece of an output: its number, or for a block of an array its begin and end on each axis."""
 
@@ -63,9 +54,8 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
     """
     if isinstance(dsk, native_hooks.Unoptimized):
         return dsk.compute(client, sync, options)
-    is_named = _has_named_layer(dsk)
-    graph, keys, annotations = _lower(dsk, keys)
-    futures = _map(keys, _submit(client, graph, flatten([keys]), annotations, options, not sync, is_named).__getitem__)
+    lowered = graphs.lower(dsk, keys)
+    futures = graphs.map_keys(lowered.keys, _submit_lowered(client, lowered, options, are_kept=not sync).__getitem__)
     return client.gather(futures, asynchronous=False) if sync else futures
 
 
@@ -77,14 +67,9 @@ def compute(
     if not isinstance(collections, (list, tuple, set, frozenset)):
         return compute(client, [collections], optimize_graph, traverse, **options)[0]
     given = [delayed(each) if traverse and isinstance(each, _TRAVERSED) else each for each in collections]
-
-    def lower(expression: Any) -> _Lowered:
-        expression = FinalizeCompute(expression).optimize()
-        return _lower(expression, list(flatten(expression.__dask_keys__())))
-
     with native_hooks.rewritten(client, given, options, is_persisted=False) as given:
-        for at, futures in _submit_together(client, given, optimize_graph, lower, options).items():
-            (given[at],) = futures.values()
+        for position, _, futures in _submit_together(client, given, optimize_graph, options, finalize=True):
+            (given[position],) = futures.values()
     return given
 
 
@@ -92,15 +77,9 @@ def persist(client: Client, collections: Any, optimize_graph: bool = True, **opt
     """Equal collections, whose parts are futures."""
     if not isinstance(collections, (list, tuple, set, frozenset)):
         return persist(client, [collections], optimize_graph, **options)[0]
-    given = list(collections)
-
-    def lower(expression: Any) -> _Lowered:
-        expression = expression.optimize()
-        return convert_legacy_graph(expression.__dask_graph__()), expression.__dask_keys__(), _annotations(expression)
-
-    with native_hooks.rewritten(client, given, options, is_persisted=True) as given:
-        for at, futures in _submit_together(client, given, optimize_graph, lower, options).items():
-            given[at] = _rebuild(given[at], futures)
+    with native_hooks.rewritten(client, list(collections), options, is_persisted=True) as given:
+        for position, collection, futures in _submit_together(client, given, optimize_graph, options, finalize=False):
+            given[position] = _rebuild(collection, futures)
     return given
 
 
@@ -109,7 +88,7 @@ def _rebuild(collection: Any, futures: dict[Any, Future]) -> Any:
     that had its name before."""
     rebuild, state = collection.__dask_postpersist__()
     names = {_name_of(key): _name_of(future.key) for key, future in futures.items() if future.key != key}
-    if names and {"rename", "kwargs"} & inspect.signature(rebuild).parameters.keys():
+    if names and graphs.accepts_rename(collection):
         return rebuild({future.key: future for future in futures.values()}, *state, rename=names)
     return rebuild(futures, *state)
 
@@ -123,67 +102,23 @@ def follow_futures(collection: Any) -> Any:
 
 
 def _submit_together(
-    client: Client, given: list[Any], optimize_graph: bool, lower: Callable[[Any], _Lowered], options: Mapping[str, Any]
-) -> dict[int, dict[Any, Future]]:
-    """Submits the collections among these values as one graph, so that their common tasks run once. Returns the futures
-    of each by their keys, under its place. `lower` gives the keys of each collection of an expression."""
-    # Dask sorts the collections of an expression by their optimizers, and does not restore their order.
-    kinds: dict[Any, dict[int, Any]] = {}
-    for at, collection in enumerate(given):
-        if is_dask_collection(collection):
-            (expression,) = collections_to_expr([collection], optimize_graph).operands
-            optimizer = expression.low_level_optimizer if isinstance(expression, HLGExpr) else None
-            kinds.setdefault((isinstance(expression, HLGExpr), optimizer), {})[at] = expression
-    graph: dict[Any, GraphNode] = {}
-    keys: dict[int, list[Any]] = {}
-    annotations: dict[str, dict[Any, Any]] = {}
-    for expressions in kinds.values():
-        own_graph, own_keys, own_annotations = lower(_ExprSequence(*expressions.values()))
-        graph.update(own_graph)
-        keys.update({at: list(flatten([each])) for at, each in zip(expressions, own_keys, strict=True)})
-        for name, by_key in own_annotations.items():
-            annotations.setdefault(name, {}).update(by_key)
-    is_named = any(_has_named_layer(it) for expressions in kinds.values() for it in expressions.values())
-    wanted = (key for own in keys.values() for key in own)
-    futures = _submit(client, graph, wanted, annotations, options, are_kept=True, is_named=is_named)
-    return {at: {key: Future(futures[key]._task, client, futures[key].key) for key in own} for at, own in keys.items()}
+    client: Client, given: list[Any], optimize_graph: bool, options: Mapping[str, Any], finalize: bool
+) -> list[tuple[int, Any, dict[Any, Future]]]:
+    """Submits the collections among these values as one graph, so that their common tasks run once. Returns for each
+    its position, an equal collection, and the futures by their keys: of its result if `finalize`, else of its parts."""
+    positions = [position for position, value in enumerate(given) if is_dask_collection(value)]
+    lowered, collections = graphs.lower_collections([given[it] for it in positions], optimize_graph, finalize)
+    futures = _submit_lowered(client, lowered, options, are_kept=True)
+    copies = ({key: Future(futures[key]._task, client, futures[key].key) for key in keys} for keys in lowered.keys)
+    return list(zip(positions, collections, copies, strict=True))
 
 
-def _lower(dsk: Any, keys: Any) -> _Lowered:
-    """The tasks of what Dask hands over."""
-    annotations: Mapping[str, Any] = {}
-    if not isinstance(dsk, Mapping):
-        dsk, keys = _fuse(dsk, keys)
-        annotations = _annotations(dsk)
-        dsk = dsk.__dask_graph__()
-    return convert_legacy_graph(dsk), keys, annotations
-
-
-def _fuse(expression: Any, keys: Any) -> tuple[Any, Any]:
-    """Joins chains of steps into single tasks, which Dask itself does only for single data frames. The keys change."""
-    frames = sys.modules.get("dask.dataframe.dask_expr._expr")
-    if frames is None or type(expression) is not _ExprSequence:
-        return expression, keys
-    try:
-        # All at once, or each result would get copies of the steps that it shares with others.
-        fused = frames.optimize_blockwise_fusion(expression)
-        before, after = (list(flatten(each.__dask_keys__())) for each in (expression, fused))
-    except Exception:
-        # An expression that cannot be fused is computed as it is.
-        return expression, keys
-    if len(before) != len(after):
-        return expression, keys
-    renamed = dict(zip(before, after, strict=True))
-    return fused, _map(keys, lambda key: renamed.get(key, key))
-
-
-def _annotations(expression: Any) -> Mapping[str, Any]:
-    found = expression.__dask_annotations__() if hasattr(expression, "__dask_annotations__") else None
-    return found or {}
-
-
-def _map(keys: Any, function: Callable[[Any], Any]) -> Any:
-    return [_map(key, function) for key in keys] if isinstance(keys, list) else function(keys)
+def _submit_lowered(
+    client: Client, lowered: graphs.Lowered, options: Mapping[str, Any], are_kept: bool
+) -> dict[Any, Future]:
+    # Once steps are fused, their keys no longer show that the program has named one of them.
+    is_named = not all(map(has_token, lowered.layer_names))
+    return _submit(client, lowered.graph, flatten([lowered.keys]), lowered.annotations, options, are_kept, is_named)
 
 
 def _submit(
@@ -323,14 +258,6 @@ def _actor_keys(actors: Any, graph: Graph, wanted: set[Any]) -> set[Any]:
 
 def _inputs_of(graph: Graph, key: Any) -> Collection[Any]:
     return () if (node := graph.get(key)) is None else node.dependencies
-
-
-def _has_named_layer(expression: Any) -> bool:
-    """True if the program has named a step of a collection. Once steps are fused, their keys no longer show that."""
-    if isinstance(expression, HighLevelGraph):
-        return not all(map(has_token, expression.layers))
-    parts = expression.operands if isinstance(expression, (_ExprSequence, FinalizeCompute, HLGExpr)) else ()
-    return any(map(_has_named_layer, parts))
 
 
 def _named_by_hand(session: Session, graph: Graph) -> set[Any]:

@@ -7,7 +7,6 @@ import datetime
 import functools
 import queue
 import re
-import sys
 import threading
 import time
 import types
@@ -18,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from starling import errors
 from starling._client import event_loop
 from starling._client.session import CANCELLED, ERROR, FINISHED, PENDING, Released, Session, Task
+from starling._dask_compat.private_members import task_ref_class
 from starling._protocol import serialization
 from starling._protocol.pinned_results import UnpicklableResultError
 
@@ -71,7 +71,7 @@ class Future:
     def __class__(self) -> Any:
         # Dask finds the futures in its graphs by `isinstance(future, TaskRef)`. Inheriting from that class would have
         # every process import Dask, which takes longer than all the rest.
-        return getattr(sys.modules.get("dask._task_spec"), "TaskRef", Future)
+        return task_ref_class(Future)
 
     def substitute(self, subs: dict[Any, Any], key: Any = None) -> Any:
         """Dask calls this for the futures in the graphs that it rewrites.

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from typing import Any
 
 import joblib
-from joblib._parallel_backends import AutoBatchingMixin, ParallelBackendBase
 
 from starling._client import event_loop
+from starling._dask_compat.joblib_backends import AutoBatchingMixin, ParallelBackendBase
 from starling.client import Client, get_client
 from starling.future import Future
 

@@ -184,10 +184,9 @@ def test_a_task_takes_more_large_inputs_than_it_may_open_files(tmp_path: Path) -
 
 def test_a_dask_that_is_too_old_gets_a_sentence_and_computes_by_itself(tmp_path: Path) -> None:
     script = """
-        import os, warnings, dask, dask.base, starling
-        present = dask.base.__dict__.pop("collections_to_expr")
+        import os, warnings, dask, starling
+        dask.__version__ = "2024.12.1"
         with warnings.catch_warnings(record=True) as caught, starling.Client(n_workers=1):
-            dask.base.collections_to_expr = present
             print(dask.delayed(os.getpid)().compute() == os.getpid(), caught[0].message)
     """
-    assert printed_by(script, tmp_path).startswith("True Dask ")
+    assert printed_by(script, tmp_path).startswith("True Dask 2024.12.1 is too old")

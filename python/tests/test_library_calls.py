@@ -76,7 +76,7 @@ def test_p2p_gives_the_right_answers(client: Client, method: str | None, setting
     rows = pd.DataFrame({"a": [3, 1, 2, 1] * 5, "b": range(20), "setting": setting})
     frame, array = dd.from_pandas(rows, npartitions=4), da.arange(12, chunks=3)
     with dask.config.set({"dataframe.shuffle.method": setting, "array.rechunk.method": setting}, scheduler=client):
-        assert frame.shuffle("a", shuffle_method=method).a.map_partitions(lambda it: it.nunique()).sum().compute() == 3
+        assert len(frame.shuffle("a", shuffle_method=method).a.map_partitions(pd.Series.drop_duplicates).compute()) == 3
         assert list(frame.set_index("a", shuffle_method=method).compute().index) == sorted(rows.a)
         assert len(frame.merge(frame, on="a", shuffle_method=method, broadcast=False).compute()) == 150
         sums = frame.groupby("a").b.sum(split_out=2, shuffle_method=method)

@@ -16,6 +16,8 @@ import threading
 from collections.abc import Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
+from starling._dask_compat.private_members import running_asyncio_loop
+
 if TYPE_CHECKING:
     import asyncio
 
@@ -132,7 +134,7 @@ def run_on(
     """Runs a coroutine on the loop of another thread, and waits for it by `wait`. Ctrl-C cancels it."""
     import asyncio
 
-    if asyncio._get_running_loop() is loop.asyncio_loop:
+    if running_asyncio_loop() is loop.asyncio_loop:
         raise RuntimeError("the event loop would wait for itself: await the call")
 
     async def run() -> tuple[Any, BaseException | None]:

@@ -1,4 +1,7 @@
 """Everything that depends on the internals of Dask, xarray, pandas and other packages.
 
-Of Starling it imports only `errors`, `_os` and `_protocol`. Importing the package itself imports none of those packages.
+`patches` lists what Starling changes in other packages, and `patching` applies it. `graphs` turns collections into
+tasks with every supported Dask.
+
+Of Starling, this package imports only `errors`, `_os` and `_protocol`. Importing it does not import Dask.
 """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import os
 import sys
@@ -14,8 +15,11 @@ from typing import TYPE_CHECKING, Any, Final
 from starling import errors
 from starling._client import addresses
 from starling._client.base import ClientBase
-from starling._dask_compat import import_hooks
+from starling._dask_compat import import_hooks, patching, releases
+from starling._dask_compat.private_members import INHERITED_CONFIG_VARIABLE
 from starling._dask_hooks import file_locks, native_hooks, p2p
+from starling._dask_hooks.scheduler import _Scheduler as _Scheduler
+from starling._dask_hooks.scheduler import client_of
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -29,7 +33,7 @@ _THRESHOLD_WANTED: Final = 16
 """Dask rechunks in several steps if one would cut more pieces than this for each block. Here the pieces are not tasks,
 while each step copies the whole array. A program's own threshold stays."""
 _HIDDEN: Final = "admin.traceback.shorten"
-_OWN_FRAMES: Final = r"starling[\\/](client|dask|_client[\\/]event_loop|_dask_hooks[\\/]\w+|_frames[\\/]compute)\.py"
+_OWN_FRAMES: Final = r"starling[\\/](client|dask|_client[\\/]event_loop|_dask_\w+[\\/]\w+|_frames[\\/]compute)\.py"
 """Dask leaves the frames of these files out of the tracebacks of tasks, as it does with its own."""
 _PRE_SPAWN_ENVIRON: Final = "distributed.nanny.pre-spawn-environ"
 _ENVIRON: Final = "distributed.nanny.environ"
@@ -54,19 +58,15 @@ def want(scheduler: Client | _Scheduler | None, has_clients: bool) -> None:
     p2p.replace(has_clients)
     native_hooks.enable(has_clients)
     if has_clients:
+        _install()
         file_locks.install()
 
 
-def too_old() -> str | None:
-    """A sentence for the user if the imported Dask lacks what `starling.dask` needs."""
-    import dask.base
-
-    if hasattr(dask.base, "collections_to_expr"):
-        return None
-    return (
-        f"Dask {dask.__version__} is too old for Starling, so its collections use Dask's own schedulers: "
-        "install Dask 2026.1 or later to compute them on the cluster"
-    )
+@functools.cache
+def _install() -> None:
+    patching.modify("named_schedulers", lambda schedulers: schedulers.setdefault("starling", _Scheduler()))
+    patching.attach("async_check", _allow_on_loop)
+    patching.attach("persist", _persist_on_cluster)
 
 
 def for_tasks() -> dict[str, str]:
@@ -78,7 +78,7 @@ def for_tasks() -> dict[str, str]:
     settings = {name: value for name, value in config.config.items() if name != "scheduler" and _is_json(value)}
     settings = {name: value for name, value in settings.items() if not addresses.is_ticket(value)}
     text = config.serialize(settings)
-    inherited = {"DASK_INTERNAL_INHERIT_CONFIG": text} if len(text) <= _VARIABLE_BYTES_MAX else {}
+    inherited = {INHERITED_CONFIG_VARIABLE: text} if len(text) <= _VARIABLE_BYTES_MAX else {}
     chosen = {**(config.get(_PRE_SPAWN_ENVIRON, None) or {}), **(config.get(_ENVIRON, None) or {})}
     # Dask's default for this one makes every large array a new mapping, which is slow.
     unwanted = ("MALLOC_TRIM_THRESHOLD_", "65536")
@@ -95,15 +95,12 @@ def _is_json(value: Any) -> bool:
 
 
 def _make(_: types.ModuleType) -> None:
-    import dask.base
+    import dask.config
 
-    if problem := too_old():
+    if problem := releases.why_unsupported():
         if "scheduler" in _wanted:
             warnings.warn(problem, errors.VersionMismatchWarning, stacklevel=1)
         return
-    if "starling" not in dask.base.named_schedulers:
-        dask.base.named_schedulers["starling"] = _Scheduler()
-        import_hooks.wrap(dask.base, "_ensure_not_async", _allow_on_loop)
     with _lock:
         if (hidden := dask.config.get(_HIDDEN, None)) and _OWN_FRAMES not in hidden:
             dask.config.set({_HIDDEN: [*hidden, _OWN_FRAMES]})
@@ -119,32 +116,23 @@ def _make(_: types.ModuleType) -> None:
                 _made[name] = value, before
 
 
-def _allow_on_loop(own: Callable[[Any], Any], client: Any) -> Any:
+def _allow_on_loop(own: Callable[..., Any], client: Any, *args: Any, **kwargs: Any) -> Any:
     """Dask refuses to compute inside of `client.sync`, where its own client would deadlock. dask-ml's searches do so
     all the same, and this client does not need its loop."""
     is_on_loop = isinstance(client, ClientBase) and client.asynchronous and not client._is_async
-    return _Scheduler(client) if is_on_loop else own(client)
+    return _Scheduler(client) if is_on_loop else own(client, *args, **kwargs)
 
 
-class _Scheduler:
-    """A scheduler for Dask that always blocks. Without a client it is `scheduler="starling"`, and uses that of
-    :func:`starling.get_client`."""
+def _persist_on_cluster(
+    persist: Callable[..., Any], /, *args: Any, traverse: bool = True, scheduler: Any = None, **options: Any
+) -> Any:
+    """Before 2026.1, Dask lets only a client of `distributed` persist, and fetches the results from any other."""
+    from dask.base import get_scheduler, unpack_collections
 
-    _client: Client | None = None
-
-    def __init__(self, client: Client | None = None) -> None:
-        self._client = client
-
-    def __call__(self, dsk: Any, keys: Any, **options: Any) -> Any:
-        return self._choose_client().get(dsk, keys, **{**options, "asynchronous": False})
-
-    def persist(self, collections: Any, **options: Any) -> Any:
-        return self._choose_client().persist(collections, **options)
-
-    def _choose_client(self) -> Client:
-        from starling.client import get_client
-
-        return self._client or get_client()
+    if (client := client_of(get_scheduler(scheduler=scheduler))) is None:
+        return persist(*args, traverse=traverse, scheduler=scheduler, **options)
+    collections, repack = unpack_collections(*args, traverse=traverse)
+    return repack(client.persist(collections, **options)) if collections else args
 
 
 TASKS_SCHEDULER: Final = _Scheduler()

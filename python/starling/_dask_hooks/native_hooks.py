@@ -8,32 +8,47 @@ from __future__ import annotations
 import contextlib
 import functools
 import importlib
-import sys
 import types
+import weakref
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from starling._client.base import ClientBase
-from starling._dask_compat import import_hooks
+from starling._dask_compat import import_hooks, patching, releases
+from starling._dask_compat.private_members import frame_class
+from starling._dask_hooks.scheduler import client_of, is_starling
 
 if TYPE_CHECKING:
     from starling.client import Client
 
-_FRAMES: Final = "dask.dataframe"
 _is_decided: Final = ContextVar("is_decided", default=False)
 """True inside of a computation whose pieces are chosen. Dask's optimizer starts others, to sample for a sort."""
 _TASK_HOOKS: Final = (
-    ("_reductions", "ApplyConcatApply", "_lower", "task_order.lower_reduction"),
-    ("_shuffle", "SortValues", "_lower", "task_order.lower_sort"),
-    ("_shuffle", "SetIndex", "_lower", "task_order.lower_set_index"),
-    ("_shuffle", "SetPartition", "_lower", "task_order.lower_set_index"),
-    ("_reductions", "ApplyConcatApply", "_lower", "task_faults.lower_grouping"),
-    ("_reductions", "Reduction", "_simplify_up", "task_faults.simplify_reduction"),
-    ("_shuffle", "SetIndex", "_simplify_up", "task_faults.simplify_set_index"),
-    ("_shuffle", "SortValues", "_simplify_up", "task_faults.simplify_sort"),
+    ("lower_reduction", "task_order.lower_reduction"),
+    ("lower_sort", "task_order.lower_sort"),
+    ("lower_set_index", "task_order.lower_set_index"),
+    ("lower_set_partition", "task_order.lower_set_index"),
+    ("lower_reduction", "task_faults.lower_grouping"),
+    ("simplify_reduction", "task_faults.simplify_reduction"),
+    ("simplify_set_index", "task_faults.simplify_set_index"),
+    ("simplify_sort", "task_faults.simplify_sort"),
 )
-"""Methods of Dask's expressions, each with the wrapper in `_frames` that makes tasks agree with the engine."""
+"""Patches of Dask's expressions, each with the wrapper in `_frames` that makes tasks agree with the engine."""
+
+
+class _Choice(NamedTuple):
+    """A scheduler of Starling that Dask has chosen for data frames. It keeps no data on the cluster."""
+
+    schedule: Any
+    frames: list[weakref.ref[Any]]
+
+    def is_for(self, roots: list[Any]) -> bool:
+        return [id(getattr(frame(), "expr", None)) for frame in self.frames] == list(map(id, roots))
+
+
+_last_choice: Final[ContextVar[_Choice | None]] = ContextVar("last_choice", default=None)
+"""`dask.compute` chooses its scheduler and then optimizes, but does not tell the second step the result of the first.
+Programs may have imported it by name, so these steps are wrapped instead."""
 
 _has_clients = False
 
@@ -47,56 +62,85 @@ def enable(has_clients: bool) -> None:
 
 @functools.cache
 def _install() -> None:
-    import_hooks.after_import(_FRAMES, _wrap)
+    import_hooks.after_import("dask.dataframe", _attach)
 
 
-def _class(module: str, name: str) -> Any:
-    """An empty tuple, of which nothing is an instance, if the module is not imported or lacks the class."""
-    return getattr(sys.modules.get(f"{_FRAMES}.dask_expr.{module}"), name, ())
+@functools.cache
+def _attach(_: types.ModuleType) -> None:
+    if releases.why_unsupported():
+        return
+    patching.attach("get_scheduler", _record_choice)
+    patching.attach("optimize", _optimize_later)
+    patching.attach("frame_persist", _persist)
+    for key, wrapper in _TASK_HOOKS:
+        patching.attach(key, functools.partial(_as_the_engine, wrapper))
+    patching.attach("shuffle_layer", _shuffle_layer)
+    patching.modify("quantile_seed", _fix_seed)
 
 
-def _wrap(_: types.ModuleType) -> None:
-    if finalize := getattr(sys.modules.get("dask._expr"), "FinalizeCompute", None):
-        finalize.optimize = _optimize_later(finalize)
-        import_hooks.wrap(_class("_collection", "FrameBase"), "persist", _persist)
-        for module, kind, method, wrapper in _TASK_HOOKS:
-            import_hooks.wrap(_class(module, kind), method, functools.partial(_as_the_engine, wrapper))
-        import_hooks.wrap(_class("_shuffle", "TaskShuffle"), "_layer", _shuffle_layer)
-        # Dask seeds the sample for a sort by the name of its input, which changes if the engine computes that.
-        getattr(_class("_quantiles", "RepartitionQuantiles"), "_defaults", {})["random_state"] = 0
+def _fix_seed(defaults: dict[str, Any]) -> None:
+    """Dask seeds the sample for a sort by the name of its input, which changes if the engine computes that."""
+    from starling._frames.settings import tasks_are_adjusted
+
+    if tasks_are_adjusted():
+        defaults["random_state"] = 0
 
 
-def _shuffle_layer(layer: Callable[[Any], Any], expression: Any) -> Any:
-    from starling._frames.settings import untested_package
+def _shuffle_layer(layer: Callable[..., Any], expression: Any, /, *args: Any, **kwargs: Any) -> Any:
+    from starling._frames.settings import tasks_are_adjusted
 
-    if not _has_clients or not _is_on() or untested_package():
-        return layer(expression)
+    if args or kwargs or not (_has_clients and tasks_are_adjusted() and _is_on()):
+        return layer(expression, *args, **kwargs)
     from starling._frames.shuffle import shuffle_tasks
 
     return shuffle_tasks(expression) or layer(expression)
 
 
-def _as_the_engine(wrapper: str, method: Callable[..., Any], *args: Any) -> Any:
+def _as_the_engine(wrapper: str, method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     """Also while the engine is off, so that this setting changes no result."""
-    from starling._frames.settings import untested_package
+    from starling._frames.settings import tasks_are_adjusted
 
-    if not _has_clients or (untested_package() and not _is_on()):
-        return method(*args)
+    if kwargs or not (_has_clients and tasks_are_adjusted()):
+        return method(*args, **kwargs)
     module, function = wrapper.split(".")
     return getattr(importlib.import_module(f"starling._frames.{module}"), function)(method, *args)
 
 
-def _optimize_later(kind: Any) -> Callable[..., Any]:
-    """Programs may have imported `dask.compute` by name, so this method of its first step is wrapped instead."""
+def _record_choice(
+    get_scheduler: Callable[..., Any],
+    get: Any = None,
+    scheduler: Any = None,
+    collections: Any = None,
+    *args: Any,
+    **kwargs: Any,
+) -> Any:
+    schedule = get_scheduler(get, scheduler, collections, *args, **kwargs)
+    _last_choice.set(None)
+    if is_starling(schedule) and isinstance(collections, list) and _is_wanted(collections):
+        if releases.schedules_expressions():
+            _last_choice.set(_Choice(schedule, list(map(weakref.ref, collections))))
+        else:
+            _report_old_dask(collections)
+    return schedule
 
-    def optimize(expression: Any, *args: Any, **kwargs: Any) -> Any:
-        caller = sys._getframe(1)
-        is_compute = (caller.f_globals.get("__name__"), caller.f_code.co_name) == ("dask.base", "compute")
-        if is_compute and _client_of(caller.f_locals.get("schedule")) and _is_wanted(expression.expr.operands):
-            return Unoptimized(expression.expr.operands)
-        return super(kind, expression).optimize(*args, **kwargs)
 
-    return optimize
+def _report_old_dask(frames: list[Any]) -> None:
+    """This Dask has no step at which the engine could take over, and report that it is off."""
+    from starling._frames import compute
+    from starling._frames.settings import engine_status
+
+    if reason := engine_status():
+        compute.report_unavailable([frame.expr for frame in frames], reason)
+
+
+def _optimize_later(optimize: Callable[..., Any], finalize: Any, /, *args: Any, **kwargs: Any) -> Any:
+    if (choice := _last_choice.get()) is not None:
+        from starling._dask_compat.lowering import roots_of
+
+        _last_choice.set(None)
+        if choice.is_for(roots := roots_of(finalize)) and _can_wait(client_of(choice.schedule)):
+            return Unoptimized(roots)
+    return optimize(finalize, *args, **kwargs)
 
 
 class Unoptimized:
@@ -109,14 +153,11 @@ class Unoptimized:
         return []
 
     def compute(self, client: Client, sync: bool, options: Mapping[str, Any]) -> Any:
-        from dask._expr import FinalizeCompute, _ExprSequence
-        from dask.core import flatten
-
+        from starling._dask_compat.lowering import optimize_results
         from starling._frames import compute
 
         def by_tasks(roots: list[Any]) -> Any:
-            optimized = FinalizeCompute(_ExprSequence(*roots)).optimize()
-            return client.get(optimized, list(flatten(optimized.__dask_keys__())), sync=sync, **options)
+            return client.get(*optimize_results(roots), sync=sync, **options)
 
         with _deciding():
             return compute.compute(client, self.roots, options, by_tasks) if sync else by_tasks(self.roots)
@@ -127,9 +168,8 @@ def rewritten(
     client: Client | None, collections: list[Any], options: Mapping[str, Any], is_persisted: bool
 ) -> Iterator[list[Any]]:
     """Equal collections whose native pieces have run. They are to be submitted inside of the block."""
-    frame = _class("_collection", "FrameBase")
-    roots = [each.expr if isinstance(each, frame) else None for each in collections]
-    if client is None or client.asynchronous or not _is_wanted(roots):
+    _last_choice.set(None)
+    if client is None or not (_can_wait(client) and _is_wanted(collections)):
         yield collections
         return
     from starling._frames import compute
@@ -141,28 +181,24 @@ def rewritten(
 def _persist(persist: Callable[..., Any], frame: Any, /, *args: Any, **options: Any) -> Any:
     from dask.base import get_scheduler
 
-    client = _client_of(get_scheduler(scheduler=options.get("scheduler"), collections=[frame]))
+    client = client_of(get_scheduler(scheduler=options.get("scheduler")))
     with rewritten(client, [frame], options, is_persisted=True) as (rest,):
         return persist(rest, *args, **options)
 
 
-def _client_of(scheduler: Any) -> Client | None:
-    from starling._dask_hooks.dask_config import _Scheduler
-
-    client = scheduler._choose_client() if isinstance(scheduler, _Scheduler) else getattr(scheduler, "__self__", None)
-    return cast("Client", client) if isinstance(client, ClientBase) and not client.asynchronous else None
+def _can_wait(client: Client | None) -> bool:
+    return client is not None and not client.asynchronous
 
 
-def _is_wanted(roots: list[Any]) -> bool:
-    kind = _class("_expr", "Expr")
-    if _is_decided.get() or not roots or not all(isinstance(root, kind) for root in roots):
+def _is_wanted(collections: list[Any]) -> bool:
+    frame = frame_class()
+    if _is_decided.get() or not collections or not all(isinstance(each, frame) for each in collections):
         return False
     # The samples by which Dask finds divisions describe its own partitions.
-    return not any(type(root).__name__ == "RepartitionQuantiles" for root in roots) and _is_on()
+    return not any(type(each.expr).__name__ == "RepartitionQuantiles" for each in collections) and _is_on()
 
 
 def _is_on() -> bool:
-    """Nothing of the translation is imported while it is off, since another release of Dask may lack what it needs."""
     from starling._frames.settings import Mode, read_settings
 
     return read_settings().mode is not Mode.OFF

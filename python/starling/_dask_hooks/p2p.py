@@ -10,15 +10,19 @@ from __future__ import annotations
 import functools
 import inspect
 import sys
-import types
 import warnings
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from starling._dask_compat import import_hooks
+from starling._dask_compat import patching
 
 SHUFFLE_METHOD: Final = "dataframe.shuffle.method"
 RECHUNK_METHOD: Final = "array.rechunk.method"
+_DISK_SHUFFLES: Final = {
+    "partd": ("bag_groupby", "this bag was grouped", "shuffle='tasks'"),
+    "zpartd": ("lower_shuffle", "this frame was optimized", "shuffle_method='tasks'"),
+}
+"""By the prefix of the key of a shuffle's files: the patch that replaces it, and the words for messages."""
 
 _is_replaced = False
 
@@ -32,12 +36,18 @@ def replace(is_wanted: bool) -> None:
 
 
 def warn_of_files(keys: Iterable[Any]) -> None:
-    """For a graph whose shuffle by `disk` was made before any client, and so has not been replaced."""
-    singles = (key[0] for key in keys if type(key) is tuple and len(key) == 1)
-    if "partd" in sys.modules and any(type(name) is str and name.startswith("partd-") for name in singles):
+    """Checks a graph for workers that may have different disks. A shuffle by `disk` in it is refused if Starling cannot
+    replace that method. Otherwise it was made before any client, and gets a warning."""
+    if "partd" not in sys.modules:
+        return
+    singles = (key[0] for key in keys if type(key) is tuple and len(key) == 1 and type(key[0]) is str)
+    for prefix in _DISK_SHUFFLES.keys() & {name.partition("-")[0] for name in singles}:
+        patch, subject, option = _DISK_SHUFFLES[prefix]
+        danger = "the shuffle method `disk` would lose the data that other machines write"
+        patching.refuse_without((patch,), danger, f"give {option}")
         warnings.warn(
-            "this bag was grouped before a client existed, and loses items unless all workers share one temporary "
-            "folder: create the client first, or give shuffle='tasks'",
+            f"{subject} before a client existed, and loses items unless all workers share one temporary folder: "
+            f"create the client first, or give {option}",
             RuntimeWarning,
             stacklevel=1,
         )
@@ -45,20 +55,11 @@ def warn_of_files(keys: Iterable[Any]) -> None:
 
 @functools.cache
 def _install() -> None:
-    frames = "dask.dataframe.dask_expr"
-    _wrap(f"{frames}._shuffle", "Shuffle", "_lower", _lower_shuffle)
-    _wrap(f"{frames}._merge", "Merge", "_lower", _lower_by_tasks, "shuffle_method")
-    _wrap(f"{frames}._collection", "FrameBase", "shuffle", _call_with_tasks, "shuffle_method", SHUFFLE_METHOD)
-    _wrap("dask.array.rechunk", None, "rechunk", _call_with_tasks, "method", RECHUNK_METHOD)
-    _wrap("dask.bag.core", None, "groupby_disk", _group_bag_by_tasks)
-
-
-def _wrap(module: str, kind: str | None, function: str, wrapper: Callable[..., Any], *args: str) -> None:
-    def hook(imported: types.ModuleType) -> None:
-        owner = getattr(imported, kind, None) if kind else imported
-        import_hooks.wrap(owner, function, functools.partial(wrapper, *args))
-
-    import_hooks.after_import(module, hook)
+    patching.attach("lower_shuffle", _lower_shuffle)
+    patching.attach("lower_merge", functools.partial(_lower_by_tasks, "shuffle_method"))
+    patching.attach("frame_shuffle", functools.partial(_call_with_tasks, "shuffle_method", SHUFFLE_METHOD))
+    patching.attach("rechunk", functools.partial(_call_with_tasks, "method", RECHUNK_METHOD))
+    patching.attach("bag_groupby", _group_bag_by_tasks)
 
 
 def _is_chosen(name: str, method: object, setting: str) -> bool:
@@ -67,17 +68,17 @@ def _is_chosen(name: str, method: object, setting: str) -> bool:
     return _is_replaced and bool((method or dask.config.get(setting, None)) == name)
 
 
-def _lower_shuffle(lower: Callable[[Any], Any], shuffle: Any) -> Any:
+def _lower_shuffle(lower: Callable[..., Any], shuffle: Any, *args: Any, **kwargs: Any) -> Any:
     if _is_chosen("disk", shuffle.method, SHUFFLE_METHOD):
         # That method keeps the index even if it is asked not to, and Dask's `meta` says so.
         shuffle = shuffle.substitute_parameters({"method": "tasks", "ignore_index": False})
-    return _lower_by_tasks("method", lower, shuffle)
+    return _lower_by_tasks("method", lower, shuffle, *args, **kwargs)
 
 
-def _lower_by_tasks(parameter: str, lower: Callable[[Any], Any], expression: Any) -> Any:
+def _lower_by_tasks(parameter: str, lower: Callable[..., Any], expression: Any, *args: Any, **kwargs: Any) -> Any:
     if _is_chosen("p2p", getattr(expression, parameter, None), SHUFFLE_METHOD):
         expression = expression.substitute_parameters({parameter: "tasks"})
-    return lower(expression)
+    return lower(expression, *args, **kwargs)
 
 
 def _call_with_tasks(parameter: str, setting: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

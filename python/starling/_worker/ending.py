@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import atexit
 import contextlib
 import gc
 import io
@@ -14,6 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from starling import _os
+from starling._dask_compat.private_members import run_exit_handlers
 
 _FINALIZE_SECONDS: Final = 1.0
 """The time for which the interpreter may wait for threads that tasks have left behind."""
@@ -48,7 +48,7 @@ def finish() -> None:
 
 def _clean_up() -> None:
     # The interpreter would run them only after the end of all threads.
-    atexit._run_exitfuncs()
+    run_exit_handlers()
     # It may close a file in a cycle before the buffer in front of it.
     for file in (each for each in gc.get_objects() if issubclass(type(each), _BUFFERED)):
         with contextlib.suppress(Exception):

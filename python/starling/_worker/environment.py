@@ -16,7 +16,7 @@ import cloudpickle
 from starling import _distributed, local_cluster
 from starling._client import open_clients
 from starling._client.program import MAIN_IN_TASKS, Program
-from starling._dask_compat import import_hooks
+from starling._dask_compat import import_hooks, patching
 from starling._protocol.call_format import StandIn
 
 
@@ -39,6 +39,7 @@ def prepare() -> None:
         _distributed.as_distributed()
     if program is not None and program.script is not None:
         _import_script(program.script, program.module)
+    patching.silence_warnings()
     open_clients.serve_tasks(has_real)
 
 

@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final
 
+from starling._dask_compat.private_members import numpy_c_api
 from starling._protocol import array_pickles, oom, wire
 from starling._protocol.wire import Buffer
 from starling._worker import heap
@@ -98,11 +99,9 @@ class SharedArrays:
     @functools.cached_property
     def _handler(self) -> _Handler | None:
         """`None` for a version of NumPy whose C API is not known."""
-        modules = sys.modules
         with contextlib.suppress(AttributeError, KeyError, ValueError):
-            if (1, 22) <= tuple(map(int, modules["numpy"].__version__.split(".")[:2])) < (3, 0):
-                core = modules.get("numpy._core._multiarray_umath") or modules["numpy.core._multiarray_umath"]
-                return _Handler(self._library, core._ARRAY_API)
+            if (1, 22) <= tuple(map(int, sys.modules["numpy"].__version__.split(".")[:2])) < (3, 0):
+                return _Handler(self._library, numpy_c_api())
         return None
 
 

@@ -1,0 +1,93 @@
+"""Lowers collections with Dask 2025.4 and later, where each collection has an expression."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+from dask._expr import FinalizeCompute, HLGExpr, _ExprSequence
+from dask._task_spec import GraphNode, convert_legacy_graph
+from dask.base import collections_to_expr
+from dask.core import flatten
+from dask.highlevelgraph import HighLevelGraph
+
+from starling._dask_compat.lowered import Lowered, map_keys
+
+
+def lower_expression(expression: Any, keys: Any) -> Lowered:
+    """The tasks of an optimized expression."""
+    fused, keys = _fuse(expression, keys)
+    return _materialize(fused, keys)._replace(layer_names=list(_layer_names(expression)))
+
+
+def lower_collections(collections: list[Any], optimize_graph: bool, finalize: bool) -> tuple[Lowered, list[Any]]:
+    """One graph for all collections, with a flat list of keys for each: the key of its result if `finalize`, and
+    otherwise those of its partitions. Also returns the collections that can be rebuilt from these partitions."""
+    # Dask sorts the collections of an expression by their optimizers, and does not restore their order.
+    kinds: dict[Any, dict[int, Any]] = {}
+    for position, collection in enumerate(collections):
+        (expression,) = collections_to_expr([collection], optimize_graph).operands
+        optimizer = expression.low_level_optimizer if isinstance(expression, HLGExpr) else None
+        kinds.setdefault((isinstance(expression, HLGExpr), optimizer), {})[position] = expression
+    graph: dict[Any, GraphNode] = {}
+    keys: list[Any] = [None] * len(collections)
+    annotations: dict[str, dict[Any, Any]] = {}
+    layer_names: list[Any] = []
+    for expressions in kinds.values():
+        roots = list(expressions.values())
+        if finalize:
+            lowered = lower_expression(*optimize_results(roots))
+        else:
+            optimized = _ExprSequence(*roots).optimize()
+            lowered = _materialize(optimized, optimized.__dask_keys__())
+        graph.update(lowered.graph)
+        for position, own_keys in zip(expressions, lowered.keys, strict=True):
+            keys[position] = list(flatten([own_keys]))
+        for name, by_key in lowered.annotations.items():
+            annotations.setdefault(name, {}).update(by_key)
+        layer_names += (name for root in roots for name in _layer_names(root))
+    return Lowered(graph, keys, annotations, layer_names), collections
+
+
+def optimize_results(roots: list[Any]) -> tuple[Any, list[Any]]:
+    """What `dask.compute` gives to a scheduler for these expressions: one expression, and the key of each result."""
+    optimized = FinalizeCompute(_ExprSequence(*roots)).optimize()
+    return optimized, list(flatten(optimized.__dask_keys__()))
+
+
+def roots_of(finalize: Any) -> list[Any]:
+    """The expressions of the collections in the `FinalizeCompute` of `dask.compute`. Empty for any other."""
+    (operand, *_) = finalize.operands
+    return list(operand.operands) if isinstance(operand, _ExprSequence) else []
+
+
+def _materialize(expression: Any, keys: Any) -> Lowered:
+    annotations = expression.__dask_annotations__() if hasattr(expression, "__dask_annotations__") else None
+    return Lowered(convert_legacy_graph(expression.__dask_graph__()), keys, annotations or {}, [])
+
+
+def _fuse(expression: Any, keys: Any) -> tuple[Any, Any]:
+    """Joins chains of steps into single tasks, which Dask itself does only for single data frames. The keys change."""
+    frames = sys.modules.get("dask.dataframe.dask_expr._expr")
+    if frames is None or type(expression) is not _ExprSequence:
+        return expression, keys
+    try:
+        # All at once, or each result would get copies of the steps that it shares with others.
+        fused = frames.optimize_blockwise_fusion(expression)
+        before, after = (list(flatten(each.__dask_keys__())) for each in (expression, fused))
+    except Exception:
+        # An expression that cannot be fused is computed as it is.
+        return expression, keys
+    if len(before) != len(after):
+        return expression, keys
+    renamed = dict(zip(before, after, strict=True))
+    return fused, map_keys(keys, lambda key: renamed.get(key, key))
+
+
+def _layer_names(expression: Any) -> Iterator[Any]:
+    if isinstance(expression, HighLevelGraph):
+        yield from expression.layers
+    elif isinstance(expression, (_ExprSequence, FinalizeCompute, HLGExpr)):
+        for operand in expression.operands:
+            yield from _layer_names(operand)

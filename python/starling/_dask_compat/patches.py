@@ -1,0 +1,293 @@
+"""The table of everything that Starling changes in other packages and in the interpreter."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from starling._dask_compat.releases import Version
+
+
+class Patch(NamedTuple):
+    target: str
+    """The module and, after a colon, the member."""
+    reason: str
+    if_missing: str = ""
+    """What a user loses with a release that lacks the target."""
+    parameters: str | None = None
+    """The first parameters of a function. After `...` follow those that it may have in any position."""
+    since: Version = ()
+    """The first release of the target's package that needs the patch."""
+    before: Version | None = None
+    """The first release that no longer needs it."""
+    caller: str | None = None
+    """A function that must refer to the target, since the patch has no effect otherwise."""
+    is_essential: bool = False
+    """True if results would be wrong without the patch. `if_missing` then names the operations that are refused."""
+    guards: tuple[str, ...] = ()
+    """For a patch that refuses an operation: it is needed only if the target of one of these is missing."""
+    in_place: bool = False
+    """True for a public function, which programs may have imported by name. Its code is replaced."""
+    applied_by: str | None = None
+    """The part of Starling that makes the change by itself, without `patching.attach`."""
+
+    @property
+    def name(self) -> str:
+        return self.target.replace(":", ".")
+
+    @property
+    def package(self) -> str:
+        return self.name.partition(".")[0]
+
+
+_FRAMES: Final = "dask.dataframe.dask_expr"
+_NO_ENGINE: Final = "`compute` runs data frames as Python tasks, and not on the SQL engine"
+_OTHER_ORDER: Final = "Python tasks may order rows differently from the SQL engine"
+_DASK_FAULT: Final = "Python tasks give Dask's result where that differs from pandas and the SQL engine"
+_NO_P2P: Final = "the method `p2p` fails, so use `tasks`"
+_NO_DISK: Final = "the shuffle method `disk` is refused unless the cluster is a LocalCluster"
+_NO_NETCDF: Final = "writing chunked data to netCDF on a cluster is refused"
+_NO_SCIPY: Final = "xarray refuses to write chunked data with the engine `scipy`"
+_UNGUARDED: Final = "it writes without a cluster-wide lock, which may corrupt the file"
+_NETCDF_LOCKS: Final = ("xarray_scheduler", "xarray_scheduler_private", "xarray_lock_maker")
+
+
+def _netcdf_guard(member: str, parameters: str = "self, ...", since: Version = ()) -> Patch:
+    reason = "refuses netCDF writes that would have no lock"
+    return Patch(f"xarray:{member}", reason, _UNGUARDED, parameters, since, guards=_NETCDF_LOCKS, in_place=True)
+
+
+PATCHES: Final[dict[str, Patch]] = {
+    # Dask's choice of a scheduler.
+    "named_schedulers": Patch(
+        "dask.base:named_schedulers", "adds the scheduler `starling`", "`scheduler='starling'` is unknown to Dask"
+    ),
+    "async_check": Patch(
+        "dask.base:_ensure_not_async",
+        "lets coroutines in `client.sync` compute collections",
+        "`compute` fails inside of `client.sync`, as in the searches of dask-ml",
+        "client",
+        since=(2025, 3),
+    ),
+    "persist": Patch(
+        "dask.base:persist",
+        "keeps persisted data on the cluster",
+        "`persist` fetches the data to the client, so use `client.persist`",
+        "..., traverse, optimize_graph, scheduler",
+        before=(2026, 1),
+        in_place=True,
+    ),
+    # The SQL engine gets the expressions of data frames before Dask optimizes them.
+    "get_scheduler": Patch(
+        "dask.base:get_scheduler",
+        "finds out whether data frames are computed on a cluster",
+        _NO_ENGINE,
+        "get, scheduler, collections",
+        caller="dask.base:compute",
+    ),
+    "optimize": Patch(
+        "dask._expr:FinalizeCompute.optimize",
+        "gives the SQL engine the expressions of `compute`",
+        _NO_ENGINE,
+        "self",
+        since=(2025, 4),
+        caller="dask.base:compute",
+    ),
+    "frame_persist": Patch(
+        f"{_FRAMES}._collection:FrameBase.persist",
+        "gives the SQL engine the expressions of `persist`",
+        "`persist` runs data frames as Python tasks, and not on the SQL engine",
+        "self",
+    ),
+    # Python tasks agree with the SQL engine.
+    "lower_reduction": Patch(
+        f"{_FRAMES}._reductions:ApplyConcatApply._lower",
+        "orders groups, and treats missing keys, as pandas does",
+        _DASK_FAULT,
+        "self",
+    ),
+    "lower_sort": Patch(f"{_FRAMES}._shuffle:SortValues._lower", "makes sorts stable", _OTHER_ORDER, "self"),
+    "lower_set_index": Patch(f"{_FRAMES}._shuffle:SetIndex._lower", "makes `set_index` stable", _OTHER_ORDER, "self"),
+    "lower_set_partition": Patch(
+        f"{_FRAMES}._shuffle:SetPartition._lower", "makes `set_index` with divisions stable", _OTHER_ORDER, "self"
+    ),
+    "simplify_reduction": Patch(
+        f"{_FRAMES}._reductions:Reduction._simplify_up",
+        "keeps the keys of `nlargest` when other columns are selected",
+        _DASK_FAULT,
+        "self, parent, dependents",
+    ),
+    "simplify_set_index": Patch(
+        f"{_FRAMES}._shuffle:SetIndex._simplify_up",
+        "keeps `drop` in `set_index(...).head()`",
+        _DASK_FAULT,
+        "self, parent, dependents",
+    ),
+    "simplify_sort": Patch(
+        f"{_FRAMES}._shuffle:SortValues._simplify_up",
+        "keeps `na_position` in `sort_values(...).head()`",
+        _DASK_FAULT,
+        "self, parent, dependents",
+    ),
+    "quantile_seed": Patch(
+        f"{_FRAMES}._quantiles:RepartitionQuantiles._defaults",
+        "seeds the sample of a sort independently of the name of its input",
+        "the divisions after a sort may depend on whether the SQL engine has computed its input",
+    ),
+    "shuffle_layer": Patch(
+        f"{_FRAMES}._shuffle:TaskShuffle._layer",
+        "splits and concatenates the partitions of a shuffle faster",
+        "shuffles of data frames are slower",
+        "self",
+    ),
+    # The methods `p2p` and `disk` mean `tasks`.
+    "lower_shuffle": Patch(
+        f"{_FRAMES}._shuffle:Shuffle._lower",
+        "replaces the methods `p2p` and `disk`",
+        f"{_NO_DISK}, and {_NO_P2P}",
+        "self",
+        is_essential=True,
+    ),
+    "lower_merge": Patch(f"{_FRAMES}._merge:Merge._lower", "replaces the method `p2p`", _NO_P2P, "self"),
+    "frame_shuffle": Patch(
+        f"{_FRAMES}._collection:FrameBase.shuffle", "replaces the method `p2p`", _NO_P2P, "self, ..., shuffle_method"
+    ),
+    "rechunk": Patch("dask.array.rechunk:rechunk", "replaces the method `p2p`", _NO_P2P, "x, ..., method"),
+    "bag_groupby": Patch(
+        "dask.bag.core:groupby_disk",
+        "replaces the method `disk`",
+        _NO_DISK,
+        "b, grouper, npartitions",
+        caller="dask.bag.core:Bag.groupby",
+        is_essential=True,
+    ),
+    # Files are written under cluster-wide locks.
+    "dask_lock": Patch(
+        "dask.utils:get_scheduler_lock",
+        "gives `store` and `to_hdf` a cluster-wide lock",
+        "`store` and `to_hdf` on a cluster are refused unless they are given a lock",
+        "collection, scheduler",
+        since=(2025, 4),
+        caller="dask.array:store",
+        is_essential=True,
+    ),
+    "hdf_lock": Patch(
+        "dask.utils:get_scheduler_lock",
+        "gives `to_hdf` a cluster-wide lock",
+        "`to_hdf` on a cluster is refused unless it is given a lock",
+        "collection, scheduler",
+        before=(2025, 4),
+        is_essential=True,
+    ),
+    "store_lock": Patch(
+        "dask.array:store",
+        "gives `store` a cluster-wide lock",
+        "`store` on a cluster fails unless it is given a lock",
+        "..., lock",
+        before=(2025, 4),
+        in_place=True,
+    ),
+    "store_guard": Patch(
+        "dask.array:store",
+        "refuses writes that would have no lock",
+        _UNGUARDED,
+        "..., lock",
+        guards=("dask_lock",),
+        in_place=True,
+    ),
+    "hdf_guard": Patch(
+        "dask.dataframe.io:to_hdf",
+        "refuses writes that would have no lock",
+        _UNGUARDED,
+        "..., lock, scheduler",
+        guards=("dask_lock", "hdf_lock"),
+        in_place=True,
+    ),
+    "xarray_scheduler": Patch(
+        "xarray.backends.locks:get_dask_scheduler",
+        "has xarray write netCDF files as on a cluster",
+        _NO_NETCDF,
+        "",
+        since=(2025, 9),
+        caller="xarray.backends.locks:get_write_lock",
+        is_essential=True,
+    ),
+    "xarray_scheduler_private": Patch(
+        "xarray.backends.locks:_get_scheduler",
+        "has xarray write netCDF files as on a cluster",
+        _NO_NETCDF,
+        "",
+        before=(2025, 9),
+        caller="xarray.backends.locks:get_write_lock",
+        is_essential=True,
+    ),
+    "xarray_lock_maker": Patch(
+        "xarray.backends.locks:_get_lock_maker",
+        "gives netCDF writes a cluster-wide lock",
+        _NO_NETCDF,
+        "scheduler",
+        caller="xarray.backends.locks:get_write_lock",
+        is_essential=True,
+    ),
+    "dataset_guard": _netcdf_guard("Dataset.to_netcdf"),
+    "data_array_guard": _netcdf_guard("DataArray.to_netcdf"),
+    "data_tree_guard": _netcdf_guard("DataTree.to_netcdf", since=(2024, 10)),
+    "mfdataset_guard": _netcdf_guard("save_mfdataset", "datasets, ..."),
+    "scipy_autoclose": Patch(
+        "xarray.backends.writers:_get_netcdf_autoclose",
+        "allows the engine `scipy` on a cluster",
+        _NO_SCIPY,
+        "dataset, engine",
+        since=(2025, 9, 1),
+    ),
+    "scipy_variable": Patch(
+        "xarray.backends.scipy_:ScipyDataStore.prepare_variable",
+        "has the client write the files of the engine `scipy`",
+        _NO_SCIPY,
+        "self, ...",
+        since=(2025, 9, 1),
+    ),
+    "scipy_to_netcdf": Patch(
+        "xarray.backends.api:to_netcdf",
+        "has the client write the files of the engine `scipy`",
+        _NO_SCIPY,
+        "dataset, ..., compute",
+        before=(2025, 9, 1),
+    ),
+    # Changes that are not wrappers of Dask's or xarray's functions.
+    "settings": Patch(
+        "dask.config:config",
+        "sets the scheduler, the methods of shuffles and rechunks, the rechunk threshold and the hidden frames",
+        applied_by="dask_config",
+    ),
+    "task_ref": Patch(
+        "dask._task_spec:TaskRef",
+        "is the `__class__` of a future, so that Dask finds futures in graphs",
+        "collections use Dask's own schedulers",
+        applied_by="Future",
+    ),
+    "import_finder": Patch("sys:meta_path", "applies patches when a package is imported", applied_by="import_hooks"),
+    "stand_in": Patch(
+        "sys:modules",
+        "has `distributed` and `dask_jobqueue` after `as_distributed()` and in workers; a missing name of these reads "
+        "its caller's bytecode to choose the exception",
+        applied_by="_distributed",
+    ),
+    "pickle_names": Patch("sys:modules", "has the module names that pickles use", applied_by="_pickle_names"),
+    "main_module": Patch("sys:modules", "has the program's script as `__main__` in workers", applied_by="_worker"),
+    "exit_handlers": Patch(
+        "atexit:register", "omits the script's own handlers while a worker imports it", applied_by="_worker"
+    ),
+    "pool_pickler": Patch(
+        "multiprocessing.reduction:ForkingPickler",
+        "gets a `reducer_override` in workers, which sends the program's functions to pools by value",
+        applied_by="_worker",
+    ),
+    "thread_start": Patch(
+        "threading:Thread.start",
+        "tracks the threads that tasks start, while a cluster with `processes=False` is open",
+        applied_by="_worker",
+    ),
+    "numpy_allocator": Patch(
+        "numpy:ndarray", "allocates large arrays in shared memory in workers", applied_by="_worker"
+    ),
+}

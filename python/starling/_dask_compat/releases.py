@@ -1,0 +1,69 @@
+"""The releases of Dask that Starling supports."""
+
+from __future__ import annotations
+
+import importlib
+import re
+from typing import Final
+
+Version = tuple[int, ...]
+
+DASK_OLDEST: Final = (2025, 1)
+NEWEST_TESTED: Final = {"dask": (2026, 11), "xarray": (2026, 12)}
+"""Later releases work as long as they have what Starling needs."""
+
+_TASK_CLASSES: Final = {
+    "dask._task_spec": ("Alias", "DataNode", "GraphNode", "List", "Task", "TaskRef", "convert_legacy_graph", "cull")
+}
+_EXPRESSIONS: Final = {
+    "dask.base": ("collections_to_expr",),
+    "dask._expr": ("FinalizeCompute", "HLGExpr", "_ExprSequence"),
+}
+
+
+def version_of(package: str) -> Version:
+    """Imports the package. A build that does not know its version counts as newer than all releases."""
+    found = re.match(r"[1-9]\d*(\.\d+)+", getattr(importlib.import_module(package), "__version__", ""))
+    return tuple(map(int, found[0].split("."))) if found else (9999,)
+
+
+def format_version(version: Version) -> str:
+    return ".".join(map(str, version))
+
+
+def name_release(package: str) -> str:
+    """The name and the version of an installed package, such as `Dask 2025.1.0`."""
+    version = getattr(importlib.import_module(package), "__version__", "without a version")
+    return f"{'Dask' if package == 'dask' else package} {version}"
+
+
+def schedules_expressions() -> bool:
+    """True from Dask 2025.4 on, which gives a scheduler an expression. Earlier releases give it a graph."""
+    return not hasattr(importlib.import_module("dask.base"), "collections_to_dsk")
+
+
+def why_unsupported() -> str | None:
+    """A sentence for the user if collections of the installed Dask cannot run on a cluster."""
+    if version_of("dask") < DASK_OLDEST:
+        problem, advice = "is too old for Starling", f"Dask {format_version(DASK_OLDEST)} or later"
+    elif missing := _find_missing(_TASK_CLASSES | (_EXPRESSIONS if schedules_expressions() else {})):
+        problem = f"has no {missing}, which Starling needs"
+        advice = f"a later Starling or Dask {format_version(NEWEST_TESTED['dask'])}"
+    else:
+        return None
+    return (
+        f"{name_release('dask')} {problem}, so its collections use Dask's own schedulers: "
+        f"install {advice} to compute them on the cluster"
+    )
+
+
+def _find_missing(members_by_module: dict[str, tuple[str, ...]]) -> str | None:
+    for name, members in members_by_module.items():
+        try:
+            module = importlib.import_module(name)
+        except ImportError:
+            return name
+        for member in members:
+            if not hasattr(module, member):
+                return f"{name}.{member}"
+    return None

@@ -1,0 +1,106 @@
+"""The findings of `starling doctor` and `python -m starling --doctor` about this interpreter and its packages."""
+
+from __future__ import annotations
+
+import importlib.metadata
+import importlib.util
+import json
+import platform
+import sys
+from collections.abc import Iterator
+from typing import Final, Literal, NamedTuple
+
+from starling._dask_compat import patching, releases
+from starling._dask_compat.patches import PATCHES, Patch
+
+_PACKAGES: Final = ("cloudpickle", "dask", "numpy", "pandas", "pyarrow", "xarray")
+_EXTRAS: Final = {"dask.array": ("numpy",), "dask.dataframe": ("numpy", "pandas", "pyarrow")}
+"""The packages without which a part of Dask cannot be imported."""
+
+
+class Finding(NamedTuple):
+    verdict: Literal["ok", "note", "WRONG"]
+    subject: Literal["python", "patch", "engine"]
+    text: str
+
+
+def main() -> None:
+    """Prints the findings, and exits with 1 if one is wrong."""
+    findings = list(examine())
+    for finding in findings:
+        print(f"{finding.verdict:<7}{finding.subject:<8}{finding.text}")
+    sys.exit(any(finding.verdict == "WRONG" for finding in findings))
+
+
+def print_json() -> None:
+    """For the program `starling`: the findings on the last line, since imports may print, too."""
+    print("\n" + json.dumps([finding._asdict() for finding in examine()]))
+
+
+def examine() -> Iterator[Finding]:
+    """Imports Dask and xarray if they are installed, and patches nothing."""
+    versions = ", ".join(map(_describe_package, _PACKAGES))
+    yield Finding("ok", "python", f"{sys.executable} is Python {platform.python_version()} with {versions}")
+    if _is_installed("dask") and (problem := _import_problem("dask") or releases.why_unsupported()):
+        yield Finding("WRONG", "python", problem)
+        return
+    broken = {name: _import_problem(name) for name in (*_EXTRAS, "xarray") if _is_usable(name)}
+    yield from (Finding("WRONG", "python", problem) for problem in broken.values() if problem)
+    for key, patch in PATCHES.items():
+        package = patching.public_package(patch) or patch.package
+        if _is_usable(package) and not broken.get(package) and (not patch.guards or patching.is_needed(key)):
+            yield _examine_patch(key, patch)
+    if _is_usable("dask.dataframe") and not broken["dask.dataframe"]:
+        yield _examine_engine()
+
+
+def _is_installed(package: str) -> bool:
+    return importlib.util.find_spec(package) is not None
+
+
+def _is_usable(module: str) -> bool:
+    """xarray is patched only for its use of Dask."""
+    needed = ("dask", "xarray") if module == "xarray" else (module.partition(".")[0], *_EXTRAS.get(module, ()))
+    return all(map(_is_installed, needed))
+
+
+def _import_problem(module: str) -> str | None:
+    try:
+        importlib.import_module(module)
+    except Exception as error:
+        cause = f"{type(error).__name__}: {error}".splitlines()[0]
+        return f"{module} cannot be imported ({cause}): install it and its dependencies again"
+    return None
+
+
+def _describe_package(package: str) -> str:
+    try:
+        return f"{package} {importlib.metadata.version(package)}"
+    except importlib.metadata.PackageNotFoundError:
+        return f"{package} of an unknown version" if _is_installed(package) else f"no {package}"
+
+
+def _examine_patch(key: str, patch: Patch) -> Finding:
+    if patching.find_problem(key):
+        return Finding("WRONG" if patch.is_essential else "note", "patch", patching.describe_problem(key))
+    if patching.is_needed(key):
+        return Finding("ok", "patch", f"{patch.name}: {patch.reason}")
+    bounds = (("from", patch.since), ("before", patch.before))
+    needed = " and ".join(f"{word} {releases.format_version(version)}" for word, version in bounds if version)
+    return Finding("ok", "patch", f"{patch.name}: not needed; {patch.reason} in releases {needed}")
+
+
+def _examine_engine() -> Finding:
+    from starling._frames.settings import Mode, engine_status, read_settings
+
+    try:
+        mode = read_settings().mode
+    except ValueError as error:
+        return Finding("WRONG", "engine", str(error))
+    if mode is Mode.OFF:
+        return Finding("note", "engine", "off for data frames, since Dask's setting starling.native is off")
+    if reason := engine_status():
+        return Finding("note", "engine", f"off for data frames, since {reason}")
+    if key := next(filter(patching.find_problem, ("get_scheduler", "optimize")), None):
+        return Finding("note", "engine", f"off for `compute`, since {patching.find_problem(key)}")
+    return Finding("ok", "engine", "on for data frames")
