@@ -144,3 +144,8 @@ def _traceback(places: list[tuple[str, int, str]]) -> types.TracebackType | None
 class NativeError(StarlingError):
     """With Dask's setting `starling.native` at `require`, a frame did not run on the engine. At `compare`, the engine's
     result differs from that of Python's tasks."""
+
+
+class NativeWarning(RuntimeWarning):
+    """Python tasks run a data frame computation that would have run on the SQL engine, because the engine is not
+    available, does not know an expression of the installed Dask, or has failed. The result is the same."""

@@ -17,8 +17,8 @@ class _Text(str):
 def explain(*collections: Any) -> str:
     """What `compute` would run on the engine, with its SQL, and why the rest runs as Python's tasks.
 
-    Nothing is computed, and no client is needed. The answer depends on Dask's setting `starling.native`, and on whether
-    the default client's program has SQL.
+    The collections are not computed, and no client is needed. The answer depends on Dask's setting `starling.native`,
+    on the installed Dask and pandas, and on whether the default client's program has SQL.
 
     Parameters
     ----------
@@ -28,20 +28,20 @@ def explain(*collections: Any) -> str:
     Raises
     ------
     TypeError
-        One is something else.
+        An argument is not a collection of dask.dataframe.
 
     Examples
     --------
     >>> import dask.datasets
     >>> plan = explain(dask.datasets.timeseries().groupby("name").x.mean())
     """
-    from starling._frames.settings import Mode, read_settings, untested_package
+    from starling._frames.settings import Mode, engine_status, read_settings
 
     if read_settings().mode is Mode.OFF:
-        untested = f", as it is by default with {package}" if (package := untested_package()) else ""
-        return _Text(f"Python: everything\n  reason: starling.native is off{untested}")
-    if (client := open_clients.default()) and client._session.no_sql_reason:
-        return _Text(f"Python: everything\n  reason: {client._session.no_sql_reason}")
+        return _Text("Python: everything\n  reason: starling.native is off")
+    client = open_clients.default()
+    if reason := engine_status() or (client and client._session.no_sql_reason):
+        return _Text(f"Python: everything\n  reason: {reason}")
     from starling._frames import compute
 
-    return _Text(compute.explain(list(collections)))
+    return _Text(compute.explain(list(collections), has_client=client is not None))

@@ -13,7 +13,6 @@ from frame_comparison import difference_in_any_order as difference
 from pandas.testing import assert_frame_equal, assert_series_equal
 
 import starling
-from starling._frames import settings
 from starling._frames.compute import outcomes
 
 pytestmark = pytest.mark.full_program
@@ -77,13 +76,9 @@ def test_other_schedulers_and_off_do_not(sales):
     assert not outcomes
 
 
-def test_the_default_depends_on_versions_and_size(sales, monkeypatch):
+def test_the_default_depends_on_the_size(sales):
     with dask.config.set(starling={}):
-        monkeypatch.setattr(pd, "__version__", settings.TESTED_VERSIONS["pandas"][0])
-        monkeypatch.setattr(dask, "__version__", settings.TESTED_VERSIONS["dask"][0])
         assert "below starling.native-min-size" in starling.explain(sales.price.sum())
-        monkeypatch.setattr(dask, "__version__", "2099.1.0")
-        assert "off, as it is by default with dask 2099.1.0" in starling.explain(sales.price.sum())
 
 
 def test_a_wrong_setting_names_the_right_ones(sales):

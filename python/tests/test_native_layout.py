@@ -12,7 +12,7 @@ from frame_sources import awkward_table
 from pandas.testing import assert_frame_equal
 
 import starling
-from starling._frames import group_layout, hash_check
+from starling._frames import group_layout, hash_check, self_checks
 from starling._frames.compute import outcomes
 
 pytestmark = pytest.mark.full_program
@@ -231,6 +231,7 @@ def test_compare_finds_another_layout(tables, observe, tmp_path, monkeypatch):
 
 
 def test_tasks_take_over_if_pandas_hashes_differently(tables, monkeypatch):
+    assert self_checks.find_change("shuffled groups") is None
     hash_array = pd.core.util.hashing.hash_array
     monkeypatch.setattr(pd.core.util.hashing, "hash_array", lambda *args, **kwargs: ~hash_array(*args, **kwargs))
     monkeypatch.setattr(hash_check, "_checked", set())

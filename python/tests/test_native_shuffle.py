@@ -9,9 +9,7 @@ import pytest
 from frame_sources import awkward_table
 from pandas.testing import assert_frame_equal
 
-from starling._frames import settings, shuffle
-
-pytestmark = pytest.mark.skipif(bool(settings.untested_package()), reason="versions: others use Dask's tasks")
+from starling._frames import shuffle
 
 SHAPES = {
     "plain": lambda data, number: data,

@@ -63,7 +63,7 @@ NFirst: Final = import_private(f"{PACKAGE}._reductions", "NFirst")
 NLargest: Final = import_private(f"{PACKAGE}._reductions", "NLargest")
 TreeReduce: Final = import_private(f"{PACKAGE}._reductions", "TreeReduce")
 Repartition: Final = import_private(f"{PACKAGE}._repartition", "Repartition")
-RepartitionToFewer: Final = import_private(f"{PACKAGE}._repartition", "RepartitionToFewer")
+_RepartitionToFewer: Final = import_private(f"{PACKAGE}._repartition", "RepartitionToFewer")
 AssignPartitioningIndex: Final = import_private(f"{PACKAGE}._shuffle", "AssignPartitioningIndex")
 SetPartitionsPreSetIndex: Final = import_private(f"{PACKAGE}._shuffle", "_SetPartitionsPreSetIndex")
 SortIndexBlockwise: Final = import_private(f"{PACKAGE}._shuffle", "SortIndexBlockwise")
@@ -85,3 +85,10 @@ def missing_essential() -> str | None:
     for member in filter(is_missing, _ESSENTIAL):
         return str(member._missing_path)
     return next((f"{PACKAGE}._expr.Expr.{name}" for name in _ESSENTIAL_MEMBERS if not hasattr(FrameExpr, name)), None)
+
+
+def partition_boundaries(fewer: int, count: int) -> list[int]:
+    """The first input partition of each output partition when Dask repartitions to fewer, and then `count`."""
+    if not hasattr(_RepartitionToFewer, "_compute_partition_boundaries"):
+        raise InternalsChanged("RepartitionToFewer no longer has _compute_partition_boundaries")
+    return list(_RepartitionToFewer._compute_partition_boundaries(fewer, count))

@@ -132,8 +132,9 @@ def _literal(value: Any) -> tuple[str, Dtype]:
     if type(value) in (str, np.str_):
         return sql.string(value), pd.StringDtype()
     if isinstance(value, (datetime.datetime, np.datetime64)) and not pd.isna(value):
-        times = pd.DatetimeIndex([value])
-        return cast_to(f"({times.asi8[0]})", times.dtype), times.dtype
+        time = pd.Timestamp(value)
+        dtype = time.asm8.dtype if time.tz is None else pd.DatetimeTZDtype(time.unit, time.tz)
+        return cast_to(f"({time.asm8.view(INT64)})", dtype), dtype
     if type(value) is datetime.date:
         return f"DATE '{value.isoformat()}'", pd.api.types.pandas_dtype("date32[pyarrow]")
     raise Decline(f"this value of type {type(value).__name__}")

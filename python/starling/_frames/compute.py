@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import logging
 import warnings
@@ -10,19 +11,26 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import dask
-from dask._expr import FinalizeCompute, _ExprSequence
-from dask.dataframe.dask_expr._collection import FrameBase, new_collection
-from dask.dataframe.dask_expr._repartition import Repartition
 
+from starling._dask_compat.expressions import (
+    ExprSequence,
+    FinalizeCompute,
+    FrameBase,
+    InternalsChanged,
+    Repartition,
+    new_collection,
+)
+from starling._frames import fallback, self_checks
 from starling._frames.compare import difference, difference_of_partitions, tolerance_for
 from starling._frames.costs import Costs
+from starling._frames.decline import Decline
 from starling._frames.execution import local_result, run_plan
 from starling._frames.explanation import describe
 from starling._frames.expressions import Expr, is_expr, ndim_of, operation_of, walk
-from starling._frames.planner import Request, make_plan
-from starling._frames.settings import Mode, Settings, read_settings
+from starling._frames.planner import Plan, Request, make_plan
+from starling._frames.settings import Mode, Settings, engine_status, read_settings
 from starling._frames.writing import PartlyWritten
-from starling.errors import ClusterLost, FutureCancelledError, NativeError
+from starling.errors import ClusterLost, FutureCancelledError, NativeError, NativeWarning
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -71,7 +79,7 @@ def rewrite(client: Client, collections: list[Any], options: Mapping[str, Any], 
 
 def _compare_partitions(client: Client, native: list[Expr], roots: list[Expr]) -> None:
     def partitions(exprs: list[Expr]) -> list[list[Any]]:
-        graph = _ExprSequence(*exprs).optimize()
+        graph = ExprSequence(*exprs).optimize()
         return client.get(graph, graph.__dask_keys__())  # type: ignore[no-any-return]
 
     _compare(difference_of_partitions, partitions(native), partitions(roots), roots)
@@ -82,10 +90,40 @@ def _compare(check: Callable[..., str | None], native: list[Any], expected: list
         raise NativeError(f"the engine and Python's tasks disagree: {problem}")
 
 
-def explain(collections: list[Any]) -> str:
+def explain(collections: list[Any], has_client: bool) -> str:
     if not collections or not all(isinstance(each, FrameBase) for each in collections):
         raise TypeError("explain takes frames, series and scalars of dask.dataframe")
-    return describe(make_plan(_for_result([each.expr for each in collections], read_settings())))
+    try:
+        with contextlib.nullcontext() if has_client else self_checks.assuming_wrappers():
+            return describe(make_plan(_for_result([each.expr for each in collections], read_settings())))
+    except InternalsChanged as change:
+        return f"Python: everything\n  reason: {change}"
+
+
+def report_unavailable(roots: list[Expr], reason: str) -> None:
+    """For a computation that cannot reach the engine. Warns if it is one that the engine is meant for.
+
+    Raises `NativeError` if the engine is required. This works with every supported release of Dask.
+    """
+    settings = read_settings()
+    if settings.mode is Mode.OFF:
+        return
+    outcomes["declined"] += 1
+    if settings.mode is Mode.REQUIRE:
+        raise NativeError(f"starling.native is require, but nothing runs on the engine:\n{reason}")
+    if not fallback.has_warned(reason) and _is_meant_for_engine(roots, settings):
+        fallback.warn_unavailable(reason)
+
+
+def _is_meant_for_engine(roots: list[Expr], settings: Settings) -> bool:
+    try:
+        Costs(settings.nbytes_min).check_inputs(roots)
+    except Decline:
+        return False
+    except Exception as error:
+        # The estimate reads Dask's internals, which may be the reason why the engine is off.
+        logger.debug("cannot estimate the size of the inputs: %s", error)
+    return True
 
 
 def _for_result(roots: list[Expr], settings: Settings) -> Request:
@@ -94,20 +132,14 @@ def _for_result(roots: list[Expr], settings: Settings) -> Request:
 
 def _run(client: Client, request: Request, settings: Settings, options: Mapping[str, Any]) -> list[Expr] | None:
     """What is left for Python after the native pieces, or None if it has to do everything."""
-    is_required = settings.mode is Mode.REQUIRE
+    if reason := engine_status() or client._session.no_sql_reason:
+        report_unavailable(request.roots, reason)
+        return None
     try:
-        if (obstacle := client._session.no_sql_reason) is None:
-            plan = make_plan(request)
-            obstacle = _obstacle(client, request, options) if plan.pieces or plan.write else describe(plan)
-            if is_required and plan.lacks_layout and not (plan.pieces or plan.write):
-                # Released programs rely on `require` accepting these computations.
-                is_required, message = False, "starling.native is require, but only Python's tasks give this order"
-                warnings.warn(f"{message}:\n{obstacle}", RuntimeWarning, stacklevel=1)
-        if obstacle is None:
-            rest = [local_result(root) if request.is_result else root for root in run_plan(client, plan)]
-            _check_rest(list(filter(is_expr, rest)), request)
-            outcomes["native"] += 1
-            return rest
+        plan = make_plan(request)
+        uses_engine = bool(plan.pieces or plan.write)
+        obstacle = _obstacle(client, request, options) if uses_engine else describe(plan)
+        rest = None if obstacle else _execute(client, plan)
     except (ClusterLost, FutureCancelledError, PartlyWritten):
         raise
     except Exception as error:
@@ -115,17 +147,32 @@ def _run(client: Client, request: Request, settings: Settings, options: Mapping[
         if settings.mode is Mode.REQUIRE:
             raise NativeError(f"starling.native is require, but the engine failed: {error}") from error
         logger.info("Python's tasks take over, since the engine failed: %s", error)
+        if isinstance(error, InternalsChanged):
+            fallback.warn_changed([str(error)])
+        else:
+            fallback.warn_failed(error)
         return None
-    outcomes["declined"] += 1
-    if is_required:
-        raise NativeError(f"starling.native is require, but nothing runs on the engine:\n{obstacle}")
-    return None
+    outcomes["declined" if obstacle else "native"] += 1
+    if obstacle and settings.mode is Mode.REQUIRE:
+        if uses_engine or not plan.lacks_layout:
+            raise NativeError(f"starling.native is require, but nothing runs on the engine:\n{obstacle}")
+        # Released programs rely on `require` accepting these computations.
+        message = f"starling.native is require, but only Python's tasks give this order:\n{obstacle}"
+        warnings.warn(message, NativeWarning, stacklevel=1)
+    fallback.warn_changed(request.changes)
+    return rest
+
+
+def _execute(client: Client, plan: Plan) -> list[Expr]:
+    rest = [local_result(root) if plan.request.is_result else root for root in run_plan(client, plan)]
+    _check_rest(list(filter(is_expr, rest)), plan.request)
+    return rest
 
 
 def _check_rest(rest: list[Expr], request: Request) -> None:
     """Raises if Dask's optimizer cannot cope with the pieces, while it is not too late to fall back."""
     if rest:
-        together = _ExprSequence(*rest)
+        together = ExprSequence(*rest)
         (together if request.is_persisted else FinalizeCompute(together)).optimize().__dask_keys__()
 
 

@@ -11,6 +11,8 @@ from typing import Final
 import numpy as np
 from fsspec.implementations.local import LocalFileSystem
 
+from starling._dask_compat.expressions import InternalsChanged
+from starling._dask_compat.frames import from_pandas_data, parquet_dataset
 from starling._frames.decline import Decline, require
 from starling._frames.expressions import Expr, operation_of, walk
 from starling._frames.frame import Shuffle
@@ -89,13 +91,13 @@ def _shuffles(expr: Expr, translate: Translator) -> bool:
 
 def _estimate_bytes(leaf: Expr) -> int:
     operation = operation_of(leaf)
-    with contextlib.suppress(OSError, Decline):
-        if operation == "ReadParquetFSSpec" and type(leaf._dataset_info["fs"]) is LocalFileSystem:
-            return sum(map(os.path.getsize, leaf._dataset_info["ds"].files))
+    with contextlib.suppress(OSError, Decline, InternalsChanged):
+        if operation == "ReadParquetFSSpec" and type((info := parquet_dataset(leaf)).filesystem) is LocalFileSystem:
+            return sum(map(os.path.getsize, info.dataset.files))
         if operation == "FromMapProjectable":
             return sum(map(os.path.getsize, csv_files(leaf)))
-    if operation in ("FromPandas", "FromPandasDivisions"):
-        return int(np.sum(leaf.operand("frame")._data.memory_usage()))
+        if operation in ("FromPandas", "FromPandasDivisions"):
+            return int(np.sum(from_pandas_data(leaf).memory_usage()))
     if (futures := persisted_futures(leaf)) and all(future.done() for future in futures):
         sizes = futures[0]._task._session.ask("nbytes", tasks=[future._task.number for future in futures])
         return int(sum(size for _, size in sizes))

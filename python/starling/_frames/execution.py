@@ -7,12 +7,8 @@ import uuid
 from collections import Counter
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from dask._expr import _ExprSequence
-from dask._task_spec import Task, TaskRef
-from dask.dataframe.dask_expr._expr import Blockwise
-from dask.dataframe.dask_expr.io import BlockwiseIO
-
 from starling._client.arrow_exchange import Partitions, fetch_rows, store_rows
+from starling._dask_compat.expressions import Blockwise, BlockwiseIO, ExprSequence, Task, TaskRef
 from starling._frames import convert
 from starling._frames.expressions import Expr
 from starling._frames.hash_check import check_hash
@@ -131,7 +127,7 @@ class _Run:
         if not fields:
             return
         roots, token = run_plan(self._client, make_plan(request)), uuid.uuid4().hex
-        graph = _ExprSequence(*(ToEngine(*each, token) for each in zip(roots, fields.values(), strict=True))).optimize()
+        graph = ExprSequence(*(ToEngine(*each, token) for each in zip(roots, fields.values(), strict=True))).optimize()
         futures = self._client.get(graph, graph.__dask_keys__(), sync=False)
         for name, partitions in zip(fields, futures, strict=True):
             self._tables[name] = Partitions(partitions, convert.schema_of(fields[name]))

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final, TypeAlias
 
-from dask._expr import Expr as _AnyExpr
-from dask._expr import FinalizeCompute, _ExprSequence, optimize_until
-from dask.dataframe.dask_expr._expr import Blockwise
-from dask.dataframe.dask_expr._expr import Expr as _FrameExpr
-from dask.dataframe.dask_expr.io.io import FusedIO
+from starling._dask_compat.expressions import (
+    AnyExpr,
+    Blockwise,
+    ExprSequence,
+    FinalizeCompute,
+    FrameExpr,
+    FusedIO,
+    optimize_until,
+)
+from starling._frames.self_checks import operation_of_class
 
 Expr: TypeAlias = Any
 
@@ -20,23 +24,16 @@ _UNBOUNDED: Final = 2**31
 
 
 def is_expr(value: object) -> bool:
-    return isinstance(value, _AnyExpr)
+    return isinstance(value, AnyExpr)
 
 
 def is_frame_expr(value: object) -> bool:
-    return isinstance(value, _FrameExpr)
+    return isinstance(value, FrameExpr)
 
 
 def operation_of(expr: Expr) -> str:
     """Such as `Merge` or `groupby.Sum`. Classes of other libraries keep their modules, and so match no rule."""
-    return _class_name(expr.__class__)
-
-
-@functools.lru_cache(maxsize=1024)
-def _class_name(kind: type) -> str:
-    if not kind.__module__.startswith(("dask.dataframe.dask_expr.", "starling._frames.")):
-        return f"{kind.__module__}.{kind.__name__}"
-    return f"groupby.{kind.__name__}" if kind.__module__.endswith("._groupby") else kind.__name__
+    return operation_of_class(expr.__class__)
 
 
 def options_of(expr: Expr) -> dict[str, Any]:
@@ -77,7 +74,7 @@ def substitute(roots: list[Expr], replacements: Mapping[str, Expr]) -> list[Expr
 
 def tune(roots: list[Expr], is_result: bool) -> list[Expr]:
     """Dask's logical optimization, of all together. It fuses files, chooses `split_out`, and moves filters."""
-    together = _ExprSequence(*roots)
+    together = ExprSequence(*roots)
     tuned = optimize_until(FinalizeCompute(together) if is_result else together, "tuned-logical").operands
     return [root.frame if is_result and _is_gathering(root) else root for root in tuned]
 

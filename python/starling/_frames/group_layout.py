@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from dask.dataframe.dask_expr._groupby import _adjust_split_out_for_group_keys
-
+from starling._dask_compat.expressions import default_split_out
 from starling._frames.column import Column, Value, attempt
 from starling._frames.decline import layout_hole, require
 from starling._frames.dtypes import INT64
@@ -25,7 +24,7 @@ def group_layout(translate: Translator, expr: Expr, rows: Frame) -> Frame:
         count = rows.npartitions // (options["split_every"] or 1)
         require(count, "a median with this split_every")
         return groups.partitioned(
-            translate.unknown_layout(expr) or _of_median(expr, rows, count), count, Shuffle.GROUPS
+            translate.unknown_layout(expr, "shuffled groups") or _of_median(expr, rows, count), count, Shuffle.GROUPS
         )
     count = _split_out(translate, expr, rows.npartitions)
     if options.get("sort"):
@@ -33,7 +32,9 @@ def group_layout(translate: Translator, expr: Expr, rows: Frame) -> Frame:
         return groups if getattr(expr, "_is_decomposable", True) else groups.partitioned(SAMPLED, count)
     if count == 1 and (options["split_out"] is not True or rows.npartitions == 1):
         return groups
-    part, parts = (hole, count) if (hole := translate.unknown_layout(expr)) else _parts(expr, rows, count)
+    part, parts = (
+        (hole, count) if (hole := translate.unknown_layout(expr, "shuffled groups")) else _parts(expr, rows, count)
+    )
     count = min(count, parts)
     return replace(groups, order=(SortKey(part),)).partitioned(
         merge_partitions(part, parts, count), count, Shuffle.GROUPS
@@ -44,9 +45,9 @@ def _split_out(translate: Translator, expr: Expr, inputs: int) -> int:
     """An upper bound if `inputs` is one."""
     split_out = expr.operand("split_out")
     if split_out is None:
-        return 1 if translate.is_tuned else int(_adjust_split_out_for_group_keys(inputs, expr.by))
+        return 1 if translate.is_tuned else int(default_split_out(inputs, expr.by))
     if callable(split_out):
-        require(getattr(split_out, "func", None) is _adjust_split_out_for_group_keys, "a function as split_out")
+        require(getattr(split_out, "func", None) is default_split_out, "a function as split_out")
         return int(split_out(inputs))
     require(split_out is True or (type(split_out) is int and split_out > 0), "this split_out")
     return inputs if split_out is True else split_out

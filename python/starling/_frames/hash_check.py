@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 import pandas as pd
-from dask.dataframe.dask_expr._shuffle import AssignPartitioningIndex
 
 from starling._client.arrow_exchange import fetch_rows
+from starling._dask_compat.expressions import AssignPartitioningIndex
+from starling._frames import pandas_quirks
 from starling._frames.column import Column, cast_to, known, literal
 from starling._frames.partitioning import hash_partition
 from starling._frames.sql import Statement
@@ -20,7 +21,8 @@ if TYPE_CHECKING:
     from starling.client import Client
 
 _COUNT: Final = 2**31 - 1
-_KEYS: Final = (7, -0.0, np.nan, True, "Straße", pd.Timestamp(10**15).as_unit("us"), datetime.date(2000, 1, 2))
+_KEYS: Final = ("Straße", pd.Timestamp(10**15).as_unit("us"), datetime.date(2000, 1, 2), 7, True)
+_FLOAT_KEYS: Final = () if pandas_quirks.HASHES_BITS_OF_FLOATS else (-0.0, np.nan)
 _checked: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 
 
@@ -28,10 +30,12 @@ def check_hash(client: Client) -> None:
     """Raises `NativeError` if they differ. It costs one query for each client."""
     if client in _checked:
         return
-    columns = list(map(literal, _KEYS))
+    columns = list(map(literal, _KEYS + _FLOAT_KEYS))
     columns += [
-        Column("CAST(NULL AS VARCHAR)", columns[4].dtype),
-        Column(cast_to("NULL", columns[5].dtype), columns[5].dtype),
+        Column("CAST(NULL AS VARCHAR)", columns[0].dtype),
+        Column(cast_to("NULL", columns[1].dtype), columns[1].dtype),
+        Column("CAST(NULL AS DATE)", columns[2].dtype),
+        Column("CAST(NULL AS BIGINT)", pd.Int64Dtype()),
     ]
     row = pd.DataFrame({f"key{at}": pd.Series([it.constant], dtype=it.dtype) for at, it in enumerate(columns)})
     expected = AssignPartitioningIndex.operation(row, list(row), "partition", _COUNT, row, False)["partition"].item()

@@ -7,9 +7,11 @@ from typing import Any, Final
 
 import numpy as np
 import pandas as pd
-from dask.dataframe.dask_expr._repartition import RepartitionToFewer
 
+from starling._dask_compat.expressions import partition_boundaries
+from starling._frames import pandas_quirks
 from starling._frames.column import Column, Value, attempt, cast, known
+from starling._frames.decline import Decline, layout_hole
 from starling._frames.dtypes import FLOAT64, INT64, Kind
 from starling._frames.frame import Frame
 
@@ -21,6 +23,8 @@ def hash_partition(keys: Sequence[Value], count: int) -> Value:
     """The partition, of `count`, to which Dask's shuffle sends each row."""
 
     def partition(*columns: Column) -> Column:
+        if pandas_quirks.HASHES_BITS_OF_FLOATS and any(column.kind is Kind.FLOAT for column in columns):
+            raise Decline(layout_hole("the partitions of float keys before pandas 3.1"))
         return _integer(f"{HASH_FUNCTION}({count}, {', '.join(map(_hash_argument, columns))})")
 
     return attempt(partition, *keys)
@@ -29,6 +33,8 @@ def hash_partition(keys: Sequence[Value], count: int) -> Value:
 def _hash_argument(key: Column) -> str:
     if key.kind is Kind.STRING:
         return key.sql
+    if key.kind is Kind.DATE and pandas_quirks.HASHES_DATES_AS_DAYS:
+        return f"CAST(CAST({key.sql} AS INT) AS BIGINT)"
     if key.kind is Kind.DATE:
         return f"CAST({key.sql} AS VARCHAR)"
     if key.kind is Kind.TIMESTAMP:
@@ -53,7 +59,7 @@ def merge_partitions(partition: Value, count: int, fewer: int) -> Value:
     """The new partition of each row after Dask has concatenated neighbours."""
 
     def merged(column: Column) -> Column:
-        ends = RepartitionToFewer._compute_partition_boundaries(fewer, count)[1:-1]
+        ends = partition_boundaries(fewer, count)[1:-1]
         cases = " ".join(f"WHEN {column.sql} < {end} THEN {number}" for number, end in enumerate(ends))
         return _integer(f"(CASE {cases} ELSE {len(ends)} END)") if ends else FIRST_PARTITION
 

@@ -42,6 +42,8 @@ class Request:
     """False if the caller expects futures, and so must not wait for the program's functions."""
     is_tuned: bool = False
     """True if the roots have been through Dask's logical optimizer."""
+    changes: set[str] = field(default_factory=set)
+    """Filled by planning: the changes in Dask or pandas that have kept steps off the engine."""
 
 
 @dataclass
@@ -68,7 +70,7 @@ class Plan:
         sources = {table.expr._name for table in tables.values()}
         pinned = pin_reads(it for it in walk(self.roots, sources) if it._name not in sources)
         roots = substitute([table.expr for table in tables.values()], pinned)
-        return fields, Request(roots, self.request.costs, is_tuned=True)
+        return fields, Request(roots, self.request.costs, is_tuned=True, changes=self.request.changes)
 
     def rest(self, results: dict[str, Expr]) -> list[Expr]:
         """The roots, with these results in place of the pieces."""
@@ -77,7 +79,7 @@ class Plan:
 
 def make_plan(request: Request, without_gaps: Collection[str] = ()) -> Plan:
     """`without_gaps` is as for :class:`Translator`."""
-    plan = Plan(request, Translator(request.roots, request.is_tuned, without_gaps))
+    plan = Plan(request, Translator(request.roots, request.is_tuned, request.changes, without_gaps))
     if not (request.is_result and len(plan.roots) == 1 and operation_of(plan.roots[0]) == "ToParquet"):
         return _find_pieces(plan)
     try:
@@ -95,7 +97,8 @@ def _find_pieces(plan: Plan) -> Plan:
     if request.is_tuned or not _needs_tuning(plan):
         return plan
     request = replace(request, roots=tune(request.roots, request.is_result), is_tuned=True)
-    return _Planner(Plan(request, Translator(request.roots, True, plan.translator.without_gaps))).run()
+    translator = Translator(request.roots, True, request.changes, plan.translator.without_gaps)
+    return _Planner(Plan(request, translator)).run()
 
 
 def _needs_tuning(plan: Plan) -> bool:
@@ -171,12 +174,19 @@ class _Planner:
         return bool(conflicts)
 
     def _forbid_other_samples(self) -> bool:
-        """To sample one column for a sort, Dask fuses files anew. It could not do so for those of a piece."""
+        """To sample one column for a sort, Dask fuses files anew. It could not do so for those of a piece.
+
+        Without the fixed seed, every piece below a sort would change its sample.
+        """
         plan = self._plan
         sorts = [expr for expr in walk(plan.roots, plan.pieces) if expr._name in plan.reasons and is_sampled(expr)]
         reads = pin_reads(walk(sorts)) if self._request.is_tuned else {}
         conflicts = [name for name, it in plan.pieces.items() if any(each._name in reads for each in walk([it.expr]))]
-        self._forbidden.update(dict.fromkeys(conflicts, SAMPLED.reason))
+        reason = SAMPLED.reason
+        below = [expr._name for expr in walk(sorts, plan.pieces) if expr._name in plan.pieces]
+        if below and (change := plan.translator.find_change("seeded sample")):
+            conflicts, reason = below, change
+        self._forbidden.update(dict.fromkeys(conflicts, reason))
         plan.lacks_layout |= bool(conflicts)
         return bool(conflicts)
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import enum
 import functools
-import re
 from typing import Final, NamedTuple
 
 import dask
-import pandas as pd
 from dask.utils import parse_bytes
+
+from starling._dask_compat.releases import format_version, name_release, version_of
 
 OLDEST_VERSIONS: Final = {"dask": (2025, 4), "pandas": (2, 2)}
 """There is no upper bound: `self_checks` decides for each expression whether it is the one that the rules know."""
@@ -31,15 +31,13 @@ class Settings(NamedTuple):
 @functools.cache
 def engine_status() -> str | None:
     """Why the engine cannot run data frames with the installed packages, and what to do about it. None if it can."""
-    for package in (dask, pd):
-        name, oldest = package.__name__, OLDEST_VERSIONS[package.__name__]
-        # A build without a tag has the version 0.
-        if (1,) < tuple(map(int, re.findall(r"\d+", package.__version__)[:2])) < oldest:
-            return f"the engine needs {name} {oldest[0]}.{oldest[1]} or later: upgrade {name} {package.__version__}"
+    for name, oldest in OLDEST_VERSIONS.items():
+        if version_of(name) < oldest:
+            return f"the engine needs {name} {format_version(oldest)} or later: upgrade {name_release(name)}"
     from starling._dask_compat.expressions import missing_essential
 
     if path := missing_essential():
-        return f"dask {dask.__version__} has no {path}: upgrade Starling, or install an earlier dask"
+        return f"{name_release('dask')} has no {path}: install a later Starling or an earlier Dask"
     return None
 
 
@@ -51,14 +49,10 @@ def tasks_are_adjusted() -> bool:
     return engine_status() is None
 
 
-def untested_package() -> str | None:
-    return engine_status()
-
-
 def read_settings() -> Settings:
-    """Raises `ValueError` for a wrong value."""
+    """What the user has asked for, regardless of :func:`engine_status`. Raises `ValueError` for a wrong value."""
     given = dask.config.get("starling.native", None)
-    given = untested_package() is None if given is None else given
+    given = True if given is None else given
     try:
         # YAML reads a bare `on` or `off` as a boolean.
         mode = Mode(("on" if given else "off") if isinstance(given, bool) else given)

@@ -6,22 +6,33 @@ than copying its rows, so the parts are bare arrays. That also makes one stage a
 
 from __future__ import annotations
 
+import functools
 import itertools
+import logging
 import operator
 import pickle
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
+import dask.core
 import numpy as np
 import pandas as pd
-from dask._task_spec import Task, TaskRef
-from dask.dataframe.core import _concat
-from dask.dataframe.shuffle import shuffle_group
-from pandas.api.internals import create_dataframe_from_blocks
 
+from starling._dask_compat.expressions import InternalsChanged, Task, TaskRef
+from starling._dask_compat.frames import (
+    blocks_of,
+    concat_block_arrays,
+    concat_partitions,
+    frame_from_blocks,
+    shuffle_group,
+)
+from starling._frames import self_checks
 from starling._frames.dtypes import Kind, is_numpy, kind_of
 from starling._frames.expressions import Expr
+from starling._frames.probes import shuffle_example
 from starling._protocol.serialization import dumps_by_value
+
+logger: Final = logging.getLogger("starling.native")
 
 _TARGETS: Final = "_partitions"
 """Dask's column with the new partition of each row."""
@@ -39,6 +50,33 @@ class _Part(NamedTuple):
 
 def shuffle_tasks(expr: Expr) -> dict[Any, Task] | None:
     """The tasks of a `TaskShuffle`, or None if Dask's own are to run."""
+    if self_checks.is_probing() or not _agrees_with_dask():
+        return None
+    return _build_tasks(expr)
+
+
+@functools.cache
+def _agrees_with_dask() -> bool:
+    """Shuffles a few rows by Dask's tasks and by these."""
+    try:
+        if change := self_checks.find_signature_change("TaskShuffle"):
+            raise InternalsChanged(change)
+        with self_checks.probing("TaskShuffle"):
+            expr = shuffle_example()
+            graph, keys = expr.__dask_graph__(), expr.__dask_keys__()
+            tasks = _build_tasks(expr)
+            if tasks is None or concat_partitions([pd.Series([1]), pd.Series([2])], True).tolist() != [1, 2]:
+                raise InternalsChanged("Dask lowers or concatenates a shuffle differently")
+            for own, expected in zip(dask.core.get(graph | tasks, keys), dask.core.get(graph, keys), strict=True):
+                if not (own.equals(expected) and own.columns.identical(expected.columns)):
+                    raise InternalsChanged("Dask's shuffle gives other partitions")
+    except Exception as error:
+        logger.info("shuffles use Dask's own tasks: %s", error)
+        return False
+    return True
+
+
+def _build_tasks(expr: Expr) -> dict[Any, Task] | None:
     sources, count = range(expr.frame.npartitions), expr.npartitions_out
     is_plain = not expr._filtered and not expr.options and expr.partitioning_index in (_TARGETS, [_TARGETS])
     # New labels count from 0 in each part, and so depend on the stages.
@@ -60,12 +98,12 @@ def split(frame: Any, count: int, ignore_index: bool) -> Any:
     targets = (frame[_TARGETS].to_numpy().astype(np.intp) % count).astype(np.uint16)
     ends = np.bincount(targets, minlength=count).cumsum().tolist()
     frame = frame.take(targets.argsort(kind="stable"))
-    blocks, index = [block.values for block in frame._mgr.blocks], frame.index
-    layout = dumps_by_value((frame.columns, [(it.mgr_locs.as_array, it.dtype) for it in frame._mgr.blocks]))
+    blocks, index = blocks_of(frame), frame.index
+    layout = dumps_by_value((frame.columns, [(positions, block.dtype) for block, positions in blocks]))
     return [
         _Part(
             layout,
-            [block[:, begin:end] if block.ndim == 2 else block[begin:end] for block in blocks],
+            [block[:, begin:end] if block.ndim == 2 else block[begin:end] for block, _ in blocks],
             pd.RangeIndex(end - begin) if ignore_index else index[begin:end],
         )
         for begin, end in itertools.pairwise([0, *ends])
@@ -76,7 +114,7 @@ def _has_plain_blocks(frame: Any) -> bool:
     """Dask joins categoricals in a way of its own."""
     if type(frame) is not pd.DataFrame or frame.attrs or not frame.flags.allows_duplicate_labels:
         return False
-    dtypes = (frame.index.dtype, *(block.dtype for block in frame._mgr.blocks))
+    dtypes = (frame.index.dtype, *(block.dtype for block, _ in blocks_of(frame)))
     is_flat = frame.index.nlevels == frame.columns.nlevels == 1
     return is_flat and all(is_numpy(it) or kind_of(it) not in (None, Kind.CATEGORY) for it in dtypes)
 
@@ -85,18 +123,13 @@ def join(ignore_index: bool, *parts: Any) -> Any:
     filled = [it for it in parts if len(it.labels if isinstance(it, _Part) else it)] or parts[:1]
     if all(isinstance(it, _Part) and it.layout == filled[0].layout for it in filled):
         return _frame_of(filled)
-    return _concat([_frame_of([it]) if isinstance(it, _Part) else it for it in filled], ignore_index)
+    return concat_partitions([_frame_of([it]) if isinstance(it, _Part) else it for it in filled], ignore_index)
 
 
 def _frame_of(parts: Sequence[_Part]) -> pd.DataFrame:
     columns, places = pickle.loads(parts[0].layout)
-    blocks = [(_join_block([it.blocks[at] for it in parts]), positions) for at, (positions, _) in enumerate(places)]
+    blocks = [
+        (concat_block_arrays([it.blocks[at] for it in parts]), positions) for at, (positions, _) in enumerate(places)
+    ]
     first, *others = (it.labels for it in parts)
-    return create_dataframe_from_blocks(blocks, first.append(others) if others else first, columns)
-
-
-def _join_block(pieces: list[Any]) -> Any:
-    first = pieces[0]
-    if isinstance(first, np.ndarray):
-        return np.concatenate(pieces, axis=1)
-    return first._concat_same_type(pieces, axis=1) if first.ndim == 2 else first._concat_same_type(pieces)
+    return frame_from_blocks(blocks, first.append(others) if others else first, columns)

@@ -5,13 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 import pandas as pd
-from dask.dataframe.core import _concat
-from dask.dataframe.dask_expr._expr import plain_column_projection
-from dask.dataframe.dask_expr._groupby import NUnique
-from dask.dataframe.dask_expr._reductions import NLargest
 
-from starling._frames.expressions import Expr, as_list, is_expr, operation_of
-from starling._frames.task_order import TOP_K_ENDS, TopK, is_pandas
+from starling._dask_compat.expressions import NLargest, NUnique, plain_column_projection
+from starling._dask_compat.frames import concat_partitions
+from starling._frames.expressions import Expr, as_list, is_expr, operation_of, options_of
+from starling._frames.task_order import TOP_K_ENDS, TopK, is_pandas, may_adjust
 
 
 class NUniqueWithMissingKeys(NUnique):  # type: ignore[misc]
@@ -23,20 +21,25 @@ class NUniqueWithMissingKeys(NUnique):  # type: ignore[misc]
 
     @classmethod
     def combine(cls, chunks: list[Any], **_: Any) -> Any:
-        pairs = _concat(chunks)
+        pairs = concat_partitions(chunks)
         return pairs[~pairs.reset_index(allow_duplicates=True).duplicated().to_numpy()]
 
     @staticmethod
     def aggregate(chunks: list[Any], levels: Any, name: Any) -> Any:
-        return _concat(chunks).groupby(level=levels, observed=True, dropna=False)[name].nunique()
+        return concat_partitions(chunks).groupby(level=levels, observed=True, dropna=False)[name].nunique()
 
 
 def lower_grouping(lower: Any, expr: Expr) -> Expr:
     """By default Dask's `mean` and `var` keep missing keys, and its `nunique` drops them despite `dropna=False`."""
     operation = operation_of(expr)
-    if operation in ("groupby.Mean", "groupby.Var") and expr.operand("dropna") is None:
+    if (
+        operation in ("groupby.Mean", "groupby.Var")
+        and may_adjust(expr, "missing group keys")
+        and expr.operand("dropna") is None
+    ):
         return lower(expr.substitute_parameters({"dropna": True}))
-    if operation == "groupby.NUnique" and expr.operand("dropna") is False and is_pandas(expr):
+    keeps_missing = operation == "groupby.NUnique" and options_of(expr).get("dropna") is False
+    if keeps_missing and is_pandas(expr) and may_adjust(expr, "missing nunique keys"):
         columns = set(expr.frame.columns) - {expr._slice}
         if all(key.ndim == 1 if is_expr(key) else key in columns for key in expr.by):
             return lower(NUniqueWithMissingKeys(*expr.operands))
@@ -45,7 +48,8 @@ def lower_grouping(lower: Any, expr: Expr) -> Expr:
 
 def simplify_sort(simplify_up: Any, sort: Expr, parent: Expr, dependents: Any) -> Expr:
     simpler = simplify_up(sort, parent, dependents)
-    if simpler is not None and operation_of(simpler) in TOP_K_ENDS and sort.na_position == "first" and is_pandas(sort):
+    is_top_k = simpler is not None and operation_of(simpler) in TOP_K_ENDS
+    if is_top_k and is_pandas(sort) and may_adjust(sort, "top-k") and sort.na_position == "first":
         return TopK(*simpler.operands, "first", TOP_K_ENDS[operation_of(simpler)])
     return simpler
 
@@ -53,12 +57,15 @@ def simplify_sort(simplify_up: Any, sort: Expr, parent: Expr, dependents: Any) -
 def simplify_set_index(simplify_up: Any, expr: Expr, parent: Expr, dependents: Any) -> Expr:
     """Dask forgets `drop` when it moves a `head` or `tail` before the sort."""
     simpler = simplify_up(expr, parent, dependents)
-    is_moved = simpler is not None and operation_of(parent) in ("Head", "Tail")
+    is_moved = (
+        simpler is not None and operation_of(parent) in ("Head", "Tail") and may_adjust(expr, "top-k of set_index")
+    )
     return simpler.substitute_parameters({"drop": expr.operand("drop")}) if is_moved else simpler
 
 
 def simplify_reduction(simplify_up: Any, expr: Expr, parent: Expr, dependents: Any) -> Expr:
     """Dask drops the keys of a top-k if the program selects other columns of it."""
-    if isinstance(expr, NLargest) and expr._columns is not None and operation_of(parent) == "Projection":
+    is_projected = isinstance(expr, NLargest) and operation_of(parent) == "Projection"
+    if is_projected and may_adjust(expr, "top-k projection") and expr._columns is not None:
         return plain_column_projection(expr, parent, dependents, as_list(expr._columns))
     return simplify_up(expr, parent, dependents)

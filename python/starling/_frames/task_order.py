@@ -11,15 +11,22 @@ from typing import Any, ClassVar, Final
 
 import numpy as np
 import pandas as pd
-from dask.dataframe.core import _concat
-from dask.dataframe.dask_expr._expr import Blockwise
-from dask.dataframe.dask_expr._groupby import GroupByBase
-from dask.dataframe.dask_expr._reductions import Chunk, NFirst, TreeReduce
-from dask.dataframe.dask_expr._shuffle import SortIndexBlockwise, _SetPartitionsPreSetIndex
 from toolz import compose_left  # type: ignore[import-untyped]
 
+from starling._dask_compat.expressions import (
+    Blockwise,
+    Chunk,
+    GroupByBase,
+    NFirst,
+    SetPartitionsPreSetIndex,
+    SortIndexBlockwise,
+    TreeReduce,
+)
+from starling._dask_compat.expressions_known import SIGNATURES
+from starling._dask_compat.frames import concat_partitions
 from starling._frames.dtypes import INT64, Dtype, index_dtypes, is_narrow_integer, kind_of
 from starling._frames.expressions import Expr, operation_of, options_of, walk
+from starling._frames.self_checks import find_change, find_signature_change
 
 _STABLE: Final = {"kind": "stable"}
 TOP_K_ENDS: Final = {"NFirst": "head", "NLast": "tail"}
@@ -76,21 +83,23 @@ def _restore_width(keys: pd.Index, dtype: Dtype) -> pd.Index:
 class TopK(NFirst):  # type: ignore[misc]
     """The `head` or `tail` of a sort. Dask's own forgets `na_position`."""
 
-    _parameters: ClassVar = [*NFirst._parameters, "na_position", "end"]
+    _parameters: ClassVar = [*SIGNATURES["NFirst"].parameters, "na_position", "end"]
 
     def _lower(self) -> Expr:
         options = {"by": self._columns, "ascending": self.ascending, "na_position": self.na_position}
         options |= _STABLE if self.frame.npartitions > 1 else {}
         select = compose_left(methodcaller("sort_values", **options), methodcaller(self.end, self.n))
-        combine, kind = compose_left(_concat, select), type(self)
+        combine, kind = compose_left(concat_partitions, select), type(self)
         chunks = Chunk(self.frame, kind, select, {})
         return TreeReduce(chunks, kind, self._meta, combine, combine, {}, {}, self.split_every)
 
 
 def lower_reduction(lower: Any, expr: Expr) -> Expr:
-    if operation_of(expr) in TOP_K_ENDS and is_pandas(expr):
+    if operation_of(expr) in TOP_K_ENDS and is_pandas(expr) and may_adjust(expr, "top-k"):
         return TopK(*expr.operands, "last", TOP_K_ENDS[operation_of(expr)])._lower()
-    return SortGroups(lower(expr), expr._meta) if _has_sortable_groups(expr) else lower(expr)
+    if _has_sortable_groups(expr) and may_adjust(expr, "sorted groups"):
+        return SortGroups(lower(expr), expr._meta)
+    return lower(expr)
 
 
 def _has_sortable_groups(expr: Expr) -> bool:
@@ -104,24 +113,30 @@ def _has_sortable_groups(expr: Expr) -> bool:
 
 
 def lower_sort(lower: Any, sort: Expr) -> Expr:
-    is_custom = sort.operand("sort_function") or sort.operand("sort_function_kwargs")
-    if is_custom or not is_pandas(sort) or sort.frame.npartitions == 1:
+    if not is_pandas(sort) or sort.frame.npartitions == 1 or not may_adjust(sort, "stable sort"):
+        return lower(sort)
+    if sort.operand("sort_function") or sort.operand("sort_function_kwargs"):
         return lower(sort)
     lowered = lower(sort.substitute_parameters({"sort_function_kwargs": _STABLE}))
     if sort.na_position == "first":
         # Dask sends missing values to the last partition, wherever they belong.
         for expr in walk([lowered], {sort.frame._name}):
-            if isinstance(expr, _SetPartitionsPreSetIndex):
+            if isinstance(expr, SetPartitionsPreSetIndex):
                 return lowered.substitute(expr, expr.substitute_parameters({"na_position": "first"}))
     return lowered
 
 
 def lower_set_index(lower: Any, expr: Expr) -> Expr:
     lowered = lower(expr)
-    has_several = expr.frame.npartitions > 1 and expr.operand("npartitions") != 1
-    return (
-        SortIndex(lowered.frame) if type(lowered) is SortIndexBlockwise and has_several and is_pandas(expr) else lowered
-    )
+    is_sort = type(lowered) is SortIndexBlockwise and expr.frame.npartitions > 1 and is_pandas(expr)
+    if is_sort and may_adjust(expr, "stable index") and expr.operand("npartitions") != 1:
+        return SortIndex(lowered.frame)
+    return lowered
+
+
+def may_adjust(expr: Expr, probe: str) -> bool:
+    """False if the expression's class has changed, or the wrapper no longer has the effect that its probe expects."""
+    return not (find_signature_change(operation_of(expr)) or find_change(probe))
 
 
 def is_pandas(expr: Expr) -> bool:

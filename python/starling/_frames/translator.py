@@ -8,6 +8,7 @@ from typing import Any, Final, TypeAlias
 
 import pandas as pd
 
+from starling._dask_compat.expressions import InternalsChanged
 from starling._frames.column import Column, Value, literal, stored
 from starling._frames.convert import ROW_BITS, Field
 from starling._frames.decline import Decline, Hole, layout_hole, require
@@ -15,6 +16,7 @@ from starling._frames.dtypes import INT64, dtypes_of, index_dtypes, labels_of
 from starling._frames.expressions import Expr, divisions_of, is_expr, ndim_of, operation_of, partition_bound, walk
 from starling._frames.frame import Frame, SortKey
 from starling._frames.partitioning import row_number
+from starling._frames.self_checks import find_change
 from starling._frames.sql import Steps
 
 Rule: TypeAlias = Callable[["Translator", Expr], Frame]
@@ -59,7 +61,11 @@ class PythonTable:
 class Translator:
     """Call it with an expression or a literal to get its :class:`Frame`."""
 
-    def __init__(self, roots: list[Expr], is_tuned: bool, without_gaps: Collection[str] = ()) -> None:
+    def __init__(
+        self, roots: list[Expr], is_tuned: bool, changes: set[str], without_gaps: Collection[str] = ()
+    ) -> None:
+        self._changes = changes
+        """Collects the changes in Dask or pandas that have kept a step off the engine."""
         self.is_tuned = is_tuned
         """True if the roots have been through Dask's logical optimizer."""
         self.steps = Steps()
@@ -82,6 +88,8 @@ class Translator:
                 self._done[expr._name] = self._apply_rule(expr)
             except Decline as decline:
                 self._done[expr._name] = decline.hole
+            except InternalsChanged as change:
+                self._done[expr._name] = Hole(self._record_change(str(change)))
         if isinstance(done := self._done[expr._name], Hole):
             raise Decline(done)
         return done
@@ -89,12 +97,26 @@ class Translator:
     def _apply_rule(self, expr: Expr) -> Frame:
         operation = operation_of(expr)
         require(operation in RULES, operation)
+        self.require_unchanged(operation)
         frame = RULES[operation](self, expr)
         if ndim_of(expr):
             _require_plain(expr._meta)
             require(len(frame.columns) == len(labels_of(expr._meta)), f"{operation} with these columns")
             require(len(frame.index) == expr._meta.index.nlevels, f"{operation} with this index")
         return frame
+
+    def find_change(self, *checks: str) -> str | None:
+        """The reason for declining if one of these self-checks fails."""
+        change = next(filter(None, map(find_change, checks)), None)
+        return change and self._record_change(change)
+
+    def require_unchanged(self, *checks: str) -> None:
+        if reason := self.find_change(*checks):
+            raise Decline(reason)
+
+    def _record_change(self, change: str) -> str:
+        self._changes.add(change)
+        return f"a change in Dask or pandas: {change}"
 
     def input(self, expr: Expr) -> Frame:
         """The input of a join, grouping, reduction or sort. Python computes it if the engine cannot."""
@@ -164,11 +186,16 @@ class Translator:
         frame = frame.partitioned(self.unknown_layout(expr) or partition, partition_bound(expr))
         return self.select(frame, is_costly=is_costly)
 
-    def unknown_layout(self, expr: Expr) -> Hole | None:
-        """None if the expression's partitions are final, and Dask can be asked about them without a computation."""
+    def unknown_layout(self, expr: Expr, *checks: str) -> Hole | None:
+        """None if the expression's partitions are final, and Dask can be asked about them without a computation.
+
+        `checks` name the self-checks of what the caller assumes about these partitions.
+        """
         if not self.is_tuned:
             return UNTUNED
-        return SAMPLED if divisions_of(expr) is None else None
+        if divisions_of(expr) is None:
+            return SAMPLED
+        return layout_hole(reason) if (reason := self.find_change(*checks)) else None
 
     def number_rows(self, expr: Expr, frame: Frame, within: Sequence[Value | None]) -> Frame:
         """Gives the rows the labels 0, 1, 2 and so on, anew for each value of `within`."""

@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 import pyarrow as pa
-from dask.dataframe.io.parquet.arrow import ArrowDatasetEngine
 from fsspec.implementations.local import LocalFileSystem
 
 from starling._client.arrow_exchange import CsvFiles, NumberedFiles, receive_rows, start_write
+from starling._dask_compat.frames import ArrowDatasetEngine
 from starling._frames.column import Column, known
 from starling._frames.decline import Decline, require
 from starling._frames.dtypes import Dtype, Kind, arrow_type, labels_of, plain_type, same_dtype
@@ -53,6 +53,7 @@ class Write:
 
 def plan_write(translate: Translator, expr: Expr) -> Write:
     """Declines unless the engine can write the same files as the tasks of this `ToParquet`."""
+    translate.require_unchanged("ToParquet", "FusedIO")
     options, meta = options_of(expr), expr.frame._meta
     extras = options["write_kwargs"]
     require(type(options["fs"]) is LocalFileSystem, "to_parquet into an object store")

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from pandas.api.types import is_scalar
 
-from starling._frames import operators
+from starling._frames import operators, pandas_quirks
 from starling._frames.column import Column, Value, attempt, cast, cast_to, dtype_in_pandas, known
-from starling._frames.decline import Hole, require
+from starling._frames.decline import Hole, layout_hole, require
 from starling._frames.dtypes import FLOAT64, INT64, NUMBERS, Kind, is_numpy, labels_of
 from starling._frames.expressions import Expr, as_list, is_expr, operation_of, options_of
 from starling._frames.frame import Frame, SortKey
@@ -78,6 +78,7 @@ def _rounds(values: Sequence[Value]) -> bool:
 
 def reduce_to_row(translate: Translator, expr: Expr) -> Frame:
     """One row, with a column for each one that is reduced."""
+    translate.require_unchanged(operation_of(expr))
     options, frame = options_of(expr), translate.input(expr.frame)
     is_plain = options.get("skipna", True) and options.get("axis", 0) == 0 and options.get("ddof", 1) == 1
     require(is_plain, "a reduction with skipna, axis or ddof")
@@ -197,8 +198,13 @@ def _value_counts(translate: Translator, expr: Expr) -> Frame:
     frame = _keyed(translate, frame, frame.columns)
     groups = _group(translate, expr, frame, [counts], options["dropna"] is not False)
     # Unlike pandas, Dask sorts by the counts only if it is asked to.
-    by_count = [SortKey(groups.columns[0], options["ascending"])] if options["sort"] else []
-    return replace(groups, order=(*groups.order, *by_count, SortKey(groups.index[0])))
+    if not options["sort"]:
+        return replace(groups, order=(*groups.order, SortKey(groups.index[0])))
+    if pandas_quirks.RANKS_BY_QUICKSORT:
+        return replace(groups, order=(SortKey(layout_hole("the order of equal counts before pandas 3")),))
+    translate.require_unchanged("sorted value_counts")
+    by_count = SortKey(groups.columns[0], options["ascending"])
+    return replace(groups, order=(*groups.order, by_count, SortKey(groups.index[0])))
 
 
 @rule("DropDuplicates", "Unique")

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import os
-from typing import Any, Final
+from typing import Final
 
 import pandas as pd
 import pyarrow as pa
-from dask.dataframe.io.csv import _read_csv
 from fsspec.implementations.local import LocalFileSystem
-from pandas._libs.parsers import STR_NA_VALUES
 
 from starling._client.arrow_exchange import CsvFiles
-from starling._frames import operators
+from starling._dask_compat.frames import CsvBlock, CsvRead, csv_na_strings, csv_read
+from starling._frames import operators, pandas_quirks
 from starling._frames.column import Value, known, stored
 from starling._frames.decline import Decline, Hole, require
 from starling._frames.dtypes import Dtype, Kind, arrow_type, dtypes_of, kind_of, labels_of
@@ -21,22 +20,21 @@ from starling._frames.frame import Frame
 from starling._frames.translator import FileTable, Translator, rule
 
 _OPTIONS: Final = {"header", "sep", "delimiter", "dtype", "usecols", "parse_dates"}
-_PARSED: Final = ("int64", "Int64", "float64", "datetime64[us]")
+_PARSED: Final = ("int64", "Int64", "float64", pandas_quirks.PARSED_TIME_DTYPE)
 
 
 @rule("FromMapProjectable")
 def _read(translate: Translator, expr: Expr) -> Frame:
-    paths = csv_files(expr)
-    reader = expr.func.keywords
-    options = reader["kwargs"]
+    read = _require_csv(expr)
+    paths, options = csv_files(expr), read.options
     delimiter = options.get("delimiter") or options.get("sep", ",")
     is_plain = options.keys() <= _OPTIONS and options.get("header") in ("infer", 0) and delimiter in tuple(",;|\t")
-    require(is_plain and reader["reader"] is pd.read_csv and not reader["colname"], "read_csv with these options")
-    require(isinstance(reader["head"].index, pd.RangeIndex), "CSV with more fields than names")
-    _require_unchanged(expr)
-    _require_header(paths, reader["header"])
+    require(is_plain and read.reader is pd.read_csv and not read.path_column, "read_csv with these options")
+    require(isinstance(read.sample.index, pd.RangeIndex), "CSV with more fields than names")
+    _require_same_sizes(read.blocks)
+    _require_header(paths, read.header)
 
-    names = list(pd.read_csv(pa.BufferReader(reader["header"]), sep=delimiter).columns)
+    names = list(pd.read_csv(pa.BufferReader(read.header), sep=delimiter).columns)
     # With one column, a line of spaces is blank for pandas, and a value for the engine.
     require(len(names) > 1 and set(labels_of(expr._meta)) <= set(names), "CSV with this header")
     dtypes = dict(zip(labels_of(expr._meta), dtypes_of(expr._meta), strict=True))
@@ -44,7 +42,7 @@ def _read(translate: Translator, expr: Expr) -> Frame:
     schema = pa.schema([(f"field{at}", each) for at, each in enumerate(types)])
     return translate.scan(
         expr,
-        FileTable(CsvFiles(paths, schema, delimiter, sorted(STR_NA_VALUES)), paths, len(paths) == expr.npartitions),
+        FileTable(CsvFiles(paths, schema, delimiter, csv_na_strings()), paths, len(paths) == expr.npartitions),
         [_column(f"field{names.index(name)}", dtype) for name, dtype in dtypes.items()],
         [Hole("the row numbers of CSV")],
         Hole("the order of CSV", is_layout=True),
@@ -53,21 +51,25 @@ def _read(translate: Translator, expr: Expr) -> Frame:
     )
 
 
+def _require_csv(expr: Expr) -> CsvRead:
+    read = csv_read(expr)
+    if read is None or expr.operand("_partitions") is not None:
+        raise Decline("from_map")
+    return read
+
+
 def csv_files(expr: Expr) -> list[str]:
     """Declines unless this `from_map` reads local CSV files."""
-    require(getattr(expr.func, "func", None) is _read_csv and expr.operand("_partitions") is None, "from_map")
-    blocks: Any = zip(*expr.iterables, strict=True)
-    files = [block.args[0] for block, (_, is_first, _) in blocks if is_first]
+    files = [block.file for block in _require_csv(expr).blocks if block.is_first]
     require(all(type(it.fs) is LocalFileSystem and not it.compression for it in files), "compressed or remote CSV")
     paths = [file.path for file in files]
     require(len(set(paths)) == len(paths), "a file that is listed twice")
     return paths
 
 
-def _require_unchanged(expr: Expr) -> None:
+def _require_same_sizes(blocks: list[CsvBlock]) -> None:
     """Dask's tasks read the bytes that a file had at the call of `read_csv`, and the engine those that it has now."""
-    for block, (_, _, is_last) in zip(*expr.iterables, strict=True):
-        file, offset, length = block.args[:3]
+    for file, offset, length, _, is_last in blocks:
         if is_last and length is not None:
             try:
                 require(os.path.getsize(file.path) == offset + length, "a file that has changed since read_csv")

@@ -7,6 +7,7 @@ import math
 from dataclasses import replace
 from typing import Any, Final
 
+from starling._frames import pandas_quirks
 from starling._frames.column import Column, Value, attempt, cast, cast_to, known
 from starling._frames.decline import Hole, layout_hole, require
 from starling._frames.dtypes import FLOAT64, INT64, Kind, holds_missing, labels_of, same_dtype
@@ -55,6 +56,9 @@ class _Side:
 @rule("Merge")
 def _merge(translate: Translator, expr: Expr) -> Frame:
     require(not expr.indicator, "a merge with indicator")
+    require(expr.how in _JOINS, f"a merge with how={expr.how!r}")
+    if expr.how != "inner" or not pandas_quirks.REORDERS_INNER_JOINS:
+        translate.require_unchanged(f"{expr.how} join")
     left = _Side(translate, expr.left, expr.left_on, expr.left_index)
     right = _Side(translate, expr.right, expr.right_on, expr.right_index)
     require(len(left.keys) == len(right.keys), "a merge on different numbers of keys")
@@ -126,6 +130,8 @@ def _order_of_merge(how: str, left: _Side, right: _Side) -> tuple[SortKey, ...]:
     """The order of one call of pandas' `merge`."""
     if how in ("leftsemi", "right"):
         return left.frame.order if how == "leftsemi" else (*right.frame.order, *left.frame.order)
+    if how == "inner" and pandas_quirks.REORDERS_INNER_JOINS:
+        return (SortKey(layout_hole("the order of an inner join before pandas 3.1")),)
     keys = zip(left.keys, right.keys, strict=True) if how == "outer" else ()
     # pandas sorts times and categories as integers, of which the missing ones are the least.
     by_keys = [SortKey(_merged_key(how, a, b), nulls_first=a.kind in (Kind.TIMESTAMP, Kind.CATEGORY)) for a, b in keys]
@@ -140,6 +146,11 @@ def _distribute(translate: Translator, expr: Expr, left: _Side, right: _Side) ->
         return Frame(None, (hole,)).partitioned(hole, count, shuffle)
     lowered = expr._lower()
     is_plain = not expr.operand("_npartitions") and (expr.how, expr.broadcast_side) != ("leftsemi", "left")
+    if change := translate.find_change(
+        "broadcast join" if operation_of(lowered) == "BroadcastJoin" else "shuffled join"
+    ):
+        hole = layout_hole(change)
+        return Frame(None, (hole,)).partitioned(hole, expr.npartitions)
     if operation_of(lowered) == "BroadcastJoin" and is_plain:
         small, large = (left, right) if expr.broadcast_side == "left" else (right, left)
         partition = large.frame.partition or FIRST_PARTITION

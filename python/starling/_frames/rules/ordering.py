@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from dask.dataframe.dask_expr._expr import Elemwise
-
+from starling._dask_compat.expressions import Elemwise
+from starling._frames import pandas_quirks
 from starling._frames.column import known
 from starling._frames.decline import Decline, Hole, layout_hole, require
 from starling._frames.dtypes import NUMBERS, Kind, is_narrow_integer, labels_of
@@ -92,6 +92,8 @@ def _head(translate: Translator, expr: Expr) -> Frame:
     while isinstance(below, Elemwise) and below.dependencies():
         below = below.dependencies()[0]
     frame, count = translate(expr.frame), expr.operand("npartitions")
+    if operation_of(below) in ("SortValues", "SetIndex"):
+        translate.require_unchanged("NFirst", *["top-k of set_index"] * (operation_of(below) == "SetIndex"))
     # After a sort, Dask takes the first rows of all partitions.
     if operation_of(below) in ("SortValues", "SetIndex") or (frame.partition is None and count in (1, -1)):
         return _limit(translate, expr, frame)
@@ -115,6 +117,9 @@ def _first_rows(translate: Translator, expr: Expr) -> Frame:
 
 @rule("NLargest", "NSmallest")
 def _extreme_rows(translate: Translator, expr: Expr) -> Frame:
+    if pandas_quirks.RANKS_BY_QUICKSORT:
+        raise Decline(layout_hole("the ties of nlargest and nsmallest before pandas 3"))
+    translate.require_unchanged("ties of nlargest")
     frame = translate.select(translate.input(expr.frame))
     keys = _sort_keys(expr, frame, expr._columns, operation_of(expr) == "NSmallest")
     columns = [known(key.value) for key in keys]

@@ -12,10 +12,10 @@ from typing import Any, Final, NamedTuple
 import pyarrow as pa
 import pyarrow.dataset
 import pyarrow.parquet as pq
-from dask.dataframe.io.parquet.arrow import ArrowDatasetEngine
 from fsspec.implementations.local import LocalFileSystem
 
 from starling._client.arrow_exchange import FILE_NUMBER_COLUMN, NumberedFiles
+from starling._dask_compat.frames import ArrowDatasetEngine, parquet_dataset, parquet_part_paths
 from starling._frames import operators, sql
 from starling._frames.column import Column, Value, attempt, cast_to, known, literal, stored
 from starling._frames.convert import ROW_BITS
@@ -99,11 +99,12 @@ class _Dataset:
     """The files of a `read_parquet`, in the order of its partitions."""
 
     def __init__(self, expr: Expr) -> None:
-        self.info, self._is_filtered = expr._dataset_info, bool(expr.operand("filters"))
-        parts = [each for part in expr._plan["parts"] for each in (part if isinstance(part, list) else [part])]
-        self.paths = list(dict.fromkeys(part["piece"][0] for part in parts))
+        self.info, self._is_filtered = parquet_dataset(expr), bool(expr.operand("filters"))
+        parts = parquet_part_paths(expr)
+        require(parts, "an empty dataset")
+        self.paths = list(dict.fromkeys(parts))
         require(len(self.paths) <= _FILES_MAX, f"more than {_FILES_MAX} files")
-        require(len(set(self.info["ds"].files)) == len(self.info["ds"].files), "a file that is listed twice")
+        require(len(set(self.info.dataset.files)) == len(self.info.dataset.files), "a file that is listed twice")
         self.footers = [_footer(path) for path in self.paths]
         require(all(FILE_NUMBER_COLUMN not in it.types for it in self.footers), f"a column named {FILE_NUMBER_COLUMN}")
         self.is_file_by_file = len(parts) == len(self.paths) == expr.npartitions
@@ -112,7 +113,7 @@ class _Dataset:
         require(isinstance(name, str), "a column whose name is not a string")
         has_nulls = {footer.has_nulls.get(name) for footer in self.footers}
         column = known(stored(sql.identifier(name), dtype, has_nulls != {False}))
-        if name in self.info["partition_names"]:
+        if name in self.info.partition_names:
             require(column.kind is Kind.CATEGORY, "a partition column of this dtype")
             return self._partition_column(name, column)
         types = {plain_type(footer.types.get(name)) for footer in self.footers}
@@ -135,7 +136,7 @@ class _Dataset:
         return any(name in footer.may_have_nat for footer in self.footers)
 
     def _partition_column(self, name: str, column: Column) -> Column:
-        fragments = {fragment.path: fragment.partition_expression for fragment in self.info["ds"].get_fragments()}
+        fragments = {fragment.path: fragment.partition_expression for fragment in self.info.dataset.get_fragments()}
         values = [pyarrow.dataset.get_partition_keys(fragments[path]).get(name) for path in self.paths]
         codes = list(column.dtype.categories.get_indexer(values))
         require(min(codes) >= 0, "a partition column with missing values")
@@ -147,7 +148,7 @@ class _Dataset:
         return Column(f"(CASE {FILE_NUMBER_COLUMN} {cases} END)", INT64, may_be_null=False)
 
     def index(self, meta: Any) -> list[Value]:
-        if names := self.info["index"]:
+        if names := self.info.index_names:
             levels = zip(names, index_dtypes(meta.index), strict=True)
             return [attempt(functools.partial(self.column, *level)) for level in levels]
         is_plain = self.is_file_by_file and not self._is_filtered and all(it.counts_from_zero for it in self.footers)
@@ -170,7 +171,7 @@ class _Dataset:
         return "(" + " OR ".join(" AND ".join(self._test(*each) for each in tests) for tests in choices) + ")"
 
     def _test(self, name: str, comparison: str, value: Any) -> str:
-        meta = self.info["base_meta"]
+        meta = self.info.meta
         require(name in meta.columns and comparison in (*_FILTERS, "in"), "these filters")
         require(not self._may_have_nat(name), "a filter on times that may be NaT, which is a time for pyarrow")
         column = known(self.column(name, meta.dtypes[name]))
@@ -197,15 +198,17 @@ def _read_parquet(translate: Translator, expr: Expr) -> Frame:
 def _read_fused(translate: Translator, expr: Expr) -> Frame:
     read = expr.operand("_expr")
     require(operation_of(read) == "ReadParquetFSSpec", operation_of(read))
+    translate.require_unchanged("ReadParquetFSSpec")
     return _scan(translate, expr, read, expr._fusion_buckets)
 
 
 def _scan(translate: Translator, origin: Expr, expr: Expr, buckets: Sequence[Sequence[int]]) -> Frame:
     options, meta = options_of(expr), expr._meta
-    require(type(expr._dataset_info["fs"]) is LocalFileSystem, "files in an object store")
+    require(type(parquet_dataset(expr).filesystem) is LocalFileSystem, "files in an object store")
     is_plain = expr.engine is ArrowDatasetEngine and set(options["kwargs"] or ()) <= {"dtype_backend"}
     require(is_plain and options["_partitions"] is None, "read_parquet with these options")
-    require(not expr._plan["empty"], "an empty dataset")
+    if options["filters"]:
+        translate.require_unchanged("Parquet filters")
     dataset = _Dataset(expr)
     named = zip(labels_of(meta), dtypes_of(meta), strict=True)
     return translate.scan(

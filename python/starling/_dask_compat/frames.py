@@ -1,0 +1,131 @@
+"""The private parts of pandas, and of dask.dataframe's readers and partition functions, that the engine uses.
+
+As in `expressions`, a missing name is a placeholder. The functions raise `InternalsChanged` for an unknown structure.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+import pandas as pd
+
+from starling._dask_compat.expressions import InternalsChanged, import_private, is_missing
+
+ArrowDatasetEngine: Final = import_private("dask.dataframe.io.parquet.arrow", "ArrowDatasetEngine")
+concat_partitions: Final = import_private("dask.dataframe.core", "_concat")
+shuffle_group: Final = import_private("dask.dataframe.shuffle", "shuffle_group")
+
+_read_csv: Final = import_private("dask.dataframe.io.csv", "_read_csv")
+_NA_STRINGS: Final = import_private("pandas._libs.parsers", "STR_NA_VALUES")
+
+
+@contextlib.contextmanager
+def _reading(structure: str) -> Iterator[None]:
+    try:
+        yield
+    except (AttributeError, LookupError, TypeError, ValueError) as error:
+        raise InternalsChanged(f"{structure} has an unknown structure ({type(error).__name__})") from error
+
+
+class ParquetDataset(NamedTuple):
+    """What `read_parquet` has found out about its files."""
+
+    filesystem: Any
+    dataset: Any
+    """A `pyarrow.dataset.Dataset`."""
+    partition_names: list[str]
+    index_names: list[str] | None
+    meta: pd.DataFrame
+    """With all columns, also those that the expression does not select."""
+
+
+def parquet_dataset(read: Any) -> ParquetDataset:
+    info = read._dataset_info
+    with _reading("the dataset of read_parquet"):
+        return ParquetDataset(info["fs"], info["ds"], info["partition_names"], info["index"], info["base_meta"])
+
+
+def parquet_part_paths(read: Any) -> list[str]:
+    """The file of each part, in order. A part is a file or some of its row groups, and a partition has one or more."""
+    plan = read._plan
+    with _reading("the plan of read_parquet"):
+        partitions = [] if plan["empty"] else plan["parts"]
+        return [part["piece"][0] for each in partitions for part in (each if isinstance(each, list) else [each])]
+
+
+class CsvBlock(NamedTuple):
+    file: Any
+    """An `fsspec.core.OpenFile`."""
+    offset: int
+    length: int | None
+    is_first: bool
+    is_last: bool
+
+
+class CsvRead(NamedTuple):
+    """The arguments of a `read_csv`."""
+
+    blocks: list[CsvBlock]
+    reader: Any
+    options: dict[str, Any]
+    header: bytes
+    sample: pd.DataFrame
+    path_column: str | None
+
+
+def csv_read(from_map: Any) -> CsvRead | None:
+    """None if this `from_map` is not a `read_csv`."""
+    if is_missing(_read_csv):
+        raise InternalsChanged("dask.dataframe.io.csv._read_csv is missing")
+    if getattr(from_map.func, "func", None) is not _read_csv:
+        return None
+    with _reading("the expression of read_csv"):
+        given = from_map.func.keywords
+        blocks = [
+            CsvBlock(task.args[0], task.args[1], task.args[2], is_first, is_last)
+            for task, (_, is_first, is_last) in zip(*from_map.iterables, strict=True)
+        ]
+        return CsvRead(blocks, given["reader"], given["kwargs"], given["header"], given["head"], given["colname"])
+
+
+def csv_na_strings() -> list[str]:
+    """The fields that pandas reads as missing values."""
+    with _reading("pandas._libs.parsers.STR_NA_VALUES"):
+        return sorted(_NA_STRINGS)
+
+
+def from_pandas_data(from_pandas: Any) -> Any:
+    """The frame or series that the program has passed."""
+    with _reading("the expression of from_pandas"):
+        return from_pandas.operand("frame")._data
+
+
+def blocks_of(frame: pd.DataFrame) -> list[tuple[Any, Any]]:
+    """The array of each of the frame's blocks, and the positions of its columns."""
+    return [(block.values, block.mgr_locs.as_array) for block in frame._mgr.blocks]
+
+
+def frame_from_blocks(blocks: Sequence[tuple[Any, Any]], index: pd.Index, columns: pd.Index) -> pd.DataFrame:
+    """The inverse of :func:`blocks_of`. It does not copy."""
+    if not pd.__version__.startswith("2."):
+        from pandas.api.internals import create_dataframe_from_blocks
+
+        return create_dataframe_from_blocks(blocks, index, columns)
+    from pandas._libs.internals import BlockPlacement
+    from pandas.core.internals.blocks import new_block
+    from pandas.core.internals.managers import BlockManager
+
+    built = [new_block(values, BlockPlacement(positions), ndim=2) for values, positions in blocks]
+    manager = BlockManager(built, [columns, index])
+    return pd.DataFrame._from_mgr(manager, manager.axes)
+
+
+def concat_block_arrays(arrays: list[Any]) -> Any:
+    """Concatenates the rows of blocks that have the same dtype."""
+    first = arrays[0]
+    if isinstance(first, np.ndarray):
+        return np.concatenate(arrays, axis=1)
+    return first._concat_same_type(arrays, axis=1) if first.ndim == 2 else first._concat_same_type(arrays)
