@@ -117,6 +117,28 @@ def a_task_that_the_worker_lacks_fails_with_its_name(cluster, old, new):
     upgrade(cluster, "local", new)
 
 
+def old_voters_are_refused_once_the_ledger_needs_the_new_protocol(cluster, old, new):
+    cluster.start_node("scheduler", new, "scheduler")
+    cluster.start_node("local", new, "worker")
+    cluster.connect(new).ask("fire", "gate", "fired")
+    scheduler = cluster.nodes["scheduler"]
+    # The entry of the fired task is the first that only the new protocol has.
+    wait_for("entry", lambda: any(b"touch_after" in log.read_bytes() for log in cluster.home.glob("scheduler/**/log")))
+    for name in ("standby-1", "standby-2"):
+        cluster.start_node(name, old, "auto")
+    wait_for("warning", lambda: f"which needs protocol {new.protocol}: upgrade it" in cluster.log("scheduler", new))
+    assert len(json.loads(cluster.command(new, "status", "--output", "json"))["voters"]) == 1
+
+    scheduler.stop()
+    command = [old.program, "--role", "scheduler", "--listen", scheduler.address, "--data-dir", "scheduler"]
+    process, log = cluster.spawn("scheduler", old, command + ["--no-dashboard"] * old.has_command("dashboard"))
+    wait_for("end of the downgraded scheduler", lambda: process.poll() is not None)
+    assert "another version of the program wrote it" in log.read_text(), log.read_text()
+    scheduler.start(new)
+    (cluster.home / "gate").touch()
+    wait_for("end of the fired task", (cluster.home / "fired").exists)
+
+
 def main():
     protocol = int(sys.argv[1])
     old, new = Build(protocol - 1, *sys.argv[2:4]), Build(protocol, *sys.argv[4:6])
@@ -124,6 +146,7 @@ def main():
         workers_then_the_pinned_scheduler,
         three_voters_then_the_workers,
         a_task_that_the_worker_lacks_fails_with_its_name,
+        old_voters_are_refused_once_the_ledger_needs_the_new_protocol,
     ):
         begun = time.monotonic()
         with Cluster() as cluster:

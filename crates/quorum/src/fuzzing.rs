@@ -27,7 +27,7 @@ decoder!(messages, "nodes", {
     let (vote, before) = (Vote::new_committed(1, NODE), Some(log_id(0)));
     let append = AppendRequest { vote, prev_log_id: before, entries: entries(), leader_commit: before };
     let requests = invent().into_iter().chain([QuorumRequest::Append(append)]);
-    let requests = requests.filter_map(|request| encode_request(ClusterId([0; 16]), request)).map(Vec::from);
+    let requests = requests.filter_map(|request| encode_request(ClusterId([0; 16]), None, request)).map(Vec::from);
     requests.chain(invent_encoded::<QuorumAnswer>())
 });
 

@@ -150,6 +150,8 @@ impl RaftStateMachine<Types> for LedgerMachine {
             self.store.give_up(format!("a snapshot that cannot be read: {error}"));
             StorageIOError::read_snapshot(Some(meta.signature()), &error)
         })?;
+        let required = self.store.require_protocol(state.ledger.protocol()).await;
+        required.map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), &error))?;
         let saved = self.store.save_snapshot(Urgency::Blocking, meta.clone(), bytes).await;
         saved.map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), &error))?;
         self.applied.count.send_replace(state.count());

@@ -56,9 +56,10 @@ const BYTES_PER_SECOND_MIN: u64 = 1024 * 1024;
 impl QuorumRpc {
     /// Sends a request and waits for its answer. The time limit grows with the size of the request.
     pub(crate) async fn ask(&self, to: NodeId, ask: QuorumRequest) -> Result<QuorumAnswer, CallError> {
-        let cluster = self.store.promise().cluster;
-        let cluster = cluster.ok_or_else(|| CallError::Failed("this node belongs to no cluster yet".to_owned()))?;
-        let request = wire::encode_request(cluster, ask).ok_or(CallError::TooLarge)?;
+        let promise = self.store.promise();
+        let cluster =
+            promise.cluster.ok_or_else(|| CallError::Failed("this node belongs to no cluster yet".to_owned()))?;
+        let request = wire::encode_request(cluster, promise.log_protocol(), ask).ok_or(CallError::TooLarge)?;
         let time_limit = self.request_timeout + Duration::from_secs(request.len() as u64 / BYTES_PER_SECOND_MIN);
         let answer = timeout(time_limit, self.transport.call(to, request)).await;
         let answer = answer.map_err(|_| CallError::TimedOut(time_limit))?;
@@ -80,6 +81,10 @@ impl QuorumRpc {
                     "node {by} belongs to another cluster: start it with another --data-dir if it should join this one"
                 )
             }
+            QuorumRefusal::Malformed if let Some(protocol) = self.store.promise().log_protocol() => format!(
+                "node {by} cannot read the ledger, which needs protocol {protocol}: upgrade it; until then it neither \
+                 votes nor leads"
+            ),
             QuorumRefusal::Malformed => {
                 format!("node {by} does not understand this node: run the same version on both")
             }
@@ -88,11 +93,14 @@ impl QuorumRpc {
         self.note(text);
     }
 
-    /// Records a problem that an operator should know of, and logs it if it is new.
+    /// Records a problem that an operator should know of, and logs it if it is new. A problem that recurs with each
+    /// heartbeat is not replaced, so that two of them do not fill the log by turns.
     pub(crate) fn note(&self, text: String) {
         let mut problem = self.problem.lock();
-        if problem.as_ref().is_none_or(|(_, last)| *last != text) {
-            tracing::warn!("{text}");
+        match &*problem {
+            Some((_, last)) if *last == text => {}
+            Some((at, _)) if at.elapsed() < self.request_timeout * 2 => return,
+            _ => tracing::warn!("{text}"),
         }
         *problem = Some((Instant::now(), text));
     }

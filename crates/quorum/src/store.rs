@@ -1,6 +1,7 @@
 //! The promises of a node to the other voters, in three files:
 //!
-//! - `vote`: the node's last vote, its cluster, and the last log entry that it has acknowledged.
+//! - `vote`: the node's last vote, its cluster, the last log entry that it has acknowledged, and the protocol that the
+//!   other two files need.
 //! - `log`: a header and the entries. Records are appended and synced before they are acknowledged.
 //! - `snapshot`: the ledger up to some entry, which allows the log to drop the entries before.
 //!
@@ -15,9 +16,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::EntryPayload;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
+use starling_core::protocol::V11;
+use starling_core::wire::PROTOCOL_VERSION;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -47,6 +51,8 @@ pub(crate) type SavedSnapshot = (SnapshotMeta, Vec<u8>);
 /// The content of `vote`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Promise {
+    /// [`FORMAT`], or the [protocol of the log](Promise::log_protocol). So a release that cannot read the log refuses the
+    /// directory. It would otherwise read a snapshot without the fields that it does not know.
     format: u32,
     /// The node that wrote the file.
     node: NodeId,
@@ -54,6 +60,13 @@ pub(crate) struct Promise {
     pub(crate) vote: Option<Vote>,
     /// The index of the last entry that was acknowledged. `None` before the first.
     pub(crate) acknowledged: Option<u64>,
+}
+
+impl Promise {
+    /// The latest protocol of any entry or snapshot that this node has stored. `None` if that is protocol 10.
+    pub(crate) fn log_protocol(&self) -> Option<u32> {
+        (V11..=PROTOCOL_VERSION).contains(&self.format).then_some(self.format)
+    }
 }
 
 /// The first record of `log`.
@@ -215,6 +228,17 @@ impl QuorumStore {
             .await
     }
 
+    /// Raises the [protocol of the log](Promise::log_protocol). Call this before data of that protocol is stored.
+    pub(crate) async fn require_protocol(self: &Arc<QuorumStore>, protocol: u32) -> io::Result<()> {
+        if protocol < V11 || self.promise().log_protocol() >= Some(protocol) {
+            return Ok(());
+        }
+        self.run(Urgency::Blocking, move |store, disk| {
+            store.update_promise(disk, |promise| promise.format = promise.format.max(protocol))
+        })
+        .await
+    }
+
     /// Appends entries to the log. The first must follow the log's last one.
     pub(crate) async fn append(self: &Arc<QuorumStore>, entries: Vec<RaftEntry>) -> io::Result<()> {
         let (Some(first), Some(end)) = (entries.first(), entries.last().map(|entry| entry.log_id.index)) else {
@@ -230,6 +254,9 @@ impl QuorumStore {
         let mut records = Vec::new();
         let mut places = Vec::with_capacity(entries.len());
         for entry in &entries {
+            if let EntryPayload::Normal(change) = &entry.payload {
+                self.require_protocol(change.protocol()).await?;
+            }
             places.push(records.len() as u64);
             records.extend(encode(entry)?);
         }
@@ -468,7 +495,7 @@ fn read_whole<T: for<'a> Deserialize<'a>>(disk: &mut dyn Disk, name: &str) -> Re
 
 fn read_promise(node: NodeId, disk: &mut dyn Disk) -> Result<Promise, QuorumError> {
     if let Some(promise) = read_whole::<Promise>(disk, VOTE)? {
-        if promise.format != FORMAT {
+        if promise.format != FORMAT && promise.log_protocol().is_none() {
             return Err(damaged(disk, VOTE, "another version of the program wrote it"));
         }
         if promise.node != node {

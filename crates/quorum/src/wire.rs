@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
+use starling_core::protocol::V11;
+use starling_core::wire::PROTOCOL_VERSION;
 
 use crate::raft::{
     AppendRequest, AppendResponse, LogId, SnapshotRequest, SnapshotResponse, Vote, VoteRequest, VoteResponse,
@@ -15,12 +17,14 @@ pub const REQUEST_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The largest snapshot that a node accepts from another one, in bytes.
 pub(crate) const SNAPSHOT_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
 
-/// The version of these messages. Requests of another version are refused, so raising it would stop the quorum during
-/// an upgrade. Append variants instead, as for all messages between nodes.
+/// The version of requests while the sender's log has only entries of protocol 10. Nodes of that protocol refuse any
+/// other, so raising it would stop the quorum during an upgrade. Append variants instead, as for all messages.
 pub(crate) const PROTOCOL: u32 = 2;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RequestEnvelope {
+    /// [`PROTOCOL`], or the latest protocol of the sender's log. A node that could not read that log then refuses
+    /// heartbeats and snapshots too, so it neither counts as a live voter nor gets a part of the ledger.
     protocol: u32,
     pub(crate) cluster: ClusterId,
     pub(crate) request: QuorumRequest,
@@ -69,9 +73,9 @@ pub(crate) enum QuorumRefusal {
     Stopped,
 }
 
-/// Encodes a request. `None` if it is too large.
-pub(crate) fn encode_request(cluster: ClusterId, request: QuorumRequest) -> Option<Bytes> {
-    encode(&RequestEnvelope { protocol: PROTOCOL, cluster, request })
+/// Encodes a request of a node whose log needs `log_protocol`. `None` if it is too large.
+pub(crate) fn encode_request(cluster: ClusterId, log_protocol: Option<u32>, request: QuorumRequest) -> Option<Bytes> {
+    encode(&RequestEnvelope { protocol: log_protocol.unwrap_or(PROTOCOL), cluster, request })
 }
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Option<Bytes> {
@@ -90,7 +94,7 @@ pub(crate) fn decode_request(from: NodeId, bytes: &[u8]) -> Option<RequestEnvelo
         return None;
     }
     let envelope: RequestEnvelope = postcard::from_bytes(bytes).ok()?;
-    let is_sound = envelope.protocol == PROTOCOL
+    let is_sound = matches!(envelope.protocol, PROTOCOL | V11..=PROTOCOL_VERSION)
         && match &envelope.request {
             QuorumRequest::Append(append) => is_leaders(&append.vote, from) && is_consecutive(append),
             QuorumRequest::Vote(request) => !request.vote.committed && request.vote.leader_id.voted_for == Some(from),

@@ -12,8 +12,9 @@ use common::{Net, config, id, jobs};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use starling_core::ids::{JobId, NodeId, Term};
-use starling_quorum::{Memory, Quorum, REQUEST_BYTES_MAX, Transport, TransportError};
-use tokio::time::timeout;
+use starling_core::protocol::LedgerEntry;
+use starling_quorum::{Memory, Quorum, QuorumConfig, REQUEST_BYTES_MAX, Transport, TransportError};
+use tokio::time::{sleep, timeout};
 
 /// Passes requests on, and records each with its sender.
 struct Tap(Arc<dyn Transport>, NodeId, Arc<Mutex<Vec<(NodeId, Bytes)>>>);
@@ -101,4 +102,56 @@ async fn old_requests_that_come_again_in_any_order_change_nothing() {
         }
     }
     assert_all_is_well(&net, term).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_of_protocol_10_vote_until_the_ledger_needs_a_later_one() {
+    let net = Net::default();
+    net.set_outdated(3, true);
+    net.cluster(3).await;
+    net.node(1).propose(jobs(7)).await.unwrap();
+    assert_eq!(net.node(1).view().borrow().problem, None);
+
+    net.node(1).propose(LedgerEntry::FiredEnded(JobId(1), vec![0])).await.unwrap();
+    let problem = net.until(1, |view| view.problem.is_some()).await.problem.unwrap();
+    assert!(
+        problem.starts_with(&format!("node {} cannot read the ledger, which needs protocol 11", id(3))),
+        "{problem}"
+    );
+    net.start(4, Box::new(Memory::new())).await.unwrap();
+    net.tell();
+    net.until(1, |view| view.voters == [id(1), id(2), id(4)]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_of_protocol_10_get_no_snapshot_that_they_would_read_in_part() {
+    let net = Net::default();
+    let disk = Memory::new();
+    let compacting = || QuorumConfig { log_bytes_max: 1, ..config(1) };
+    let first = net.start_with(compacting(), Box::new(disk.clone())).await.unwrap();
+    first.found().await.unwrap();
+    first.propose(LedgerEntry::FiredEnded(JobId(1), vec![0])).await.unwrap();
+    // The entry leaves the log, and the leader is restarted.
+    for below in 0..100 {
+        first.propose(jobs(below)).await.unwrap();
+    }
+    sleep(Duration::from_secs(30)).await;
+    first.shutdown().await;
+    net.start_with(compacting(), Box::new(disk)).await.unwrap();
+
+    for number in [2, 3] {
+        net.set_outdated(number, true);
+        net.start(number, Box::new(Memory::new())).await.unwrap();
+    }
+    net.tell();
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(net.node(1).view().borrow().voters, [id(1)]);
+    assert!(net.node(2).is_new() && net.node(3).is_new());
+
+    [2, 3].into_iter().for_each(|number| net.set_outdated(number, false));
+    net.until(2, |view| view.voters.len() == 3).await;
+    assert_eq!(net.node(2).ledger().protocol(), 11);
+    // A node that has the entry only from the snapshot refuses outdated ones too.
+    net.set_outdated(3, true);
+    assert_eq!(net.node(2).voting(&[id(1), id(3)].into()).await, Some([id(1)].into()));
 }

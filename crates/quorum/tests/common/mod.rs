@@ -15,6 +15,9 @@ use starling_core::ledger::Entry;
 use starling_quorum::{Disk, Memory, Pace, Quorum, QuorumConfig, QuorumError, Rank, Transport, TransportError, View};
 use tokio::time::{sleep, timeout};
 
+/// The first byte of the requests that protocol 10 accepts.
+pub const VERSION_OF_V10: u8 = 2;
+
 pub fn id(number: u8) -> NodeId {
     NodeId([number; 32])
 }
@@ -33,6 +36,8 @@ struct State {
     nodes: BTreeMap<NodeId, Quorum>,
     /// The pairs of a sender and a receiver between which requests are lost.
     cuts: BTreeSet<(NodeId, NodeId)>,
+    /// The nodes that refuse requests as those of protocol 10 do.
+    outdated: BTreeSet<NodeId>,
 }
 
 #[derive(Clone, Default)]
@@ -50,7 +55,8 @@ impl Transport for Port {
             net.pass(from, to).await?;
             let node = net.0.lock().unwrap().nodes.get(&to).cloned();
             let node = node.ok_or_else(|| TransportError("nobody is there".to_owned()))?;
-            let answer = node.answer(from, request).await;
+            let is_refused = net.0.lock().unwrap().outdated.contains(&to) && request[0] != VERSION_OF_V10;
+            let answer = node.answer(from, if is_refused { Bytes::new() } else { request }).await;
             net.pass(to, from).await?;
             Ok(answer)
         }
@@ -112,6 +118,16 @@ impl Net {
             self.cut(number, other);
             self.cut(other, number);
         }
+    }
+
+    /// Makes a node refuse the requests that a node of protocol 10 refuses for their version, or ends that.
+    pub fn set_outdated(&self, number: u8, is_outdated: bool) {
+        let outdated = &mut self.0.lock().unwrap().outdated;
+        if is_outdated {
+            outdated.insert(id(number))
+        } else {
+            outdated.remove(&id(number))
+        };
     }
 
     pub fn heal(&self) {
