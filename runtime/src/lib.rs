@@ -26,6 +26,8 @@ pub mod spans;
 pub mod store;
 pub mod suggest;
 pub mod task;
+#[doc(hidden)]
+pub mod unix_time;
 pub mod value;
 pub mod whole_file;
 

@@ -3,9 +3,8 @@
 //!
 //! The figures come from `/proc`. Other systems report whole resident sets, in which shared pages count repeatedly.
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -13,12 +12,11 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, test_kill_process};
 use starling_core::ids::NodeId;
 
-use crate::memory::{distinct_resident_bytes, kib_after};
+use crate::memory::distinct_resident_bytes;
+use crate::os::proc::{self, ProcessStat, ProcessStatus};
 use crate::os::{is_portable, usage};
 use crate::store::Store;
 
-/// The unit in which Linux tells processor time, in milliseconds.
-const TICK_MS: u64 = 10;
 /// The shortest time over which the use of the processor is measured. In a shorter one, single ticks would count much.
 const PERIOD_MIN: Duration = Duration::from_millis(500);
 /// The time after which the list of processes is read anew, because the system may have used a number again.
@@ -107,7 +105,7 @@ impl Meter {
         let total = if is_portable() {
             usage::of_tree(std::process::id()).map_or(Duration::ZERO, |tree| tree.cpu_time)
         } else {
-            own_number().and_then(ProcessStat::of).map_or(Duration::ZERO, |stat| stat.cpu_time)
+            proc::own_process_id().and_then(ProcessStat::of).map_or(Duration::ZERO, |stat| stat.cpu_time)
         };
         Meter {
             workers: BTreeMap::new(),
@@ -181,30 +179,6 @@ fn share_of(nbytes: u64, outputs: u64, all_outputs: u64, workers: u64) -> u64 {
     }
 }
 
-/// The fields of `/proc/PID/stat` that count here.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct ProcessStat {
-    parent: u32,
-    /// The processor time of the process, and of those that it had started and that have ended.
-    cpu_time: Duration,
-}
-
-impl ProcessStat {
-    fn of(process: u32) -> Option<ProcessStat> {
-        ProcessStat::parse(&read(process, "stat")?)
-    }
-
-    fn parse(text: &str) -> Option<ProcessStat> {
-        // The second field is the name of the program in parentheses, which may contain any character.
-        let (_, fields) = text.rsplit_once(')')?;
-        let mut fields = fields.split_whitespace().skip(1);
-        let parent = fields.next()?.parse().ok()?;
-        // The fields 14 to 17 of the whole text: utime, stime, cutime and cstime.
-        let ticks: u64 = fields.skip(9).take(4).map(|ticks| ticks.parse::<u64>().ok()).sum::<Option<u64>>()?;
-        Some(ProcessStat { parent, cpu_time: Duration::from_millis(ticks.saturating_mul(TICK_MS)) })
-    }
-}
-
 /// The processes of the machine with their parents.
 #[derive(Clone, Debug, Default)]
 struct ProcessList {
@@ -238,7 +212,7 @@ impl ProcessList {
     fn with_started(&mut self) -> Option<Vec<u32>> {
         self.update()?;
         let mut others: Vec<(u32, u32)> = self.parents.iter().map(|(process, parent)| (*process, *parent)).collect();
-        let mut found = vec![own_number()?];
+        let mut found = vec![proc::own_process_id()?];
         let mut at = 0;
         while let Some(&parent) = found.get(at) {
             // Each entry is taken out, so that this ends whatever the system says.
@@ -254,8 +228,7 @@ impl ProcessList {
             self.parents.clear();
         }
         self.read_at = Some(Instant::now());
-        let entries = fs::read_dir("/proc").ok()?.flatten();
-        let present: BTreeSet<u32> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+        let present = proc::process_ids()?;
         self.parents.retain(|process, _| present.contains(process));
         for process in present {
             if let Entry::Vacant(place) = self.parents.entry(process)
@@ -268,11 +241,6 @@ impl ProcessList {
     }
 }
 
-/// The number of this process in `/proc`. In a container, it may differ from the one that the process knows.
-fn own_number() -> Option<u32> {
-    fs::read_link("/proc/self").ok()?.to_str()?.parse().ok()
-}
-
 /// The resident bytes of a process and of those that it has started. Pages that they share after a fork count once.
 /// Shared memory counts where outputs are kept, and not here.
 pub fn tree_bytes(process: u32) -> u64 {
@@ -282,29 +250,16 @@ pub fn tree_bytes(process: u32) -> u64 {
     let mut tree = vec![process];
     let mut at = 0;
     while let Some(&parent) = tree.get(at).filter(|_| at < TREE_MAX) {
-        tree.extend(children_of(parent));
+        tree.extend(proc::children_of(parent));
         at += 1;
     }
-    // The system walks all pages for the second figure.
-    let resident = |process| kib_after(&read(process, "status")?, "RssAnon:");
-    let share = |process| kib_after(&read(process, "smaps_rollup")?, "Pss_Anon:");
+    let resident = |process| ProcessStatus::of(process)?.anonymous_bytes();
     match tree[..] {
         [only] => resident(only).unwrap_or(0),
-        _ => tree.into_iter().filter_map(|process| share(process).or_else(|| resident(process))).sum(),
+        _ => {
+            tree.into_iter().filter_map(|process| proc::proportional_bytes(process).or_else(|| resident(process))).sum()
+        }
     }
-}
-
-fn children_of(process: u32) -> Vec<u32> {
-    let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
-    let lists: Vec<String> =
-        threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
-    lists.iter().flat_map(|list| list.split_whitespace()).filter_map(|child| child.parse().ok()).collect()
-}
-
-fn read(process: u32, file: &str) -> Option<String> {
-    // The name of a program need not be valid text.
-    let text = fs::read(format!("/proc/{process}/{file}")).ok()?;
-    Some(String::from_utf8_lossy(&text).into_owned())
 }
 
 #[cfg(test)]
@@ -312,13 +267,6 @@ mod tests {
     use std::process::{Command, Stdio};
 
     use super::*;
-
-    #[test]
-    fn the_name_of_a_program_may_look_like_other_fields() {
-        let text = "12 (a) S 9 (b) S 7 12 12 0 -1 0 1 2 3 4 150 50 25 26 20 0 1 0";
-        let expected = ProcessStat { parent: 7, cpu_time: Duration::from_millis(2_510) };
-        assert_eq!(ProcessStat::parse(text), Some(expected));
-    }
 
     #[test]
     fn a_process_that_has_ended_leaves_the_list() {

@@ -9,7 +9,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 use parking_lot::RwLock;
 use sha2::{Digest, Sha256};
@@ -115,7 +115,7 @@ pub struct UnixClock {
 impl UnixClock {
     /// The clock for times that count from `started`.
     pub fn since(started: Instant) -> UnixClock {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = crate::unix_time::now();
         UnixClock { origin_us: now.saturating_sub(started.elapsed()).as_micros() as u64 }
     }
 

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Instant;
 
+use starling_runtime::os;
+
 use super::{DataError, LOCK_RETRY_INTERVAL, LOCK_TIMEOUT, lock};
 
 /// The name of the file with the machine's name.
@@ -18,9 +20,8 @@ const FILE: &str = "machine";
 /// another one.
 pub(crate) fn name() -> Option<String> {
     // Only on Linux: a Mac changes its name with the network, and its node would lose its directory.
-    let name = starling_runtime::os::read_kernel_file("/proc/sys/kernel/hostname")?;
-    let name = name.trim();
-    (!name.is_empty() && !is_made_up(name)).then(|| name.to_owned())
+    let name = (!os::is_portable()).then(os::host_name)?;
+    (!name.is_empty() && !is_made_up(&name)).then_some(name)
 }
 
 /// True for a name that Docker has made up (12 hexadecimal digits), or Kubernetes for a pod of a deployment (two random

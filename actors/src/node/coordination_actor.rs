@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use starling_core::coordination::{
     Coordination, Coordinator, Effects, Event, FromSession, LinkId, SessionId, Step, ToSession,
@@ -15,6 +15,7 @@ use starling_core::ledger::Entry;
 use starling_quorum::ProposeError;
 use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::Link;
+use starling_runtime::unix_time;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -81,9 +82,7 @@ struct LeadingCoordinator {
 
 impl LeadingCoordinator {
     fn begin(&mut self, state: &Coordination) {
-        let unix_ms =
-            SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64);
-        self.machine = Some(Coordinator::new(self.now(), unix_ms, state.clone()));
+        self.machine = Some(Coordinator::new(self.now(), unix_time::now_ms(), state.clone()));
     }
 
     fn now(&self) -> Time {

@@ -4,7 +4,7 @@
 //! contents of the ledger, and tells the mesh. A node that ceases to lead, or cannot be sure to, has them end it.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use starling_core::ids::{JobId, NodeId, Term};
 use starling_core::ledger::Entry;
@@ -14,6 +14,7 @@ use starling_quorum::{ProposeError, View};
 use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::{Member, Mesh, Role};
 use starling_runtime::recorder::Recording;
+use starling_runtime::unix_time;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -114,7 +115,7 @@ impl Leadership {
         let quorum = &self.quorum_member.quorum;
         let is_first = quorum.ledger().terms_after == Term::default();
         if is_first {
-            let before = Term::before_founding(unix_ms() / 1_000, rand::random());
+            let before = Term::before_founding(unix_time::now_ms() / 1_000, rand::random());
             quorum.propose(Entry::Founded(before)).await?;
             quorum.propose(Entry::JobsBelow(JobId(rand::random()))).await?;
         }
@@ -122,8 +123,13 @@ impl Leadership {
         let first_job = ledger.jobs_below;
         quorum.propose(Entry::JobsBelow(Scheduler::jobs_below(first_job))).await?;
         let term = self.quorum_member.term(of_quorum);
-        let header =
-            Header { config: self.config.clone(), term, first_job, has_ledger: true, started_unix_ms: unix_ms() };
+        let header = Header {
+            config: self.config.clone(),
+            term,
+            first_job,
+            has_ledger: true,
+            started_unix_ms: unix_time::now_ms(),
+        };
         let recording = self.record.as_ref().and_then(|record| start_recording(record, &header));
         let (expected, recovery_timeout) = if is_first { (Vec::new(), RECOVERY) } else { self.expected_workers() };
         tracing::info!(term = term.number(), kept = ledger.kept.len(), workers = expected.len(), "this node leads");
@@ -206,10 +212,6 @@ fn start_recording(record: &RecordConfig, header: &Header) -> Option<Recording> 
             None
         }
     }
-}
-
-fn unix_ms() -> u64 {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64)
 }
 
 fn log_changes(before: &View, now: &View) {

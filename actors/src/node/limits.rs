@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use starling_runtime::os;
+use starling_runtime::os::proc::ProcFs;
 
 /// The number of files that must stay available after an optional file is opened. Connections and logs need some, too.
 const FILES_LEFT_MIN: u64 = 64;
@@ -60,7 +61,7 @@ fn of_threads() -> String {
     if let Some((threads, limit, file)) = full_group() {
         return format!("the limit of threads is reached: {threads} of {limit} run; raise {}", file.display());
     }
-    let running = threads();
+    let running = ProcFs::system().status().and_then(|status| status.threads());
     // Only Linux counts threads toward this limit.
     #[cfg(target_os = "linux")]
     if let Ok((limit, _)) = getrlimit(Resource::RLIMIT_NPROC)
@@ -77,26 +78,18 @@ fn of_threads() -> String {
     )
 }
 
-/// The number of threads of this process.
-fn threads() -> Option<u64> {
-    let status = os::read_kernel_file("/proc/self/status")?;
-    status.lines().find_map(|line| line.strip_prefix("Threads:"))?.trim().parse().ok()
-}
-
 /// The process's control group, or one of its parents, whose number of threads is at the limit: the number, the limit,
 /// and the file that sets it.
 fn full_group() -> Option<(u64, u64, PathBuf)> {
-    let groups = os::read_kernel_file("/proc/self/cgroup")?;
-    groups.lines().find_map(|line| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        let root = match controllers {
-            "" => Path::new("/sys/fs/cgroup"),
-            controllers if controllers.split(',').any(|controller| controller == "pids") => {
+    ProcFs::system().cgroups()?.iter().find_map(|cgroup| {
+        let root = match &cgroup.controllers[..] {
+            [] => Path::new("/sys/fs/cgroup"),
+            controllers if controllers.iter().any(|controller| controller == "pids") => {
                 Path::new("/sys/fs/cgroup/pids")
             }
             _ => return None,
         };
-        let own = root.join(path.trim_start_matches('/'));
+        let own = root.join(cgroup.pathname.trim_start_matches('/'));
         own.ancestors().take_while(|group| group.starts_with(root)).find_map(full)
     })
 }

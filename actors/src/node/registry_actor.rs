@@ -9,7 +9,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,7 @@ use starling_core::ids::{NodeId, TaskId, Term};
 use starling_core::registry::{Delta, Digest, Holding, Registry};
 use starling_runtime::inbox::Inbox;
 use starling_runtime::mesh::{Link, Mesh, Role};
+use starling_runtime::unix_time;
 use tokio::runtime::Handle;
 
 use super::actor_host::NodeActor;
@@ -95,7 +96,7 @@ impl Locations {
     /// A node that keeps its identity has to go on with greater numbers after a restart. Any other one is in no digest
     /// until it holds an output.
     pub(crate) fn new(node: NodeId, keeps_identity: bool) -> Locations {
-        let now_us = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_micros() as u64);
+        let now_us = unix_time::now_us();
         let first = if keeps_identity { now_us } else { 0 };
         Locations { registry: Arc::new(RwLock::new(Registry::new(node, first))), bytes_sent: Arc::default() }
     }

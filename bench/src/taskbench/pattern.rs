@@ -183,10 +183,7 @@ fn is_connected(set: u32, from: u32, to: u32) -> bool {
 /// Mixes a number, so that each bit of the result depends on all bits of the number. This is the finalizer of
 /// SplitMix64.
 pub(super) fn mixed(number: u64) -> u64 {
-    let mut mixed = number.wrapping_add(0x9E37_79B9_7F4A_7C15);
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    mixed ^ (mixed >> 31)
+    starling_core::splitmix::SplitMix64::new(number).next_u64()
 }
 
 #[cfg(test)]

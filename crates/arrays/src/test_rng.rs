@@ -1,20 +1,18 @@
 //! Numbers for tests that look random, and are the same in each run.
 
+use starling_core::splitmix::SplitMix64;
+
 /// The generator SplitMix64.
-pub(crate) struct TestRng(u64);
+pub(crate) struct TestRng(SplitMix64);
 
 impl TestRng {
     pub(crate) fn new(seed: u64) -> TestRng {
-        TestRng(seed)
+        TestRng(SplitMix64::new(seed))
     }
 
     /// A number below `end`, which is at least 1.
     pub(crate) fn below(&mut self, end: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut bits = self.0;
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((bits ^ (bits >> 31)) % end as u64) as usize
+        (self.0.next_u64() % end as u64) as usize
     }
 
     /// True about once in `count` times.

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
+use starling_client::Retries;
 use starling_runtime::task::items::{Buckets, Param, Ref, TaskFn};
 use starling_runtime::value::Data;
 
 use super::plan::{BagStep, StageEnd, StageSource};
-use super::run::{Only, Retries};
+use super::run::Only;
 use super::scalar::{Number, Scalar};
 use super::stage::stage_call;
 use super::statistics::{Moments, PartialSum, Statistic};
@@ -74,10 +75,10 @@ impl<T: Data> Bag<T> {
     {
         let parts: Bag<S> = self.clone().stepped(per_partition.reference(), BagStep::Reduce);
         let aggregate = [BagStep::Reduce(aggregate.reference()?)];
-        let mut attempts = Retries::new();
+        let mut attempts = Retries::default();
         loop {
             match parts.reduced_once(&aggregate).await {
-                Err(error) if attempts.again(&error) => {}
+                Err(BagError::Client(error)) if attempts.should_retry(&error) => {}
                 outcome => return outcome,
             }
         }

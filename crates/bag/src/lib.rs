@@ -133,7 +133,7 @@ use std::sync::Arc;
 
 use csv::ByteRecord;
 use serde::de::DeserializeOwned;
-use starling_client::Cluster;
+use starling_client::{Cluster, Retries};
 use starling_core::failure::FailureCause;
 use starling_runtime::task::Future;
 use starling_runtime::task::items::{
@@ -143,7 +143,7 @@ use starling_runtime::value::{CodecError, Data};
 
 use crate::csv_files::{CsvError, CsvFiles, WantedColumns};
 use plan::{BagPlan, BagStep, Grouping, Source, StageEnd};
-use run::{BagRun, Only, ProgressHook, Retries};
+use run::{BagRun, Only, ProgressHook};
 use source::{SourceFiles, Unfit};
 use starling_files::csv_parse::NOT_UTF8;
 
@@ -284,10 +284,10 @@ impl<T> Bag<T> {
 
     /// Computes all partitions, each up to `end`.
     async fn computed(&self, end: &StageEnd) -> Result<Vec<Buckets>, BagError> {
-        let mut attempts = Retries::new();
+        let mut attempts = Retries::default();
         loop {
             match self.computed_once(end).await {
-                Err(error) if attempts.again(&error) => {}
+                Err(BagError::Client(error)) if attempts.should_retry(&error) => {}
                 outcome => return outcome,
             }
         }
@@ -301,10 +301,10 @@ impl<T> Bag<T> {
 
     /// Computes all partitions up to `end`, and combines their outputs in a tree by `combine`.
     async fn combined(&self, end: &StageEnd, meet: &StageEnd) -> Result<Option<Buckets>, BagError> {
-        let mut attempts = Retries::new();
+        let mut attempts = Retries::default();
         loop {
             match self.combined_once(end, meet).await {
-                Err(error) if attempts.again(&error) => {}
+                Err(BagError::Client(error)) if attempts.should_retry(&error) => {}
                 outcome => return outcome,
             }
         }
@@ -458,10 +458,10 @@ impl<T: Data> Bag<T> {
     ///
     /// A step that regroups items, such as `groupby` or `join`, is computed once and in full.
     pub async fn take(&self, count: usize) -> Result<Vec<T>, BagError> {
-        let mut attempts = Retries::new();
+        let mut attempts = Retries::default();
         loop {
             match self.take_once(count).await {
-                Err(error) if attempts.again(&error) => {}
+                Err(BagError::Client(error)) if attempts.should_retry(&error) => {}
                 outcome => return outcome,
             }
         }

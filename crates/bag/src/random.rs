@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use rand::seq::index;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use starling_client::Retries;
 use starling_runtime::task::items::{Buckets, Gate};
 use starling_runtime::value::Data;
 
 use super::plan::{BagStep, RandomSample, StageEnd};
-use super::run::{Only, Retries};
+use super::run::Only;
 use super::{Bag, BagError, items};
 
 impl RandomSample {
@@ -72,10 +73,10 @@ impl<T: Data> Bag<T> {
 
     /// Computes the items at the places that `draw` chooses, in its order. `draw` gets the number of items.
     async fn chosen(&self, draw: impl Fn(u64) -> Result<Vec<u64>, BagError>) -> Result<Vec<T>, BagError> {
-        let mut attempts = Retries::new();
+        let mut attempts = Retries::default();
         loop {
             match self.chosen_once(&draw).await {
-                Err(error) if attempts.again(&error) => {}
+                Err(BagError::Client(error)) if attempts.should_retry(&error) => {}
                 outcome => return outcome,
             }
         }

@@ -8,9 +8,8 @@ use std::sync::Arc;
 use futures::future::{BoxFuture, Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
 use starling_client::Cluster;
-use starling_core::failure::{FailureCause, TaskFailure};
 use starling_runtime::task::items::{Buckets, ItemBlock};
-use starling_runtime::task::{ArgList, Call, ClientError, Future, IntoArg};
+use starling_runtime::task::{ArgList, Call, Future, IntoArg};
 
 use super::BagError;
 use super::plan::{
@@ -28,38 +27,6 @@ const INLINE_BYTES_MAX: u64 = 16 << 10;
 
 /// A program travels in the arguments of each task if it has at most this many bytes.
 pub(crate) const PROGRAM_BYTES_MAX: u64 = 4 << 10;
-
-/// The number of times that a failed computation starts over.
-const RETRIES_MAX: u32 = 3;
-
-/// Counts how often a computation may still start over.
-///
-/// Starting over helps only if items of the client's own are lost with a worker. The cluster cannot compute them again,
-/// but the client still has them and sends them once more.
-#[derive(Debug)]
-pub(crate) struct Retries {
-    left: u32,
-}
-
-impl Retries {
-    pub(crate) fn new() -> Retries {
-        Retries { left: RETRIES_MAX }
-    }
-
-    /// Returns true if the computation should start over after `error`, and counts that.
-    pub(crate) fn again(&mut self, error: &BagError) -> bool {
-        let is_lost = matches!(error, BagError::Client(error) if matches!(
-            &**error,
-            ClientError::Failed(TaskFailure { cause: FailureCause::DataLost { .. }, .. })
-        ));
-        if !is_lost || self.left == 0 {
-            return false;
-        }
-        self.left -= 1;
-        tracing::warn!(%error, left = self.left, "a bag is computed again because part of its input was lost");
-        true
-    }
-}
 
 /// The program of a stage, as an argument of its tasks.
 #[derive(Clone)]

@@ -8,13 +8,10 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use starling_client::{Cluster, LocalOptions};
-use starling_core::failure::{FailureCause, TaskFailure};
-use starling_core::ids::{JobId, TaskId};
-use starling_runtime::task::ClientError;
 use starling_runtime::task::items::Buckets;
 
 use super::plan::{Program, StageEnd, StageSource};
-use super::run::{BagRun, PROGRAM_BYTES_MAX, Retries};
+use super::run::{BagRun, PROGRAM_BYTES_MAX};
 use super::stage::stage_call;
 use super::{Bag, BagError, WriteOptions};
 use crate::csv_files::{CsvFiles, CsvOptions};
@@ -447,17 +444,4 @@ async fn a_sequence_survives_the_loss_of_a_worker_that_holds_part_of_it() {
         hooked.fold(0, task!(|a: u64, n: u32| a + u64::from(n)), add).await.unwrap()
     };
     assert_eq!(sum, (0..40_000_u64).sum::<u64>());
-}
-
-#[test]
-fn only_lost_data_is_worth_another_attempt_and_not_for_ever() {
-    let task = TaskId::new(JobId(1), 2);
-    let failed =
-        |cause| BagError::from(ClientError::Failed(TaskFailure { task, name: "stage".into(), node: None, cause }));
-    let mut attempts = Retries::new();
-    assert!(!attempts.again(&failed(FailureCause::UnknownKind)));
-    assert!(!attempts.again(&BagError::Untyped));
-    let lost = failed(FailureCause::DataLost { input: task });
-    let again: Vec<bool> = (0..5).map(|_| attempts.again(&lost)).collect();
-    assert_eq!(again, [true, true, true, false, false]);
 }

@@ -2,11 +2,11 @@
 
 use std::any::TypeId;
 
+use starling_client::Retries;
 use starling_runtime::value::Data;
 
 use super::plan::StageEnd;
 use super::render::{EncodedItem, OutputFormat, Rendering};
-use super::run::Retries;
 use super::targets::{Targets, WrittenFile};
 use super::{Bag, BagError, Json};
 use starling_files::drafts::WriteError;
@@ -126,11 +126,11 @@ impl<T: Data> Bag<T> {
         rendering.sink()?;
         let end = StageEnd::Render(rendering);
         let old = targets.find_earlier(self).await?;
-        let (mut attempts, mut tries) = (Retries::new(), 1);
+        let (mut attempts, mut tries) = (Retries::default(), 1);
         loop {
             let outputs = self.submitted(&end).await?;
             match targets.write(&self.cluster, &old, outputs).await {
-                Err(error) if attempts.again(&error) => {}
+                Err(BagError::Client(error)) if attempts.should_retry(&error) => {}
                 Err(error) => return Err(error),
                 Ok((files, 0)) => return Ok(files),
                 Ok((_, lost)) if tries == TRIES => {

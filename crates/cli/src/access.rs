@@ -90,8 +90,6 @@ pub(super) fn ticket(options: &TicketOptions) -> Result<(), CliError> {
     let ticket = if options.address.is_empty() {
         with_cluster(&options.connection, ISSUING, async |access| {
             let ticket = access.issue_ticket(role, options.expires)?;
-            let earlier = access.members_without_tickets().await;
-            warn_of(&earlier, "these nodes refuse tickets until they are upgraded");
             if ticket.addrs().iter().all(is_loopback) {
                 warn("the ticket works only on this machine: name another address with --address");
             }

@@ -3,12 +3,12 @@
 //! mimalloc asks Linux for huge pages, which make work on large data a tenth faster. But it spreads a small heap over
 //! about ten of them, so that an idle node would hold 20 MB that it does not use.
 
-use std::fs::{File, read_to_string};
-use std::io::{BufRead, BufReader};
+use std::io::BufRead;
 use std::ops::Range;
 use std::time::Duration;
 
 use rustix::mm::{Advice, madvise};
+use starling_runtime::os;
 
 /// The growth of the heap in KiB after which it gets huge pages.
 const LARGE_KIB: u64 = 32 * 1024;
@@ -20,11 +20,8 @@ const LOOK_EVERY_IDLE: Duration = Duration::from_millis(500);
 /// Has the heap get small pages until it is large. The huge pages that it has by now stay, so call this early. Unlike a
 /// setting of the whole process, it does not reach the programs that tasks start.
 pub(super) fn use_until_heap_is_large() {
-    if starling_runtime::os::is_portable() {
-        return;
-    }
     // Reading the whole file at once would take another huge page.
-    let Ok(smaps) = File::open("/proc/self/smaps").map(BufReader::new) else { return };
+    let Some(smaps) = os::proc::own_smaps() else { return };
     let pages = SmallPages(asked_for_huge(smaps));
     if pages.0.is_empty() {
         return;
@@ -81,8 +78,7 @@ fn asked_for_huge(smaps: impl BufRead) -> Vec<Range<usize>> {
 
 /// The resident memory that belongs to no file.
 fn heap_kib() -> Option<u64> {
-    let status = read_to_string("/proc/self/status").ok()?;
-    status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?.split_whitespace().next()?.parse().ok()
+    os::heap_bytes().map(|bytes| bytes / 1024)
 }
 
 #[cfg(test)]

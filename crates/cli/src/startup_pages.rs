@@ -12,7 +12,7 @@ use rustix::mm::{Advice, madvise};
 #[allow(unsafe_code)]
 pub(super) fn release() {
     let Ok(program) = std::env::current_exe() else { return };
-    let Some(smaps) = starling_runtime::os::read_kernel_file("/proc/self/smaps") else { return };
+    let Some(Ok(smaps)) = starling_runtime::os::proc::own_smaps().map(std::io::read_to_string) else { return };
     for range in unchanged_mappings(&smaps, &program.to_string_lossy()) {
         // SAFETY: the mapping is read-only and has no private page, so the file has the same bytes. It lasts as long as
         // the process.

@@ -23,6 +23,7 @@ mod python_answerer;
 mod query_answerer;
 mod registration_listener;
 mod report;
+mod retries;
 mod spawning;
 mod visit;
 
@@ -48,6 +49,8 @@ pub use query_answerer::{PartitionLayout, QueryAnswerer, QueryRows, StoredRows};
 #[doc(hidden)]
 pub use registration_listener::RegistrationListener;
 pub use report::ReportError;
+#[doc(hidden)]
+pub use retries::Retries;
 pub use spawning::{ActorEnv, ActorsError, BoxError, RemoteActor, Snapshot, SpawnError, Spawning};
 #[doc(hidden)]
 pub use spawning::{list_actors, stop_actor};

@@ -6,16 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::failure::TaskFailure;
 use crate::ids::{Attempt, TaskId};
+use crate::protocol::ObstacleReason;
 use crate::task_state::TaskState;
 
 /// The largest number of inputs or workers that an explanation names. It counts the others.
 pub const NAMED_MAX: usize = 16;
-
-/// The reason in an [`ObstacleKind::InUse`] for a worker that a retry avoids.
-pub(crate) const AVOIDED: &str = "avoided";
-
-/// The reason in an [`ObstacleKind::InUse`] for a quarantined worker.
-pub(crate) const QUARANTINED: &str = "quarantined";
 
 /// A task's state at this moment, and the reason for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,13 +85,9 @@ pub enum ObstacleKind {
 }
 
 impl ObstacleKind {
-    pub(crate) fn suspicion(reason: &str) -> ObstacleKind {
-        ObstacleKind::InUse { resource: reason.to_owned(), needed: 0, left: 0 }
-    }
-
     /// True if the obstacle is due to recent failures on the worker. It ends by itself.
     pub fn is_suspicion(&self) -> bool {
-        matches!(self, ObstacleKind::InUse { needed: 0, .. })
+        matches!(self.clone().into(), ObstacleReason::Avoided | ObstacleReason::Quarantined)
     }
 }
 
@@ -254,6 +245,7 @@ impl fmt::Display for Awaited {
 impl fmt::Display for ObstacleKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         use crate::spec::Amount;
+        let reason = ObstacleReason::from(self.clone());
         match self {
             ObstacleKind::Full { processing, occupancy_us } => {
                 write!(f, "has {processing} tasks, which are expected to take {} ms", occupancy_us / 1000)
@@ -265,11 +257,11 @@ impl fmt::Display for ObstacleKind {
             ObstacleKind::Lacks { resource, needed, total } => {
                 write!(f, "has {} of the resource {resource}, and the task takes {}", Amount(*total), Amount(*needed))
             }
-            ObstacleKind::InUse { resource, needed: 0, .. } if resource == AVOIDED => write!(
+            _ if reason == ObstacleReason::Avoided => write!(
                 f,
                 "has failed this task or another of its function, and gets it only after a wait for the other workers"
             ),
-            ObstacleKind::InUse { resource, needed: 0, .. } if resource == QUARANTINED => {
+            _ if reason == ObstacleReason::Quarantined => {
                 write!(f, "has failed several tasks in a row, and gets none for up to 30 s")
             }
             ObstacleKind::InUse { resource, needed, left } => {

@@ -84,21 +84,7 @@ const DATA_BYTES_MAX: usize = 17 * 1024;
 /// The largest number of sources that a failure keeps.
 const SOURCES_MAX: usize = 16;
 
-/// The data of [`FailureCause::process_ended`].
-const PROCESS_ENDED: &[u8] = &[5];
-
 impl FailureCause {
-    /// The failure of a task whose process has ended under it, while the worker goes on. The scheduler counts it like a
-    /// lost worker, and runs the task again.
-    pub fn process_ended(message: String) -> FailureCause {
-        FailureCause::Raised { message, data: Bytes::from_static(PROCESS_ENDED) }
-    }
-
-    /// True for the failure of [`FailureCause::process_ended`].
-    pub fn is_process_ended(&self) -> bool {
-        matches!(self, FailureCause::Raised { data, .. } if data == PROCESS_ENDED)
-    }
-
     /// Cuts long strings and drops the last sources. A failure is sent to every client that waits for a task which
     /// needs the failed one, so its size is bounded.
     pub fn shortened(mut self) -> FailureCause {

@@ -45,6 +45,8 @@ pub mod scaling;
 pub mod scheduler;
 pub mod share;
 pub mod spec;
+#[doc(hidden)]
+pub mod splitmix;
 pub mod task_state;
 pub mod task_stream;
 pub mod vitals;

@@ -5,10 +5,10 @@
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read, Seek, SeekFrom};
-use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
 use starling_runtime::executor::stop_if_cancelled;
+use starling_runtime::unix_time;
 
 use super::csv_parse::CsvError;
 use super::scratch::{self, READ_BYTES};
@@ -109,7 +109,7 @@ pub fn same_time(one: u64, other: u64) -> bool {
 
 /// The time of a file's last change, in nanoseconds since 1970.
 pub fn modified(metadata: &Metadata) -> u64 {
-    let since = metadata.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let since = metadata.modified().map(unix_time::of);
     since.map_or(0, |since| since.as_nanos() as u64)
 }
 

@@ -5,8 +5,9 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
+use starling_runtime::unix_time;
 use starling_runtime::whole_file;
 
 use super::error::FilesError;
@@ -133,6 +134,6 @@ pub(super) fn transfer_number() -> u64 {
     use std::hash::{BuildHasher, Hasher, RandomState};
     let mut hash = RandomState::new().build_hasher();
     hash.write_u32(std::process::id());
-    hash.write_u128(SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos()));
+    hash.write_u128(unix_time::now().as_nanos());
     hash.finish()
 }

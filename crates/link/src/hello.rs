@@ -71,7 +71,7 @@ impl Hello {
             Hello::Leads { .. } => LinkTerms::new("leading a cluster", Full, Viewer),
             Hello::Actors => Actors::TERMS,
             Hello::Python => LinkTerms::new("running Python code", Client, Worker),
-            Hello::Access => LinkTerms::new("tickets", Viewer, Worker).since(10),
+            Hello::Access => LinkTerms::new("tickets", Viewer, Worker),
             Hello::Status
             | Hello::Data
             | Hello::WhoHas { .. }

@@ -3,7 +3,7 @@
 //! A process has one log, so nodes that share a process give the same lines.
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
 use starling_runtime::mesh::Mesh;
+use starling_runtime::unix_time;
 use tokio::time::timeout;
 
 use crate::Hello;
@@ -52,7 +53,7 @@ pub struct LogLine {
 impl NodeLog {
     /// Keeps a line for those who ask the nodes of this process. The last 100 are kept, with 1,000 bytes of each.
     pub fn keep(is_error: bool, text: &str) {
-        let at_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
+        let at_ms = unix_time::now_ms();
         let text = text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
         let mut kept = KEPT.lock();
         if kept.len() == LINES_MAX {

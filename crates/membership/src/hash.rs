@@ -1,13 +1,7 @@
 //! Hashes that are the same on every node.
 
 use starling_core::ids::NodeId;
-
-/// The finalizer of SplitMix64.
-pub(crate) fn mix(value: u64) -> u64 {
-    let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    value ^ (value >> 31)
-}
+use starling_core::splitmix::mix;
 
 /// An id is a public key, so its first bytes are as good as all.
 pub(crate) fn hash_node(node: NodeId) -> u64 {

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_core::ids::NodeId;
+use starling_core::splitmix::mix;
 
-use crate::hash::{hash_node, mix};
+use crate::hash::hash_node;
 use crate::{Departure, Digest, Ident, Profile, Report, State};
 
 /// The largest number of members that are remembered, those that went down lately included, and also the largest

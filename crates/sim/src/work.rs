@@ -4,9 +4,8 @@
 use bytes::Bytes;
 use starling_core::failure::FailureCause;
 use starling_core::ids::KindId;
+use starling_core::splitmix::mix;
 use starling_core::wire::KindInfo;
-
-use crate::rng::mix;
 
 /// Mixes its payload and inputs.
 pub const MIX: KindId = KindId(1);

@@ -3,18 +3,16 @@
 //! These limits hold for all workers of the process together, and also count memory that is only reserved. So the
 //! workers' own limits do not guarantee that they are kept.
 
-use super::kib_after;
-use super::limits::soft_limit;
-use crate::os::read_kernel_file;
+use crate::os::proc::{ProcFs, ProcessStatus, SoftLimits};
 
 /// The bytes that the process may still map; `None` without a limit.
 pub(crate) fn address_space_left() -> Option<u64> {
-    left_by(&read_kernel_file("/proc/self/limits")?, &read_kernel_file("/proc/self/status")?)
+    left_by(ProcFs::system().soft_limits(), &ProcFs::system().status()?)
 }
 
-fn left_by(limits: &str, status: &str) -> Option<u64> {
-    let left = |(limit, used)| Some(soft_limit(limits, limit)?.saturating_sub(kib_after(status, used)?));
-    [("Max address space", "VmSize:"), ("Max data size", "VmData:")].into_iter().filter_map(left).min()
+fn left_by(limits: SoftLimits, status: &ProcessStatus) -> Option<u64> {
+    let pairs = [limits.address_space_bytes.zip(status.virtual_bytes()), limits.data_bytes.zip(status.data_bytes())];
+    pairs.into_iter().flatten().map(|(limit, used)| limit.saturating_sub(used)).min()
 }
 
 /// The address space of a process that has a limit.
@@ -56,10 +54,12 @@ mod tests {
 
     #[test]
     fn the_nearer_of_both_limits_counts() {
-        let status = "VmSize:\t 3 kB\nVmData:\t 1 kB\n";
-        let left = |space, data| left_by(&format!("Max data size  {data}  x\nMax address space  {space}  x\n"), status);
-        assert_eq!(left("unlimited", "unlimited"), None);
-        assert_eq!((left("8192", "unlimited"), left("8192", "2048")), (Some(5120), Some(1024)));
+        let status = ProcessStatus("VmSize:\t 3 kB\nVmData:\t 1 kB\n".to_owned());
+        let left = |address_space_bytes, data_bytes| {
+            left_by(SoftLimits { address_space_bytes, data_bytes, ..SoftLimits::default() }, &status)
+        };
+        assert_eq!(left(None, None), None);
+        assert_eq!((left(Some(8192), None), left(Some(8192), Some(2048))), (Some(5120), Some(1024)));
     }
 
     #[test]

@@ -11,6 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::os;
+use crate::os::proc::{MountInfo, ProcFs, ProcessCGroup, ProcessStatus, SoftLimits};
 
 /// The cause of a memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,38 +79,25 @@ fn least(one: Option<Limit>, other: Option<Limit>) -> Option<Limit> {
     one.into_iter().chain(other).min_by_key(|(bytes, _)| *bytes)
 }
 
-/// The bytes in a line such as `MemTotal:  24576 kB`.
-pub(crate) fn kib_after(text: &str, name: &str) -> Option<u64> {
-    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-    line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
-}
-
 pub(super) fn machine_bytes(root: &Path) -> Option<u64> {
     if os::is_portable() {
         return os::usage::machine_bytes();
     }
-    let text = os::read_kernel_file(root.join("proc/meminfo"))?;
-    kib_after(&text, "MemTotal:").filter(|bytes| *bytes > 0)
+    ProcFs::below(root).machine_bytes()
 }
 
 /// The bytes that `ulimit` leaves to this process. Limits of address space and data also count memory that threads and
 /// the allocator have reserved and never used; it is subtracted.
 pub(super) fn own_bytes(root: &Path) -> Option<u64> {
-    let limits = os::read_kernel_file(root.join("proc/self/limits"))?;
-    let status = os::read_kernel_file(root.join("proc/self/status")).unwrap_or_default();
-    let soft = |name| soft_limit(&limits, name);
-    let resident = kib_after(&status, "VmRSS:").unwrap_or(0);
-    let unused = |name: &str| kib_after(&status, name).unwrap_or(0).saturating_sub(resident);
-    let space = soft("Max address space").map(|bytes| bytes.saturating_sub(unused("VmSize:")));
-    let data = soft("Max data size").map(|bytes| bytes.saturating_sub(unused("VmData:")));
-    [space, data, soft("Max resident set")].into_iter().flatten().min()
+    let proc = ProcFs::below(root);
+    own_bytes_by(proc.soft_limits(), &proc.status().unwrap_or_default())
 }
 
-/// A soft limit in the text of `/proc/self/limits`; `None` if it is unlimited. A service may not be allowed the system
-/// call.
-pub(crate) fn soft_limit(limits: &str, name: &str) -> Option<u64> {
-    let line = limits.lines().find_map(|line| line.strip_prefix(name))?;
-    line.split_whitespace().next()?.parse().ok()
+fn own_bytes_by(limits: SoftLimits, status: &ProcessStatus) -> Option<u64> {
+    let unused = |mapped: Option<u64>| mapped.unwrap_or(0).saturating_sub(status.resident_bytes().unwrap_or(0));
+    let space = limits.address_space_bytes.map(|bytes| bytes.saturating_sub(unused(status.virtual_bytes())));
+    let data = limits.data_bytes.map(|bytes| bytes.saturating_sub(unused(status.data_bytes())));
+    [space, data, limits.resident_bytes].into_iter().flatten().min()
 }
 
 /// The least limit of the process's control groups and of their parents, in bytes.
@@ -136,12 +124,10 @@ fn limiting_folder(root: &Path) -> Option<PathBuf> {
 /// The limits in bytes of the process's control groups and of their parents, and the folders of these groups. Within a
 /// tree the innermost group comes first.
 fn limited_groups(root: &Path) -> Vec<(u64, PathBuf)> {
-    let read = |path| os::read_kernel_file(root.join(path));
-    let (Some(mounts), Some(groups)) = (read("proc/self/mountinfo"), read("proc/self/cgroup")) else {
-        return Vec::new();
-    };
-    let limits = mounts.lines().filter_map(Hierarchy::of_mount).flat_map(|hierarchy| {
-        let group = groups.lines().find_map(|line| hierarchy.group_in(line)).unwrap_or("/");
+    let proc = ProcFs::below(root);
+    let Some(groups) = proc.cgroups() else { return Vec::new() };
+    let limits = proc.mounts().into_iter().filter_map(Hierarchy::of_mount).flat_map(|hierarchy| {
+        let group = groups.iter().find(|group| hierarchy.has(group)).map_or("/", |group| &group.pathname);
         hierarchy.folders(group).into_iter().filter_map(move |folder| {
             // The mounted folder is looked up below `root`, too.
             let folder = root.join(folder.strip_prefix("/").unwrap_or(&folder));
@@ -161,30 +147,20 @@ struct Hierarchy {
 }
 
 impl Hierarchy {
-    /// Reads a line of `mountinfo`: number, parent, device, root, place, options, ..., `-`, type, source, options.
-    fn of_mount(line: &str) -> Option<Hierarchy> {
-        let (place, kind) = line.split_once(" - ")?;
-        let mut place = place.split(' ').skip(3);
-        let (top, mounted) = (place.next()?.to_owned(), place.next()?.replace("\\040", " ").into());
-        let mut kind = kind.split(' ');
-        let is_version_2 = match kind.next()? {
+    fn of_mount(mount: MountInfo) -> Option<Hierarchy> {
+        let is_version_2 = match mount.fs_type.as_str() {
             "cgroup2" => true,
-            "cgroup" if kind.nth(1)?.split(',').any(|option| option == "memory") => false,
+            "cgroup" if mount.super_options.contains_key("memory") => false,
             _ => return None,
         };
-        Some(Hierarchy { is_version_2, top, mounted })
+        Some(Hierarchy { is_version_2, top: mount.root, mounted: mount.mount_point })
     }
 
-    /// The process's group, if this line of `/proc/self/cgroup` is of this tree. The line has a number, controllers and
-    /// a path; the controllers are empty for version 2.
-    fn group_in<'a>(&self, line: &'a str) -> Option<&'a str> {
-        let mut fields = line.splitn(3, ':').skip(1);
-        let (controllers, path) = (fields.next()?, fields.next()?);
-        let is_here = match self.is_version_2 {
-            true => controllers.is_empty(),
-            false => controllers.split(',').any(|controller| controller == "memory"),
-        };
-        is_here.then_some(path)
+    fn has(&self, group: &ProcessCGroup) -> bool {
+        match self.is_version_2 {
+            true => group.controllers.is_empty(),
+            false => group.controllers.iter().any(|controller| controller == "memory"),
+        }
     }
 
     /// The folders of `group` and of its parents, as far as they can be seen from here.
@@ -247,8 +223,6 @@ mod tests {
         assert_eq!(limits(&[]), machine);
         let at_most = ("sys/fs/cgroup/memory.max", "max\n");
         assert_eq!(limits(&[MOUNTED_2, ("proc/self/cgroup", "0::/\n"), at_most]), machine);
-        let unlimited = "Limit  Soft Limit  Hard Limit  Units\nMax address space  unlimited  unlimited  bytes\n";
-        assert_eq!(limits(&[("proc/self/limits", unlimited)]), machine);
     }
 
     #[test]
@@ -330,14 +304,10 @@ mod tests {
 
     #[test]
     fn what_is_only_reserved_is_taken_off_a_limit_of_the_address_space() {
-        let text = "Limit                     Soft Limit           Hard Limit           Units\n\
-                    Max data size             unlimited            unlimited            bytes\n\
-                    Max resident set          unlimited            unlimited            bytes\n\
-                    Max address space         4294967296           unlimited            bytes\n";
-        let status = "VmSize:\t 1100000 kB\nVmRSS:\t   51424 kB\nVmData:\t  90000 kB\n";
-        let found = limits(&[("proc/self/limits", text), ("proc/self/status", status)]);
-        assert_eq!(found.own, Some(3 * GIB));
-        assert_eq!(found.of_worker(1, 1), Some((3 * GIB, LimitedBy::Process)));
+        let limits = SoftLimits { address_space_bytes: Some(4 * GIB), ..SoftLimits::default() };
+        let status = ProcessStatus("VmSize:\t 1100000 kB\nVmRSS:\t   51424 kB\nVmData:\t  90000 kB\n".to_owned());
+        assert_eq!(own_bytes_by(limits, &status), Some(3 * GIB));
+        assert_eq!(own_bytes_by(SoftLimits::default(), &status), None);
     }
 
     #[test]

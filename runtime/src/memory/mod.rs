@@ -16,10 +16,10 @@ pub(crate) use self::address_space::{AddressSpace, address_space_left};
 #[cfg(target_os = "linux")]
 pub(crate) use self::limits::limiting_group;
 pub use self::limits::{Limit, LimitedBy, SystemLimits};
-pub(crate) use self::limits::{kib_after, soft_limit};
 #[doc(hidden)]
 pub use self::task_processes::{TaskProcessMemory, WorkerUse};
 use crate::os;
+use crate::os::proc::{ProcFs, ProcessStatus};
 use crate::store::{Store, Thresholds};
 use crate::value::shared;
 
@@ -193,7 +193,7 @@ pub(crate) fn resident_bytes() -> Option<u64> {
         return os::usage::own_bytes();
     }
     // `statm` has the same figures in pages, but not the size of a page.
-    resident_in(&os::read_kernel_file("/proc/self/status")?, shared::mapped_bytes())
+    resident_in(&ProcFs::system().status()?, shared::mapped_bytes())
 }
 
 /// As [`resident_bytes`], but shared memory counts once even if several workers of this process have mapped it.
@@ -201,16 +201,20 @@ pub(crate) fn distinct_resident_bytes() -> Option<u64> {
     if os::is_portable() {
         return os::usage::own_bytes();
     }
-    let status = os::read_kernel_file("/proc/self/status")?;
+    let status = ProcFs::system().status()?;
     let (mapped, distinct) = (shared::mapped_bytes(), shared::distinct_mapped_bytes());
     Some(resident_in(&status, mapped)?.saturating_sub(mapped.saturating_sub(distinct)))
 }
 
-/// The resident bytes by the text of `/proc/self/status`. `mapped` bytes are in shared memory, which is in use before
+/// The resident bytes by the process's status. `mapped` bytes are in shared memory, which is in use before
 /// this process has read it, but not resident here.
-fn resident_in(status: &str, mapped: u64) -> Option<u64> {
-    let own = limits::kib_after(status, "RssAnon:").zip(limits::kib_after(status, "RssShmem:"));
-    own.map(|(anonymous, shared)| anonymous + shared.max(mapped)).or_else(|| limits::kib_after(status, "VmRSS:"))
+fn resident_in(status: &ProcessStatus, mapped: u64) -> Option<u64> {
+    let own = status.anonymous_bytes().zip(status.shared_bytes());
+    own.map(|(anonymous, shared)| anonymous + shared.max(mapped)).or_else(|| status.resident_bytes())
+}
+
+pub(crate) fn soft_limit(limits: &str, name: &str) -> Option<u64> {
+    limits.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
 
 /// The memory of this machine in bytes; 0 if it is not known.
@@ -306,7 +310,7 @@ mod tests {
     #[test]
     fn shared_memory_counts_before_it_is_read() {
         let status = "VmRSS:\t     900 kB\nRssAnon:\t     100 kB\nRssShmem:\t       8 kB\n";
-        assert_eq!(resident_in(status, 50 * 1024), Some(150 * 1024));
+        assert_eq!(resident_in(&ProcessStatus(status.to_owned()), 50 * 1024), Some(150 * 1024));
     }
 
     #[test]

@@ -7,8 +7,6 @@
 //! identities and both nonces: it is good for this connection and this direction only, and no key is sent. A stranger
 //! learns the protocol and whether a secret is needed, and no more: the listener proves nothing before the dialer has.
 //!
-//! In protocol 9, a proof is an HMAC-SHA256 of the same, and there are no tickets.
-//!
 //! ```text
 //! dialer                    listener
 //!   hello  ------------------>
@@ -25,14 +23,13 @@ use std::io;
 use std::time::SystemTime;
 
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use hmac::Mac;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
 use starling_core::wire::PROTOCOL_VERSION;
 
-use super::access::{Admitted, Keyring, TICKETS_SINCE};
+use super::access::{Admitted, Keyring};
 use crate::command::command_name;
-use crate::secret::{Grant, Signature, derive_key, hmac};
+use crate::secret::{Grant, Signature};
 
 /// The purpose of a connection. Bulk data has connections of its own, so that it cannot starve control messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -100,7 +97,7 @@ pub enum Refusal {
         command = command_name()
     )]
     Rotated,
-    /// This node has a ticket, and the other one's release knows none.
+    /// Never returned, since every supported protocol has tickets.
     #[error("it runs a release without tickets: upgrade it first")]
     NoTickets,
 }
@@ -149,8 +146,7 @@ impl AdmissionHello {
     }
 
     fn of_listener(dialer: &AdmissionHello, keyring: &Keyring) -> AdmissionHello {
-        let is_behind = dialer.latest_version() == PROTOCOL_BEFORE && can_speak(keyring, PROTOCOL_BEFORE);
-        let version = if is_behind { PROTOCOL_BEFORE } else { PROTOCOL_VERSION };
+        let version = if dialer.latest_version() == PROTOCOL_BEFORE { PROTOCOL_BEFORE } else { PROTOCOL_VERSION };
         AdmissionHello { version, plane: dialer.plane, secret: keyring.secret().is_some(), nonce: rand::random() }
     }
 
@@ -194,10 +190,6 @@ impl AdmissionHello {
     }
 }
 
-fn can_speak(keyring: &Keyring, protocol: u32) -> bool {
-    protocol >= TICKETS_SINCE || keyring.own().grant.is_none()
-}
-
 /// The side that makes a proof.
 #[derive(Clone, Copy)]
 enum Prover {
@@ -205,7 +197,7 @@ enum Prover {
     Listener,
 }
 
-/// A proof since protocol 10. It is sent with its length in one byte.
+/// A proof of the secret or of a ticket. It is sent with its length in one byte.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Proof {
     /// `None` if the signature is made with the secret.
@@ -233,15 +225,7 @@ impl Transcript<'_> {
         [side, &plane, &self.version.to_le_bytes(), &dialer.0.0, &dialer.1, &listener.0.0, &listener.1].concat()
     }
 
-    /// The proof of protocol 9.
-    fn mac(&self, prover: Prover) -> impl Mac {
-        hmac(&derive_key(self.keyring.secret(), b"starling admission key 1")).chain_update(self.statement(prover))
-    }
-
     async fn prove(&self, io: &mut (impl AsyncWrite + Unpin), prover: Prover) -> io::Result<()> {
-        if self.version < TICKETS_SINCE {
-            return write_message(io, PROOF, &self.mac(prover).finalize().into_bytes()).await;
-        }
         let proof = Proof { grant: self.keyring.own().grant, signature: self.keyring.sign(&self.statement(prover)) };
         let body = postcard::to_stdvec(&proof).map_err(io::Error::other)?;
         let length = u8::try_from(body.len()).map_err(io::Error::other)?;
@@ -255,16 +239,11 @@ impl Transcript<'_> {
         prover: Prover,
     ) -> Result<Admitted, AdmitError> {
         expect(io, PROOF, self.keyring).await?;
-        let verdict = if self.version < TICKETS_SINCE {
-            self.mac(prover).verify_slice(&read_bytes::<32>(io).await?).map(|()| None).map_err(|_| Refusal::Unproven)
-        } else {
-            let mut body = vec![0; read_bytes::<1>(io).await?[0].into()];
-            io.read_exact(&mut body).await?;
-            let Proof { grant, signature } = postcard::from_bytes(&body).map_err(|_| Refusal::Malformed)?;
-            self.keyring.verify(&self.statement(prover), &signature, grant.as_ref(), SystemTime::now()).map(|()| grant)
-        };
-        match verdict {
-            Ok(grant) => Ok(Admitted { protocol: self.version, grant, is_hearsay: false }),
+        let mut body = vec![0; read_bytes::<1>(io).await?[0].into()];
+        io.read_exact(&mut body).await?;
+        let Proof { grant, signature } = postcard::from_bytes(&body).map_err(|_| Refusal::Malformed)?;
+        match self.keyring.verify(&self.statement(prover), &signature, grant.as_ref(), SystemTime::now()) {
+            Ok(()) => Ok(Admitted { protocol: self.version, grant, is_hearsay: false }),
             Err(refusal) => {
                 let mut body = [0; 32];
                 body[0] = REASONS.iter().position(|reason| *reason == refusal).unwrap_or_default() as u8;
@@ -339,9 +318,6 @@ pub(crate) async fn dial(
         return Err(Refusal::Version { ours: PROTOCOL_VERSION, theirs: version }.into());
     }
     mine.check_secret(&theirs)?;
-    if !can_speak(keyring, version) {
-        return Err(Refusal::NoTickets.into());
-    }
     let transcript = Transcript { keyring, plane, version, dialer: (me, mine.nonce), listener: (peer, theirs.nonce) };
     transcript.prove(io, Prover::Dialer).await?;
     admit(transcript.verify(io, Prover::Listener).await?);
@@ -360,10 +336,9 @@ pub(crate) async fn listen(
     let mine = AdmissionHello::of_listener(&theirs, keyring);
     write_hello(io, &mine).await?;
     let AdmissionHello { version, plane, .. } = mine;
-    match theirs.latest_version() {
-        latest if (theirs.version..=latest).contains(&version) => {}
-        PROTOCOL_BEFORE => return Err(Refusal::NoTickets.into()),
-        latest => return Err(Refusal::Version { ours: PROTOCOL_VERSION, theirs: latest }.into()),
+    let latest = theirs.latest_version();
+    if !(theirs.version..=latest).contains(&version) {
+        return Err(Refusal::Version { ours: PROTOCOL_VERSION, theirs: latest }.into());
     }
     mine.check_secret(&theirs)?;
     let transcript = Transcript { keyring, plane, version, dialer: (peer, theirs.nonce), listener: (me, mine.nonce) };

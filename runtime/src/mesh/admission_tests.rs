@@ -174,13 +174,11 @@ async fn a_ticket_stands_in_for_the_secret_of_its_own_cluster_on_either_side() {
 
 #[test]
 fn the_listener_chooses_the_latest_protocol_of_both() {
-    let secret = ClusterSecret::generate();
-    let (full, limited) = (Keyring::new(Some(secret.clone())), Keyring::new(Some(ticket(&secret))));
-    let own = AdmissionHello::of_dialer(Plane::Control, &full);
-    let answer = |dialer: AdmissionHello, keyring| AdmissionHello::of_listener(&dialer, keyring).version;
-    assert_eq!(answer(own, &full), PROTOCOL_VERSION);
-    assert_eq!(answer(AdmissionHello { version: PROTOCOL_VERSION, ..own }, &full), PROTOCOL_VERSION);
-    let earlier = AdmissionHello { nonce: [7; 32], ..own };
-    assert_eq!(answer(earlier, &full), PROTOCOL_BEFORE);
-    assert_eq!(answer(earlier, &limited), PROTOCOL_BEFORE);
+    let keyring = Keyring::new(Some(ClusterSecret::generate()));
+    let own = AdmissionHello::of_dialer(Plane::Control, &keyring);
+    let answer = |dialer: AdmissionHello| AdmissionHello::of_listener(&dialer, &keyring).version;
+    assert_eq!(answer(own), PROTOCOL_VERSION);
+    assert_eq!(answer(AdmissionHello { version: PROTOCOL_VERSION, ..own }), PROTOCOL_VERSION);
+    // The previous release names the protocol before its own, and marks its nonce.
+    assert_eq!(answer(AdmissionHello { version: PROTOCOL_BEFORE - 1, ..own }), PROTOCOL_BEFORE);
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures::StreamExt;
 use libp2p::Multiaddr;
@@ -11,6 +11,7 @@ use libp2p::swarm::{Swarm, SwarmEvent};
 
 use super::net::{Behaviour, BehaviourEvent};
 use super::{MeshError, addr};
+use crate::unix_time;
 
 /// The time in which a listener has to come up.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -91,5 +92,5 @@ fn listen_error(addr: &Multiaddr, source: io::Error) -> MeshError {
 /// A number that is higher than in any earlier run under the same key, unless the clock went back. In that case peers
 /// report the earlier number on meeting.
 pub(crate) fn incarnation() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+    unix_time::now_ms()
 }

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling_core::ids::NodeId;
 
-use super::access::{Access, Admitted, TICKETS_SINCE};
+use super::access::{Access, Admitted};
 use super::admission::Plane;
 use super::net::{BULK, Conn, LINK, OpenError, RELAY};
 use super::shared::MeshShared;
@@ -41,14 +41,14 @@ impl StreamService {
 /// The first message on a relay stream.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum RelayHeader {
-    /// Asks the relay to pass the stream on to `target`. The relay answers with one byte. Since protocol 10, the
-    /// target as the relay has admitted it follows [`THROUGH`].
+    /// Asks the relay to pass the stream on to `target`. The relay answers with one byte. [`THROUGH`] is followed by the
+    /// target as the relay has admitted it.
     To { target: NodeId, service: StreamService },
-    /// Tells the target that the relayed stream comes from `origin`, which has the secret. Only in protocol 9.
-    From { origin: NodeId, service: StreamService },
+    /// Never sent. It keeps the indices of the following variants.
+    Reserved,
     /// As `To`, from a node that reaches no hub. The relay connects with the target if necessary.
     Dial { target: NodeId, service: StreamService },
-    /// As `From`, with the origin as the relay has admitted it. Since protocol 10.
+    /// Tells the target that the relayed stream comes from `origin`, and how the relay has admitted that node.
     FromAdmitted { origin: NodeId, service: StreamService, admitted: Admitted },
 }
 
@@ -126,7 +126,6 @@ async fn through(
         let mut answer = [NO_WAY];
         stream.read_exact(&mut answer).await?;
         match answer {
-            [THROUGH] if conn.admitted().protocol < TICKETS_SINCE => Ok(Some(conn.admitted())),
             [THROUGH] => Ok(Some(read_header::<Admitted>(&mut stream).await?.behind(conn.admitted()))),
             _ => Ok(None),
         }
@@ -150,10 +149,9 @@ pub(crate) async fn serve(
 ) {
     let header = tokio::time::timeout(OPENING_TIMEOUT, read_header(&mut stream)).await;
     let (origin, service, admitted) = match header.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-        Ok(RelayHeader::From { .. } | RelayHeader::FromAdmitted { .. }) if admitted.access() < Access::Worker => {
+        Ok(RelayHeader::FromAdmitted { .. }) if admitted.access() < Access::Worker => {
             return account.report(Offence::Refused, &"a client may not relay for another node");
         }
-        Ok(RelayHeader::From { origin, service }) => (origin, service, admitted),
         Ok(RelayHeader::FromAdmitted { origin, service, admitted: far }) => (origin, service, far.behind(admitted)),
         Ok(RelayHeader::To { target, service }) => {
             return pass_on(&shared, peer, admitted, target, service, stream).await;
@@ -164,6 +162,7 @@ pub(crate) async fn serve(
             }
             return pass_on(&shared, peer, admitted, target, service, stream).await;
         }
+        Ok(RelayHeader::Reserved) => return account.report(Offence::Malformed, &"unknown relay header"),
         Err(error) if error.kind() == io::ErrorKind::InvalidData => return account.report(Offence::Malformed, &error),
         Err(error) => return tracing::debug!(%peer, %error, "a relay stream did not say what it is for"),
     };
@@ -209,14 +208,7 @@ async fn pass_on(
         }
         let conn = shared.connection(target, service.plane()).await.ok()?;
         let far = conn.admitted();
-        // A node of protocol 9 would take the holder of a ticket for one of the secret.
-        if near.protocol.min(far.protocol) < TICKETS_SINCE && near.access().min(far.access()) < Access::Full {
-            return None;
-        }
-        let header = match far.protocol {
-            ..TICKETS_SINCE => RelayHeader::From { origin, service },
-            _ => RelayHeader::FromAdmitted { origin, service, admitted: near },
-        };
+        let header = RelayHeader::FromAdmitted { origin, service, admitted: near };
         let mut onward = conn.open(RELAY).await.ok()?;
         write_header(&mut onward, &header).await.ok()?;
         Some((onward, far, permit))
@@ -225,9 +217,7 @@ async fn pass_on(
         drop(answer(&mut stream, NO_WAY).await);
         return;
     };
-    if answer(&mut stream, THROUGH).await.is_err()
-        || near.protocol >= TICKETS_SINCE && write_header(&mut stream, &far).await.is_err()
-    {
+    if answer(&mut stream, THROUGH).await.is_err() || write_header(&mut stream, &far).await.is_err() {
         return;
     }
     tracing::debug!(%origin, %target, ?service, "relaying");

@@ -36,7 +36,7 @@ pub(crate) enum PeerMsg {
     Released,
     /// The only message of a node that has reached its limit of peers.
     Full,
-    /// All revoked tickets that the sender knows. Since protocol 10, as are the following messages. They count only from
+    /// All revoked tickets that the sender knows. This and the following messages count only from
     /// a node with the secret.
     Revoked(Vec<TicketId>),
     /// The secret was replaced.

@@ -64,7 +64,11 @@ pub(super) fn extend(file: &File, present: u64, nbytes: u64) -> io::Result<()> {
 
 /// Another open file description of the file, with a shared lock.
 pub(super) fn reopen_locked(file: &File, is_writable: bool) -> io::Result<File> {
-    let other = File::options().read(true).write(is_writable).open(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+    let other = File::options().read(true).write(is_writable).open(format!(
+        "{}/{}",
+        super::proc::OWN_FILES,
+        file.as_raw_fd()
+    ))?;
     other.try_lock_shared()?;
     Ok(other)
 }

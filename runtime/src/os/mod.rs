@@ -1,7 +1,7 @@
 //! What only Linux has, and the portable forms that other systems take instead.
 //!
 //! With `STARLING_PORTABLE=1`, Linux takes the portable forms too, so that tests reach them. Code elsewhere that is
-//! only an optimization for Linux asks [`is_portable`] or [`read_kernel_file`] first. `docs/platforms.md` lists the
+//! only an optimization for Linux asks [`is_portable`] first, or reads [`proc`]. `docs/platforms.md` lists the
 //! differences, and Python's side is `python/starling/_os.py`.
 
 /// Returns this from the function, unless the process takes the portable forms. Only Linux compiles it.
@@ -18,6 +18,7 @@ macro_rules! return_on_linux {
 mod huge_pages;
 #[cfg(target_os = "linux")]
 mod memfd;
+pub mod proc;
 pub(crate) mod shared_file;
 pub mod signals;
 pub mod sockets;
@@ -27,7 +28,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::LazyLock;
 
-use crate::memory::kib_after;
+use self::proc::ProcFs;
 
 /// True if this process does without what only Linux has.
 pub fn is_portable() -> bool {
@@ -48,12 +49,12 @@ pub fn host_name() -> String {
 
 /// The resident bytes of this process that no file backs. The portable form counts all resident bytes.
 pub fn heap_bytes() -> Option<u64> {
-    if is_portable() { usage::own_bytes() } else { kib_after(&read_kernel_file("/proc/self/status")?, "RssAnon:") }
+    if is_portable() { usage::own_bytes() } else { ProcFs::system().status()?.anonymous_bytes() }
 }
 
 /// The number of file descriptors that this process has open.
 pub fn open_files() -> Option<u64> {
-    let folder = if is_portable() { "/dev/fd" } else { "/proc/self/fd" };
+    let folder = if is_portable() { "/dev/fd" } else { proc::OWN_FILES };
     Some(fs::read_dir(folder).ok()?.count() as u64)
 }
 

@@ -1,7 +1,6 @@
 //! The threads that run tasks, as the sampler sees them.
 
 use std::cell::RefCell;
-use std::fs;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -71,9 +70,8 @@ impl Drop for Entered {
 impl TaskThread {
     /// The calling thread.
     fn own() -> TaskThread {
-        // The link is `PID/task/TID`. Without it, signals to the thread would fail, and it would seem to wait.
-        let link = fs::read_link("/proc/thread-self").unwrap_or_default();
-        let id = link.file_name().and_then(|name| name.to_str()?.parse().ok()).unwrap_or_default();
+        // Without the id, signals to the thread would fail, and it would seem to wait.
+        let id = os::proc::own_thread_id().unwrap_or_default();
         let marker = 0_u8;
         let left = stacker::remaining_stack().unwrap_or_default();
         let stack_end = std::ptr::from_ref(&marker).addr().saturating_sub(left);
@@ -105,14 +103,8 @@ impl TaskThread {
 
     /// True if the thread runs or is ready to. False if it waits for anything, which only `/proc` reports.
     pub(super) fn computes(&self) -> bool {
-        let stat = os::read_kernel_file(format!("/proc/self/task/{}/stat", self.id)).unwrap_or_default();
-        os::is_portable() || is_running(&stat)
+        os::is_portable() || os::proc::is_thread_running(self.id)
     }
-}
-
-/// Reads the state from a thread's `stat`. The thread's name comes before it, in parentheses.
-fn is_running(stat: &str) -> bool {
-    stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with('R'))
 }
 
 /// Runs a task's function, whose part of the stack begins with this call.
@@ -146,16 +138,6 @@ impl Drop for Running {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_state_comes_after_a_name_that_looks_like_one() {
-        assert!(is_running("12 (a) S b) R 1 12 0"));
-    }
-
-    #[test]
-    fn a_sleeping_thread_does_not_run() {
-        assert!(!is_running("12 (task-0) S 1 12 0"));
-    }
 
     #[test]
     fn a_thread_that_has_ended_is_gone() {

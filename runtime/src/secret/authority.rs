@@ -52,7 +52,7 @@ impl Signer {
 }
 
 /// A key for one purpose, from which the secret cannot be computed.
-pub(crate) fn derive_key(secret: Option<&ClusterSecret>, purpose: &[u8]) -> [u8; 32] {
+fn derive_key(secret: Option<&ClusterSecret>, purpose: &[u8]) -> [u8; 32] {
     let mut mac = hmac(secret.map_or("insecure", ClusterSecret::to_text).as_bytes());
     mac.update(purpose);
     mac.finalize().into_bytes().into()

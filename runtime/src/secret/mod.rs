@@ -18,7 +18,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 pub use self::authority::Authority;
-pub(crate) use self::authority::{Signature, Signer, derive_key, hmac};
+pub(crate) use self::authority::{Signature, Signer, hmac};
 pub use self::environment::{in_environment, take_from_environment};
 pub(crate) use self::ticket::Grant;
 pub use self::ticket::{Ticket, TicketError, TicketId, TicketRole};

@@ -8,9 +8,9 @@ mod tests;
 mod together;
 
 use ndarray::ArrayD;
-use starling_core::failure::{FailureCause, TaskFailure};
+use starling_client::Retries;
 use starling_kernels::{Chunk, Element};
-use starling_runtime::task::{ClientError, Future, Wait, wait};
+use starling_runtime::task::{Future, Wait, wait};
 use starling_runtime::value::Value;
 
 pub use self::together::{ArrayTypes, IntoArrays, TypeTuple};
@@ -21,44 +21,12 @@ use crate::handle::{AnyArray, Array};
 use crate::node::NodeKind;
 use crate::run::{held, held_all};
 
-/// The number of times that a failed computation starts over.
-const RETRIES_MAX: u32 = 3;
-
-/// Counts how often a computation may still start over.
-///
-/// Starting over helps only if elements of the client's own are lost with a worker. The cluster cannot compute them
-/// again, but the client still has them and sends them once more.
-#[derive(Debug)]
-pub(crate) struct Retries {
-    left: u32,
-}
-
-impl Retries {
-    pub(crate) fn new() -> Retries {
-        Retries { left: RETRIES_MAX }
-    }
-
-    /// Returns true if the computation should start over after `error`, and counts that.
-    pub(crate) fn again(&mut self, error: &ArrayError) -> bool {
-        let is_lost = matches!(error, ArrayError::Client(error) if matches!(
-            &**error,
-            ClientError::Failed(TaskFailure { cause: FailureCause::DataLost { .. }, .. })
-        ));
-        if !is_lost || self.left == 0 {
-            return false;
-        }
-        self.left -= 1;
-        tracing::warn!(%error, left = self.left, "an array is computed again because part of its input was lost");
-        true
-    }
-}
-
 /// Computes arrays together, and makes a result of the blocks of each.
 async fn computed<R: Send + 'static>(arrays: &[(&AnyArray, Put<R>)]) -> Result<Vec<R>, ArrayError> {
-    let mut attempts = Retries::new();
+    let mut attempts = Retries::default();
     loop {
         match computed_once(arrays).await {
-            Err(error) if attempts.again(&error) => {}
+            Err(ArrayError::Client(error)) if attempts.should_retry(&error) => {}
             outcome => return outcome,
         }
     }
@@ -204,7 +172,7 @@ impl<T: Element> Array<T> {
     /// their error.
     ///
     /// If a worker is lost, its elements are computed again. Elements of [`from_ndarray`](Array::from_ndarray) are the
-    /// exception: they are lost, and each use of the returned array fails with [`FailureCause::DataLost`]. Then call
+    /// exception: they are lost, and each use of the returned array fails with `FailureCause::DataLost`. Then call
     /// `persist` again on the original array.
     ///
     /// ```no_run

@@ -2,11 +2,7 @@
 
 use ndarray::{Array2, arr0, arr1};
 use starling_client::Cluster;
-use starling_core::failure::{FailureCause, TaskFailure};
-use starling_core::ids::{JobId, TaskId};
-use starling_runtime::task::ClientError;
 
-use super::Retries;
 use crate::{All, AnyArray, Array, ArrayError, Blocks, compute_all};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -94,16 +90,4 @@ async fn computations_run_in_tasks_of_their_own() {
     assert_eq!(all.collect::<Vec<_>>(), [vec![0, 1, 2], vec![2, 2, 2], vec![1, 2, 4, 5], vec![2, 2]]);
     assert_eq!(blocks, 2);
     assert!(text.contains("[0 1 2 0 1 2]"), "{text}");
-}
-
-#[test]
-fn only_lost_data_is_worth_another_attempt_and_not_for_ever() {
-    let task = TaskId::new(JobId(1), 2);
-    let failed =
-        |cause| ArrayError::from(ClientError::Failed(TaskFailure { task, name: "map".into(), node: None, cause }));
-    let mut attempts = Retries::new();
-    assert!(!attempts.again(&failed(FailureCause::UnknownKind)));
-    let lost = failed(FailureCause::DataLost { input: task });
-    let again: Vec<bool> = (0..5).map(|_| attempts.again(&lost)).collect();
-    assert_eq!(again, [true, true, true, false, false]);
 }

@@ -1,6 +1,6 @@
 //! Random blocks and layouts for the arrays of a test, from one seed.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::env;
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
@@ -8,6 +8,7 @@ use std::path::Path;
 use ndarray::{ArrayD, IxDyn, ShapeBuilder};
 use starling_actors::Cluster;
 use starling_arrays::{AnyArray, Array, ArrayError, Blocks, Chunk, Cuts, Element, Grid};
+use starling_core::splitmix::SplitMix64;
 use starling_kernels::with_element;
 
 /// The variable that sets the seed, to run a failed test again.
@@ -26,21 +27,17 @@ pub(crate) struct Context<'a> {
     pub(crate) cluster: &'a Cluster,
     /// A place for files.
     pub(crate) folder: &'a Path,
-    state: Cell<u64>,
+    state: RefCell<SplitMix64>,
 }
 
 impl<'a> Context<'a> {
     pub(crate) fn new(cluster: &'a Cluster, folder: &'a Path, seed: u64) -> Context<'a> {
-        Context { cluster, folder, state: Cell::new(seed) }
+        Context { cluster, folder, state: RefCell::new(SplitMix64::new(seed)) }
     }
 
     /// A random number below `end`, by SplitMix64.
     pub(crate) fn below(&self, end: usize) -> usize {
-        let state = self.state.get().wrapping_add(0x9E37_79B9_7F4A_7C15);
-        self.state.set(state);
-        let mixed = (state ^ (state >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        ((mixed ^ (mixed >> 31)) % end.max(1) as u64) as usize
+        (self.state.borrow_mut().next_u64() % end.max(1) as u64) as usize
     }
 
     /// A few blocks of any lengths.

@@ -9,6 +9,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use starling_core::splitmix::SplitMix64;
 use starling_runtime::whole_file;
 
 use super::post::{ANSWER, QUESTION};
@@ -112,7 +113,7 @@ struct Generator {
 impl Generator {
     fn new(options: &GenerateOptions) -> Generator {
         Generator {
-            random: Random(options.seed),
+            random: Random(SplitMix64::new(options.seed)),
             clean: options.clean,
             text: Vec::with_capacity(8 << 20),
             body: Vec::new(),
@@ -359,16 +360,12 @@ fn push_quoted(text: &mut Vec<u8>, field: &[u8]) {
     text.push(b'"');
 }
 
-/// SplitMix64: a small and fast generator that gives the same numbers on every machine.
-struct Random(u64);
+/// Random numbers that are the same on every machine.
+struct Random(SplitMix64);
 
 impl Random {
     fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.next_u64()
     }
 
     /// A number below `limit`.

@@ -53,7 +53,7 @@ pub enum AccessError {
     /// The new secret cannot be stored, or its file cannot be read.
     #[error("the secret was not rotated: {}", not_stored(.0))]
     NewSecret(#[source] SecretError),
-    /// These members speak a protocol without rotations.
+    /// Never returned, since every supported protocol has rotations.
     #[error("the secret was not rotated, since some nodes would be shut out: upgrade {}", MemberProblem::list(.0))]
     EarlierProtocol(Vec<MemberProblem>),
     /// These members or voters would miss a rotation. [`RotateOptions::force`] goes on without them.
@@ -111,14 +111,9 @@ impl AccessControl {
         Ok(Ticket::issue(&self.secret("issuing a ticket")?, role, valid_for, &addrs)?)
     }
 
-    /// The members whose release knows no tickets, and so refuses their holders. Asks each member once.
+    /// Always empty, since every supported protocol has tickets.
     pub async fn members_without_tickets(&self) -> Vec<MemberProblem> {
-        let answers = survey(&self.mesh, self.members(), Duration::ZERO, &|_| true).await;
-        let earlier = answers.into_iter().filter_map(|(member, answer)| match answer {
-            Err(why @ NoReport::EarlierProtocol(_)) => Some(MemberProblem::of(&member, &why)),
-            _ => None,
-        });
-        earlier.collect()
+        Vec::new()
     }
 
     /// Revokes a ticket, and waits until all members have confirmed that, or for about 15 seconds. Its holders are

@@ -95,11 +95,10 @@ impl AccessControl {
 
     /// Fails if a member or voter would miss a rotation. With `force`, returns those that cannot be reached.
     async fn check_members(&self, force: bool) -> Result<Vec<MemberProblem>, AccessError> {
-        let (mut earlier, mut missing, mut answering) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut missing, mut answering) = (Vec::new(), Vec::new());
         for (member, answer) in survey(&self.mesh, self.members(), CONFIRM_TIMEOUT, &|_| true).await {
             match answer {
                 Ok(_) => answering.push(member),
-                Err(why @ NoReport::EarlierProtocol(_)) => earlier.push(MemberProblem::of(&member, &why)),
                 Err(why) => missing.push(MemberProblem::of(&member, &why)),
             }
         }
@@ -109,9 +108,6 @@ impl AccessControl {
                     missing.push(absent);
                 }
             }
-        }
-        if !earlier.is_empty() {
-            return Err(AccessError::EarlierProtocol(earlier));
         }
         if missing.is_empty() || force { Ok(missing) } else { Err(AccessError::Unreachable(missing)) }
     }

@@ -48,8 +48,6 @@ pub struct MemberProblem {
 /// The reasons why a member has not given the expected report.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NoReport {
-    #[error("it speaks protocol {0}")]
-    EarlierProtocol(u32),
     #[error("it is down")]
     Down,
     #[error("it does not answer")]
@@ -96,7 +94,6 @@ async fn ask(mesh: &Mesh, member: Member, is_expected: IsExpected<'_>) -> Answer
     let answer = match timeout(ANSWER_TIMEOUT, question::ask(mesh, member.node, &Hello::Access)).await {
         Ok(Ok(report)) if is_expected(&report) => Ok(report),
         Ok(Ok(_)) => Err(NoReport::Behind),
-        Ok(Err(MeshError::EarlierProtocol { protocol, .. })) => Err(NoReport::EarlierProtocol(protocol)),
         Ok(Err(error)) => Err(NoReport::Failed(error)),
         Err(_) => Err(NoReport::Silent),
     };

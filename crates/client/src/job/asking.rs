@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use futures::future::BoxFuture;
 use starling_core::explain::Explanation;
 use starling_core::ids::{NodeId, TaskId, WorkerId};
-use starling_core::protocol::{ClientMessage, ClientReply};
+use starling_core::protocol::{ClientMessage, ClientReply, Envelope};
 use starling_core::wire::{FromClient, ToClient, WorkerInfo};
 use starling_runtime::task::ClientError;
 use tokio::sync::oneshot;
@@ -190,8 +190,9 @@ impl MovedOutputs {
     }
 }
 
+/// The released form of an answer, which the public methods return.
 pub(super) fn released(reply: ClientReply) -> Result<ToClient, ClientError> {
-    if let ClientReply::Released(answer) = reply { Ok(answer) } else { Err(another_answer()) }
+    reply.into_v10().ok_or_else(another_answer)
 }
 
 /// The error after an answer of the wrong kind. That is a fault of the scheduler, whose other messages cannot be relied

@@ -440,7 +440,9 @@ impl JobClient {
         for reply in messages.into_iter().map(Into::into) {
             let message = match reply {
                 ClientReply::Released(message) => message,
-                ClientReply::Shares { token, .. } | ClientReply::Demand { token, .. } => {
+                ClientReply::Shares { token, .. }
+                | ClientReply::Demand { token, .. }
+                | ClientReply::Explained { token, .. } => {
                     state.answer(token, reply);
                     continue;
                 }

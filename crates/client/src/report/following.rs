@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use starling_page::vitals::RecordedVitals;
+use starling_runtime::unix_time;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::unix_ms;
 use crate::cluster::Cluster;
 use starling_link::background::spawn_on;
 
@@ -64,5 +64,5 @@ async fn poll_vitals(cluster: &Cluster, past: &mut RecordedVitals) {
     // If the client has lost its cluster, the recording of tasks gives the error.
     let Ok(answers) = cluster.vitals().await else { return };
     past.know(cluster.worker_ids());
-    past.add(unix_ms(), answers);
+    past.add(unix_time::now_ms(), answers);
 }

@@ -8,11 +8,11 @@ mod following;
 use std::future::Future as StdFuture;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use starling_page::api::Recorded;
 use starling_page::report;
 use starling_runtime::task::ClientError;
+use starling_runtime::unix_time;
 use starling_runtime::whole_file;
 
 use self::following::Following;
@@ -60,15 +60,11 @@ impl Cluster {
         let following = Following::begin(self).await;
         let recording = self.record_tasks();
         let output = work.await;
-        let ended_ms = unix_ms();
+        let ended_ms = unix_time::now_ms();
         let stream = recording.finish().await?;
         write(path.as_ref(), &report::build(&stream, &following.finish().await, ended_ms))?;
         Ok(output)
     }
-}
-
-fn unix_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
 fn write(path: &Path, recorded: &Recorded) -> Result<(), ReportError> {

@@ -7,6 +7,8 @@ use crate::scaling::Demand;
 use crate::share::{JobShare, Weight};
 use crate::wire::{FromClient, FromWorker, PinKind, ToClient, ToWorker};
 
+use super::TaskExplanation;
+
 /// A message from a client to the scheduler.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "each variant describes its fields")]
@@ -46,6 +48,8 @@ pub enum ClientReply {
     Demand { token: u64, demand: Box<Demand> },
     /// Something that the client's user should know. Protocol 10 lacks it.
     Warning { text: String },
+    /// The answer to [`FromClient::Explain`].
+    Explained { token: u64, explanation: TaskExplanation },
 }
 
 /// A message from a worker to the scheduler.

@@ -15,7 +15,11 @@
 //!
 //! The released forms are those of protocol 10. The private module `v10` converts them, by [`Envelope`], where a link or
 //! a file is read or written and in the machines' `handle` methods. Nothing else knows how protocol 10 encodes a message.
+//!
+//! One such encoding is also in the current protocol: [`FailureCause::process_ended`](crate::failure::FailureCause). The
+//! released `TaskFailure` is the error of tasks, futures, explanations and task streams, so it has no envelope.
 
+mod explanation;
 mod ledger;
 mod machines;
 mod messages;
@@ -23,6 +27,7 @@ mod messages;
 mod tests;
 mod v10;
 
+pub use self::explanation::{ObstacleReason, StateReason, TaskExplanation, WorkerObstacle};
 pub use self::ledger::{LedgerEntry, LedgerState};
 pub use self::machines::{Input, InputItem, Outputs, WorkerEffect, WorkerEffects, WorkerEvent};
 pub use self::messages::{ClientMessage, ClientReply, WorkerMessage, WorkerOrder};

@@ -3,6 +3,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
+use crate::explain::{Explanation, Obstacle, ObstacleKind, Why};
 use crate::failure::{FailureCause, TaskFailure};
 use crate::ids::{Attempt, JobId, KindId, NodeId, TaskId, WorkerId};
 use crate::label::Label;
@@ -70,6 +71,27 @@ fn replies_convert_both_ways() {
     let report = Report::demand(&demand);
     assert_converts(ClientReply::Demand { token, demand: Box::new(demand) }, ToClient::Report { token, report });
     assert_eq!(ClientReply::Warning { text: "look".to_owned() }.into_v10(), None);
+}
+
+#[test]
+fn the_obstacles_in_explanations_convert_both_ways() {
+    let in_use = |resource: &str, needed| ObstacleKind::InUse { resource: resource.to_owned(), needed, left: 0 };
+    for (reason, what) in [
+        (ObstacleReason::Avoided, in_use("avoided", 0)),
+        (ObstacleReason::Quarantined, in_use("quarantined", 0)),
+        (ObstacleReason::Released(in_use("avoided", 1_000)), in_use("avoided", 1_000)),
+    ] {
+        let obstacles = vec![WorkerObstacle { worker: "w".into(), reason }];
+        let why = StateReason::Queued { queue_len: 2, next: None, obstacles, more: 1 };
+        let new =
+            ClientReply::Explained { token: 9, explanation: TaskExplanation { task: TASK, name: "f".into(), why } };
+        let why =
+            Why::Queued { queue_len: 2, next: None, obstacles: vec![Obstacle { worker: "w".into(), what }], more: 1 };
+        assert_converts(
+            new,
+            ToClient::Explained { token: 9, explanation: Explanation { task: TASK, name: "f".into(), why } },
+        );
+    }
 }
 
 #[test]

@@ -1,14 +1,17 @@
 //! The conversions between the current protocol and protocol 10, whose types are the released ones.
 //!
 //! Protocol 10 encodes some messages as other variants with a reserved value. The public functions that build and
-//! recognize these encodings are released too, so they stay. Starling itself calls them only here.
+//! recognize these encodings are released too, so they stay. Starling itself calls them only here, except for
+//! those of [`FailureCause`].
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use smallvec::SmallVec;
 
+use crate::explain::{Explanation, Obstacle, ObstacleKind, Why};
 use crate::failure::{FailureCause, TaskFailure};
 use crate::ids::{Attempt, JobId, KindId, NodeId, TaskId, WorkerId};
 use crate::label::Label;
@@ -21,7 +24,8 @@ use crate::wire::{FromClient, FromWorker, KeptName, PinKind, ToClient, ToWorker}
 use crate::worker::Effect;
 
 use super::{
-    ClientMessage, ClientReply, Envelope, Input, LedgerEntry, Outputs, WorkerEffect, WorkerMessage, WorkerOrder,
+    ClientMessage, ClientReply, Envelope, Input, LedgerEntry, ObstacleReason, Outputs, StateReason, TaskExplanation,
+    WorkerEffect, WorkerMessage, WorkerObstacle, WorkerOrder,
 };
 
 /// No job has so many tasks.
@@ -30,6 +34,12 @@ const RESERVED_TASK: TaskId = TaskId::new(JobId(u32::MAX), u32::MAX);
 const RESERVED_TOKEN: u64 = u64::MAX;
 /// The ids of functions are hashes.
 const RESERVED_KIND: KindId = KindId(u64::MAX);
+/// The `resource` of an [`ObstacleKind::InUse`] that needs none of it, for [`ObstacleReason::Avoided`].
+const AVOIDED: &str = "avoided";
+/// The same for [`ObstacleReason::Quarantined`].
+const QUARANTINED: &str = "quarantined";
+/// The `data` of a [`FailureCause::Raised`] that stands for the end of a process.
+const PROCESS_ENDED: &[u8] = &[5];
 
 impl Envelope for ClientMessage {
     type V10 = FromClient;
@@ -73,6 +83,9 @@ impl Envelope for ClientReply {
             ToClient::Report { token, ref report } if let Some(demand) = report.as_demand() => {
                 ClientReply::Demand { token, demand: Box::new(demand) }
             }
+            ToClient::Explained { token, explanation } => {
+                ClientReply::Explained { token, explanation: explanation.into() }
+            }
             other => ClientReply::Released(other),
         }
     }
@@ -82,8 +95,83 @@ impl Envelope for ClientReply {
             ClientReply::Released(message) => message,
             ClientReply::Shares { token, shares } => ToClient::Report { token, report: Report::shares(&shares) },
             ClientReply::Demand { token, demand } => ToClient::Report { token, report: Report::demand(&demand) },
+            ClientReply::Explained { token, explanation } => {
+                ToClient::Explained { token, explanation: explanation.into() }
+            }
             _ => return None,
         })
+    }
+}
+
+impl From<Explanation> for TaskExplanation {
+    fn from(Explanation { task, name, why }: Explanation) -> TaskExplanation {
+        let convert = |obstacles: Vec<Obstacle>| {
+            obstacles
+                .into_iter()
+                .map(|Obstacle { worker, what }| WorkerObstacle { worker, reason: what.into() })
+                .collect()
+        };
+        let why = match why {
+            Why::Queued { queue_len, next, obstacles, more } => {
+                StateReason::Queued { queue_len, next, obstacles: convert(obstacles), more }
+            }
+            Why::NoWorker { obstacles, more } => StateReason::NoWorker { obstacles: convert(obstacles), more },
+            other => StateReason::Released(other),
+        };
+        TaskExplanation { task, name, why }
+    }
+}
+
+impl From<TaskExplanation> for Explanation {
+    fn from(TaskExplanation { task, name, why }: TaskExplanation) -> Explanation {
+        let convert = |obstacles: Vec<WorkerObstacle>| {
+            obstacles
+                .into_iter()
+                .map(|WorkerObstacle { worker, reason }| Obstacle { worker, what: reason.into() })
+                .collect()
+        };
+        let why = match why {
+            StateReason::Released(why) => why,
+            StateReason::Queued { queue_len, next, obstacles, more } => {
+                Why::Queued { queue_len, next, obstacles: convert(obstacles), more }
+            }
+            StateReason::NoWorker { obstacles, more } => Why::NoWorker { obstacles: convert(obstacles), more },
+        };
+        Explanation { task, name, why }
+    }
+}
+
+impl From<ObstacleKind> for ObstacleReason {
+    fn from(kind: ObstacleKind) -> ObstacleReason {
+        match kind {
+            ObstacleKind::InUse { resource, needed: 0, .. } if resource == AVOIDED => ObstacleReason::Avoided,
+            ObstacleKind::InUse { resource, needed: 0, .. } if resource == QUARANTINED => ObstacleReason::Quarantined,
+            other => ObstacleReason::Released(other),
+        }
+    }
+}
+
+impl From<ObstacleReason> for ObstacleKind {
+    fn from(reason: ObstacleReason) -> ObstacleKind {
+        let resource = match reason {
+            ObstacleReason::Released(kind) => return kind,
+            ObstacleReason::Avoided => AVOIDED,
+            ObstacleReason::Quarantined => QUARANTINED,
+        };
+        ObstacleKind::InUse { resource: resource.to_owned(), needed: 0, left: 0 }
+    }
+}
+
+impl FailureCause {
+    /// The failure of a task whose process has ended under it, while the worker goes on. The scheduler counts it like a
+    /// lost worker, and runs the task again.
+    pub fn process_ended(message: String) -> FailureCause {
+        FailureCause::Raised { message, data: Bytes::from_static(PROCESS_ENDED) }
+    }
+
+    /// True for the failure of [`FailureCause::process_ended`].
+    pub fn is_process_ended(&self) -> bool {
+        matches!(self, FailureCause::Raised { data, .. } if data == PROCESS_ENDED)
     }
 }
 

@@ -43,8 +43,8 @@ pub const MAGIC: [u8; 8] = *b"STARLREC";
 /// fitting [`PROTOCOL_VERSION`].
 pub const FORMAT_VERSION: u32 = 3;
 
-/// The earliest protocol version whose records can be read. Later versions have only added messages.
-const PROTOCOL_VERSION_MIN: u32 = 6;
+/// The protocols of earlier releases. Their records can be read, since later protocols have only added messages.
+const RELEASED_PROTOCOLS: [u32; 3] = [6, 7, 10];
 
 /// The size at which a block is closed, in bytes. A scheduler that is killed while it writes loses at most the open
 /// block.
@@ -134,7 +134,8 @@ pub enum ReadError {
     /// Another version of the program has written the record.
     #[error(
         "the record has format {format} and protocol {protocol}, and this node reads format {FORMAT_VERSION} and \
-         protocols {PROTOCOL_VERSION_MIN} to {PROTOCOL_VERSION}: replay it with a node of the version that wrote it"
+         protocols {} and {PROTOCOL_VERSION}: replay it with a node of the version that wrote it",
+        RELEASED_PROTOCOLS.map(|protocol| protocol.to_string()).join(", ")
     )]
     Version {
         /// The record's format version.
@@ -526,7 +527,7 @@ impl<R: Read> Reader<R> {
         }
         let number = |at: usize| u32::from_le_bytes([start[at], start[at + 1], start[at + 2], start[at + 3]]);
         let (format, protocol) = (number(8), number(12));
-        if format != FORMAT_VERSION || !(PROTOCOL_VERSION_MIN..=PROTOCOL_VERSION).contains(&protocol) {
+        if format != FORMAT_VERSION || !(protocol == PROTOCOL_VERSION || RELEASED_PROTOCOLS.contains(&protocol)) {
             return Err(ReadError::Version { format, protocol });
         }
         let begins = start.len() as u64;

@@ -391,7 +391,8 @@ fn a_recording_of_another_version_says_which() {
 
 #[test]
 fn recordings_of_earlier_protocols_are_read_and_those_of_later_ones_say_which() {
-    for (protocol, is_read) in [(5, false), (6, true), (PROTOCOL_VERSION, true), (PROTOCOL_VERSION + 1, false)] {
+    for protocol in 5..=PROTOCOL_VERSION + 1 {
+        let is_read = matches!(protocol, 6 | 7 | 10..=PROTOCOL_VERSION);
         let mut recording = recorded(&[], 1);
         recording[12..16].copy_from_slice(&protocol.to_le_bytes());
         match read(&recording).1 {

@@ -1,7 +1,8 @@
 //! The scheduler's explanations of a task's state.
 
-use crate::explain::{AVOIDED, Awaited, Explanation, NAMED_MAX, Obstacle, ObstacleKind, QUARANTINED, Why};
+use crate::explain::{Awaited, Explanation, NAMED_MAX, ObstacleKind, Why};
 use crate::ids::{JobId, TaskId};
+use crate::protocol::{ObstacleReason, StateReason, TaskExplanation, WorkerObstacle};
 
 use super::Scheduler;
 use super::board::Board;
@@ -15,18 +16,23 @@ impl Scheduler {
     /// Explains a task's state: the inputs or workers that it waits for, or the worker that has it. The cost grows with
     /// the number of inputs, and with that of workers if the task is queued.
     pub fn explain(&self, task: TaskId) -> Explanation {
+        self.explain_task(task).into()
+    }
+
+    /// As [`Scheduler::explain`], in the current protocol.
+    pub(super) fn explain_task(&self, task: TaskId) -> TaskExplanation {
         let Some(record) = self.board.jobs.get(task) else {
             let is_put_off = self.admission.holds(task);
             let why = if is_put_off { Why::Kept { tasks_max: self.admission.tasks_max } } else { Why::Forgotten };
-            return Explanation { task, name: String::new(), why };
+            return TaskExplanation { task, name: String::new(), why: StateReason::Released(why) };
         };
-        Explanation { task, name: self.board.kinds.name(record.kind), why: self.board.why(task, record) }
+        TaskExplanation { task, name: self.board.kinds.name(record.kind), why: self.board.why(task, record) }
     }
 }
 
 impl Board {
-    fn why(&self, task: TaskId, record: &SchedulerTask) -> Why {
-        match &record.state {
+    fn why(&self, task: TaskId, record: &SchedulerTask) -> StateReason {
+        StateReason::Released(match &record.state {
             StateData::Released => Why::Released,
             StateData::Waiting { .. } | StateData::AtClient => {
                 let (inputs, more) = self.missing_inputs(task, record);
@@ -35,11 +41,11 @@ impl Board {
             StateData::Queued { at } => {
                 let (obstacles, more) = self.obstacles(record);
                 let queue_len = self.queue(*at).map_or(0, |queue| queue.len() as u32);
-                Why::Queued { queue_len, next: self.next_in(*at, task.job), obstacles, more }
+                return StateReason::Queued { queue_len, next: self.next_in(*at, task.job), obstacles, more };
             }
             StateData::NoWorker => {
                 let (obstacles, more) = self.obstacles(record);
-                Why::NoWorker { obstacles, more }
+                return StateReason::NoWorker { obstacles, more };
             }
             StateData::Processing { worker, phase, .. } => self.explain_processing(task, record, *worker, *phase),
             StateData::Memory { nbytes, holders } => {
@@ -48,7 +54,7 @@ impl Board {
                 Why::Memory { workers: names.collect(), nbytes: *nbytes }
             }
             StateData::Erred { failure } => Why::Erred((**failure).clone()),
-        }
+        })
     }
 
     fn explain_processing(&self, task: TaskId, record: &SchedulerTask, slot: PoolSlot, phase: ProcessingPhase) -> Why {
@@ -95,24 +101,30 @@ impl Board {
 
     /// The reason why each worker does not get a ready task, and the number of workers that are left out. Workers that
     /// could run the task come first.
-    fn obstacles(&self, record: &SchedulerTask) -> (Vec<Obstacle>, u32) {
-        let mut obstacles: Vec<Obstacle> = self
+    fn obstacles(&self, record: &SchedulerTask) -> (Vec<WorkerObstacle>, u32) {
+        let mut obstacles: Vec<WorkerObstacle> = self
             .pool
             .iter()
-            .map(|(slot, worker)| Obstacle {
+            .map(|(slot, worker)| WorkerObstacle {
                 worker: worker.info.name.clone(),
-                what: self.obstacle(record.class, slot, worker),
+                reason: self.obstacle(record.class, slot, worker),
             })
             .collect();
         obstacles.sort_by_key(|obstacle| {
-            matches!(obstacle.what, ObstacleKind::Restricted | ObstacleKind::Lacks { .. } | ObstacleKind::Retiring)
+            matches!(
+                obstacle.reason,
+                ObstacleReason::Released(
+                    ObstacleKind::Restricted | ObstacleKind::Lacks { .. } | ObstacleKind::Retiring
+                )
+            )
         });
         let more = obstacles.len().saturating_sub(NAMED_MAX) as u32;
         obstacles.truncate(NAMED_MAX);
         (obstacles, more)
     }
 
-    fn obstacle(&self, class_id: ClassId, slot: PoolSlot, worker: &PoolWorker) -> ObstacleKind {
+    fn obstacle(&self, class_id: ClassId, slot: PoolSlot, worker: &PoolWorker) -> ObstacleReason {
+        use ObstacleReason::Released;
         let class = self.classes.get(class_id);
         let is_avoided = class.is_some_and(|class| class.only_avoids(worker));
         if let Some(class) = class {
@@ -120,36 +132,36 @@ impl Board {
                 let total = worker.info.resources.get(name);
                 if total < Some(needed) {
                     let total = total.map_or(0, |total| total.0);
-                    return ObstacleKind::Lacks { resource: name.clone(), needed: needed.0, total };
+                    return Released(ObstacleKind::Lacks { resource: name.clone(), needed: needed.0, total });
                 }
             }
             if !class.is_eligible(slot) && !is_avoided {
-                return ObstacleKind::Restricted;
+                return Released(ObstacleKind::Restricted);
             }
         }
         if worker.is_retiring {
-            return ObstacleKind::Retiring;
+            return Released(ObstacleKind::Retiring);
         }
         if worker.status.paused {
-            return ObstacleKind::Paused;
+            return Released(ObstacleKind::Paused);
         }
         if let Some(class) = class {
             for (name, needed) in &class.requirements.resources {
                 let left = worker.left(name);
                 if left < *needed {
-                    return ObstacleKind::InUse { resource: name.clone(), needed: needed.0, left: left.0 };
+                    return Released(ObstacleKind::InUse { resource: name.clone(), needed: needed.0, left: left.0 });
                 }
             }
         }
         if worker.is_quarantined {
-            return ObstacleKind::suspicion(QUARANTINED);
+            return ObstacleReason::Quarantined;
         }
         if is_avoided {
-            return ObstacleKind::suspicion(AVOIDED);
+            return ObstacleReason::Avoided;
         }
         if worker.room() == WorkerRoom::Idle {
-            return ObstacleKind::Free;
+            return Released(ObstacleKind::Free);
         }
-        ObstacleKind::Full { processing: worker.processing.len() as u32, occupancy_us: worker.occupancy_us }
+        Released(ObstacleKind::Full { processing: worker.processing.len() as u32, occupancy_us: worker.occupancy_us })
     }
 }

@@ -31,11 +31,11 @@ impl Rules {
     pub(super) fn of_protocol(version: u32) -> Rules {
         Rules {
             has_common_inputs: version >= 7,
-            has_large_common_inputs: version >= 9,
-            orders_for_memory: version >= 8,
-            distrusts_new_labels: version >= 8,
-            survives_processes: version >= 8,
-            shares_threads: version >= 9,
+            has_large_common_inputs: version >= 10,
+            orders_for_memory: version >= 10,
+            distrusts_new_labels: version >= 10,
+            survives_processes: version >= 10,
+            shares_threads: version >= 10,
             admits_by_share: version >= 10,
             keeps_cancellations: version >= 10,
             prefers_names: version >= 10,

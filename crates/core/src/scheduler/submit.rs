@@ -156,8 +156,8 @@ impl Scheduler {
             FromClient::ForTasks => drop(self.admission.for_tasks.insert(client)),
             FromClient::Labels { labels } => self.on_labels(client, &labels),
             FromClient::Explain { token, task } => {
-                let explanation = self.explain(task);
-                effects.tell_client(client, ToClient::Explained { token, explanation });
+                let explanation = self.explain_task(task);
+                effects.tell_client(client, ClientReply::Explained { token, explanation });
             }
             FromClient::Replicate { token, tasks, copies } => self.on_replicate(client, token, tasks, copies, effects),
             FromClient::Rebalance { token } => self.on_rebalance(client, token, effects),

@@ -17,6 +17,7 @@ use datafusion::common::{ScalarValue, exec_err};
 use datafusion::error::Result;
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 use siphasher::sip::SipHasher24;
+use starling_core::splitmix::mix as mix_bits;
 
 const STRING_KEY: &[u8; 16] = b"0123456789123456";
 const MISSING_CATEGORY: u64 = u64::MAX;
@@ -87,11 +88,4 @@ fn hash_ticks(ticks: Option<i64>) -> u64 {
 
 fn hash_string(value: Option<&str>) -> u64 {
     value.map_or(MISSING_CATEGORY, |value| mix_bits(SipHasher24::new_with_key(STRING_KEY).hash(value.as_bytes())))
-}
-
-/// The finalizer of SplitMix64.
-fn mix_bits(bits: u64) -> u64 {
-    let bits = (bits ^ (bits >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    let bits = (bits ^ (bits >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    bits ^ (bits >> 31)
 }

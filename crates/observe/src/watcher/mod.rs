@@ -4,11 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use starling_core::wire::JobSummary;
 use starling_page::events;
+use starling_runtime::unix_time;
 use tokio::sync::{Mutex, Notify, broadcast, watch};
 use tokio::time::timeout;
 
@@ -190,7 +191,7 @@ impl Watcher {
         state.vitals.add_to(&mut state.now, &status);
         let losses = self.source.losses(&status);
         state.now.cluster = cluster_view::of(&status, losses, problem);
-        state.now.at_ms = unix_us() / 1_000;
+        state.now.at_ms = unix_time::now_ms();
         // Those who waited for this look take it, even if the scheduler did not answer.
         state.looked_at = Some(Instant::now());
     }
@@ -251,8 +252,4 @@ fn sample(now: &Overview, ended: &Ended, time: Duration) -> Sample {
         process: workers().filter_map(|worker| worker.vitals.as_ref()).map(|vitals| vitals.process).sum(),
         is_after_gap: ended.is_after_gap,
     }
-}
-
-fn unix_us() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64)
 }

@@ -7,9 +7,9 @@ use starling_core::ids::{KindId, Term};
 use starling_core::task_stream::{StreamPage, TaskOutcome};
 use starling_page::events::task_failure;
 use starling_page::lanes::{EndedTask, Lanes};
+use starling_runtime::unix_time;
 
 use super::numbers::WorkerNumbers;
-use super::unix_us;
 use crate::api::{EventView, FunctionView};
 use crate::source::{Source, SourceError};
 
@@ -139,5 +139,5 @@ fn number_of(name: String, functions: &mut BTreeMap<u32, FunctionView>) -> u32 {
 
 /// The origin of the scheduler's clock. The page was some milliseconds on its way here.
 fn origin_us(page: &StreamPage) -> u64 {
-    unix_us().saturating_sub(page.now.0)
+    unix_time::now_us().saturating_sub(page.now.0)
 }

@@ -1,12 +1,13 @@
 //! Requests for topics, and for the logs of nodes.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 use starling_client::Cluster;
 use starling_client::coordination::{CoordinationError, LoggedEvent};
 use starling_core::ids::NodeId;
+use starling_runtime::unix_time;
 
 use super::workers::ask;
 use crate::events::{self, LogLine};
@@ -37,7 +38,7 @@ impl TopicRequest {
 }
 
 fn describe_event(event: LoggedEvent) -> Value {
-    json!([event.number, event.at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64(), event.value])
+    json!([event.number, unix_time::of(event.at).as_secs_f64(), event.value])
 }
 
 /// The logs of the workers with these ids. That of a worker that has left is `null`.

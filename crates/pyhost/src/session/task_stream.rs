@@ -1,7 +1,6 @@
 //! The task stream for a Python client. Python's `_client/task_stream.py` is the other side.
 
 use std::collections::{HashMap, VecDeque};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 use starling_client::TaskRecording;
@@ -9,6 +8,7 @@ use starling_core::ids::TaskId;
 use starling_core::scheduler::RECORDS_MAX;
 use starling_core::task_stream::{TaskOutcome, TaskRecord};
 use starling_runtime::task::ClientError;
+use starling_runtime::unix_time;
 
 use super::Session;
 
@@ -40,7 +40,7 @@ impl Session {
         let cluster = self.cluster();
         let _ = self.stream.lock().recording.get_or_insert_with(|| cluster.record_tasks());
         let page = cluster.task_stream(since.unwrap_or(u64::MAX)).await?;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+        let now = unix_time::now().as_secs_f64();
         let labels: HashMap<_, _> = page.kinds.into_iter().collect();
         // A worker that has left is known only by its name.
         let mut workers: HashMap<_, _> = page.workers.into_iter().map(|it| (it.worker, it.name)).collect();

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::{sleep, timeout};
 
-use super::{Access, Keyring, TICKETS_SINCE};
+use super::{Access, Keyring};
 use crate::mesh::Refusal;
 use crate::mesh::link::LinkSender;
 use crate::mesh::net::Conn;
@@ -25,7 +25,7 @@ const DISMISSAL_LINGER: Duration = Duration::from_millis(250);
 
 /// Runs until the connection is closed. It was admitted under `authority`, and has a `sender` on the control plane.
 pub(crate) async fn guard(shared: Arc<MeshShared>, conn: Conn, authority: Authority, sender: Option<LinkSender>) {
-    let may_tell = shared.keyring().own().access() == Access::Full && conn.admitted().protocol >= TICKETS_SINCE;
+    let may_tell = shared.keyring().own().access() == Access::Full;
     let sender = sender.filter(|_| may_tell);
     // A peer that does not read delays the news for itself, and not its own dismissal.
     let telling = async {

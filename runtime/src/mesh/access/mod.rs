@@ -21,9 +21,6 @@ pub(crate) use self::keyring::{Keyring, Rotation};
 use super::{Mesh, MeshError, Refusal, Role};
 use crate::secret::{Authority, ClusterSecret, Grant, TicketId, TicketRole};
 
-/// The first protocol with tickets, revocations and rotations.
-pub(crate) const TICKETS_SINCE: u32 = 10;
-
 /// What a node may do. Each level includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]

@@ -51,9 +51,6 @@ const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 /// less than the first of these.
 const MAGIC: [u8; 8] = *b"starling";
 
-/// The first protocol that changes the keys of these connections. None is made with a node of an earlier one.
-const REKEYING_SINCE: u32 = 10;
-
 /// The answerer's first byte on the new connection.
 const WELCOME: u8 = 1;
 
@@ -155,10 +152,6 @@ impl Agreement {
     }
 }
 
-fn is_possible(conn: &Conn) -> bool {
-    is_fast() && conn.admitted().protocol >= REKEYING_SINCE
-}
-
 /// True if the processor encrypts fast enough for a connection of its own to be of use.
 fn is_fast() -> bool {
     #[cfg(target_arch = "x86_64")]
@@ -178,7 +171,7 @@ pub(crate) async fn open(
     conn: &Conn,
     mesh: &mut Blocks,
 ) -> io::Result<Option<Blocks>> {
-    if !is_possible(conn) {
+    if !is_fast() {
         return Ok(None);
     }
     let (id, half) = (rand::random(), rand::random());
@@ -214,7 +207,7 @@ pub(crate) async fn serve(
     let Proposal { id, half, dials } = proposal;
     let permit = shared.pool.permit_arranged();
     // Only the side that has dialed before knows an address that works.
-    if permit.is_none() || !is_possible(conn) || dials == conn.dialer {
+    if permit.is_none() || !is_fast() || dials == conn.dialer {
         mesh.write_header(&None::<KeyHalf>).await?;
         return mesh.flush().await;
     }

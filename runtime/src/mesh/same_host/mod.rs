@@ -18,7 +18,6 @@ pub(super) mod blocks;
 mod fuzzing;
 mod socket;
 
-use std::fs;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::MetadataExt;
@@ -40,6 +39,7 @@ use super::bulk::{self, BlockRequest};
 use super::bulk_io::{Blocks, BulkIo};
 use super::shared::MeshShared;
 use crate::memory;
+use crate::os::proc;
 
 /// The time that the two processes have to connect.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,9 +53,9 @@ pub(crate) type HostMark = [u8; 32];
 
 /// The mark of this process; `None` if the system does not tell enough.
 static OWN_MARK: LazyLock<Option<HostMark>> = LazyLock::new(|| {
-    let boot = crate::os::read_kernel_file("/proc/sys/kernel/random/boot_id")?;
+    let boot = proc::boot_id()?;
     // Abstract names belong to a network namespace, and most containers have one of their own.
-    let network = fs::metadata("/proc/self/ns/net").ok()?;
+    let network = proc::network_namespace()?;
     let mut mark = Sha256::new_with_prefix(boot);
     mark.update(network.dev().to_le_bytes());
     mark.update(network.ino().to_le_bytes());

@@ -1,6 +1,5 @@
 //! Finds the calls on a copied stack, by the tables that compilers write for panics and exceptions.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::ops::Range;
 use std::path::Path;
@@ -10,11 +9,10 @@ use framehop::{ExplicitModuleSectionInfo, Module, Unwinder};
 use object::{Object, ObjectSection, ObjectSegment, ReadCache};
 
 use super::capture::StackCopy;
+use crate::os::proc::{OWN_PROGRAM, mapped_code};
 use crate::profile::FRAMES_MAX;
 
 const PAGE_BYTES: u64 = 4096;
-/// The program's own file, even if another one has taken its place since it was started.
-const PROGRAM: &str = "/proc/self/exe";
 
 /// Walks over stacks of this process. It knows the code that was loaded when it was made.
 pub(super) struct StackWalker {
@@ -24,11 +22,10 @@ pub(super) struct StackWalker {
 
 impl StackWalker {
     pub(super) fn new() -> StackWalker {
-        let maps = fs::read("/proc/self/maps").unwrap_or_default();
-        let program = fs::read_link(PROGRAM).unwrap_or_default();
+        let program = fs::read_link(OWN_PROGRAM).unwrap_or_default();
         let mut unwinder: UnwinderX86_64<Vec<u8>> = UnwinderX86_64::new();
-        for (path, addresses) in mapped_code(&String::from_utf8_lossy(&maps)) {
-            let file = if Path::new(path) == program { PROGRAM } else { path };
+        for (path, addresses) in mapped_code() {
+            let file = if path == program { Path::new(OWN_PROGRAM) } else { &path };
             // Without its tables, calls in a file are found by the base pointer, if the code keeps one.
             if let Some(module) = module(file, addresses) {
                 unwinder.add_module(module);
@@ -64,23 +61,8 @@ impl StackWalker {
     }
 }
 
-/// The files with code in the text of `/proc/self/maps`, and the addresses from the first to the last mapping of each.
-fn mapped_code(maps: &str) -> BTreeMap<&str, Range<u64>> {
-    let mut files: BTreeMap<&str, (Range<u64>, bool)> = BTreeMap::new();
-    for line in maps.lines() {
-        let mut words = line.split_whitespace();
-        let (Some(addresses), Some(access), Some(at)) = (words.next(), words.next(), line.find('/')) else { continue };
-        let Some((start, end)) = addresses.split_once('-') else { continue };
-        let (Ok(start), Ok(end)) = (u64::from_str_radix(start, 16), u64::from_str_radix(end, 16)) else { continue };
-        let (range, has_code) = files.entry(&line[at..]).or_insert((start..end, false));
-        range.end = range.end.max(end);
-        *has_code |= access.contains('x');
-    }
-    files.into_iter().filter_map(|(path, (range, has_code))| has_code.then_some((path, range))).collect()
-}
-
 /// Reads the tables of a file that is mapped at these addresses.
-fn module(path: &str, addresses: Range<u64>) -> Option<Module<Vec<u8>>> {
+fn module(path: &Path, addresses: Range<u64>) -> Option<Module<Vec<u8>>> {
     let content = ReadCache::new(File::open(path).ok()?);
     let file = object::File::parse(&content).ok()?;
     let lowest = file.segments().map(|segment| segment.address()).min()?;
@@ -100,7 +82,7 @@ fn module(path: &str, addresses: Range<u64>) -> Option<Module<Vec<u8>>> {
         eh_frame_hdr: data_of(".eh_frame_hdr"),
         ..ExplicitModuleSectionInfo::default()
     };
-    Some(Module::new(path.to_owned(), addresses, shift, sections))
+    Some(Module::new(path.display().to_string(), addresses, shift, sections))
 }
 
 #[cfg(test)]
@@ -108,18 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mappings_of_a_file_are_taken_together() {
-        let maps = "\
-1000-2000 r--p 00000000 fd:01 12                         /usr/lib/a library.so
-2000-5000 r-xp 00001000 fd:01 12                         /usr/lib/a library.so
-7000-8000 r--p 00000000 fd:01 13                         /srv/data
-9000-a000 r-xp 00000000 00:00 0                          [vdso]
-";
-        assert_eq!(mapped_code(maps), BTreeMap::from([("/usr/lib/a library.so", 0x1000..0x5000)]));
-    }
-
-    #[test]
     fn the_tables_of_this_program_are_found() {
-        assert!(module(PROGRAM, 0x1000_0000..0x2000_0000).is_some());
+        assert!(module(Path::new(OWN_PROGRAM), 0x1000_0000..0x2000_0000).is_some());
     }
 }

@@ -138,7 +138,7 @@ fn a_new_label_is_not_taken_for_as_short_as_others_of_its_function() {
         env.submit((1..=50).map(|index| labelled(index, &[], "load")).collect());
         env.take_to_workers().len()
     };
-    assert_eq!([8, 7].map(sent_at_once), [2, 50]);
+    assert_eq!([10, 7].map(sent_at_once), [2, 50]);
 }
 
 #[test]

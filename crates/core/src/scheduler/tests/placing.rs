@@ -152,7 +152,7 @@ fn an_input_that_is_large_or_that_few_take_is_not_common() {
 fn a_larger_input_is_common_if_enough_tasks_share_its_transfer() {
     assert_eq!(next_after_the_first_of(one_worker(), 20, 5_000_000), "w1 < compute 22#1 (1@1)");
     let mut env = one_worker();
-    env.event(Event::OfProtocol(8));
+    env.event(Event::OfProtocol(7));
     assert_eq!(next_after_the_first_of(env, 20, 5_000_000), "w1 < compute 3#1 (0@1)");
 }
 

@@ -93,9 +93,9 @@ fn more_jobs_than_a_sample_all_get_turns() {
 }
 
 #[test]
-fn a_record_of_protocol_8_runs_in_the_order_of_submission() {
+fn a_record_of_protocol_7_runs_in_the_order_of_submission() {
     let mut env = with_clients(2);
-    env.event(Event::OfProtocol(8));
+    env.event(Event::OfProtocol(7));
     [(0, 0..4), (1, 0..3), (0, 4..6)].into_iter().for_each(|(client, indices)| submit(&mut env, client, indices, 0));
     assert_eq!(run(&mut env, 9, 20_000), [0, 0, 0, 0, 1, 1, 1, 0, 0]);
 }
@@ -143,13 +143,13 @@ fn any_client_cancels_a_job_with_its_backlog() {
 
 #[test]
 fn a_scheduler_at_its_limit_admits_the_tasks_that_a_client_needs_for_its_share() {
-    for (protocol, expected) in [(9, 0..=0), (10, 8..=11)] {
+    for (protocol, expected) in [(7, 0..=0), (10, 8..=11)] {
         let mut env = Env::with(&[1], |config| config.tasks_max = 30);
         env.event(Event::OfProtocol(protocol));
         join(&mut env, 1);
         [0..30, 30..60].into_iter().for_each(|indices| submit(&mut env, 0, indices, 0));
         (0..10).for_each(|batch| submit(&mut env, 1, 4 * batch..4 * batch + 4, 0));
-        assert_eq!(env.scheduler.counts().total(), if protocol == 9 { 30 } else { 34 });
+        assert_eq!(env.scheduler.counts().total(), if protocol == 7 { 30 } else { 34 });
         let of_second: u32 = run(&mut env, 20, 20_000).iter().sum();
         assert!(expected.contains(&of_second), "{of_second} in protocol {protocol}");
         assert_eq!(env.state(30), TaskState::Forgotten);
@@ -158,7 +158,7 @@ fn a_scheduler_at_its_limit_admits_the_tasks_that_a_client_needs_for_its_share()
 
 #[test]
 fn the_cancellation_of_a_job_keeps_those_of_its_clients_other_tasks() {
-    for (protocol, expected) in [(9, TaskState::Processing), (10, TaskState::Erred)] {
+    for (protocol, expected) in [(7, TaskState::Processing), (10, TaskState::Erred)] {
         let mut env = Env::with(&[1], |config| config.tasks_max = 3);
         env.event(Event::OfProtocol(protocol));
         env.client(0, FromClient::OpenJob { name: "second".into(), token: 0 });

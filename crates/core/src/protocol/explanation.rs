@@ -1,0 +1,49 @@
+//! The scheduler's answer to `Explain`. The types extend those of [`explain`](crate::explain), into which they convert.
+
+use serde::{Deserialize, Serialize};
+
+use crate::explain::{Awaited, ObstacleKind, Why};
+use crate::ids::TaskId;
+
+/// A task's state at this moment, and the reason for it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskExplanation {
+    /// The task.
+    pub task: TaskId,
+    /// The name of the task's function; empty if the scheduler does not know it.
+    pub name: String,
+    /// The state and its reason.
+    pub why: StateReason,
+}
+
+/// A task's state and the reason for it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "`Why` describes the fields")]
+pub enum StateReason {
+    /// A state without obstacles.
+    Released(Why),
+    /// As [`Why::Queued`].
+    Queued { queue_len: u32, next: Option<Awaited>, obstacles: Vec<WorkerObstacle>, more: u32 },
+    /// As [`Why::NoWorker`].
+    NoWorker { obstacles: Vec<WorkerObstacle>, more: u32 },
+}
+
+/// A worker that does not get the task now, and the reason.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerObstacle {
+    /// The worker's name.
+    pub worker: String,
+    /// The reason.
+    pub reason: ObstacleReason,
+}
+
+/// The reason why a worker does not get a task now.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ObstacleReason {
+    /// A reason that protocol 10 has too.
+    Released(ObstacleKind),
+    /// The task, or another of its function, has failed on the worker, so this retry waits for other workers first.
+    Avoided,
+    /// Several tasks in a row have failed on the worker, which gets none for a while.
+    Quarantined,
+}
