@@ -1,8 +1,5 @@
-//! The `node` command. The Python wheel has it under the name `starling`, since Node.js has the other one.
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+//! The `node` command.
 
 fn main() -> std::process::ExitCode {
-    starling::main()
+    node::main()
 }

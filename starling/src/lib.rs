@@ -113,10 +113,9 @@ frames.sql("SELECT max(x) FROM points WHERE z > 0").await?.show().await?;
 pub use starling_arrays as array;
 #[cfg(feature = "array")]
 pub use starling_arrays::{Array, ArrayError};
+pub use starling_bag as bag;
+pub use starling_bag::{Bag, BagError, csv_files as csv, stackexchange};
 pub use starling_cli as cli;
-pub use starling_collections::{Bag, BagError, bag, csv, files, stackexchange};
-#[cfg(feature = "frame")]
-pub use starling_collections::{frame, functions};
 /// The released modules of the scheduler's and the worker's inside. Later ones are not exported, so that their types can
 /// grow.
 pub mod core {
@@ -134,6 +133,11 @@ pub use starling_core::scaling::{Autoscaler, Demand, ScalingPlan, ScalingPolicy,
 pub use starling_core::share::{JobShare, Weight, WeightError};
 pub use starling_core::task_stream::{StreamPage, StreamWorker, TaskOutcome, TaskRecord};
 pub use starling_core::wire::{JobSummary, KeptName};
+pub use starling_files as files;
+#[cfg(feature = "frame")]
+pub use starling_frame as frame;
+#[cfg(feature = "frame")]
+pub use starling_frame::functions;
 pub use starling_macros::{actor, task};
 /// Remote actors: their messages, addresses, names and groups.
 pub use starling_remote as remote;
@@ -163,7 +167,7 @@ pub mod prelude {
     pub use ndarray::{NewAxis, s};
     #[cfg(feature = "array")]
     pub use starling_arrays::{All, Array, ArrayError, Block, Blocks};
-    pub use starling_collections::{Bag, BagError};
+    pub use starling_bag::{Bag, BagError};
     pub use starling_macros::task_closure as task;
 
     pub use crate::{Cluster, Future};

@@ -65,7 +65,7 @@ mod view;
 use starling_actors as _;
 // `Array::to_frame` needs the engine of this crate.
 #[cfg(feature = "frame")]
-use starling_collections as _;
+use starling_frame as _;
 
 pub use arrange::PadMode;
 pub use block::{AnyBlock, Block};

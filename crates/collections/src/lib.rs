@@ -1,4 +1,10 @@
-//! Bags, data frames and files under one name. The code is in the crates that this one re-exports.
+//! Re-exports bags, files and data frames, for programs that depend on this crate. No crate of Starling does.
+//!
+//! ```
+//! use starling_collections::{Bag, BagError, bag, csv, files, input, stackexchange};
+//! #[cfg(feature = "frame")]
+//! use starling_collections::{frame, functions, row};
+//! ```
 
 pub use starling_bag as bag;
 pub use starling_bag::{Bag, BagError, csv_files as csv, stackexchange};

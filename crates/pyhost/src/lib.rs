@@ -6,10 +6,6 @@
 
 mod address;
 mod ahead;
-// `build.rs` compiles this. It is named here for rustfmt.
-#[cfg(false)]
-#[path = "../allocator/lib.rs"]
-mod allocator;
 pub mod companion;
 mod ending;
 mod error;

@@ -19,8 +19,6 @@ use starling_runtime::value::shared::{self, Segment, SegmentPool, SharedWriter};
 
 use crate::frame::Kind;
 
-/// The shared library of `allocator/`. It is empty if it could not be built for this system.
-const ALLOCATOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/allocator.so"));
 /// The largest segment. It gets all pages at once, which the memory guard cannot interrupt.
 const SEGMENT_BYTES_MAX: u64 = 512 * 1024 * 1024;
 /// The largest number of loans to a process and its forked children.
@@ -40,7 +38,7 @@ impl Loans {
         nbytes_max: u64,
     ) -> io::Result<[(Kind, OwnedFd); 2]> {
         let mut library = SharedWriter::create()?;
-        library.write_all(ALLOCATOR)?;
+        library.write_all(starling_allocator::SHARED_LIBRARY)?;
         let (own, its) = UnixStream::pair()?;
         let loans = Arc::clone(self);
         // After an error the socket is closed, and the process uses memory of its own.

@@ -1,5 +1,9 @@
-//! Tools for the tests of all crates: recorded skips and reserved ports. It has no dependencies.
+//! Tools for the tests of all crates: recorded skips, reserved ports, fuzzing of decoders, and the layouts of messages.
+//!
+//! It depends on no other crate of Starling, so that the tests of each one can use it.
 
+pub mod fuzzing;
+pub mod layouts;
 mod ports;
 mod skips;
 

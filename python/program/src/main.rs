@@ -1,8 +1,8 @@
 //! The program of the Python package: `node` under the name `starling`, since Node.js has the other one.
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+//!
+//! It cannot be a second binary of `node` behind a feature, because maturin drops the features of `pyproject.toml` when
+//! a user passes `--features`.
 
 fn main() -> std::process::ExitCode {
-    starling::main()
+    node::main()
 }

@@ -4,7 +4,7 @@ use core::ffi::c_int;
 use core::mem::ManuallyDrop;
 use core::ptr::null_mut;
 
-pub const HUGE_PAGE_BYTES: usize = 2 * 1024 * 1024;
+pub(crate) const HUGE_PAGE_BYTES: usize = 2 * 1024 * 1024;
 
 const PROT_NONE: c_int = 0;
 const PROT_READ_WRITE: c_int = 3;
@@ -20,8 +20,8 @@ const MSG_CMSG_CLOEXEC: c_int = 0x4000_0000;
 const EINTR: c_int = 4;
 
 unsafe extern "C" {
-    pub safe fn abort() -> !;
-    pub safe fn sched_yield() -> c_int;
+    pub(crate) safe fn abort() -> !;
+    pub(crate) safe fn sched_yield() -> c_int;
     fn __errno_location() -> *mut c_int;
     fn close(descriptor: c_int) -> c_int;
     fn mmap(start: *mut u8, nbytes: usize, access: c_int, flags: c_int, descriptor: c_int, offset: i64) -> *mut u8;
@@ -61,10 +61,10 @@ struct Rights {
 }
 
 /// An open file.
-pub struct Descriptor(c_int);
+pub(crate) struct Descriptor(c_int);
 
 impl Descriptor {
-    pub fn into_raw(self) -> c_int {
+    pub(crate) fn into_raw(self) -> c_int {
         ManuallyDrop::new(self).0
     }
 }
@@ -76,8 +76,8 @@ impl Drop for Descriptor {
     }
 }
 
-/// Asks the node for a segment, and waits for the answer. `src/loans.rs` is the other side.
-pub fn request_segment(socket: c_int, nbytes: usize) -> Option<Descriptor> {
+/// Asks the node for a segment, and waits for the answer. `crates/pyhost/src/loans.rs` is the other side.
+pub(crate) fn request_segment(socket: c_int, nbytes: usize) -> Option<Descriptor> {
     let (request, mut answer) = (nbytes.to_le_bytes(), 0);
     let mut vector = IoVector { start: &raw mut answer, nbytes: 1 };
     let mut rights = Rights { nbytes: 0, level: 0, kind: 0, descriptor: -1 };
@@ -107,15 +107,15 @@ fn retry_interrupted(mut call: impl FnMut() -> isize) -> isize {
 }
 
 /// A writable mapping of a file, aligned so that huge pages are mapped whole.
-pub struct Mapping {
-    pub start: *mut u8,
-    pub nbytes: usize,
+pub(crate) struct Mapping {
+    pub(crate) start: *mut u8,
+    pub(crate) nbytes: usize,
     /// The beginning of the addresses around it, which are longer by a huge page.
     reserved: *mut u8,
 }
 
 impl Mapping {
-    pub fn shared(file: &Descriptor, nbytes: usize) -> Option<Mapping> {
+    pub(crate) fn shared(file: &Descriptor, nbytes: usize) -> Option<Mapping> {
         // SAFETY: the file replaces only addresses that were reserved for it.
         unsafe {
             let reserved = mmap(null_mut(), nbytes + HUGE_PAGE_BYTES, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
@@ -130,7 +130,7 @@ impl Mapping {
     }
 
     /// Makes the mapping of this file copy-on-write. False if it is as before.
-    pub fn make_private(&mut self, file: &Descriptor) -> bool {
+    pub(crate) fn make_private(&mut self, file: &Descriptor) -> bool {
         // SAFETY: the new mapping has the same bytes, and replaces the old one in one step. It is made elsewhere first,
         // since a refused `MAP_FIXED` may leave nothing there.
         unsafe {

@@ -1,4 +1,4 @@
-//! The arrays of this process that lie in segments.
+//! The arrays of this process that are in segments.
 
 use core::cell::UnsafeCell;
 use core::ffi::c_int;
@@ -6,17 +6,17 @@ use core::sync::atomic::{AtomicBool, Ordering};
 
 use crate::sys::{self, Descriptor, HUGE_PAGE_BYTES, Mapping};
 
-/// The size below which an array is passed on without a look at the expected sizes.
-const ARRAY_BYTES_MIN: usize = 256 * 1024;
+/// The size below which an array goes to the default allocator without taking the lock.
+pub(crate) const ARRAY_BYTES_MIN: usize = 256 * 1024;
 /// The largest number of arrays in segments, each with an open file. Further ones go to the default allocator.
-const ARRAYS_MAX: usize = 32;
+pub(crate) const ARRAYS_MAX: usize = 32;
 /// The number of sizes that are remembered.
-const SIZES_MAX: usize = 8;
+pub(crate) const SIZES_MAX: usize = 8;
 /// The most bytes of freed arrays that stay mapped for the next ones.
-const FREED_BYTES_MAX: usize = 32 * 1024 * 1024;
+pub(crate) const FREED_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-pub struct Arrays {
-    pub socket: Option<c_int>,
+pub(crate) struct Arrays {
+    pub(crate) socket: Option<c_int>,
     /// The sizes of the last results, beginning with the latest.
     sizes: [usize; SIZES_MAX],
     entries: [Option<Array>; ARRAYS_MAX],
@@ -44,8 +44,8 @@ static STATE: Locked = Locked {
     arrays: UnsafeCell::new(Arrays { socket: None, sizes: [0; _], entries: [const { None }; _], forks: 0 }),
 };
 
-/// Runs `work` under a spin lock. Nearly all callers have the GIL, so they rarely meet.
-pub fn with_arrays<T>(work: impl FnOnce(&mut Arrays) -> T) -> T {
+/// Runs `work` under a spin lock. Nearly all callers have the GIL, so it is rarely contended.
+pub(crate) fn with_arrays<T>(work: impl FnOnce(&mut Arrays) -> T) -> T {
     while STATE.is_locked.swap(true, Ordering::Acquire) {
         sys::sched_yield();
     }
@@ -59,22 +59,22 @@ pub fn with_arrays<T>(work: impl FnOnce(&mut Arrays) -> T) -> T {
 
 /// # Safety
 /// No other thread that still exists has the lock.
-pub unsafe fn unlock() {
+pub(crate) unsafe fn unlock() {
     STATE.is_locked.store(false, Ordering::Release);
 }
 
 /// A new array in a segment, if results have this size and there is one.
-pub fn allocate(nbytes: usize) -> Option<*mut u8> {
+pub(crate) fn allocate(nbytes: usize) -> Option<*mut u8> {
     (nbytes >= ARRAY_BYTES_MIN).then(|| with_arrays(|arrays| arrays.allocate(nbytes)))?
 }
 
 /// The bytes of an array, if it is one of these.
-pub fn size_of(start: *mut u8) -> Option<usize> {
+pub(crate) fn size_of(start: *mut u8) -> Option<usize> {
     is_aligned(start).then(|| with_arrays(|arrays| Some(arrays.entry(start)?.as_ref()?.mapping.nbytes)))?
 }
 
 /// Frees an array. False if it is not one of these.
-pub fn free(start: *mut u8) -> bool {
+pub(crate) fn free(start: *mut u8) -> bool {
     is_aligned(start) && with_arrays(|arrays| arrays.free(start))
 }
 
@@ -83,7 +83,7 @@ fn is_aligned(start: *mut u8) -> bool {
 }
 
 impl Arrays {
-    pub fn expect(&mut self, nbytes: usize) {
+    pub(crate) fn expect(&mut self, nbytes: usize) {
         let mut moved = nbytes;
         for size in &mut self.sizes {
             moved = core::mem::replace(size, moved);
@@ -93,7 +93,7 @@ impl Arrays {
         }
     }
 
-    pub fn borrow(&mut self, nbytes: usize) -> Option<Descriptor> {
+    pub(crate) fn borrow(&mut self, nbytes: usize) -> Option<Descriptor> {
         self.release();
         sys::request_segment(self.socket?, nbytes)
     }
@@ -123,17 +123,17 @@ impl Arrays {
         true
     }
 
-    pub fn detach(&mut self, start: *mut u8, nbytes: usize) -> Option<Descriptor> {
+    pub(crate) fn detach(&mut self, start: *mut u8, nbytes: usize) -> Option<Descriptor> {
         self.entry(start)?.as_mut().filter(|array| array.mapping.nbytes == nbytes)?.detach()
     }
 
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         for entry in &mut self.entries {
             entry.take_if(|array| array.is_freed);
         }
     }
 
-    pub fn begin_fork(&mut self) {
+    pub(crate) fn begin_fork(&mut self) {
         self.forks += 1;
         self.release();
         for array in self.entries.iter_mut().flatten() {
@@ -144,7 +144,7 @@ impl Arrays {
         }
     }
 
-    pub fn end_fork(&mut self) {
+    pub(crate) fn end_fork(&mut self) {
         self.forks = self.forks.saturating_sub(1);
     }
 

@@ -1,36 +1,28 @@
-//! NumPy's allocator in the process of a task. It puts arrays that may become results into segments of shared memory,
-//! which it borrows from the node. All others go to NumPy's default allocator.
-//!
-//! NumPy calls an allocator for every array, also without the GIL or while an exception is raised, so Python cannot be
-//! one. This library needs no interpreter's headers, and only the C library that the process has.
-//! `python/starling/_worker/shared_arrays.py` loads it.
-
-#![no_std]
-
-mod arrays;
-mod sys;
+//! The C interface: the four functions that NumPy calls, and those with which the Python worker controls them.
 
 use core::ffi::{c_int, c_void};
 use core::ptr::null_mut;
 
-use arrays::with_arrays;
+use crate::arrays::{self, with_arrays};
+use crate::sys;
 
-/// NumPy's `PyDataMemAllocator`. The context of ours is the default one.
+/// NumPy's `PyDataMemAllocator`. The context of this crate's allocator is a pointer to NumPy's default one.
 #[repr(C)]
 pub struct Allocator {
-    context: *mut c_void,
-    malloc: unsafe extern "C" fn(*mut c_void, usize) -> *mut u8,
-    calloc: unsafe extern "C" fn(*mut c_void, usize, usize) -> *mut u8,
-    realloc: unsafe extern "C" fn(*mut c_void, *mut u8, usize) -> *mut u8,
-    free: unsafe extern "C" fn(*mut c_void, *mut u8, usize),
+    pub(crate) context: *mut c_void,
+    pub(crate) malloc: unsafe extern "C" fn(*mut c_void, usize) -> *mut u8,
+    pub(crate) calloc: unsafe extern "C" fn(*mut c_void, usize, usize) -> *mut u8,
+    pub(crate) realloc: unsafe extern "C" fn(*mut c_void, *mut u8, usize) -> *mut u8,
+    pub(crate) free: unsafe extern "C" fn(*mut c_void, *mut u8, usize),
 }
 
 /// Allocates an array.
 ///
 /// # Safety
-/// Here and below, the arguments are those that NumPy gives an allocator.
-#[unsafe(no_mangle)]
+/// `default` must be a valid allocator, whose functions the calling thread may call.
+#[cfg_attr(is_shared_library, unsafe(no_mangle))]
 pub unsafe extern "C" fn starling_malloc(default: &Allocator, nbytes: usize) -> *mut u8 {
+    // SAFETY: `default` is valid, and gets its own context.
     arrays::allocate(nbytes).unwrap_or_else(|| unsafe { (default.malloc)(default.context, nbytes) })
 }
 
@@ -38,25 +30,29 @@ pub unsafe extern "C" fn starling_malloc(default: &Allocator, nbytes: usize) -> 
 ///
 /// # Safety
 /// See [`starling_malloc`].
-#[unsafe(no_mangle)]
+#[cfg_attr(is_shared_library, unsafe(no_mangle))]
 pub unsafe extern "C" fn starling_calloc(default: &Allocator, count: usize, item_bytes: usize) -> *mut u8 {
     let nbytes = count.saturating_mul(item_bytes);
+    // SAFETY: the array has `nbytes` writable bytes, and nobody else has it yet.
     let zeroed = arrays::allocate(nbytes).inspect(|array| unsafe { array.write_bytes(0, nbytes) });
+    // SAFETY: `default` is valid, and gets its own context.
     zeroed.unwrap_or_else(|| unsafe { (default.calloc)(default.context, count, item_bytes) })
 }
 
-/// Resizes an array, which thereby leaves its segment.
+/// Resizes an array, and moves it out of its segment. If the result is null, the array is unchanged.
 ///
 /// # Safety
-/// See [`starling_malloc`].
-#[unsafe(no_mangle)]
+/// As for [`starling_free`].
+#[cfg_attr(is_shared_library, unsafe(no_mangle))]
 pub unsafe extern "C" fn starling_realloc(default: &Allocator, array: *mut u8, nbytes: usize) -> *mut u8 {
     let Some(present) = arrays::size_of(array) else {
+        // SAFETY: an array that is not in a segment is null or comes from `default`.
         return unsafe { (default.realloc)(default.context, array, nbytes) };
     };
-    // The default `malloc` would need the GIL.
+    // SAFETY: `realloc` accepts null. NumPy's `malloc` would need the GIL, which the caller may not hold.
     let moved = unsafe { (default.realloc)(default.context, null_mut(), nbytes) };
     if !moved.is_null() {
+        // SAFETY: these are separate allocations of `present` and `nbytes` bytes.
         unsafe { moved.copy_from_nonoverlapping(array, present.min(nbytes)) };
         arrays::free(array);
     }
@@ -66,52 +62,53 @@ pub unsafe extern "C" fn starling_realloc(default: &Allocator, array: *mut u8, n
 /// Frees an array.
 ///
 /// # Safety
-/// See [`starling_malloc`].
-#[unsafe(no_mangle)]
+/// As for [`starling_malloc`]. `array` must be null, or a live allocation of these functions with the same `default`.
+#[cfg_attr(is_shared_library, unsafe(no_mangle))]
 pub unsafe extern "C" fn starling_free(default: &Allocator, array: *mut u8, nbytes: usize) {
     if !arrays::free(array) {
+        // SAFETY: an array that is not in a segment is null or comes from `default`.
         unsafe { (default.free)(default.context, array, nbytes) }
     }
 }
 
 /// Borrows segments over this socket from now on.
-#[unsafe(no_mangle)]
+#[cfg_attr(is_shared_library, unsafe(no_mangle))]
 pub extern "C" fn starling_connect(socket: c_int) {
     with_arrays(|arrays| arrays.socket = Some(socket));
 }
 
 /// The descriptor of a segment for the caller to fill, or -1.
-#[unsafe(no_mangle)]
+#[cfg_attr(is_shared_library, unsafe(no_mangle))]
 pub extern "C" fn starling_borrow(nbytes: usize) -> c_int {
     with_arrays(|arrays| arrays.borrow(nbytes)).map_or(-1, sys::Descriptor::into_raw)
 }
 
 /// Puts arrays of this size into segments from now on.
-#[unsafe(no_mangle)]
+#[cfg_attr(is_shared_library, unsafe(no_mangle))]
 pub extern "C" fn starling_expect(nbytes: usize) {
     with_arrays(|arrays| arrays.expect(nbytes));
 }
 
 /// The descriptor of the segment that is exactly this array, or -1. Writes to the array no longer reach the segment.
-#[unsafe(no_mangle)]
+#[cfg_attr(is_shared_library, unsafe(no_mangle))]
 pub extern "C" fn starling_detach(array: *mut u8, nbytes: usize) -> c_int {
     with_arrays(|arrays| arrays.detach(array, nbytes)).map_or(-1, sys::Descriptor::into_raw)
 }
 
 /// Gives the segments of freed arrays back.
-#[unsafe(no_mangle)]
+#[cfg_attr(is_shared_library, unsafe(no_mangle))]
 pub extern "C" fn starling_release() {
     with_arrays(arrays::Arrays::release);
 }
 
 /// Detaches all arrays, so that parent and child each have their own.
-#[unsafe(no_mangle)]
+#[cfg_attr(is_shared_library, unsafe(no_mangle))]
 pub extern "C" fn starling_before_fork() {
     with_arrays(arrays::Arrays::begin_fork);
 }
 
 /// Lets the parent use segments again.
-#[unsafe(no_mangle)]
+#[cfg_attr(is_shared_library, unsafe(no_mangle))]
 pub extern "C" fn starling_after_fork_in_parent() {
     with_arrays(arrays::Arrays::end_fork);
 }
@@ -120,13 +117,9 @@ pub extern "C" fn starling_after_fork_in_parent() {
 ///
 /// # Safety
 /// The process has only this thread.
-#[unsafe(no_mangle)]
+#[cfg_attr(is_shared_library, unsafe(no_mangle))]
 pub unsafe extern "C" fn starling_after_fork_in_child() {
+    // SAFETY: a thread that held the lock during the fork does not exist in the child.
     unsafe { arrays::unlock() };
     with_arrays(|arrays| arrays.socket = None);
-}
-
-#[panic_handler]
-fn panic(_: &core::panic::PanicInfo<'_>) -> ! {
-    sys::abort()
 }

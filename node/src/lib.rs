@@ -1,0 +1,7 @@
+//! The full program: `starling::main` with this crate's features and mimalloc. The `node` command and the Python
+//! package's `starling` command both call it.
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+pub use starling::main;
