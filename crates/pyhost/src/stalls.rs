@@ -1,4 +1,4 @@
-//! Finds out why a client's tasks cannot start. `python/starling/_client/stalls.py` asks, and warns.
+//! Finds out why a client's tasks cannot start. `python/starling/_diagnostics/stalls.py` asks, and warns.
 
 use std::collections::BTreeSet;
 

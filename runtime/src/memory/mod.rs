@@ -213,10 +213,6 @@ fn resident_in(status: &ProcessStatus, mapped: u64) -> Option<u64> {
     own.map(|(anonymous, shared)| anonymous + shared.max(mapped)).or_else(|| status.resident_bytes())
 }
 
-pub(crate) fn soft_limit(limits: &str, name: &str) -> Option<u64> {
-    limits.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
-}
-
 /// The memory of this machine in bytes; 0 if it is not known.
 pub fn of_machine() -> u64 {
     limits::machine_bytes(std::path::Path::new("/")).unwrap_or(0)

@@ -25,7 +25,6 @@ pub mod sockets;
 pub(crate) mod usage;
 
 use std::fs;
-use std::path::Path;
 use std::sync::LazyLock;
 
 use self::proc::ProcFs;
@@ -35,11 +34,6 @@ pub fn is_portable() -> bool {
     static IS_REQUESTED: LazyLock<bool> =
         LazyLock::new(|| std::env::var_os("STARLING_PORTABLE").is_some_and(|value| !value.is_empty() && value != "0"));
     !cfg!(target_os = "linux") || *IS_REQUESTED
-}
-
-/// The text of a file in `/proc` or `/sys`. The portable forms have none.
-pub fn read_kernel_file(path: impl AsRef<Path>) -> Option<String> {
-    if is_portable() { None } else { fs::read_to_string(path).ok() }
 }
 
 /// The name of this machine, which may be empty.

@@ -293,19 +293,7 @@ impl Drop for SpillFile {
 /// True if the system says that files here are in memory.
 fn is_in_memory(directory: &Path) -> bool {
     let Ok(directory) = directory.canonicalize() else { return false };
-    crate::os::read_kernel_file("/proc/self/mounts").is_some_and(|mounts| is_in_memory_by(&mounts, &directory))
-}
-
-/// Looks a directory up in `mounts`, which has a line for each mount: device, directory, type, options.
-fn is_in_memory_by(mounts: &str, directory: &Path) -> bool {
-    let fields = mounts.lines().filter_map(|line| {
-        let mut fields = line.split(' ').skip(1);
-        Some((fields.next()?.replace("\\040", " "), fields.next()?))
-    });
-    // The deepest mount on the way to the directory counts, and the last of several in one place.
-    let above = fields.filter(|(mounted, _)| directory.starts_with(mounted));
-    let nearest = above.max_by_key(|(mounted, _)| mounted.len());
-    nearest.is_some_and(|(_, kind)| kind == "tmpfs" || kind == "ramfs")
+    matches!(crate::os::proc::ProcFs::system().file_system_of(&directory).as_deref(), Some("tmpfs" | "ramfs"))
 }
 
 /// Removes directories like `own` beside it that ended nodes of the same user have left. The system drops a lock with
@@ -601,19 +589,5 @@ impl Block {
             at += chunk.len() as u64;
         }
         if crc.finalize() == sum { Ok(piece.into()) } else { Err(SpillReadError::Damaged) }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_nearest_mount_says_whether_files_are_in_memory() {
-        let mounts = "/dev/vda / ext4 rw 0 0\ntmpfs /tmp tmpfs rw 0 0\n/dev/vdb /tmp/big\\040disk xfs rw 0 0\n\
-                      tmpfs /run tmpfs rw 0 0\n/dev/vdc /run ext4 rw 0 0\n";
-        let is = |path: &str| is_in_memory_by(mounts, Path::new(path));
-        assert!(is("/tmp/x") && is("/tmp") && is("/tmp/big"));
-        assert!(!is("/tmpx") && !is("/home") && !is("/tmp/big disk/x") && !is("/run/x"));
     }
 }

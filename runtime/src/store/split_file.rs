@@ -6,15 +6,14 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::memory::soft_limit;
-use crate::os;
+use crate::os::proc::ProcFs;
 
 /// The smallest extent in bytes. Under a lower limit, large values cannot be spilled.
 const EXTENT_BYTES_MIN: u64 = 64 * 1024;
 
 /// The largest size of a file that this process may write, in bytes.
 pub(super) fn extent_bytes() -> u64 {
-    let limit = os::read_kernel_file("/proc/self/limits").and_then(|limits| soft_limit(&limits, "Max file size"));
+    let limit = ProcFs::system().soft_limits().file_bytes;
     limit.map_or(u64::MAX, |limit| limit.max(EXTENT_BYTES_MIN))
 }
 

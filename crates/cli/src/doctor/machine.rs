@@ -1,7 +1,6 @@
 //! The facts about a machine that matter to a node on it, and the verdicts on them.
 
 use std::path::PathBuf;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
@@ -90,7 +89,7 @@ impl Machine {
 
 /// The time in microseconds since 1970.
 pub(super) fn unix_us() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64)
+    starling_runtime::unix_time::now_us()
 }
 
 #[cfg(test)]

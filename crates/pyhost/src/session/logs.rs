@@ -13,7 +13,7 @@ use super::workers::ask;
 use crate::events::{self, LogLine};
 use crate::requests::{Answer, Request};
 
-/// A request for a topic. Python's `_client/events.py` makes them.
+/// A request for a topic. Python's `_diagnostics/events.py` makes them.
 #[derive(Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(super) enum TopicRequest {

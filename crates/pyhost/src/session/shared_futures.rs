@@ -24,7 +24,7 @@ const REFERENCED: &str = "starling.shares";
 /// The shortest pause between two searches for shares that nobody needs.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A request about the share of this name. Python's `_client/shared_futures.py` makes them.
+/// A request about the share of this name. Python's `_shared_values.py` makes them.
 #[derive(Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(super) enum ShareRequest {

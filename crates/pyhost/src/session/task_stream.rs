@@ -1,4 +1,4 @@
-//! The task stream for a Python client. Python's `_client/task_stream.py` is the other side.
+//! The task stream for a Python client. Python's `_diagnostics/task_stream.py` is the other side.
 
 use std::collections::{HashMap, VecDeque};
 

@@ -18,8 +18,8 @@ use memmap2::Mmap;
 use parking_lot::{Mutex, MutexGuard};
 
 pub use self::pool::{Segment, SegmentPool};
-use crate::memory::soft_limit;
-use crate::os::{self, shared_file};
+use crate::os::proc::ProcFs;
+use crate::os::shared_file;
 
 /// The boundary in bytes at which buffers begin. Arrow wants its columns there.
 pub(crate) const ALIGNMENT: u64 = 64;
@@ -27,17 +27,12 @@ pub(crate) const ALIGNMENT: u64 = 64;
 /// The largest number of memories that are mapped at a time, since each needs an open file. Beyond it, bytes are
 /// copied.
 static MAPPED_MAX: LazyLock<usize> = LazyLock::new(|| {
-    let limits = os::read_kernel_file("/proc/self/limits").unwrap_or_default();
-    open_files_max(&limits).map_or(MAPPED_LIMIT, |files| MAPPED_LIMIT.min(files / 4))
+    let open_files = ProcFs::system().soft_limits().open_files;
+    open_files.map_or(MAPPED_LIMIT, |files| MAPPED_LIMIT.min(files as usize / 4))
 });
 
 /// The largest number of mapped memories whatever the limit of open files. Systems allow 65,530 mappings by default.
 const MAPPED_LIMIT: usize = 16 * 1024;
-
-/// The largest number of open files by the text of `/proc/self/limits`. `None` without a limit.
-fn open_files_max(limits: &str) -> Option<usize> {
-    soft_limit(limits, "Max open files")?.try_into().ok()
-}
 
 /// All and only the memories that are mapped here, by their first address.
 static MAPPED: Mutex<BTreeMap<usize, MappedMemory>> = Mutex::new(BTreeMap::new());
@@ -320,12 +315,6 @@ mod tests {
         let file = Arc::downgrade(&place.file);
         drop((place, bytes));
         assert!(file.upgrade().is_none());
-    }
-
-    #[test]
-    fn the_limit_of_open_files_is_the_soft_one() {
-        let limits = "Max processes  unlimited  unlimited  processes\nMax open files  1024  524288  files\n";
-        assert_eq!(open_files_max(limits), Some(1024));
     }
 
     #[test]
