@@ -103,4 +103,17 @@ def _examine_engine() -> Finding:
         return Finding("note", "engine", f"off for data frames, since {reason}")
     if key := next(filter(patching.find_problem, ("get_scheduler", "optimize")), None):
         return Finding("note", "engine", f"off for `compute`, since {patching.find_problem(key)}")
+    if changed := ", ".join(_find_changed_expressions()):
+        advice = "install the newest Starling, Dask and pandas"
+        text = f"on for data frames, except for steps that rely on what differs in these releases ({changed}): {advice}"
+        return Finding("note", "engine", text)
     return Finding("ok", "engine", "on for data frames")
+
+
+def _find_changed_expressions() -> list[str]:
+    from starling._dask_compat.expressions_known import SIGNATURES
+    from starling._frames import self_checks
+    from starling._frames.probes import PROBES
+
+    with self_checks.assuming_wrappers():
+        return list(filter(self_checks.find_change, sorted({*SIGNATURES, *PROBES})))

@@ -50,12 +50,13 @@ class TaskError(StarlingError):
 
 
 class VersionMismatch(StarlingError):
-    """The client and a worker run different versions of Python, `Client.get_versions` has found other packages, or Dask
-    is too old."""
+    """The client and a worker run different versions of Python, `Client.get_versions` has found other packages, or the
+    installed Dask or xarray lacks something that the operation needs."""
 
 
 class VersionMismatchWarning(Warning):
-    """A worker has other versions than the client, with which tasks may fail or give other results."""
+    """A worker has other versions than the client, with which tasks may fail or give other results. Or the installed
+    Dask or xarray lacks something that Starling needs."""
 
 
 class StallWarning(RuntimeWarning):

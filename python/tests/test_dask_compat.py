@@ -184,7 +184,7 @@ def test_each_missing_target_warns_once_and_doctor_names_it(tmp_path: Path) -> N
     script = """
         import sys, dask.array, dask.bag, dask.dataframe, xarray
         from starling import _doctor
-        for owner, name in [patching._locate(PATCHES[key].target) for key in sys.argv[1:]]:
+        for owner, name in {patching._locate(PATCHES[key].target) for key in sys.argv[1:]}:
             for holder in owner.__mro__ if isinstance(owner, type) else [owner]:
                 if name in vars(holder):
                     delattr(holder, name)
@@ -193,9 +193,9 @@ def test_each_missing_target_warns_once_and_doctor_names_it(tmp_path: Path) -> N
         print(*(f"{it.verdict}: {it.text}" for it in _doctor.examine() if it.verdict != "ok"), sep="\\n")
     """
     lines = run(script, tmp_path, *keys)
-    for key in keys:
-        about = [line for line in lines if f" {PATCHES[key].name}, which Starling patches, so " in line]
-        assert outcomes(about) == ["warning", "WRONG" if PATCHES[key].is_essential else "note"], key
+    for patch in map(PATCHES.__getitem__, keys):
+        about = [line for line in lines if f" {patch.name}, which Starling patches, so {patch.if_missing}:" in line]
+        assert outcomes(about) == ["warning", "WRONG" if patch.is_essential else "note"], patch
 
 
 def test_frames_are_computed_without_the_patches_for_the_engine(tmp_path: Path) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import operator
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -101,6 +103,25 @@ def test_another_scheduler_persists_in_this_process(scheduler: str) -> None:
 def test_persist_traverses_containers_and_keeps_other_values() -> None:
     nested, number = persist({"kept": array()}, 5)
     assert (len(futures_of(nested["kept"])), number, persist(5)) == (array().npartitions, 5, (5,))
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        lambda future: dask.delayed(operator.add)(future, 1),
+        lambda future: dask.delayed(sum)([future, 1]),
+        lambda future: dask.delayed(sum)([future, dask.delayed(1)]),
+        lambda future: da.ones(1, int).map_blocks(operator.add, future, dtype=int).sum(),
+        lambda future: da.from_delayed(future, (), int) + 1,
+        lambda future: db.from_sequence([1]).map(operator.add, dask.delayed(future)).sum(),
+        lambda future: db.from_sequence([1]).map(operator.add, future).sum(),
+        lambda future: dd.from_pandas(pd.Series([1])).map_partitions(operator.add, future, meta=(None, int)).sum(),
+    ],
+)
+def test_a_collection_keeps_the_futures_among_its_arguments(client: Client, program: Callable[[Any], Any]) -> None:
+    lazy = program(client.submit(np.int64, 2, pure=False))
+    gc.collect()
+    assert lazy.compute() == 3
 
 
 @pytest.mark.parametrize("way", WAYS)

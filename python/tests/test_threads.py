@@ -324,7 +324,7 @@ def state():
     names = sys.modules["__main__"], "__mp_main__" in sys.modules, "distributed" in sys.modules
     logs = list(logging.getLogger("distributed.worker").handlers)
     files = sorted(os.listdir("/proc/self/fd")), open("/proc/self/oom_score_adj").read()
-    allocator = numpy._core.multiarray.get_handler_name()
+    allocator = (numpy._core if hasattr(numpy, "_core") else numpy.core).multiarray.get_handler_name()
     handlers.append(threading.Thread.start)
     return handlers, streams, names, logs, files, allocator, dict(os.environ), list(sys.path), list(sys.argv)
 

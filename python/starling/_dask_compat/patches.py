@@ -68,6 +68,21 @@ PATCHES: Final[dict[str, Patch]] = {
         "client",
         since=(2025, 3),
     ),
+    "async_choice": Patch(
+        "dask.base:get_scheduler",
+        "lets coroutines in `client.sync` compute collections",
+        "`compute` fails inside of `client.sync`, as in the searches of dask-ml",
+        "",
+        before=(2025, 3),
+    ),
+    "delayed_futures": Patch(
+        "dask.delayed:unpack_collections",
+        "has a delayed call keep the futures among its arguments",
+        "a delayed call fails unless the program keeps the futures among its arguments",
+        "expr",
+        since=(2025, 4),
+        before=(2025, 5),
+    ),
     "persist": Patch(
         "dask.base:persist",
         "keeps persisted data on the cluster",

@@ -2,24 +2,20 @@
 
 from __future__ import annotations
 
-import functools
 import json
 import os
 import sys
 import threading
 import types
 import warnings
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
 from starling._client import addresses
-from starling._client.base import ClientBase
-from starling._dask_compat import import_hooks, patching, releases
+from starling._dask_compat import import_hooks, releases
 from starling._dask_compat.private_members import INHERITED_CONFIG_VARIABLE
-from starling._dask_hooks import file_locks, native_hooks, p2p
+from starling._dask_hooks import entry_points, file_locks, native_hooks, p2p
 from starling._dask_hooks.scheduler import _Scheduler as _Scheduler
-from starling._dask_hooks.scheduler import client_of
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -58,15 +54,8 @@ def want(scheduler: Client | _Scheduler | None, has_clients: bool) -> None:
     p2p.replace(has_clients)
     native_hooks.enable(has_clients)
     if has_clients:
-        _install()
+        entry_points.install()
         file_locks.install()
-
-
-@functools.cache
-def _install() -> None:
-    patching.modify("named_schedulers", lambda schedulers: schedulers.setdefault("starling", _Scheduler()))
-    patching.attach("async_check", _allow_on_loop)
-    patching.attach("persist", _persist_on_cluster)
 
 
 def for_tasks() -> dict[str, str]:
@@ -114,25 +103,6 @@ def _make(_: types.ModuleType) -> None:
             if made != value and (name != _THRESHOLD or before == _THRESHOLD_OF_DASK):
                 dask.config.set({name: value})
                 _made[name] = value, before
-
-
-def _allow_on_loop(own: Callable[..., Any], client: Any, *args: Any, **kwargs: Any) -> Any:
-    """Dask refuses to compute inside of `client.sync`, where its own client would deadlock. dask-ml's searches do so
-    all the same, and this client does not need its loop."""
-    is_on_loop = isinstance(client, ClientBase) and client.asynchronous and not client._is_async
-    return _Scheduler(client) if is_on_loop else own(client, *args, **kwargs)
-
-
-def _persist_on_cluster(
-    persist: Callable[..., Any], /, *args: Any, traverse: bool = True, scheduler: Any = None, **options: Any
-) -> Any:
-    """Before 2026.1, Dask lets only a client of `distributed` persist, and fetches the results from any other."""
-    from dask.base import get_scheduler, unpack_collections
-
-    if (client := client_of(get_scheduler(scheduler=scheduler))) is None:
-        return persist(*args, traverse=traverse, scheduler=scheduler, **options)
-    collections, repack = unpack_collections(*args, traverse=traverse)
-    return repack(client.persist(collections, **options)) if collections else args
 
 
 TASKS_SCHEDULER: Final = _Scheduler()
