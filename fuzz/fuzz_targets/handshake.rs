@@ -2,7 +2,6 @@
 
 #![no_main]
 
-use starling_fuzzing::target;
 use starling_runtime as _;
 
-libfuzzer_sys::fuzz_target!(init: target::init("handshake"), |input| target::run(input));
+starling_testing::fuzz_target!("handshake");

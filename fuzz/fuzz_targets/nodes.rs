@@ -3,10 +3,9 @@
 #![no_main]
 
 use starling_actors as _;
-use starling_fuzzing::target;
 use starling_link as _;
 use starling_observe as _;
 use starling_quorum as _;
 use starling_remote as _;
 
-libfuzzer_sys::fuzz_target!(init: target::init("nodes"), |input| target::run(input));
+starling_testing::fuzz_target!("nodes");

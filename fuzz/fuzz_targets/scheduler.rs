@@ -3,6 +3,5 @@
 #![no_main]
 
 use starling_core as _;
-use starling_fuzzing::target;
 
-libfuzzer_sys::fuzz_target!(init: target::init("scheduler"), |input| target::run(input));
+starling_testing::fuzz_target!("scheduler");

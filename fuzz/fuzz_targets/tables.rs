@@ -5,7 +5,6 @@
 
 use starling_frame as _;
 use starling_frame_common as _;
-use starling_fuzzing::target;
 use starling_lake as _;
 
-libfuzzer_sys::fuzz_target!(init: target::init("tables"), |input| target::run(input));
+starling_testing::fuzz_target!("tables");

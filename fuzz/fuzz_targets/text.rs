@@ -5,6 +5,5 @@
 use starling_bag as _;
 use starling_cli as _;
 use starling_files as _;
-use starling_fuzzing::target;
 
-libfuzzer_sys::fuzz_target!(init: target::init("text"), |input| target::run(input));
+starling_testing::fuzz_target!("text");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use starling_fuzzing::{decoder, encode, invent_encoded, round_trip};
+use starling_testing::fuzzing::{decoder, encode, invent_encoded, round_trip};
 
 use crate::mesh::parse_addr;
 use crate::parts::{Parts, encode_part};
@@ -12,6 +12,8 @@ use crate::secret::{ClusterSecret, SecretSource, Ticket, TicketId, TicketRole};
 use crate::task::items::{Bucket, Buckets, Cell, Content, ItemBlock, Record, RecordPlace};
 use crate::task::{Arg, TaskArgs};
 use crate::value::{Buffer, Encoded, Value};
+
+starling_testing::watch_allocations!();
 
 /// Runs a future on a runtime of its own.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {

@@ -1,10 +1,12 @@
 //! The file of peers, with any content.
 
-use starling_fuzzing::decoder;
 use starling_runtime::mesh::identity::Keypair;
 use starling_runtime::mesh::{Member, MemberInfo, Role, node_of, parse_addr};
+use starling_testing::fuzzing::decoder;
 
 use super::peers::{PEERS_MAX, decode, encode};
+
+starling_testing::watch_allocations!();
 
 decoder!(peers_file, "nodes", {
     let key = Keypair::ed25519_from_bytes([1; 32]).expect("any 32 bytes are a key");

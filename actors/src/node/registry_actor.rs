@@ -351,10 +351,11 @@ async fn read_link(link: Link, peer: PeerLink, inbox: Inbox<RegistryInput>) {
 
 #[cfg(test)]
 mod tests {
-    use starling_layouts::{assert_layouts, layout_of};
+    use starling_core::wire::PROTOCOL_VERSION;
+    use starling_testing::layouts::{assert_layouts, layout_of};
 
     #[test]
     fn messages_keep_their_layouts() {
-        assert_layouts("actors", [layout_of::<super::Gossip>()]);
+        assert_layouts("actors", PROTOCOL_VERSION, [layout_of::<super::Gossip>()]);
     }
 }

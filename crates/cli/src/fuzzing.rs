@@ -2,11 +2,13 @@
 
 use std::path::Path;
 
-use starling_fuzzing::decoder;
+use starling_testing::fuzzing::decoder;
 
 use crate::config::ConfigFile;
 use crate::parse::parse_addrs;
 use crate::scheduler_file::parse_content;
+
+starling_testing::watch_allocations!();
 
 decoder!(
     configuration,

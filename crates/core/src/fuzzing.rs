@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_fuzzing::{decoder, encode, invent, round_trip, sequence, sessions};
+use starling_testing::fuzzing::{decoder, encode, invent, round_trip, sequence, sessions};
 
 use crate::coordination::{Coordinator, FromSession, SessionId};
 use crate::directory::{ActorSpec, Directory, FromNode, NodeInfo, Placement, Restart};
@@ -18,6 +18,8 @@ use crate::spec::{Amount, TaskOptions, TaskSpec};
 use crate::wire::{Assignment, FromClient, FromWorker, InputAt, KindInfo, Priority, ToWorker, WorkerInfo};
 use crate::worker::{Effect, Outcome, Worker};
 use crate::{coordination, directory, scheduler, worker};
+
+starling_testing::watch_allocations!();
 
 /// The time that a step named `Wait` takes for each unit.
 const WAIT_US: u64 = 100_000;

@@ -2,10 +2,12 @@
 
 use std::io::{Cursor, Read, Write};
 
-use starling_fuzzing::decoder;
+use starling_testing::fuzzing::decoder;
 
 use crate::csv_parse::{Beginning, CsvLayout, Dialect, Given, RowReader};
 use crate::input::{Compression, LineRead, LineReader};
+
+starling_testing::watch_allocations!();
 
 decoder!(
     csv_file,

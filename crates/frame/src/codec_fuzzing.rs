@@ -7,11 +7,13 @@ use datafusion::execution::TaskContext;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{EquivalenceProperties, Partitioning, PhysicalExpr, PhysicalSortExpr};
 use datafusion::physical_plan::ExecutionPlan;
-use starling_fuzzing::decoder;
+use starling_testing::fuzzing::decoder;
 
 use crate::codec::{decode, encode};
 use crate::exchange::{ExchangeRead, ExchangeSourceExec};
 use crate::keys::{KeyFilterExec, KeySetExec};
+
+starling_testing::watch_allocations!();
 
 static CONTEXT: LazyLock<TaskContext> = LazyLock::new(TaskContext::default);
 

@@ -1,6 +1,6 @@
 //! The directories of Hive partitions, with any names.
 
-use starling_fuzzing::decoder;
+use starling_testing::fuzzing::decoder;
 
 use crate::partitions::{PartitionPath, directory_name, infer_type, parse_value};
 

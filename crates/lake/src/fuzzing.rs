@@ -6,6 +6,8 @@ use parquet::schema::parser::parse_message_type;
 use crate::rename_columns;
 use crate::types::MappedFields;
 
+starling_testing::watch_allocations!();
+
 const FILE_SCHEMA: &str = "message file {
     optional int64 a;
     optional group b (LIST) { repeated group list { optional int32 element; } }

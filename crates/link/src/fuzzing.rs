@@ -5,11 +5,13 @@ use starling_core::ids::{NodeId, Term};
 use starling_core::protocol::{ClientReply, V11};
 use starling_core::wire::ToClient;
 use starling_core::{coordination, directory};
-use starling_fuzzing::{decoder, encode, invent_encoded, round_trip};
 use starling_runtime::mesh::AccessReport;
+use starling_testing::fuzzing::{decoder, encode, invent_encoded, round_trip};
 
 use crate::message_receiver::{strip_term, take_messages};
 use crate::{DashboardAddress, DataReport, Decoding, Hello, LogLine, NodeStatus, Welcome, WorkerVitals};
+
+starling_testing::watch_allocations!();
 
 decoder!(greetings, "nodes", [invent_encoded::<Hello>(), invent_encoded::<Welcome>()].concat());
 

@@ -3,10 +3,12 @@
 use std::net::IpAddr;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use starling_fuzzing::decoder;
 use starling_runtime::secret::{ClusterSecret, SecretSource};
+use starling_testing::fuzzing::decoder;
 
 use crate::access::{Access, Token, Tokens, Verdict};
+
+starling_testing::watch_allocations!();
 
 /// The HTTP server refuses a request with more headers.
 const HEADERS_MAX: usize = 100;

@@ -1,6 +1,7 @@
 //! The messages between the Python hosts of different nodes against their golden file.
 
-use starling_layouts::{assert_layouts, layout_of};
+use starling_core::wire::PROTOCOL_VERSION;
+use starling_testing::layouts::{assert_layouts, layout_of};
 
 use crate::plugins::registry::Registry;
 use crate::requests::{Answer, Request};
@@ -16,5 +17,5 @@ fn messages_keep_their_layouts() {
         layout_of::<Upload>(),
         layout_of::<Download>(),
     ];
-    assert_layouts("pyhost", layouts);
+    assert_layouts("pyhost", PROTOCOL_VERSION, layouts);
 }

@@ -3,13 +3,15 @@
 use openraft::{CommittedLeaderId, EntryPayload};
 use starling_core::ids::NodeId;
 use starling_core::protocol::{LedgerEntry, LedgerState};
-use starling_fuzzing::{decoder, encode, invent, invent_encoded, sequence};
+use starling_testing::fuzzing::{decoder, encode, invent, invent_encoded, sequence};
 
 use crate::disk::{Disk, Memory};
 use crate::raft::{AppendRequest, LogId, RaftEntry, SnapshotMeta, Vote};
 use crate::record;
 use crate::store::{ClusterId, FORMAT, LOG, QuorumStore, SNAPSHOT, VOTE};
 use crate::wire::{QuorumAnswer, QuorumRequest, decode_answer, decode_request, encode_request};
+
+starling_testing::watch_allocations!();
 
 const NODE: NodeId = NodeId([1; 32]);
 
@@ -44,7 +46,7 @@ decoder!(files, "nodes", {
     let meta = SnapshotMeta { last_log_id: Some(log_id(0)), ..SnapshotMeta::default() };
     let vote = encode(&(FORMAT, NODE, Some([0_u8; 16]), Some(Vote::new(1, NODE)), Some(1_u64)));
     let first = [vote, encode(&(FORMAT, meta, encode(&ledger))), encode(&(FORMAT, Some(log_id(0))))];
-    let sample = starling_fuzzing::encode_all(first.into_iter().chain(entries().iter().map(encode)));
+    let sample = starling_testing::fuzzing::encode_all(first.into_iter().chain(entries().iter().map(encode)));
     assert!(open(&sample).is_some());
     [sample]
 });
@@ -62,5 +64,5 @@ fn open(bytes: &[u8]) -> Option<LedgerState> {
     disk.replace(SNAPSHOT, &records.next()?).ok()?;
     disk.replace(LOG, &records.collect::<Vec<_>>().concat()).ok()?;
     let (_, snapshot) = QuorumStore::open(NODE, Box::new(disk)).ok()?;
-    starling_fuzzing::round_trip(&snapshot?.1)
+    starling_testing::fuzzing::round_trip(&snapshot?.1)
 }

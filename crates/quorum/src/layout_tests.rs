@@ -1,7 +1,8 @@
 //! The messages between voters against their golden file.
 
 use starling_core::protocol::LedgerState;
-use starling_layouts::{assert_layouts, layout_of};
+use starling_core::wire::PROTOCOL_VERSION;
+use starling_testing::layouts::{assert_layouts, layout_of};
 
 use crate::wire;
 
@@ -14,5 +15,5 @@ fn messages_keep_their_layouts() {
         // The bytes of a snapshot.
         layout_of::<LedgerState>(),
     ];
-    assert_layouts("quorum", layouts);
+    assert_layouts("quorum", PROTOCOL_VERSION, layouts);
 }

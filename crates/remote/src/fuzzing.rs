@@ -1,8 +1,10 @@
 //! The frames between senders and hosts of actors, with any content.
 
-use starling_fuzzing::{decoder, encode_all, sequence};
+use starling_testing::fuzzing::{decoder, encode_all, sequence};
 
 use crate::wire::{NoReply, ToHost, ToSender, Version};
+
+starling_testing::watch_allocations!();
 
 decoder!(frames, "nodes", {
     let (target, message, ask, name, payload) = (1, 2, 3, "name", &b"payload"[..]);

@@ -1,6 +1,7 @@
 //! The messages about actors against their golden file.
 
-use starling_layouts::{assert_layouts, layout_of};
+use starling_core::wire::PROTOCOL_VERSION;
+use starling_testing::layouts::{assert_layouts, layout_of};
 
 use crate::{addr, spawned, wire};
 
@@ -14,5 +15,5 @@ fn messages_keep_their_layouts() {
         layout_of::<spawned::Snapshot>(),
         layout_of::<addr::SerializedAddr>(),
     ];
-    assert_layouts("remote", layouts);
+    assert_layouts("remote", PROTOCOL_VERSION, layouts);
 }

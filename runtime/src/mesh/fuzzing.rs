@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime};
 
 use futures::{AsyncRead, AsyncWrite};
 use starling_core::ids::{NodeId, TaskId};
-use starling_fuzzing::{decoder, encode_all, invent, round_trip, sequence, sessions};
 use starling_membership::{Departure, Disconnect, Effect, Ident, Membership, Message, Report, State};
+use starling_testing::fuzzing::{decoder, encode_all, invent, round_trip, sequence, sessions};
 use tokio_util::compat::TokioAsyncReadCompatExt;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -160,7 +160,8 @@ fn peer_sessions() -> Vec<Vec<u8>> {
     let mut samples = sessions(&sound, &others.collect::<Vec<_>>());
     // A rotation has its replaced authorities, and the variant with a new secret.
     let rotation = (vec![secret().authority()], 0_u8, "x".repeat(64));
-    let rotated = PeerMsg::Rotated(round_trip(&starling_fuzzing::encode(&rotation)).expect("it is a rotation"));
+    let rotated =
+        PeerMsg::Rotated(round_trip(&starling_testing::fuzzing::encode(&rotation)).expect("it is a rotation"));
     samples.push(encode_all([(0_u8, 0_u8, rotated)]));
     samples
 }

@@ -1,6 +1,7 @@
 //! The messages of the mesh, and the envelopes of values, against their golden file.
 
-use starling_layouts::{assert_layouts, layout_of};
+use starling_core::wire::PROTOCOL_VERSION;
+use starling_testing::layouts::{assert_layouts, layout_of};
 
 use super::{admission, block, bulk, net, relay, same_host, wire};
 
@@ -19,5 +20,5 @@ fn messages_keep_their_layouts() {
         layout_of::<crate::value::Encoded>(),
         layout_of::<crate::task::Arg>(),
     ];
-    assert_layouts("mesh", layouts);
+    assert_layouts("mesh", PROTOCOL_VERSION, layouts);
 }

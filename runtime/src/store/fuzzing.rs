@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::FileExt;
 
-use starling_fuzzing::decoder;
+use starling_testing::fuzzing::decoder;
 
 use super::disk::{OnDisk, SpillDirectory, default_parent};
 use crate::fuzzing::values;

@@ -1,12 +1,14 @@
 //! JSON arrays, XML rows and the cuts of CSV, in files with any content.
 
 use starling_files::csv_parse::Marks;
-use starling_fuzzing::decoder;
+use starling_testing::fuzzing::decoder;
 
 use super::array::ArrayItems;
 use super::xml;
 use crate::csv_files::{BlocksScanner, trusted_ends};
 use crate::stackexchange::{Moment, tags};
+
+starling_testing::watch_allocations!();
 
 decoder!(json_array, "text", ["\u{feff}[]", r#" [{"a": [1, {"b": "]\"}"}]}, "c" , -2.5e3, null, []] "#]);
 

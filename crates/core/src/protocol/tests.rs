@@ -116,7 +116,7 @@ fn a_loss_without_blame_and_a_weight_convert_both_ways() {
 
 #[test]
 fn released_entries_keep_their_encoding() {
-    for entry in starling_fuzzing::invent::<Entry>() {
+    for entry in starling_testing::fuzzing::invent::<Entry>() {
         assert_eq!(encode(&LedgerEntry::from(entry.clone())), encode(&entry));
         assert_eq!(LedgerEntry::from(entry).protocol(), 10);
     }

@@ -1,6 +1,6 @@
 //! The files of AWS profiles, with any content.
 
-use starling_fuzzing::decoder;
+use starling_testing::fuzzing::decoder;
 
 use super::aws_profile::parse_section;
 

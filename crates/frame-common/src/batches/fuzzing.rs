@@ -7,9 +7,11 @@ use arrow::compute::cast;
 use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
 use arrow::record_batch::RecordBatch;
-use starling_fuzzing::{decoder, encode, round_trip};
+use starling_testing::fuzzing::{decoder, encode, round_trip};
 
 use super::{BatchStream, Batches};
+
+starling_testing::watch_allocations!();
 
 static STREAM: LazyLock<BatchStream> =
     LazyLock::new(|| sample().expect("the sample can be encoded").expect("the sample has batches"));

@@ -2,7 +2,7 @@
 
 use datafusion::arrow::datatypes::DataType;
 use starling_files::csv_parse::Dialect;
-use starling_fuzzing::decoder;
+use starling_testing::fuzzing::decoder;
 
 use super::columns::column;
 use super::kinds::kind_of;

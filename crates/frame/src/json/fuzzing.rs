@@ -1,6 +1,6 @@
 //! JSON files with any content, from their records to their columns.
 
-use starling_fuzzing::decoder;
+use starling_testing::fuzzing::decoder;
 
 use super::columns::{JsonColumn, TypeOrigin};
 use super::misfit::LateMisfits;

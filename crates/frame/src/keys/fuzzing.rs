@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, Int64Array};
-use starling_fuzzing::decoder;
+use starling_testing::fuzzing::decoder;
 
 use super::set::KeySet;
 

@@ -15,7 +15,7 @@ use datafusion::parquet::errors::Result;
 use datafusion::parquet::file::properties::{WriterProperties, WriterVersion};
 use datafusion::parquet::file::reader::{FileReader, SerializedFileReader};
 use serde::{Deserialize, Serialize};
-use starling_fuzzing::{decoder, encode_all, sequence};
+use starling_testing::fuzzing::{decoder, encode_all, sequence};
 
 use super::column::ColumnReader;
 use super::plain::Stored;

@@ -1,7 +1,7 @@
 //! Queries from Python, with any options of tables and any parameters. No table is opened.
 
 use datafusion::sql::parser::DFParser;
-use starling_fuzzing::decoder;
+use starling_testing::fuzzing::decoder;
 
 use super::{QueryRequest, source_of};
 

@@ -2,7 +2,7 @@
 
 use delta_kernel::schema::StructType;
 use delta_kernel::table_features::ColumnMappingMode;
-use starling_fuzzing::decoder;
+use starling_testing::fuzzing::decoder;
 
 use super::schema::convert_fields;
 use crate::fuzzing::check_fields;

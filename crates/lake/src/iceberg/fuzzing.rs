@@ -2,7 +2,7 @@
 
 use iceberg::spec::StructType;
 use roaring::RoaringTreemap;
-use starling_fuzzing::decoder;
+use starling_testing::fuzzing::decoder;
 
 use super::deletes::{VECTOR_MAGIC, decode_vector};
 use super::schema::convert_fields;

@@ -1,7 +1,8 @@
 //! The messages on links against their golden file.
 
+use starling_core::wire::PROTOCOL_VERSION;
 use starling_core::{coordination, directory, ledger, protocol, registry};
-use starling_layouts::{assert_layouts, layout_of};
+use starling_testing::layouts::{assert_layouts, layout_of};
 
 #[test]
 fn messages_keep_their_layouts() {
@@ -27,5 +28,5 @@ fn messages_keep_their_layouts() {
         layout_of::<registry::Delta>(),
         layout_of::<ledger::Entry>(),
     ];
-    assert_layouts("link", layouts);
+    assert_layouts("link", PROTOCOL_VERSION, layouts);
 }

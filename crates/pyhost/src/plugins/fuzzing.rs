@@ -1,6 +1,6 @@
 //! The list of plugins, with any content.
 
-use starling_fuzzing::{decoder, encode, round_trip};
+use starling_testing::fuzzing::{decoder, encode, round_trip};
 
 use super::Plugin;
 use super::registry::{CHUNKS_MAX, Registry, total_bytes};

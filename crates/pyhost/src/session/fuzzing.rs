@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use futures::FutureExt;
-use starling_fuzzing::{decoder, encode, invent_encoded, round_trip, socket_with};
 use starling_runtime::profile::ProfileTable;
 use starling_runtime::value::Buffer;
+use starling_testing::fuzzing::{decoder, encode, invent_encoded, round_trip, socket_with};
 
 use super::actors::join_chunks;
 use super::options::Request;
@@ -16,6 +16,8 @@ use crate::outcome::Outcome;
 use crate::socket::{FrameReader, Received};
 use crate::value::{PyValue, write_pieces};
 use crate::{events, prefetch, requests, task};
+
+starling_testing::watch_allocations!();
 
 fn body_of(pieces: &[&[u8]]) -> Vec<u8> {
     let mut body = Vec::new();

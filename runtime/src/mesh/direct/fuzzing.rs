@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 
 use futures::{AsyncReadExt, AsyncWriteExt};
-use starling_fuzzing::{decoder, socket_with};
+use starling_testing::fuzzing::{decoder, socket_with};
 
 use super::cipher::{CipherKeys, CipherStream};
 use crate::fuzzing::block_on;

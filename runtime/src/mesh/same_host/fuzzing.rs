@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures::AsyncWriteExt;
-use starling_fuzzing::{decoder, encode};
+use starling_testing::fuzzing::{decoder, encode};
 use tokio::net::UnixStream;
 
 use super::FileSocket;

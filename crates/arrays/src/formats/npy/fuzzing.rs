@@ -1,13 +1,15 @@
 //! Files of NumPy with any content.
 
 use starling_files::plain::FoundFile;
-use starling_fuzzing::decoder;
 use starling_kernels::DType;
+use starling_testing::fuzzing::decoder;
 
 use super::header::written;
 use super::source::NpySource;
 use crate::formats::FileSource;
 use crate::grid::Span;
+
+starling_testing::watch_allocations!();
 
 decoder!(
     npy_file,

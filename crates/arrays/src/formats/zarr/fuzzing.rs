@@ -1,8 +1,8 @@
 //! The metadata of Zarr arrays, with any content.
 
 use serde_json::{Value, json};
-use starling_fuzzing::decoder;
 use starling_kernels::DType;
+use starling_testing::fuzzing::decoder;
 
 use super::fill_value::{FILL_VALUE, parse_element};
 use super::json::quote_non_finite;
