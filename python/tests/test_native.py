@@ -13,6 +13,7 @@ from frame_comparison import difference_in_any_order as difference
 from pandas.testing import assert_frame_equal, assert_series_equal
 
 import starling
+from starling._frames import pandas_quirks
 from starling._frames.compute import outcomes
 
 pytestmark = pytest.mark.full_program
@@ -20,6 +21,8 @@ pytestmark = pytest.mark.full_program
 SALES = pd.DataFrame({"item": np.arange(200) * 7 % 23, "price": np.arange(200) / 4})
 ITEMS = pd.DataFrame({"item": range(20), "kind": np.arange(20) % 3, "stock": range(100, 120)})
 JOINED = SALES.merge(ITEMS)
+ROWS_OF_INNER_JOINS = "declined" if pandas_quirks.REORDERS_INNER_JOINS else "native"
+"""The outcome of a computation that shows their order."""
 
 
 @pytest.fixture(autouse=True)
@@ -49,7 +52,7 @@ def mode(name):
 
 
 def revenue(joined):
-    return joined.groupby("kind").price.sum()
+    return joined.groupby("kind", observed=True).price.sum()
 
 
 def test_random_programs_agree_with_pandas(client, tmp_path):
@@ -114,7 +117,7 @@ def test_a_function_between_two_pieces_sees_equal_keys_together(sales, items):
         return part.assign(price=part.price / part.groupby("item").price.transform("sum"))
 
     lazy = revenue(sales.merge(items).map_partitions(share))
-    assert starling.explain(lazy).count("engine:") == 2
+    assert starling.explain(lazy).count("engine:") == 1 + (ROWS_OF_INNER_JOINS == "native")
     assert_series_equal(lazy.compute(), revenue(share(JOINED)))
     assert outcomes == {"native": 1}
 
@@ -131,7 +134,7 @@ def test_a_join_is_persisted_and_written_in_as_many_partitions(sales, items, tmp
     with mode("require"):
         kept = joined.persist()
         joined.to_parquet(tmp_path)
-    assert outcomes == {"native": 2}
+    assert outcomes == {ROWS_OF_INNER_JOINS: 2}
     assert kept.npartitions == len(os.listdir(tmp_path)) == joined.npartitions
     assert difference(kept.compute(), JOINED) is None
     assert difference(dd.read_parquet(tmp_path).compute(), JOINED) is None
@@ -142,7 +145,8 @@ def test_separate_results_of_a_join_have_the_same_order(sales, items):
     array = joined.price.to_dask_array(lengths=True)
     rows = {"item": joined.item.compute().values, "price": array[1:].compute()}
     assert set(zip(rows["item"][1:], rows["price"], strict=True)) < set(zip(JOINED.item, JOINED.price, strict=True))
-    assert outcomes == {"native": 2}
+    assert set(outcomes) == {ROWS_OF_INNER_JOINS}
+    assert outcomes["native"] in (0, 2)
 
 
 def test_groups_are_not_paired_with_those_of_python(sales):
@@ -203,7 +207,7 @@ def test_lost_partitions_come_back_with_the_same_labels(nodes, sales, items):
         client.wait_for_workers(1)
         with mode("require"):
             kept = client.persist(sales.merge(items))
-        assert outcomes == {"native": 1}
+        assert outcomes == {ROWS_OF_INNER_JOINS: 1}
         before = kept.compute(scheduler=client)
         nodes.kill("first")
         nodes.start_worker("second")

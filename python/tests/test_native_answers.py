@@ -78,10 +78,10 @@ def test_agg_of_one_column(bills, how):
 )
 def test_groups_of_a_missing_key_align_with_those_of_pandas_and_of_tasks(keys):
     data = BILLS.assign(shop=keys.take(np.arange(60) % 3), day=np.arange(60) % 2, cost=BILLS.cost + 1)
-    groups = dd.from_pandas(data, 3).groupby(["shop", "day"], dropna=False).cost
+    groups = dd.from_pandas(data, 3).groupby(["shop", "day"], dropna=False, observed=True).cost
     sums = groups.sum().compute()
     assert outcomes == {"native": 1}
-    of_pandas = data.groupby(["shop", "day"], dropna=False).cost.sum()
+    of_pandas = data.groupby(["shop", "day"], dropna=False, observed=True).cost.sum()
     for other in (of_pandas, groups.sum().compute(scheduler="sync")):
         assert (sums / other.iloc[::-1]).tolist() == [1] * 6
 
@@ -216,3 +216,14 @@ def test_persisted_groups_combine_with_those_of_tasks(bills):
     assert_series_equal(both.cost, expected.cost.sum())
     assert_series_equal(both.tip, expected.tip.first())
     assert "engine:" in starling.explain(groups.cost.sum(split_out=4))
+
+
+def test_strings_and_times_of_csv_are_read_by_the_engine(tmp_path):
+    path = tmp_path / "log.csv"
+    path.write_text("word,time,flag\n" + "a,2024-01-02,True\n,2024-03-04,\nb,2023-01-01,true\n" * 5)
+    rows = dd.read_csv(path, parse_dates=["time"])
+    latest, flags = rows.groupby("word").time.max(), rows.groupby("flag").size()
+    recent, others = (rows[it].groupby("word", dropna=False).size() for it in (rows.time > "2024", rows.word != "a"))
+    assert "Python" not in starling.explain(latest, recent)
+    for lazy in (latest, flags, recent, others):
+        assert_series_equal(lazy.compute(), lazy.compute(scheduler="sync"))

@@ -98,7 +98,7 @@ if __name__ == "__main__":
             "rename": sums.round(),
             "behaviour": rows.assign(x=rows.x.abs()).groupby("k").x.sum(),
             "function": dd.read_csv("data.csv").groupby("k").x.sum(),
-            "wrapper": dd.from_pandas(data, 2).groupby("x").k.sum(split_out=2).reset_index().set_index("x").k,
+            "wrapper": dd.from_pandas(data, 2).groupby("k").x.sum(split_out=2).reset_index().set_index("x").k,
         }
         seen = {name: observe(lazy) for name, lazy in programs.items()}
         graph = dd.from_pandas(data, 2).shuffle("k").optimize().__dask_graph__()
@@ -183,7 +183,7 @@ def test_probes_expect_what_the_engine_computes(engine):
             partitions = engine.get(kept.__dask_graph__(), kept.__dask_keys__())
         assert render(partitions) == PROBES[name].expected, name
         native |= {name} if outcomes["native"] else set()
-    assert {"Sum", "groupby.Var", "ValueCounts", "left join", "shuffled groups"} <= native
+    assert {"Sum", "groupby.Var", "Unique", "left join", "shuffled groups"} <= native
 
 
 def test_only_the_probes_of_wrappers_need_a_client(monkeypatch):

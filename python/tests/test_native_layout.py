@@ -12,7 +12,7 @@ from frame_sources import awkward_table
 from pandas.testing import assert_frame_equal
 
 import starling
-from starling._frames import group_layout, hash_check, self_checks
+from starling._frames import group_layout, hash_check, pandas_quirks, self_checks
 from starling._frames.compute import outcomes
 
 pytestmark = pytest.mark.full_program
@@ -62,19 +62,20 @@ def partitions(lazy):
         return list(dask.compute(*kept.to_delayed(optimize_graph=False)))
 
 
-def assert_same_for_both(lazy, observe):
+def assert_same_for_both(lazy, observe, has_quirk=False):
+    """With `has_quirk`, the installed pandas has a behaviour for which the engine may decline."""
     outcomes.clear()
     found = observe(lazy)
-    assert outcomes == {"native": 1}
+    assert outcomes == {"native": 1} or (has_quirk and outcomes == {"declined": 1})
     with mode("off"):
         assert strict_difference({"seen": found}, {"seen": observe(lazy)}) is None
 
 
 @pytest.mark.parametrize("key", [*KEYS, ["s", "t", "x"], ["tiny", "label"]], ids=str)
 def test_keys_have_the_hash_of_the_installed_pandas(key):
-    assert_same_for_both(
-        dd.from_pandas(KEYS, 2).groupby(key, dropna=False, observed=True).size(split_out=5), partitions
-    )
+    has_quirk = pandas_quirks.HASHES_BITS_OF_FLOATS and any(it.kind == "f" for it in pd.DataFrame(KEYS[key]).dtypes)
+    sizes = dd.from_pandas(KEYS, 2).groupby(key, dropna=False, observed=True).size(split_out=5)
+    assert_same_for_both(sizes, partitions, has_quirk)
 
 
 @pytest.mark.parametrize(
@@ -106,9 +107,19 @@ def test_keys_have_the_hash_of_the_installed_pandas(key):
 )
 def test_both_executors_give_the_same_rows_and_partitions(tables, program):
     lazy = eval(program, {"dd": dd, **tables})
+    has_quirk = (
+        (
+            pandas_quirks.REORDERS_INNER_JOINS
+            and "merge" in program
+            and "how=" not in program
+            and "groupby" not in program
+        )
+        or (pandas_quirks.HASHES_BITS_OF_FLOATS and "'tip'" in program)
+        or (pandas_quirks.RANKS_BY_QUICKSORT and "sort=True" in program)
+    )
     with mode("require"):
-        assert_same_for_both(lazy, lambda it: it.compute())
-        assert_same_for_both(lazy, partitions)
+        assert_same_for_both(lazy, lambda it: it.compute(), has_quirk)
+        assert_same_for_both(lazy, partitions, has_quirk)
 
 
 @pytest.mark.parametrize(

@@ -92,3 +92,18 @@ def partition_boundaries(fewer: int, count: int) -> list[int]:
     if not hasattr(_RepartitionToFewer, "_compute_partition_boundaries"):
         raise InternalsChanged("RepartitionToFewer no longer has _compute_partition_boundaries")
     return list(_RepartitionToFewer._compute_partition_boundaries(fewer, count))
+
+
+def fusion_buckets(fused: Any) -> list[list[int]]:
+    """For each partition of a `FusedIO`, the partitions of the read that it concatenates."""
+    return list(fused._fusion_buckets)
+
+
+def would_fuse(read: Any) -> bool:
+    """True if Dask's optimizer concatenates the partitions of this read, because it selects few of the columns."""
+    return bool(read._fusion_compression_factor < 1)
+
+
+def is_decomposable(grouping: Any) -> bool:
+    """False if an `agg` has a function that needs whole groups, such as the median."""
+    return bool(getattr(grouping, "_is_decomposable", True))

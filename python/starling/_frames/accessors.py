@@ -1,4 +1,4 @@
-"""The parts of pandas' accessors `str` and `dt` that mean the same in SQL."""
+"""Translates the methods of pandas' `str` and `dt` accessors that have the same semantics in SQL."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from starling._frames.operators import boolean
 _SPACES: Final = "".join(filter(str.isspace, map(chr, range(0x3001))))
 _TRIMS: Final = {"strip": "btrim", "lstrip": "ltrim", "rstrip": "rtrim"}
 _SEARCHES: Final = {"startswith": "starts_with", "endswith": "ends_with", "contains": "contains"}
-_PLAIN_PATTERN: Final = re.compile(r"\^?([\w #,:/@.-][*+?]?)+")
-"""What Python, RE2 and Rust read alike. They disagree about classes such as `\\d`, and about `$`."""
+_PORTABLE_PATTERN: Final = re.compile(r"\^?([\w #,:/@.-][*+?]?)+")
+"""Patterns with the same meaning in Python, RE2 and Rust, which differ on `$` and on classes like `\\d`."""
 _DATE_PARTS: Final = {
     **{name: name for name in ("year", "quarter", "month", "day", "hour", "minute")},
     **dict.fromkeys(("dayofyear", "day_of_year"), "doy"),
@@ -71,14 +71,14 @@ def _slice(column: Column, key: Any) -> str:
 
 def _search(name: str, column: Column, given: Mapping[str, Any]) -> str:
     pattern = given["pat"]
-    is_plain = type(pattern) is str and given.get("case", True) is True and not given.get("flags")
-    require(is_plain, f"str.{name} with these arguments")
+    is_supported = type(pattern) is str and given.get("case", True) is True and not given.get("flags")
+    require(is_supported, f"str.{name} with these arguments")
     if name != "match" and (name != "contains" or not given.get("regex", True) or pattern.isalnum()):
         # The engine makes `starts_with` a LIKE, for which a backslash is special.
         require("\\" not in pattern, f"str.{name} with a backslash")
         return f"{_SEARCHES[name]}({column.sql}, {sql.string(pattern)})"
     choices = pattern.split("|") if name == "contains" else [pattern]
-    require(all(map(_PLAIN_PATTERN.fullmatch, choices)), "a regular expression that libraries may read differently")
+    require(all(map(_PORTABLE_PATTERN.fullmatch, choices)), "a regular expression that libraries may read differently")
     # The engine simplifies `.*` to a test that is never NULL.
     require(not re.match(pattern, ""), "a regular expression that matches every string")
     return f"({column.sql} ~ {sql.string('^' + pattern.lstrip('^') if name == 'match' else pattern)})"

@@ -44,7 +44,7 @@ class Column:
     """A cheaper expression that is NULL exactly where this one is missing."""
     is_scalar: bool = False
     constant: Any = None
-    """The program's own value, for a literal."""
+    """The Python value of a literal."""
 
     def __post_init__(self) -> None:
         require(len(self.sql) <= _SQL_LENGTH_MAX, "an expression of this length")
@@ -59,7 +59,7 @@ class Column:
 
     @property
     def has_fixed_dtype(self) -> bool:
-        """False for the minimum of integers and the like, which is a float if there are none."""
+        """False if the dtype depends on the data: the minimum of integers is a float if there are no rows."""
         return not self.may_be_null or holds_missing(self.dtype)
 
     @property
@@ -79,22 +79,22 @@ class Column:
 Value: TypeAlias = "Column | Hole"
 
 
-def known(value: Value) -> Column:
-    """Declines for a hole."""
+def require_column(value: Value) -> Column:
+    """Raises `Decline` for a hole."""
     if isinstance(value, Hole):
         raise Decline(value)
     return value
 
 
-def attempt(function: Callable[..., Value], *values: Value) -> Value:
+def column_or_hole(function: Callable[..., Value], *values: Value) -> Value:
     """The function's result, or a hole if it declines or an operand is a hole."""
     try:
-        return function(*map(known, values))
+        return function(*map(require_column, values))
     except Decline as decline:
         return decline.hole
 
 
-def stored(name: str, dtype: Dtype, may_be_null: bool = True) -> Value:
+def table_column(name: str, dtype: Dtype, may_be_null: bool = True) -> Value:
     """A column of a table."""
     if kind_of(dtype) is None:
         return Hole(f"the dtype {dtype}", is_final=True)
@@ -102,7 +102,7 @@ def stored(name: str, dtype: Dtype, may_be_null: bool = True) -> Value:
 
 
 def cast(column: Column, dtype: Dtype) -> Column:
-    """A number or boolean as another. The query fails for a value out of range."""
+    """Casts between numeric and boolean dtypes. The query fails for a value out of range."""
     if same_dtype(column.dtype, dtype):
         return column
     return Column(cast_to(column.sql, dtype), dtype, column.may_be_null, column.may_be_nan)

@@ -1,4 +1,4 @@
-"""Computes and persists collections with the engine's help, and falls back to Python's tasks."""
+"""Entry points: computes and persists collections on the SQL engine, with a fallback to Python tasks."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from starling._dask_compat.expressions import (
 )
 from starling._frames import fallback, self_checks
 from starling._frames.compare import difference, difference_of_partitions, tolerance_for
-from starling._frames.costs import Costs
+from starling._frames.costs import CostModel
 from starling._frames.decline import Decline
 from starling._frames.execution import local_result, run_plan
 from starling._frames.explanation import describe
 from starling._frames.expressions import Expr, is_expr, ndim_of, operation_of, walk
-from starling._frames.planner import Plan, Request, make_plan
+from starling._frames.planner import Plan, PlanRequest, make_plan
 from starling._frames.settings import Mode, Settings, engine_status, read_settings
 from starling._frames.writing import PartlyWritten
 from starling.errors import ClusterLost, FutureCancelledError, NativeError, NativeWarning
@@ -62,15 +62,15 @@ def compute(
 
 
 def rewrite(client: Client, collections: list[Any], options: Mapping[str, Any], is_persisted: bool) -> list[Any]:
-    """Equal collections for a caller that returns futures. Their native pieces have run."""
+    """Runs the native fragments, and returns equivalent collections for a caller that submits them as futures."""
     settings = read_settings()
     is_default, roots = settings.mode is Mode.ON, [each.expr for each in collections]
     if is_default and not is_persisted:
-        # A program asks for a future so that it need not wait.
+        # `Client.compute` must not block, and running the fragments would.
         return collections
     if not is_persisted:
         roots = [Repartition(root, 1) if ndim_of(root) else root for root in roots]
-    request = Request(roots, Costs(settings.nbytes_min), is_persisted=is_persisted, may_wait=not is_default)
+    request = PlanRequest(roots, CostModel(settings.nbytes_min), is_persisted=is_persisted, may_wait=not is_default)
     rest = _run(client, request, settings, options)
     if rest is not None and settings.mode is Mode.COMPARE:
         _compare_partitions(client, rest, roots)
@@ -117,7 +117,7 @@ def report_unavailable(roots: list[Expr], reason: str) -> None:
 
 def _is_meant_for_engine(roots: list[Expr], settings: Settings) -> bool:
     try:
-        Costs(settings.nbytes_min).check_inputs(roots)
+        CostModel(settings.nbytes_min).check_inputs(roots)
     except Decline:
         return False
     except Exception as error:
@@ -126,19 +126,19 @@ def _is_meant_for_engine(roots: list[Expr], settings: Settings) -> bool:
     return True
 
 
-def _for_result(roots: list[Expr], settings: Settings) -> Request:
-    return Request(roots, Costs(settings.nbytes_min), is_result=True)
+def _for_result(roots: list[Expr], settings: Settings) -> PlanRequest:
+    return PlanRequest(roots, CostModel(settings.nbytes_min), is_result=True)
 
 
-def _run(client: Client, request: Request, settings: Settings, options: Mapping[str, Any]) -> list[Expr] | None:
-    """What is left for Python after the native pieces, or None if it has to do everything."""
+def _run(client: Client, request: PlanRequest, settings: Settings, options: Mapping[str, Any]) -> list[Expr] | None:
+    """Runs the native fragments. Returns the remaining expressions, or None if tasks must run everything."""
     if reason := engine_status() or client._session.no_sql_reason:
         report_unavailable(request.roots, reason)
         return None
     try:
         plan = make_plan(request)
-        uses_engine = bool(plan.pieces or plan.write)
-        obstacle = _obstacle(client, request, options) if uses_engine else describe(plan)
+        uses_engine = bool(plan.fragments or plan.write)
+        obstacle = _find_obstacle(client, request, options) if uses_engine else describe(plan)
         rest = None if obstacle else _execute(client, plan)
     except (ClusterLost, FutureCancelledError, PartlyWritten):
         raise
@@ -169,14 +169,14 @@ def _execute(client: Client, plan: Plan) -> list[Expr]:
     return rest
 
 
-def _check_rest(rest: list[Expr], request: Request) -> None:
-    """Raises if Dask's optimizer cannot cope with the pieces, while it is not too late to fall back."""
+def _check_rest(rest: list[Expr], request: PlanRequest) -> None:
+    """Raises if Dask's optimizer rejects the rewritten expressions, while a fallback is still possible."""
     if rest:
         together = ExprSequence(*rest)
         (together if request.is_persisted else FinalizeCompute(together)).optimize().__dask_keys__()
 
 
-def _obstacle(client: Client, request: Request, options: Mapping[str, Any]) -> str | None:
+def _find_obstacle(client: Client, request: PlanRequest, options: Mapping[str, Any]) -> str | None:
     given = {name for name, value in options.items() if value} - _NEUTRAL_OPTIONS
     if given := given | set(dask.get_annotations()):
         return f"queries have no {', '.join(sorted(given))}"

@@ -14,11 +14,11 @@ from starling._client.arrow_exchange import as_partition
 from starling._frames.dtypes import INT64, Dtype, arrow_type, holds_missing, is_numpy, same_dtype
 
 ROW_BITS: Final = 36
-"""A row's position is the number of its partition, followed by this many bits for its number there."""
+"""A row's position is the number of its partition, followed by this many bits for its row number."""
 
 
 class MetaMismatch(Exception):
-    """A partition is not what Dask has announced. Dask's tasks do not mind, but a query is planned by its types."""
+    """A partition does not match Dask's `meta`. Tasks tolerate that, but a query is planned from those types."""
 
 
 class Field(NamedTuple):
@@ -67,7 +67,7 @@ class Shape:
     """How the columns of a query make a result: first the values, then the levels of the index, then hidden ones."""
 
     meta: Any
-    """Dask's example of the result, which has the names."""
+    """Dask's `meta` of the result, which provides the names."""
     dtypes: list[Dtype]
     index_dtypes: list[Dtype]
     row_labels: pd.Index | None = None

@@ -1,4 +1,4 @@
-"""Decides whether the engine would be faster than Python's tasks."""
+"""The cost model: estimates whether the engine would be faster than Python tasks."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from starling._dask_compat.expressions import InternalsChanged
 from starling._dask_compat.frames import from_pandas_data, parquet_dataset
 from starling._frames.decline import Decline, require
 from starling._frames.expressions import Expr, operation_of, walk
+from starling._frames.fragment import Fragment
 from starling._frames.frame import Shuffle
-from starling._frames.piece import Piece
 from starling._frames.rules.aggregates import GROUPINGS, REDUCTIONS
 from starling._frames.rules.csv import csv_files
 from starling._frames.translator import Translator
@@ -25,12 +25,12 @@ from starling.future import Future
 _GROUPING: Final = {*GROUPINGS, "ValueCounts", "DropDuplicates", "Unique"}
 _REDUCING: Final = {*_GROUPING, *REDUCTIONS, "Len", "Size", "NLargest", "NSmallest", "NFirst", "TopK", "Head"}
 HEAVY: Final = {*_REDUCING, "Merge", "SortValues", "SetIndex"}
-"""The operations for whose sake the engine is used."""
+"""The operations that make the engine worth using."""
 _UNKNOWN_PARTITION_BYTES: Final = 2**20
 _SCANS_MAX: Final = 8
 
 
-class Costs:
+class CostModel:
     """With a minimum size of 0, everything is worth running on the engine."""
 
     def __init__(self, nbytes_min: int) -> None:
@@ -47,28 +47,29 @@ class Costs:
         if self._nbytes_min:
             require(self._input_bytes(roots) >= self._nbytes_min, "inputs below starling.native-min-size")
 
-    def check(self, piece: Piece, translate: Translator) -> None:
-        sources = {table.expr._name: table.expr for table in piece.python_tables.values()}
-        native = [expr for expr in walk([piece.expr], sources) if expr._name not in sources]
+    def check(self, fragment: Fragment, translate: Translator) -> None:
+        sources = {table.expr._name: table.expr for table in fragment.python_tables.values()}
+        native = [expr for expr in walk([fragment.expr], sources) if expr._name not in sources]
         operations = set(map(operation_of, native))
-        require(operations & HEAVY or (not self._nbytes_min and piece.goes_to_client), "only a scan")
+        require(operations & HEAVY or (not self._nbytes_min and fragment.goes_to_client), "only a scan")
         if not self._nbytes_min:
             return
-        self.check_inputs([piece.expr])
+        self.check_inputs([fragment.expr])
         # Storing, numbering and sorting all rows of a join takes longer than pandas' merge, and more memory.
-        hands_rows_over = piece.partition_column and piece.frame.shuffle is not Shuffle.GROUPS
+        hands_rows_over = fragment.partition_column and fragment.frame.shuffle is not Shuffle.GROUPS
         require(
-            not hands_rows_over and piece.frame.shuffle is not Shuffle.JOIN, "all rows of a join are faster in Python"
+            not hands_rows_over and fragment.frame.shuffle is not Shuffle.JOIN,
+            "all rows of a join are faster in Python",
         )
         shuffles = any(_shuffles(expr, translate) for expr in native)
         reduces = bool(operations & _REDUCING)
         require(shuffles or reduces, "too little work for the size of the result")
-        if 2 * self._input_bytes(sources.values()) > self._input_bytes([piece.expr]):
+        if 2 * self._input_bytes(sources.values()) > self._input_bytes([fragment.expr]):
             require(shuffles and reduces, "too little work for handing the partitions over")
 
-    def check_scans(self, pieces: Iterable[Piece], translate: Translator) -> None:
+    def check_scans(self, fragments: Iterable[Fragment], translate: Translator) -> None:
         """Each query reads its tables itself, while Dask's tasks share one read."""
-        shared, wanted = translate.steps.statements([piece.select for piece in pieces])
+        shared, wanted = translate.steps.statements([fragment.select for fragment in fragments])
         scans = Counter(
             name for statement in (*shared, *wanted) for name in statement.names if name in translate.tables
         )

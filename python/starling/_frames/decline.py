@@ -1,4 +1,4 @@
-"""How a translation says that it cannot give pandas' answer."""
+"""Unsupported translations: `Decline` rejects an expression, and a `Hole` marks one untranslated column."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ class Hole:
 
 
 def layout_hole(reason: str) -> Hole:
-    """Labels, order or partitions that the engine cannot reproduce, whoever computes its input."""
+    """Labels, order or partitions that the engine cannot reproduce, whichever executor computes its input."""
     return Hole(reason, is_final=True, is_layout=True)
 
 
 class Decline(Exception):
-    """The meaning on the engine would not be pandas', or is not known."""
+    """The engine's semantics differ from pandas', or are unknown."""
 
     def __init__(self, cause: str | Hole) -> None:
         self.hole = Hole(cause) if isinstance(cause, str) else cause

@@ -36,7 +36,7 @@ NUMBERS: Final = frozenset({Kind.INTEGER, Kind.FLOAT})
 
 _KINDS: Final = {"b": Kind.BOOLEAN, "i": Kind.INTEGER, "u": Kind.UNSIGNED, "M": Kind.TIMESTAMP}
 _UNKNOWN_CATEGORIES: Final = "__UNKNOWN_CATEGORIES__"
-"""Dask's only category while each partition may have others."""
+"""Dask's placeholder category for unknown categories."""
 
 
 def kind_of(dtype: Dtype) -> Kind | None:
@@ -56,7 +56,7 @@ def kind_of(dtype: Dtype) -> Kind | None:
 
 
 def arrow_type(dtype: Dtype) -> pa.DataType:
-    """The type in which Python hands the values over. Times with a zone go as UTC without one."""
+    """The Arrow type in which values reach the engine. Time-zone-aware timestamps become naive UTC."""
     kind = kind_of(dtype)
     if kind is Kind.STRING:
         return pa.large_string()
@@ -69,8 +69,8 @@ def arrow_type(dtype: Dtype) -> pa.DataType:
     return pa.from_numpy_dtype(getattr(dtype, "numpy_dtype", dtype))
 
 
-def plain_type(arrow: pa.DataType | None) -> pa.DataType | None:
-    """The type of a file's column, without the differences that :func:`arrow_type` does not make."""
+def normalize_type(arrow: pa.DataType | None) -> pa.DataType | None:
+    """The type of a file's column, normalized to the types that :func:`arrow_type` returns."""
     if arrow is not None and pa.types.is_timestamp(arrow):
         return pa.timestamp(arrow.unit)
     return pa.large_string() if arrow in (pa.string(), pa.string_view()) else arrow

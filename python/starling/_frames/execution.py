@@ -1,4 +1,4 @@
-"""Runs the pieces of a plan, and puts their results into the expressions in their place."""
+"""Runs the fragments of a plan, and substitutes their results into the expressions."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from starling._client.arrow_exchange import Partitions, fetch_rows, store_rows
 from starling._dask_compat.expressions import Blockwise, BlockwiseIO, ExprSequence, Task, TaskRef
 from starling._frames import convert
 from starling._frames.expressions import Expr
+from starling._frames.fragment import Fragment
 from starling._frames.hash_check import check_hash
 from starling._frames.partitioning import HASH_FUNCTION
-from starling._frames.piece import Piece
 from starling._frames.planner import Plan, make_plan
 from starling._frames.sql import Statement, names_in
 from starling._frames.translator import FileTable
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class FromEngine(BlockwiseIO):  # type: ignore[misc]
-    """The result of a piece: Arrow tables, or futures of them. Their conversion is fused with the next step."""
+    """The result of a fragment: Arrow tables, or futures of them. Their conversion is fused with the next step."""
 
     _parameters: ClassVar = ["tables", "result_shape", "example", "bounds"]
     _funcname = "from_engine"
@@ -38,7 +38,7 @@ class FromEngine(BlockwiseIO):  # type: ignore[misc]
 
     @property
     def unique_partition_mapping_columns_from_shuffle(self) -> Any:
-        """By this, Dask decides whether later steps shuffle again."""
+        """Dask uses this to decide whether later steps shuffle again."""
         return self.tables.replaced.unique_partition_mapping_columns_from_shuffle
 
     def __dask_tokenize__(self) -> str:
@@ -49,7 +49,7 @@ class FromEngine(BlockwiseIO):  # type: ignore[misc]
 
 
 class _Tables:
-    """Hides a piece and its result from Dask, which would search and hash them at each step of its optimizer."""
+    """Hides a fragment and its result from Dask, which would search and hash them at each step of its optimizer."""
 
     def __init__(self, items: list[Any], replaced: Expr) -> None:
         self.items, self.replaced, self.token = items, replaced, uuid.uuid4().hex
@@ -59,7 +59,7 @@ class _Tables:
 
 
 class ToEngine(Blockwise):  # type: ignore[misc]
-    """Makes Arrow of each partition, in the task that computes it."""
+    """Converts each partition to Arrow, in the task that computes it."""
 
     _parameters: ClassVar = ["frame", "fields", "token"]
     _funcname = "to_engine"
@@ -78,17 +78,17 @@ class ToEngine(Blockwise):  # type: ignore[misc]
 
 
 def run_plan(client: Client, plan: Plan) -> list[Expr]:
-    """Waits for the pieces. Returns the roots, of which only Python's part is left."""
+    """Waits for the fragments. Returns the roots with the fragments replaced by their results."""
     if plan.write:
         run_write(client, plan.write)
         return [None]
-    without_gaps: set[str] = set()
-    while plan.pieces:
-        outcome = _Run(client, plan).run()
+    fully_matched: set[str] = set()
+    while plan.fragments:
+        outcome = _PlanRun(client, plan).run()
         if not isinstance(outcome, set):
             return plan.rest(outcome)
-        without_gaps |= outcome
-        plan = make_plan(plan.request, without_gaps)
+        fully_matched |= outcome
+        plan = make_plan(plan.request, fully_matched)
     return plan.roots
 
 
@@ -98,7 +98,7 @@ def local_result(expr: Expr) -> Any:
     return convert.to_pandas(expr.tables.items[0], expr.result_shape) if is_here else expr
 
 
-class _Run:
+class _PlanRun:
     def __init__(self, client: Client, plan: Plan) -> None:
         self._client, self._plan = client, plan
         files = {name: it.source for name, it in plan.translator.tables.items() if isinstance(it, FileTable)}
@@ -106,10 +106,12 @@ class _Run:
         self._readers_left: Counter[str] = Counter()
 
     def run(self) -> dict[str, Expr] | set[str]:
-        """The results by the names of the pieces, or the sides of outer joins that turn out to have no gaps."""
-        translator, pieces = self._plan.translator, list(self._plan.pieces.values())
-        checks = dict(check for name, check in translator.gap_checks.items() if any(name in it.names for it in pieces))
-        shared, wanted = translator.steps.statements([*checks.values(), *(piece.select for piece in pieces)])
+        """The results by the names of the fragments, or the sides of outer joins that have no unmatched rows."""
+        translator, fragments = self._plan.translator, list(self._plan.fragments.values())
+        checks = dict(
+            check for name, check in translator.unmatched_checks.items() if any(name in it.names for it in fragments)
+        )
+        shared, wanted = translator.steps.statements([*checks.values(), *(fragment.select for fragment in fragments)])
         if any(f"{HASH_FUNCTION}(" in statement.sql for statement in (*shared, *wanted)):
             check_hash(self._client)
         self._readers_left.update(name for statement in (*shared, *wanted) for name in statement.names)
@@ -118,11 +120,11 @@ class _Run:
             rows = store_rows(*self._arguments(statement))
             self._tables[statement.stored_as or ""] = Partitions(rows, rows.schema)
         complete = {side for side, it in zip(checks, wanted, strict=False) if not len(fetch_rows(*self._arguments(it)))}
-        pairs = zip(pieces, wanted[len(checks) :], strict=True)
-        return complete or {piece.expr._name: self._deliver(piece, statement) for piece, statement in pairs}
+        pairs = zip(fragments, wanted[len(checks) :], strict=True)
+        return complete or {fragment.expr._name: self._deliver(fragment, statement) for fragment, statement in pairs}
 
     def _submit_sources(self, names: set[str]) -> None:
-        """All in one graph, so that their common tasks run once."""
+        """Submits the Python tables as one graph, so that shared tasks run once."""
         fields, request = self._plan.python_sources(names)
         if not fields:
             return
@@ -141,9 +143,11 @@ class _Run:
                 table.release = not self._readers_left[name]
         return self._client, statement.sql, tables
 
-    def _deliver(self, piece: Piece, statement: Statement) -> Expr:
-        if piece.goes_to_client:
+    def _deliver(self, fragment: Fragment, statement: Statement) -> Expr:
+        if fragment.goes_to_client:
             tables = [fetch_rows(*self._arguments(statement))]
         else:
-            tables = list(store_rows(*self._arguments(statement), (), piece.frame.npartitions, piece.partition_column))
-        return FromEngine(_Tables(tables, piece.expr), piece.shape, piece.expr._meta, piece.divisions)
+            tables = list(
+                store_rows(*self._arguments(statement), (), fragment.frame.npartitions, fragment.partition_column)
+            )
+        return FromEngine(_Tables(tables, fragment.expr), fragment.shape, fragment.expr._meta, fragment.divisions)

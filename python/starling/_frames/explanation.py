@@ -1,4 +1,4 @@
-"""Says in words what a plan runs where."""
+"""Formats a plan for `starling.explain`."""
 
 from __future__ import annotations
 
@@ -11,26 +11,26 @@ from starling._frames.translator import FileTable
 
 
 def describe(plan: Plan) -> str:
-    """From the result down to the sources."""
+    """Lists the steps from the result down to the sources."""
     by_reason: dict[str, list[Expr]] = {}
-    for expr in walk(plan.roots, plan.pieces):
+    for expr in walk(plan.roots, plan.fragments):
         if expr._name in plan.reasons:
             by_reason.setdefault(plan.reasons[expr._name], []).append(expr)
     lines = [f"Python: {_operations(exprs)}\n  reason: {reason}" for reason, exprs in reversed(by_reason.items())]
     if write := plan.write:
         lines += [f"engine: {_operations(walk([write.expr]))}", f"  {write.table_name}: each of {_files(write.table)}"]
         lines.append(textwrap.indent(f"{write.statement.sql};", "    "))
-    for piece in plan.pieces.values():
-        sources = {table.expr._name for table in piece.python_tables.values()}
-        lines.append(f"engine: {_operations(it for it in walk([piece.expr], sources) if it._name not in sources)}")
+    for fragment in plan.fragments.values():
+        sources = {table.expr._name for table in fragment.python_tables.values()}
+        lines.append(f"engine: {_operations(it for it in walk([fragment.expr], sources) if it._name not in sources)}")
         for name, table in plan.translator.tables.items():
-            if name in piece.names and isinstance(table, FileTable):
+            if name in fragment.names and isinstance(table, FileTable):
                 lines.append(f"  {name}: {_files(table)}")
-        lines += [f"  {name}: from Python, for {table.reason}" for name, table in piece.python_tables.items()]
-        shared, (last,) = plan.translator.steps.statements([piece.select])
+        lines += [f"  {name}: from Python, for {table.reason}" for name, table in fragment.python_tables.items()]
+        shared, (last,) = plan.translator.steps.statements([fragment.select])
         lines += [textwrap.indent(f"CREATE TABLE {it.stored_as} AS {it.sql};", "    ") for it in shared]
         lines.append(textwrap.indent(f"{last.sql.rstrip()};", "    "))
-    fields, request = plan.python_sources({name for piece in plan.pieces.values() for name in piece.names})
+    fields, request = plan.python_sources({name for fragment in plan.fragments.values() for name in fragment.names})
     text = "\n".join([*lines, describe(make_plan(request))] if fields else lines)
     # Names and strings come from users' files, and this goes to a terminal.
     return "".join(it if it.isprintable() or it == "\n" else repr(it)[1:-1] for it in text)

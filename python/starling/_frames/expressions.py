@@ -1,4 +1,4 @@
-"""Questions about Dask's expressions that never start a computation."""
+"""Traverses, rewrites and inspects Dask's expressions without starting a computation."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from starling._dask_compat.expressions import (
     FrameExpr,
     FusedIO,
     optimize_until,
+    would_fuse,
 )
 from starling._frames.self_checks import operation_of_class
 
@@ -32,7 +33,7 @@ def is_frame_expr(value: object) -> bool:
 
 
 def operation_of(expr: Expr) -> str:
-    """Such as `Merge` or `groupby.Sum`. Classes of other libraries keep their modules, and so match no rule."""
+    """The class name, like `Merge` or `groupby.Sum`. Other libraries' classes are qualified, and match no rule."""
     return operation_of_class(expr.__class__)
 
 
@@ -73,22 +74,20 @@ def substitute(roots: list[Expr], replacements: Mapping[str, Expr]) -> list[Expr
 
 
 def tune(roots: list[Expr], is_result: bool) -> list[Expr]:
-    """Dask's logical optimization, of all together. It fuses files, chooses `split_out`, and moves filters."""
+    """Runs Dask's logical optimizer on all roots. It fuses files, chooses `split_out`, and moves filters."""
     together = ExprSequence(*roots)
     tuned = optimize_until(FinalizeCompute(together) if is_result else together, "tuned-logical").operands
-    return [root.frame if is_result and _is_gathering(root) else root for root in tuned]
+    return [root.frame if is_result and _is_repartition_to_one(root) else root for root in tuned]
 
 
-def _is_gathering(expr: Expr) -> bool:
+def _is_repartition_to_one(expr: Expr) -> bool:
     return operation_of(expr) == "Repartition" and expr.operand("new_partitions") == 1
 
 
 def pin_reads(exprs: Iterable[Expr]) -> dict[str, Expr]:
     """Replacements for the Parquet reads among these. Dask would fuse their files once a part needs fewer columns."""
     reads = (expr for expr in exprs if operation_of(expr).startswith("ReadParquet"))
-    return {
-        read._name: FusedIO(read) for read in reads if read.npartitions > 1 and read._fusion_compression_factor >= 1
-    }
+    return {read._name: FusedIO(read) for read in reads if read.npartitions > 1 and not would_fuse(read)}
 
 
 def is_sampled(expr: Expr) -> bool:
@@ -97,7 +96,7 @@ def is_sampled(expr: Expr) -> bool:
 
 
 def divisions_of(expr: Expr) -> tuple[Any, ...] | None:
-    """None if only a computation can tell."""
+    """The divisions, or None if finding them requires a computation."""
     for each in walk([expr]):
         operation = operation_of(each)
         if operation in _SAMPLING or (operation == "Repartition" and each.operand("partition_size") is not None):
@@ -106,7 +105,7 @@ def divisions_of(expr: Expr) -> tuple[Any, ...] | None:
 
 
 def partition_bound(expr: Expr) -> int:
-    """The number of partitions, or an upper bound if only a computation can tell."""
+    """The number of partitions, or an upper bound if the exact number requires a computation."""
     if divisions_of(expr) is not None:
         return int(expr.npartitions)
     bounds: dict[str, int] = {}
@@ -114,7 +113,7 @@ def partition_bound(expr: Expr) -> int:
         inputs, options = [bounds[it._name] for it in each.dependencies()], options_of(each)
         if not inputs:
             bounds[each._name] = getattr(each, "npartitions", 1)
-        elif _is_gathering(each):
+        elif _is_repartition_to_one(each):
             bounds[each._name] = 1
         elif isinstance(each, Blockwise):
             bounds[each._name] = max(inputs)

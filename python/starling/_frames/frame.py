@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from starling._frames.column import Value, known
+from starling._frames.column import Value, require_column
 from starling._frames.dtypes import Kind
 
 
@@ -19,7 +19,7 @@ class SortKey(NamedTuple):
     @property
     def sql(self) -> str:
         direction = "ASC" if self.is_ascending else "DESC"
-        column = known(self.value)
+        column = require_column(self.value)
         # The engine sorts -0.0 before 0.0, and the sum is never -0.0.
         value = f"{column.without_nan} + 0" if column.kind is Kind.FLOAT else column.without_nan
         return f"{value} {direction} NULLS {'FIRST' if self.nulls_first else 'LAST'}"
@@ -36,7 +36,7 @@ class Shuffle(enum.Enum):
 class Frame:
     """Labels, order and partitions are hidden columns, which cost nothing unless the result needs them.
 
-    Each is exactly what Python's tasks would give, or a hole.
+    Each is either exactly what Python tasks would produce, or a hole.
     """
 
     step: str | None
@@ -84,9 +84,9 @@ class Frame:
         )
 
     def includes(self, other: Frame) -> bool:
-        """True if the other's rows are some of these, with the same labels and order."""
-        is_alike = (self.step, self.origin, self.index) == (other.step, other.origin, other.index)
-        return is_alike and other.filters[: len(self.filters)] == self.filters
+        """True if the other frame's rows are a subset of this frame's, with the same labels and order."""
+        is_compatible = (self.step, self.origin, self.index) == (other.step, other.origin, other.index)
+        return is_compatible and other.filters[: len(self.filters)] == self.filters
 
     def is_aligned_with(self, other: Frame) -> bool:
         return self.includes(other) and other.includes(self)

@@ -1,11 +1,11 @@
-"""The partitions in which Python's tasks would leave the groups of an aggregation, or distinct rows."""
+"""Reproduces the output partitioning (`split_out`) of Dask's group-by aggregations and `drop_duplicates`."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 
-from starling._dask_compat.expressions import default_split_out
-from starling._frames.column import Column, Value, attempt
+from starling._dask_compat.expressions import default_split_out, is_decomposable
+from starling._frames.column import Column, Value, column_or_hole
 from starling._frames.decline import layout_hole, require
 from starling._frames.dtypes import INT64
 from starling._frames.expressions import Expr, is_expr, operation_of, options_of
@@ -15,7 +15,7 @@ from starling._frames.translator import SAMPLED, Translator
 
 
 def group_layout(translate: Translator, expr: Expr, rows: Frame) -> Frame:
-    """A frame without columns, whose values are aggregates over the rows. The index of these has the keys.
+    """A frame without columns, whose values are aggregates over the rows. The index of `rows` holds the keys.
 
     Its order is the part that one call of pandas aggregates, if there are several. A partition may have several parts.
     """
@@ -24,16 +24,20 @@ def group_layout(translate: Translator, expr: Expr, rows: Frame) -> Frame:
         count = rows.npartitions // (options["split_every"] or 1)
         require(count, "a median with this split_every")
         return groups.partitioned(
-            translate.unknown_layout(expr, "shuffled groups") or _of_median(expr, rows, count), count, Shuffle.GROUPS
+            translate.unknown_layout(expr, "shuffled groups") or _median_partition(expr, rows, count),
+            count,
+            Shuffle.GROUPS,
         )
     count = _split_out(translate, expr, rows.npartitions)
     if options.get("sort"):
         # Dask computes a median by sorting the rows.
-        return groups if getattr(expr, "_is_decomposable", True) else groups.partitioned(SAMPLED, count)
+        return groups if is_decomposable(expr) else groups.partitioned(SAMPLED, count)
     if count == 1 and (options["split_out"] is not True or rows.npartitions == 1):
         return groups
     part, parts = (
-        (hole, count) if (hole := translate.unknown_layout(expr, "shuffled groups")) else _parts(expr, rows, count)
+        (hole, count)
+        if (hole := translate.unknown_layout(expr, "shuffled groups"))
+        else _shuffle_parts(expr, rows, count)
     )
     count = min(count, parts)
     return replace(groups, order=(SortKey(part),)).partitioned(
@@ -42,7 +46,7 @@ def group_layout(translate: Translator, expr: Expr, rows: Frame) -> Frame:
 
 
 def _split_out(translate: Translator, expr: Expr, inputs: int) -> int:
-    """An upper bound if `inputs` is one."""
+    """The number of output partitions. It is an upper bound if `inputs` is an upper bound."""
     split_out = expr.operand("split_out")
     if split_out is None:
         return 1 if translate.is_tuned else int(default_split_out(inputs, expr.by))
@@ -53,7 +57,7 @@ def _split_out(translate: Translator, expr: Expr, inputs: int) -> int:
     return inputs if split_out is True else split_out
 
 
-def _parts(expr: Expr, rows: Frame, count: int) -> tuple[Value, int]:
+def _shuffle_parts(expr: Expr, rows: Frame, count: int) -> tuple[Value, int]:
     """The part of each group, and the number of parts."""
     if not (expr._lower() if operation_of(expr) == "groupby.GroupbyAggregation" else expr).need_to_shuffle:
         return _input_partition(rows), rows.npartitions
@@ -61,12 +65,12 @@ def _parts(expr: Expr, rows: Frame, count: int) -> tuple[Value, int]:
     return hash_partition(rows.index, parts), parts
 
 
-def _of_median(expr: Expr, rows: Frame, count: int) -> Value:
+def _median_partition(expr: Expr, rows: Frame, count: int) -> Value:
     if any(map(is_expr, expr.by)) or count != rows.npartitions:
         return layout_hole("the partitions of this median")
     return hash_partition(rows.index[:1], count) if expr.need_to_shuffle else _input_partition(rows)
 
 
 def _input_partition(rows: Frame) -> Value:
-    """For rows that an earlier shuffle has brought together."""
-    return attempt(lambda it: Column(f"min({it.sql})", INT64, False), rows.partition or FIRST_PARTITION)
+    """The partition of a group whose rows an earlier shuffle has already co-located."""
+    return column_or_hole(lambda it: Column(f"min({it.sql})", INT64, False), rows.partition or FIRST_PARTITION)

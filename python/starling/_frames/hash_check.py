@@ -12,7 +12,7 @@ import pandas as pd
 from starling._client.arrow_exchange import fetch_rows
 from starling._dask_compat.expressions import AssignPartitioningIndex
 from starling._frames import pandas_quirks
-from starling._frames.column import Column, cast_to, known, literal
+from starling._frames.column import Column, cast_to, literal, require_column
 from starling._frames.partitioning import hash_partition
 from starling._frames.sql import Statement
 from starling.errors import NativeError
@@ -39,7 +39,7 @@ def check_hash(client: Client) -> None:
     ]
     row = pd.DataFrame({f"key{at}": pd.Series([it.constant], dtype=it.dtype) for at, it in enumerate(columns)})
     expected = AssignPartitioningIndex.operation(row, list(row), "partition", _COUNT, row, False)["partition"].item()
-    found = fetch_rows(client, Statement(f"SELECT {known(hash_partition(columns, _COUNT)).sql} AS it").sql, {})
+    found = fetch_rows(client, Statement(f"SELECT {require_column(hash_partition(columns, _COUNT)).sql} AS it").sql, {})
     if found[0][0].as_py() != expected:
         raise NativeError(f"pandas {pd.__version__} hashes keys differently from the engine")
     _checked.add(client)

@@ -1,4 +1,4 @@
-"""pandas' operations on single values, in SQL."""
+"""Translates pandas' elementwise operations to SQL."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _ISIN_VALUES_MAX: Final = 5_000
 
 
 def binary(name: str, left: Column, right: Column) -> Column:
-    """The function of this name in the module `operator`."""
+    """Applies a binary operator, named as in Python's `operator` module."""
     dtype = dtype_in_pandas(getattr(operator, name), left, right)
     if name in COMPARISONS:
         return _compare(name, *_comparable(left, right), dtype)
@@ -74,8 +74,8 @@ def _comparable(left: Column, right: Column) -> tuple[Column, Column]:
         return cast(left, common), cast(right, common)
     if left.kind in (Kind.TIMESTAMP, Kind.CATEGORY) and right.constant is not None:
         return left, literal_like(left, right.constant)
-    is_alike = kinds in ({Kind.INTEGER}, {Kind.STRING}, {Kind.BOOLEAN}) or same_dtype(left.dtype, right.dtype)
-    require(is_alike, f"a comparison of {left.dtype} with {right.dtype}")
+    is_compatible = kinds in ({Kind.INTEGER}, {Kind.STRING}, {Kind.BOOLEAN}) or same_dtype(left.dtype, right.dtype)
+    require(is_compatible, f"a comparison of {left.dtype} with {right.dtype}")
     return left, right
 
 
@@ -101,10 +101,12 @@ def literal_like(column: Column, value: Any) -> Column:
 
 
 def _code_of(value: Any, categories: pd.Index) -> int:
-    """pandas tells booleans from the numbers 0 and 1 here, although Python does not."""
+    """pandas distinguishes booleans from the numbers 0 and 1 here, although Python does not."""
     listed = list(categories)
-    is_plain = not isinstance(value, (bool, np.bool_)) and not any(isinstance(it, (bool, np.bool_)) for it in listed)
-    require(is_plain and value in listed, "a value that is not a category")
+    is_supported = not isinstance(value, (bool, np.bool_)) and not any(
+        isinstance(it, (bool, np.bool_)) for it in listed
+    )
+    require(is_supported and value in listed, "a value that is not a category")
     return listed.index(value)
 
 
@@ -202,7 +204,7 @@ def as_type(wanted: Any, column: Column) -> Column:
 
 
 def never_null(column: Column) -> Column:
-    """Integers. A NULL fails the query by a division by zero, so that pandas gets to raise its own error."""
+    """Makes a NULL in an integer column fail the query (division by zero), so that pandas raises its own error."""
     # Without `nullif` the engine knows that the result has no NULL, and answers `IS NULL` or `count` without the check.
     text = f"coalesce({column.sql}, 0) / nullif(CAST({column.sql} IS NOT NULL AS BIGINT), 2)"
     return Column(cast_to(text, column.dtype), column.dtype, may_be_null=False)
@@ -227,8 +229,8 @@ def is_in(values: Collection[Any], column: Column) -> Column:
 
 
 def is_in_query(other: Column, from_clause: str, column: Column) -> Column:
-    is_alike = same_dtype(column.dtype, other.dtype) and column.kind in (Kind.INTEGER, Kind.STRING)
-    require(is_alike and not other.may_be_missing, "isin with this series")
+    is_compatible = same_dtype(column.dtype, other.dtype) and column.kind in (Kind.INTEGER, Kind.STRING)
+    require(is_compatible and not other.may_be_missing, "isin with this series")
     return _membership(column, f"({column.sql} IN (SELECT {other.sql} {from_clause}))")
 
 

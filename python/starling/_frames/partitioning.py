@@ -10,7 +10,7 @@ import pandas as pd
 
 from starling._dask_compat.expressions import partition_boundaries
 from starling._frames import pandas_quirks
-from starling._frames.column import Column, Value, attempt, cast, known
+from starling._frames.column import Column, Value, cast, column_or_hole, require_column
 from starling._frames.decline import Decline, layout_hole
 from starling._frames.dtypes import FLOAT64, INT64, Kind
 from starling._frames.frame import Frame
@@ -27,7 +27,7 @@ def hash_partition(keys: Sequence[Value], count: int) -> Value:
             raise Decline(layout_hole("the partitions of float keys before pandas 3.1"))
         return _integer(f"{HASH_FUNCTION}({count}, {', '.join(map(_hash_argument, columns))})")
 
-    return attempt(partition, *keys)
+    return column_or_hole(partition, *keys)
 
 
 def _hash_argument(key: Column) -> str:
@@ -63,7 +63,7 @@ def merge_partitions(partition: Value, count: int, fewer: int) -> Value:
         cases = " ".join(f"WHEN {column.sql} < {end} THEN {number}" for number, end in enumerate(ends))
         return _integer(f"(CASE {cases} ELSE {len(ends)} END)") if ends else FIRST_PARTITION
 
-    return partition if fewer == count else attempt(merged, partition)
+    return partition if fewer == count else column_or_hole(merged, partition)
 
 
 def row_number(frame: Frame, within: Sequence[Value | None]) -> Value:
@@ -73,14 +73,14 @@ def row_number(frame: Frame, within: Sequence[Value | None]) -> Value:
         window = f"PARTITION BY {', '.join(it.sql for it in groups)} " if groups else ""
         return _integer(f"(CAST(row_number() OVER ({window}{frame.order_clause()}) AS BIGINT) - 1)")
 
-    return attempt(number, *filter(None, within))
+    return column_or_hole(number, *filter(None, within))
 
 
 def position(frame: Frame) -> Value:
     """An integer that grows with the order of the rows. It may be a :func:`row_number`."""
     key, *others = frame.order
     is_enough = not others and key.is_ascending and isinstance(key.value, Column) and key.value.dtype is INT64
-    return key.value if is_enough and not known(key.value).may_be_null else row_number(frame, ())
+    return key.value if is_enough and not require_column(key.value).may_be_null else row_number(frame, ())
 
 
 def _integer(text: str) -> Column:

@@ -14,6 +14,7 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 import dask.core
+import numpy as np
 
 from starling._dask_compat.expressions import PACKAGE
 from starling._dask_compat.expressions_known import SIGNATURES, installed_class, operation_name, signature_change
@@ -64,7 +65,7 @@ def assuming_wrappers() -> Iterator[None]:
 def probing(name: str) -> Iterator[None]:
     token = _running.set(_running.get() | {name})
     try:
-        with warnings.catch_warnings():
+        with warnings.catch_warnings(), np.errstate(all="ignore"):
             warnings.simplefilter("ignore")
             yield
     finally:
@@ -78,9 +79,16 @@ def _run_probe(name: str, probe: Probe) -> str | None:
                 return f"Dask no longer uses {name} for the same operation"
             lowered = expr.lower_completely()
             found = render(dask.core.get(lowered.__dask_graph__(), lowered.__dask_keys__()))
+    except (MemoryError, RecursionError):
+        # These say nothing about Dask, so the result must not be cached.
+        raise
     except Exception as error:
-        return f"the self-check of {name} raises {type(error).__name__}: {str(error).partition(chr(10))[0]}"
+        return f"the self-check of {name} raises {type(error).__name__}: {_first_line(error)}"
     return None if found == probe.expected else f"the self-check of {name} gives {found!r} and not {probe.expected!r}"
+
+
+def _first_line(error: Exception) -> str:
+    return str(error).partition("\n")[0]
 
 
 def operation_of_class(kind: type) -> str:

@@ -1,4 +1,4 @@
-"""The tasks of a shuffle of pandas' partitions. They give the same rows as Dask's, in the same order.
+"""A faster task-based shuffle of pandas partitions. It gives the same rows as Dask's, in the same order.
 
 Each partition is cut into a part for every other one. Making, pickling and joining a small `DataFrame` takes longer
 than copying its rows, so the parts are bare arrays. That also makes one stage affordable where Dask takes two.
@@ -38,7 +38,7 @@ _TARGETS: Final = "_partitions"
 """Dask's column with the new partition of each row."""
 _PARTS_MAX: Final = 64 * 64
 """With more parts than this, Dask's second stage costs less."""
-_ONE_STAGE_OF_DASK: Final = 32
+_DASK_MAX_BRANCH: Final = 32
 
 
 class _Part(NamedTuple):
@@ -78,10 +78,10 @@ def _agrees_with_dask() -> bool:
 
 def _build_tasks(expr: Expr) -> dict[Any, Task] | None:
     sources, count = range(expr.frame.npartitions), expr.npartitions_out
-    is_plain = not expr._filtered and not expr.options and expr.partitioning_index in (_TARGETS, [_TARGETS])
+    is_supported = not expr._filtered and not expr.options and expr.partitioning_index in (_TARGETS, [_TARGETS])
     # New labels count from 0 in each part, and so depend on the stages.
-    has_same_labels = not expr.ignore_index or min(len(sources), count) <= _ONE_STAGE_OF_DASK
-    if not (is_plain and has_same_labels) or len(sources) * count > _PARTS_MAX:
+    has_same_labels = not expr.ignore_index or min(len(sources), count) <= _DASK_MAX_BRANCH
+    if not (is_supported and has_same_labels) or len(sources) * count > _PARTS_MAX:
         return None
     cut, taken = f"group-{expr._name}", f"split-{expr._name}"
     tasks = [Task((cut, at), split, TaskRef((expr.frame._name, at)), count, expr.ignore_index) for at in sources]
@@ -111,7 +111,7 @@ def split(frame: Any, count: int, ignore_index: bool) -> Any:
 
 
 def _has_plain_blocks(frame: Any) -> bool:
-    """Dask joins categoricals in a way of its own."""
+    """False for frames that need Dask's own concatenation, as categoricals do."""
     if type(frame) is not pd.DataFrame or frame.attrs or not frame.flags.allows_duplicate_labels:
         return False
     dtypes = (frame.index.dtype, *(block.dtype for block, _ in blocks_of(frame)))
@@ -127,9 +127,10 @@ def join(ignore_index: bool, *parts: Any) -> Any:
 
 
 def _frame_of(parts: Sequence[_Part]) -> pd.DataFrame:
-    columns, places = pickle.loads(parts[0].layout)
+    columns, placements = pickle.loads(parts[0].layout)
     blocks = [
-        (concat_block_arrays([it.blocks[at] for it in parts]), positions) for at, (positions, _) in enumerate(places)
+        (concat_block_arrays([it.blocks[at] for it in parts]), positions)
+        for at, (positions, _) in enumerate(placements)
     ]
     first, *others = (it.labels for it in parts)
     return frame_from_blocks(blocks, first.append(others) if others else first, columns)

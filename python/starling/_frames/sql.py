@@ -1,7 +1,7 @@
-"""Builds SQL from steps, and leaves out the steps and columns that a result does not need.
+"""Builds SQL from steps (CTEs), and prunes the steps and columns that a result does not need.
 
-Fragments of SQL are strings. Users' names and strings are in them only in hexadecimal, until the last moment. So a
-search for the generated names finds nothing else.
+SQL snippets are strings. Users' identifiers and string literals stay hex-encoded until the final text is built, so a
+search for a generated name never matches user input.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def _quote(text: str, mark: str) -> str:
 
 
 @dataclass
-class Step:
+class SqlStep:
     """A CTE: a `SELECT`, or the union of several."""
 
     name: str
@@ -70,7 +70,7 @@ class Statement:
     def __post_init__(self) -> None:
         self.names.update(_NAME.findall(self.select))
 
-    def prepend(self, step: Step) -> None:
+    def prepend(self, step: SqlStep) -> None:
         text, copies = step.text(set(self.names)), self.names[step.name]
         self.steps.append(f"{step.name} AS ({text})")
         for name in _NAME.findall(text):
@@ -88,19 +88,19 @@ class Statement:
         return _ENCODED.sub(lambda found: bytes.fromhex(found[1]).decode(), text)
 
 
-class Steps:
+class SqlSteps:
     """All steps of a translation. Each reads only earlier ones."""
 
     def __init__(self) -> None:
-        self._steps: list[Step] = []
+        self._steps: list[SqlStep] = []
         self._numbers = itertools.count()
 
     def new_name(self, kind: str) -> str:
         return f"{kind}{next(self._numbers)}"
 
-    def add(self, selects: list[tuple[list[str], str]], is_costly: bool, is_unstable: bool) -> Step:
+    def add(self, selects: list[tuple[list[str], str]], is_costly: bool, is_unstable: bool) -> SqlStep:
         columns = [self.new_name("col") for _ in selects[0][0]]
-        self._steps.append(Step(self.new_name("step"), columns, selects, is_costly, is_unstable))
+        self._steps.append(SqlStep(self.new_name("step"), columns, selects, is_costly, is_unstable))
         return self._steps[-1]
 
     def statements(self, selects: Sequence[str]) -> tuple[list[Statement], list[Statement]]:
@@ -117,7 +117,7 @@ class Steps:
                     reader.prepend(step)
         return shared[::-1], wanted
 
-    def names_behind(self, select: str) -> set[str]:
+    def required_names(self, select: str) -> set[str]:
         """The generated names that this `SELECT` needs, directly or not."""
         return names_in(itertools.chain(*self.statements([select])))
 

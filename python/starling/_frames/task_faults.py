@@ -1,4 +1,4 @@
-"""Corrects faults of Dask that the engine does not have, so that both executors give pandas' result."""
+"""Works around bugs in Dask's tasks that the engine does not have, so that both executors give pandas' result."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def lower_grouping(lower: Any, expr: Expr) -> Expr:
         return lower(expr.substitute_parameters({"dropna": True}))
     keeps_missing = operation == "groupby.NUnique" and options_of(expr).get("dropna") is False
     if keeps_missing and is_pandas(expr) and may_adjust(expr, "missing nunique keys"):
-        columns = set(expr.frame.columns) - {expr._slice}
+        columns = set(expr.frame.columns) - {expr.operand("_slice")}
         if all(key.ndim == 1 if is_expr(key) else key in columns for key in expr.by):
             return lower(NUniqueWithMissingKeys(*expr.operands))
     return lower(expr)
@@ -66,6 +66,6 @@ def simplify_set_index(simplify_up: Any, expr: Expr, parent: Expr, dependents: A
 def simplify_reduction(simplify_up: Any, expr: Expr, parent: Expr, dependents: Any) -> Expr:
     """Dask drops the keys of a top-k if the program selects other columns of it."""
     is_projected = isinstance(expr, NLargest) and operation_of(parent) == "Projection"
-    if is_projected and may_adjust(expr, "top-k projection") and expr._columns is not None:
-        return plain_column_projection(expr, parent, dependents, as_list(expr._columns))
+    if is_projected and may_adjust(expr, "top-k projection") and expr.operand("_columns") is not None:
+        return plain_column_projection(expr, parent, dependents, as_list(expr.operand("_columns")))
     return simplify_up(expr, parent, dependents)

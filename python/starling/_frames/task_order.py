@@ -1,4 +1,4 @@
-"""Gives Python's tasks a definite order where Dask's is an accident, so that the engine can have the same one.
+"""Makes the row order of Python tasks deterministic where Dask leaves it unspecified, so the engine can match it.
 
 Groups are sorted by their keys within each partition, and sorts of several partitions are stable. A sort of
 one partition stays as it is, since it equals that of pandas.
@@ -86,7 +86,7 @@ class TopK(NFirst):  # type: ignore[misc]
     _parameters: ClassVar = [*SIGNATURES["NFirst"].parameters, "na_position", "end"]
 
     def _lower(self) -> Expr:
-        options = {"by": self._columns, "ascending": self.ascending, "na_position": self.na_position}
+        options = {"by": self.operand("_columns"), "ascending": self.ascending, "na_position": self.na_position}
         options |= _STABLE if self.frame.npartitions > 1 else {}
         select = compose_left(methodcaller("sort_values", **options), methodcaller(self.end, self.n))
         combine, kind = compose_left(concat_partitions, select), type(self)

@@ -1,4 +1,4 @@
-"""Translates Dask's expressions by the rules in `rules/`, and keeps the steps and tables that these make."""
+"""Translates Dask's expressions by the rules in `rules/`, and collects the resulting SQL steps and tables."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any, Final, TypeAlias
 import pandas as pd
 
 from starling._dask_compat.expressions import InternalsChanged
-from starling._frames.column import Column, Value, literal, stored
+from starling._frames.column import Column, Value, literal, table_column
 from starling._frames.convert import ROW_BITS, Field
 from starling._frames.decline import Decline, Hole, layout_hole, require
 from starling._frames.dtypes import INT64, dtypes_of, index_dtypes, labels_of
@@ -17,14 +17,14 @@ from starling._frames.expressions import Expr, divisions_of, is_expr, ndim_of, o
 from starling._frames.frame import Frame, SortKey
 from starling._frames.partitioning import row_number
 from starling._frames.self_checks import find_change
-from starling._frames.sql import Steps
+from starling._frames.sql import SqlSteps
 
 Rule: TypeAlias = Callable[["Translator", Expr], Frame]
 
 RULES: Final[dict[str, Rule]] = {}
 
 UNTUNED: Final = Hole("labels, order or partitions that Dask's optimizer chooses", is_final=True)
-"""The planner answers this hole by translating the optimized expression."""
+"""If a result needs this hole, the planner translates the optimized expression."""
 SAMPLED: Final = layout_hole("labels, order or partitions that depend on the sample of a sort")
 
 
@@ -62,18 +62,18 @@ class Translator:
     """Call it with an expression or a literal to get its :class:`Frame`."""
 
     def __init__(
-        self, roots: list[Expr], is_tuned: bool, changes: set[str], without_gaps: Collection[str] = ()
+        self, roots: list[Expr], is_tuned: bool, changes: set[str], fully_matched: Collection[str] = ()
     ) -> None:
         self._changes = changes
         """Collects the changes in Dask or pandas that have kept a step off the engine."""
         self.is_tuned = is_tuned
         """True if the roots have been through Dask's logical optimizer."""
-        self.steps = Steps()
+        self.steps = SqlSteps()
         self.tables: dict[str, FileTable | PythonTable] = {}
-        self.gap_checks: dict[str, tuple[str, str]] = {}
-        """For a side of an outer join that is assumed to have gaps: its id, and a `SELECT` that has a row if so."""
-        self.without_gaps = without_gaps
-        """The ids of the sides for which that was wrong."""
+        self.unmatched_checks: dict[str, tuple[str, str]] = {}
+        """For each outer join side assumed to have unmatched rows: its id, and a `SELECT` that returns one."""
+        self.fully_matched = fully_matched
+        """The ids of the join sides that turned out to have no unmatched rows."""
         filters = () if is_tuned else (expr for expr in walk(roots) if operation_of(expr) == "Filter")
         self._filtered = {expr._name for expr in walk(filters)}
         self._left_to_python: dict[str, str] = {}
@@ -100,7 +100,7 @@ class Translator:
         self.require_unchanged(operation)
         frame = RULES[operation](self, expr)
         if ndim_of(expr):
-            _require_plain(expr._meta)
+            _require_supported_meta(expr._meta)
             require(len(frame.columns) == len(labels_of(expr._meta)), f"{operation} with these columns")
             require(len(frame.index) == expr._meta.index.nlevels, f"{operation} with this index")
         return frame
@@ -136,7 +136,7 @@ class Translator:
         return frame.map_values(with_remedy)
 
     def try_remedy(self, hole: Hole) -> bool:
-        """Leaves the cause of a hole to Python. False if another translation would end in the same way."""
+        """Has Python compute the input that causes a hole. False if translating again would not help."""
         if hole.remedy is None or not self._is_new_remedy(hole):
             return False
         self._left_to_python[hole.remedy] = hole.reason
@@ -150,7 +150,7 @@ class Translator:
         if expr._name in self._python_frames:
             return self._python_frames[expr._name]
         meta, name = expr._meta, self.steps.new_name
-        _require_plain(meta)
+        _require_supported_meta(meta)
         columns = [Field(name("col"), "column", *each) for each in zip(labels_of(meta), dtypes_of(meta), strict=True)]
         levels = [
             Field(name("col"), "index", (level, list(meta.index.names)), dtype)
@@ -160,9 +160,9 @@ class Translator:
         self._python_frames[expr._name] = self.scan(
             expr,
             PythonTable(expr, [*columns, *levels, position], reason),
-            [stored(field.name, field.dtype) for field in columns],
-            [stored(field.name, field.dtype) for field in levels],
-            stored(position.name, INT64),
+            [table_column(field.name, field.dtype) for field in columns],
+            [table_column(field.name, field.dtype) for field in levels],
+            table_column(position.name, INT64),
             Column(f"({position.name} / {2**ROW_BITS})", INT64, may_be_null=False),
         )
         return self._python_frames[expr._name]
@@ -197,10 +197,13 @@ class Translator:
             return SAMPLED
         return layout_hole(reason) if (reason := self.find_change(*checks)) else None
 
+    def may_move_filter_before(self, expr: Expr) -> bool:
+        """True if Dask's optimizer has yet to run, and could push a later filter below this expression."""
+        return expr._name in self._filtered
+
     def number_rows(self, expr: Expr, frame: Frame, within: Sequence[Value | None]) -> Frame:
-        """Gives the rows the labels 0, 1, 2 and so on, anew for each value of `within`."""
-        # Dask's optimizer may move a later filter before the numbering.
-        labels = UNTUNED if expr._name in self._filtered else row_number(frame, within)
+        """Gives the rows the labels 0, 1, 2 and so on, restarting for each value of `within`."""
+        labels = UNTUNED if self.may_move_filter_before(expr) else row_number(frame, within)
         return self.select(replace(frame, index=(labels,)))
 
     def select(
@@ -221,7 +224,7 @@ class Translator:
         return replace(frame.map_values(rename), step=step.name, filters=())
 
 
-def _require_plain(meta: Any) -> None:
+def _require_supported_meta(meta: Any) -> None:
     require(type(meta) in (pd.DataFrame, pd.Series), f"a collection of {type(meta).__name__}")
     require(meta.ndim == 1 or meta.columns.is_unique, "columns with equal names")
     require(not meta.attrs, "a frame with attrs")

@@ -1,4 +1,4 @@
-"""`to_parquet` of steps that work row by row on files. Each new file has a query of its own."""
+"""Runs `to_parquet` on the engine for row-wise steps over files, with one query for each output file."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ import pyarrow as pa
 from fsspec.implementations.local import LocalFileSystem
 
 from starling._client.arrow_exchange import CsvFiles, NumberedFiles, receive_rows, start_write
+from starling._dask_compat.expressions import fusion_buckets
 from starling._dask_compat.frames import ArrowDatasetEngine
-from starling._frames.column import Column, known
+from starling._frames.column import Column, require_column
 from starling._frames.decline import Decline, require
-from starling._frames.dtypes import Dtype, Kind, arrow_type, labels_of, plain_type, same_dtype
+from starling._frames.dtypes import Dtype, Kind, arrow_type, labels_of, normalize_type, same_dtype
 from starling._frames.expressions import Expr, operation_of, options_of, walk
 from starling._frames.sql import Statement
 from starling._frames.translator import FileTable, Translator
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from starling.client import Client
 
 _COMPRESSIONS: Final = {"none": "uncompressed", "snappy": "snappy", "zstd": "zstd(1)", "gzip": "gzip(9)"}
-"""With the levels that pyarrow takes."""
+"""With pyarrow's default compression levels."""
 _OPTIONS: Final = {"compression", "custom_metadata", "schema", "index_cols"}
 _QUERIES_PER_THREAD: Final = 2
 """The rows of a file wait in memory between their query and their writer."""
@@ -38,7 +39,7 @@ class PartlyWritten(OSError):
 
 
 @dataclass(frozen=True)
-class Write:
+class WritePlan:
     expr: Expr
     statement: Statement
     """For one file of the table."""
@@ -51,22 +52,22 @@ class Write:
     """The name of each new file, with the files of the table that it is made of."""
 
 
-def plan_write(translate: Translator, expr: Expr) -> Write:
+def plan_write(translate: Translator, expr: Expr) -> WritePlan:
     """Declines unless the engine can write the same files as the tasks of this `ToParquet`."""
     translate.require_unchanged("ToParquet", "FusedIO")
     options, meta = options_of(expr), expr.frame._meta
     extras = options["write_kwargs"]
     require(type(options["fs"]) is LocalFileSystem, "to_parquet into an object store")
     compression = _COMPRESSIONS.get(str(extras["compression"]).lower(), "")
-    is_plain = options["engine"] is ArrowDatasetEngine and extras.keys() <= _OPTIONS and compression
+    is_supported = options["engine"] is ArrowDatasetEngine and extras.keys() <= _OPTIONS and compression
     has_more = options["partition_on"] or options["write_metadata_file"] or extras["custom_metadata"]
-    require(is_plain and not has_more, "to_parquet with these options")
+    require(is_supported and not has_more, "to_parquet with these options")
 
     frame, schema = translate(expr.frame), _file_schema(meta, extras["schema"], extras["index_cols"])
     origin = next(each for each in walk([expr]) if each._name == frame.origin)
     require(not origin.dependencies(), "to_parquet of rows from several files")
     columns = dict(zip(labels_of(meta), frame.columns, strict=True))
-    outputs = [_output(known(columns[field.name]), meta.dtypes[field.name], field.type) for field in schema]
+    outputs = [_output(require_column(columns[field.name]), meta.dtypes[field.name], field.type) for field in schema]
     select = f"SELECT {', '.join(f'{it} AS out{at}' for at, it in enumerate(outputs))} {frame.from_clause()}"
     shared, (statement,) = translate.steps.statements([select])
     scans = [name for name, count in statement.names.items() if name in translate.tables for _ in range(min(count, 2))]
@@ -77,13 +78,13 @@ def plan_write(translate: Translator, expr: Expr) -> Write:
     name_of = options["name_function"] or "part.{}.parquet".format
     files = {name_of(at): paths for at, paths in enumerate(_fuse_as_dask(expr, table.paths), options["offset"])}
     require(all(type(name) is str and os.sep not in name for name in files), "to_parquet with these names")
-    return Write(expr, statement, scans[0], table, schema, compression, options["path"], files)
+    return WritePlan(expr, statement, scans[0], table, schema, compression, options["path"], files)
 
 
 def _fuse_as_dask(expr: Expr, paths: list[str]) -> list[list[str]]:
-    """Dask joins files of which it reads few columns. A second write by its tasks must replace all of ours."""
+    """Groups files as Dask's IO fusion does, so that a later write by tasks replaces exactly the same files."""
     lowered = expr.optimize(fuse=False)
-    fused = (each._fusion_buckets for each in walk([lowered]) if operation_of(each).startswith("Fused"))
+    fused = (fusion_buckets(each) for each in walk([lowered]) if operation_of(each).startswith("Fused"))
     buckets = next(fused, [[at] for at in range(len(paths))])
     is_same = len(buckets) == lowered.frame.npartitions and sum(map(len, buckets)) == len(paths)
     require(is_same, "to_parquet of partitions that are not whole files")
@@ -101,37 +102,39 @@ def _file_schema(meta: Any, schema: Any, index: list[str]) -> pa.Schema:
 
 
 def _output(column: Column, dtype: Dtype, wanted: pa.DataType) -> str:
-    is_plain = column.kind is not Kind.CATEGORY and plain_type(wanted) == arrow_type(column.dtype) != pa.timestamp("s")
-    require(is_plain and same_dtype(column.dtype, dtype), f"writing {column.dtype} as {wanted}")
+    is_supported = column.kind is not Kind.CATEGORY and normalize_type(wanted) == arrow_type(
+        column.dtype
+    ) != pa.timestamp("s")
+    require(is_supported and same_dtype(column.dtype, dtype), f"writing {column.dtype} as {wanted}")
     # A cast would take times without a zone for local ones.
     return f"arrow_cast({column.sql}, 'Int64')" if column.kind is Kind.TIMESTAMP else column.without_nan
 
 
-def run_write(client: Client, write: Write) -> None:
-    """The files get their names once all are complete. So Python's tasks can take over after a failure."""
+def run_write(client: Client, write: WritePlan) -> None:
+    """Writes temporary files and renames them once all are complete, so tasks can take over after a failure."""
     folder = os.path.join(write.folder, f".starling-{uuid.uuid4().hex}")
-    drafts = [os.path.join(folder, str(number)) for number in range(len(write.files))]
+    temp_paths = [os.path.join(folder, str(number)) for number in range(len(write.files))]
     running: deque[Task] = deque()
     os.mkdir(folder)
     try:
-        for paths, draft in zip(write.files.values(), drafts, strict=True):
+        for paths, temp_path in zip(write.files.values(), temp_paths, strict=True):
             while running and len(running) >= _QUERIES_PER_THREAD * sum(client.nthreads().values()):
                 receive_rows(running.popleft())
             tables = {f"{write.table_name}_{at}": _one_file(write.table.source, path) for at, path in enumerate(paths)}
             sql = " UNION ALL ".join(f"({write.statement.with_suffix(f'_{at}').sql})" for at in range(len(paths)))
-            running.append(start_write(client, sql, tables, draft, write.schema, write.compression))
+            running.append(start_write(client, sql, tables, temp_path, write.schema, write.compression))
         while running:
             receive_rows(running.popleft())
-        _publish(drafts, [os.path.join(write.folder, name) for name in write.files])
+        _publish(temp_paths, [os.path.join(write.folder, name) for name in write.files])
     finally:
         running.clear()
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def _publish(drafts: list[str], paths: list[str]) -> None:
-    for done, (draft, path) in enumerate(zip(drafts, paths, strict=True)):
+def _publish(temp_paths: list[str], paths: list[str]) -> None:
+    for done, (temp_path, path) in enumerate(zip(temp_paths, paths, strict=True)):
         try:
-            os.replace(draft, path)
+            os.replace(temp_path, path)
         except OSError as error:
             raise PartlyWritten(f"to_parquet has written only {done} of {len(paths)} files: {error}") from error
 

@@ -1,4 +1,4 @@
-"""Reductions, groupings, and distinct rows."""
+"""Rules for reductions, group-by aggregations and `drop_duplicates`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any, Final
 from pandas.api.types import is_scalar
 
 from starling._frames import operators, pandas_quirks
-from starling._frames.column import Column, Value, attempt, cast, cast_to, dtype_in_pandas, known
+from starling._frames.column import Column, Value, cast, cast_to, column_or_hole, dtype_in_pandas, require_column
 from starling._frames.decline import Hole, layout_hole, require
 from starling._frames.dtypes import FLOAT64, INT64, NUMBERS, Kind, is_numpy, labels_of
 from starling._frames.expressions import Expr, as_list, is_expr, operation_of, options_of
@@ -24,12 +24,12 @@ GROUPINGS: Final = tuple(
     f"groupby.{name}"
     for name in ("Sum", "Mean", "Min", "Max", "Count", "Size", "NUnique", "Var", "Std", "Median", "GroupbyAggregation")
 )
-_OF_FLOATS: Final = {"mean": "avg", "std": "stddev", "var": "var", "median": "median"}
+_FLOAT_AGGREGATES: Final = {"mean": "avg", "std": "stddev", "var": "var", "median": "median"}
 _ROW_COUNT: Final = Column("count(*)", INT64, may_be_null=False)
 
 
 def _aggregate(name: Any, is_grouped: bool, is_holistic: bool, column: Column) -> Column:
-    """`is_holistic` is true if Dask has pandas aggregate whole groups, and does not combine partial results."""
+    """`is_holistic` is true if Dask aggregates whole groups at once, and does not combine partial results."""
     require(type(name) is str, "an aggregation by a function")
     reason = f"{name} of {column.dtype}"
     if name in ("count", "size", "nunique"):
@@ -44,9 +44,9 @@ def _aggregate(name: Any, is_grouped: bool, is_holistic: bool, column: Column) -
     require(column.kind in (*NUMBERS, Kind.BOOLEAN), reason)
     if name == "sum" and column.kind is not Kind.FLOAT:
         return _integer_sum(is_grouped, column)
-    require(is_numpy(column.dtype) and name in ("sum", *_OF_FLOATS), reason)
+    require(is_numpy(column.dtype) and name in ("sum", *_FLOAT_AGGREGATES), reason)
     values = cast(column, FLOAT64).without_nan
-    text = f"coalesce(sum({values}), 0)" if name == "sum" else f"{_OF_FLOATS[name]}({values})"
+    text = f"coalesce(sum({values}), 0)" if name == "sum" else f"{_FLOAT_AGGREGATES[name]}({values})"
     result = Column(text, FLOAT64, may_be_null=name != "sum", may_be_nan=True)
     # Dask divides sums by counts, which makes doubles.
     keeps_width = column.kind is Kind.FLOAT and (is_holistic or name in ("sum", "median"))
@@ -55,9 +55,9 @@ def _aggregate(name: Any, is_grouped: bool, is_holistic: bool, column: Column) -
 
 def _count(name: str, is_grouped: bool, column: Column) -> Column:
     # By group, pandas counts some extension dtypes in nullable integers.
-    is_plain = not is_grouped or is_numpy(column.dtype)
-    dtype = INT64 if is_plain else dtype_in_pandas(lambda series: series.groupby([0]).agg(name), column)
-    # Integers from Python may turn out to have gaps, which only reading them shows.
+    is_supported = not is_grouped or is_numpy(column.dtype)
+    dtype = INT64 if is_supported else dtype_in_pandas(lambda series: series.groupby([0]).agg(name), column)
+    # Integers from Python may contain nulls despite their meta, so count the column and not `*`.
     counted = column.marker if name == "count" else "*"
     return Column(f"count({f'DISTINCT {column.without_nan}' if name == 'nunique' else counted})", dtype, False)
 
@@ -71,7 +71,7 @@ def _integer_sum(is_grouped: bool, column: Column) -> Column:
     return Column(cast_to(text, column.dtype), column.dtype, may_be_null=False)
 
 
-def _rounds(values: Sequence[Value]) -> bool:
+def _has_rounding_error(values: Sequence[Value]) -> bool:
     """True if the last digits of an aggregate depend on the order of the rows."""
     return any(isinstance(value, Column) and value.may_be_nan for value in values)
 
@@ -80,16 +80,18 @@ def reduce_to_row(translate: Translator, expr: Expr) -> Frame:
     """One row, with a column for each one that is reduced."""
     translate.require_unchanged(operation_of(expr))
     options, frame = options_of(expr), translate.input(expr.frame)
-    is_plain = options.get("skipna", True) and options.get("axis", 0) == 0 and options.get("ddof", 1) == 1
-    require(is_plain, "a reduction with skipna, axis or ddof")
+    is_supported = options.get("skipna", True) and options.get("axis", 0) == 0 and options.get("ddof", 1) == 1
+    require(is_supported, "a reduction with skipna, axis or ddof")
     columns = frame.columns
     if expr.frame.ndim == 2:
         columns = tuple(lookup(frame, expr.frame._meta, label) for label in reduced_labels(expr))
-    values = tuple(_aggregate(operation_of(expr).lower(), False, False, known(column)) for column in columns)
+    values = tuple(_aggregate(operation_of(expr).lower(), False, False, require_column(column)) for column in columns)
     if expr.frame.ndim == 2:
-        is_numeric = all(known(it).kind in NUMBERS and is_numpy(known(it).dtype) for it in columns)
+        is_numeric = all(require_column(it).kind in NUMBERS and is_numpy(require_column(it).dtype) for it in columns)
         require(values and (is_numeric or operation_of(expr) == "Count"), "a reduction of a frame with these dtypes")
-    return translate.select(Frame(None, values), frame.from_clause(), is_costly=True, is_unstable=_rounds(values))
+    return translate.select(
+        Frame(None, values), frame.from_clause(), is_costly=True, is_unstable=_has_rounding_error(values)
+    )
 
 
 def reduced_labels(expr: Expr) -> Any:
@@ -99,7 +101,7 @@ def reduced_labels(expr: Expr) -> Any:
 
 
 def _scalar(row: Frame) -> Frame:
-    column = known(row.columns[0])
+    column = require_column(row.columns[0])
     return Frame(None, (replace(column, sql=f"(SELECT {column.sql} {row.from_clause()})", is_scalar=True),))
 
 
@@ -117,22 +119,22 @@ def _count_rows(translate: Translator, expr: Expr) -> Frame:
 
 
 def _group(translate: Translator, expr: Expr, frame: Frame, values: Sequence[Value], drops_missing: bool) -> Frame:
-    """Groups a frame that :func:`_keyed` has made. The keys are the index.
+    """Groups a frame that :func:`_with_group_keys` has made. The keys are the index.
 
     The result's order has only the part that one call of pandas aggregates, if there are several.
     """
-    keys = [known(key) for key in frame.index]
+    keys = [require_column(key) for key in frame.index]
     present = [operators.is_present(key).sql for key in keys if drops_missing and key.may_be_null]
     index = tuple(Column(key.sql, key.dtype, key.may_be_null and not drops_missing) for key in keys)
     groups = replace(group_layout(translate, expr, frame), columns=tuple(values), index=index, origin=expr._name)
     tail = f"{frame.from_clause(present)} GROUP BY {', '.join(dict.fromkeys(key.sql for key in keys))}"
-    return translate.select(groups, tail, is_costly=True, is_unstable=_rounds(values))
+    return translate.select(groups, tail, is_costly=True, is_unstable=_has_rounding_error(values))
 
 
-def _keyed(translate: Translator, frame: Frame, keys: Sequence[Value]) -> Frame:
+def _with_group_keys(translate: Translator, frame: Frame, keys: Sequence[Value]) -> Frame:
     """The frame as a step, with these keys as its index."""
     require(keys, "grouping without keys")
-    index = tuple(Column(key.without_nan, key.dtype, key.may_be_missing) for key in map(known, keys))
+    index = tuple(Column(key.without_nan, key.dtype, key.may_be_missing) for key in map(require_column, keys))
     return translate.select(replace(frame, index=index))
 
 
@@ -143,8 +145,8 @@ def _group_by(translate: Translator, expr: Expr) -> Frame:
     require(extras <= {"numeric_only"} and options.get("ddof", 1) == 1, "a grouping with these arguments")
     frame = translate.input(expr.frame)
     keys = [_series_key(translate, expr, frame, by) if is_expr(by) else lookup(frame, meta, by) for by in expr.by]
-    require(options["observed"] or all(known(key).kind is not Kind.CATEGORY for key in keys), "observed=False")
-    frame = _keyed(translate, frame, keys)
+    require(options["observed"] or all(require_column(key).kind is not Kind.CATEGORY for key in keys), "observed=False")
+    frame = _with_group_keys(translate, frame, keys)
     values = _group_values(expr, dict(zip(labels_of(meta), frame.columns, strict=True)))
     groups = _group(translate, expr, frame, values, options["dropna"] is not False)
     if options.get("sort") is False:
@@ -164,15 +166,19 @@ def _group_values(expr: Expr, columns: dict[Any, Value]) -> list[Value]:
     name = operation_of(expr).removeprefix("groupby.").lower()
     if name == "size" and expr.frame.ndim == 2 and expr._meta.name is None:
         return [_ROW_COUNT]
-    wanted = _specified(expr) if name == "groupbyaggregation" else [(name, label) for label in labels_of(expr._meta)]
+    wanted = (
+        _agg_functions(expr) if name == "groupbyaggregation" else [(name, label) for label in labels_of(expr._meta)]
+    )
     if expr.frame.ndim == 1:
         wanted = [(function, expr.frame._meta.name) for function, _ in wanted]
     require(all(label in columns for _, label in wanted), "a grouping of these columns")
     is_holistic = any(function == "median" for function, _ in wanted)
-    return [attempt(partial(_aggregate, function, True, is_holistic), columns[label]) for function, label in wanted]
+    return [
+        column_or_hole(partial(_aggregate, function, True, is_holistic), columns[label]) for function, label in wanted
+    ]
 
 
-def _specified(expr: Expr) -> list[tuple[Any, Any]]:
+def _agg_functions(expr: Expr) -> list[tuple[Any, Any]]:
     """The function and the input of each column of `agg`. Dask's `spec` has the same columns in another order."""
     by_result = {result: (function, label) for result, function, label in expr.spec}
     if expr._meta.ndim == 1:
@@ -193,9 +199,11 @@ def _is_below(result: Any, label: Any) -> bool:
 def _value_counts(translate: Translator, expr: Expr) -> Frame:
     options, frame = options_of(expr), translate.input(expr.frame)
     require(expr.frame.ndim == 1 and not options["normalize"], "value_counts with normalize")
-    require(known(frame.columns[0]).kind is not Kind.CATEGORY, "value_counts of a categorical")
-    counts = replace(_ROW_COUNT, dtype=dtype_in_pandas(lambda series: series.value_counts(), known(frame.columns[0])))
-    frame = _keyed(translate, frame, frame.columns)
+    require(require_column(frame.columns[0]).kind is not Kind.CATEGORY, "value_counts of a categorical")
+    counts = replace(
+        _ROW_COUNT, dtype=dtype_in_pandas(lambda series: series.value_counts(), require_column(frame.columns[0]))
+    )
+    frame = _with_group_keys(translate, frame, frame.columns)
     groups = _group(translate, expr, frame, [counts], options["dropna"] is not False)
     # Unlike pandas, Dask sorts by the counts only if it is asked to.
     if not options["sort"]:
@@ -215,8 +223,13 @@ def _distinct(translate: Translator, expr: Expr) -> Frame:
     by_label = dict(zip(labels, frame.columns, strict=True))
     require(isinstance(subset, (list, str, type(None))) and by_label.keys() >= set(keyed), "this subset")
     require(options.get("keep", "first") in ("first", "last"), "drop_duplicates with this keep")
-    frame = _keyed(translate, replace(frame, columns=(position(frame), *frame.index)), [by_label[it] for it in keyed])
-    kept = [attempt(partial(_kept_value, options.get("keep") == "last"), frame.columns[0], it) for it in frame.columns]
+    frame = _with_group_keys(
+        translate, replace(frame, columns=(position(frame), *frame.index)), [by_label[it] for it in keyed]
+    )
+    kept = [
+        column_or_hole(partial(_kept_value, options.get("keep") == "last"), frame.columns[0], it)
+        for it in frame.columns
+    ]
     groups = _group(translate, expr, frame, kept, drops_missing=False)
 
     keys, others = dict(zip(keyed, groups.index, strict=True)), Hole("the first of duplicate rows")

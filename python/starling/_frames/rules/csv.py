@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import os
+from dataclasses import dataclass, replace
 from typing import Final
 
 import pandas as pd
 import pyarrow as pa
 from fsspec.implementations.local import LocalFileSystem
+from pandas.api.types import infer_dtype, is_object_dtype
 
 from starling._client.arrow_exchange import CsvFiles
 from starling._dask_compat.frames import CsvBlock, CsvRead, csv_na_strings, csv_read
 from starling._frames import operators, pandas_quirks
-from starling._frames.column import Value, known, stored
+from starling._frames.column import Value, require_column, table_column
 from starling._frames.decline import Decline, Hole, require
 from starling._frames.dtypes import Dtype, Kind, arrow_type, dtypes_of, kind_of, labels_of
 from starling._frames.expressions import Expr
@@ -23,13 +25,20 @@ _OPTIONS: Final = {"header", "sep", "delimiter", "dtype", "usecols", "parse_date
 _PARSED: Final = ("int64", "Int64", "float64", pandas_quirks.PARSED_TIME_DTYPE)
 
 
+@dataclass(frozen=True, kw_only=True)
+class ObjectStrings(Hole):
+    """A column of strings that pandas 2 reads as objects. It becomes usable when Dask converts it."""
+
+    converted: Value
+
+
 @rule("FromMapProjectable")
 def _read(translate: Translator, expr: Expr) -> Frame:
     read = _require_csv(expr)
     paths, options = csv_files(expr), read.options
     delimiter = options.get("delimiter") or options.get("sep", ",")
-    is_plain = options.keys() <= _OPTIONS and options.get("header") in ("infer", 0) and delimiter in tuple(",;|\t")
-    require(is_plain and read.reader is pd.read_csv and not read.path_column, "read_csv with these options")
+    is_supported = options.keys() <= _OPTIONS and options.get("header") in ("infer", 0) and delimiter in tuple(",;|\t")
+    require(is_supported and read.reader is pd.read_csv and not read.path_column, "read_csv with these options")
     require(isinstance(read.sample.index, pd.RangeIndex), "CSV with more fields than names")
     _require_same_sizes(read.blocks)
     _require_header(paths, read.header)
@@ -40,7 +49,12 @@ def _read(translate: Translator, expr: Expr) -> Frame:
     dtypes = dict(zip(labels_of(expr._meta), dtypes_of(expr._meta), strict=True))
     types = [arrow_type(dtypes[name]) if str(dtypes.get(name)) in _PARSED else pa.string() for name in names]
     schema = pa.schema([(f"field{at}", each) for at, each in enumerate(types)])
-    return translate.scan(
+    # Booleans with blanks and very large integers are objects too.
+    objects = [
+        name for name, dtype in dtypes.items() if is_object_dtype(dtype) and infer_dtype(read.sample[name]) == "string"
+    ]
+    dtypes |= dict.fromkeys(objects, pd.StringDtype("pyarrow"))
+    frame = translate.scan(
         expr,
         FileTable(CsvFiles(paths, schema, delimiter, csv_na_strings()), paths, len(paths) == expr.npartitions),
         [_column(f"field{names.index(name)}", dtype) for name, dtype in dtypes.items()],
@@ -49,6 +63,11 @@ def _read(translate: Translator, expr: Expr) -> Frame:
         Hole("the blocks of CSV", is_layout=True),
         is_costly=True,
     )
+    columns = (
+        ObjectStrings("the dtype object", is_final=True, converted=value) if name in objects else value
+        for name, value in zip(dtypes, frame.columns, strict=True)
+    )
+    return replace(frame, columns=tuple(columns))
 
 
 def _require_csv(expr: Expr) -> CsvRead:
@@ -88,9 +107,9 @@ def _require_header(paths: list[str], header: bytes) -> None:
 
 
 def _column(name: str, dtype: Dtype) -> Value:
-    column = stored(name, dtype)
+    column = table_column(name, dtype)
     if isinstance(column, Hole) or kind_of(dtype) is Kind.STRING:
         return column
     if str(dtype) not in _PARSED:
         return Hole(f"{dtype} in CSV")
-    return operators.never_null(known(column)) if str(dtype) == "int64" else column
+    return operators.never_null(require_column(column)) if str(dtype) == "int64" else column

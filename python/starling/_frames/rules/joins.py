@@ -1,4 +1,4 @@
-"""Expressions that combine the rows of several frames."""
+"""Rules for `merge` and `concat`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from starling._frames import pandas_quirks
-from starling._frames.column import Column, Value, attempt, cast, cast_to, known
+from starling._frames.column import Column, Value, cast, cast_to, column_or_hole, require_column
 from starling._frames.decline import Hole, layout_hole, require
 from starling._frames.dtypes import FLOAT64, INT64, Kind, holds_missing, labels_of, same_dtype
 from starling._frames.expressions import Expr, as_list, divisions_of, operation_of
@@ -19,14 +19,14 @@ from starling._frames.translator import Translator, lookup, rule
 _JOINS: Final = {"inner": "INNER", "left": "LEFT", "right": "RIGHT", "outer": "FULL", "leftsemi": "LEFT SEMI"}
 
 
-class _Side:
+class _JoinSide:
     """An input of a join, as a step of its own, so that a frame can be joined with itself."""
 
     def __init__(self, translate: Translator, expr: Expr, on: Any, on_index: bool) -> None:
         require(expr.ndim == 2 and expr._meta.columns.nlevels == 1, "a merge of a series, or with levels of columns")
         frame = translate.input(expr)
         frame = translate.select(replace(frame, columns=(*frame.columns, Column("1", INT64, False))))
-        self.matched = known(frame.columns[-1])
+        self.matched = require_column(frame.columns[-1])
         """NULL in the rows of an outer join for which this side has none."""
         self.frame = replace(frame, columns=frame.columns[:-1])
         self.labels = labels_of(expr._meta)
@@ -34,23 +34,25 @@ class _Side:
         keys = frame.index if on_index else [lookup(self.frame, expr._meta, label) for label in self.on]
         require(keys and all(label in self.labels for label in self.on), "a merge on these levels of the index")
         require(len(set(self.on)) == len(self.on), "a merge that names a key twice")
-        self.keys = [known(key) for key in keys]
+        self.keys = [require_column(key) for key in keys]
 
-    def allow_gaps(self, translate: Translator, side_id: str, join: str) -> None:
+    def allow_unmatched(self, translate: Translator, side_id: str, join: str) -> None:
         """pandas makes integers floats if a row has no match. That is assumed here, and checked if it matters."""
-        if side_id in translate.without_gaps:
+        if side_id in translate.fully_matched:
             return
         check = translate.steps.new_name("gaps")
-        translate.gap_checks[check] = side_id, f"SELECT 1 AS one {join} WHERE {self.matched.sql} IS NULL LIMIT 1"
+        translate.unmatched_checks[check] = side_id, f"SELECT 1 AS one {join} WHERE {self.matched.sql} IS NULL LIMIT 1"
 
-        def with_gaps(column: Column) -> Value:
+        def make_nullable(column: Column) -> Value:
             if holds_missing(column.dtype):
                 return replace(column, may_be_null=True)
             if column.kind is Kind.BOOLEAN:
                 return Hole("booleans with missing values, which become objects", is_final=True)
             return Column(cast_to(f"{column.sql} /* {check} */", FLOAT64), FLOAT64, null_marker=column.sql)
 
-        self.frame = replace(self.frame, columns=tuple(attempt(with_gaps, value) for value in self.frame.columns))
+        self.frame = replace(
+            self.frame, columns=tuple(column_or_hole(make_nullable, value) for value in self.frame.columns)
+        )
 
 
 @rule("Merge")
@@ -59,30 +61,30 @@ def _merge(translate: Translator, expr: Expr) -> Frame:
     require(expr.how in _JOINS, f"a merge with how={expr.how!r}")
     if expr.how != "inner" or not pandas_quirks.REORDERS_INNER_JOINS:
         translate.require_unchanged(f"{expr.how} join")
-    left = _Side(translate, expr.left, expr.left_on, expr.left_index)
-    right = _Side(translate, expr.right, expr.right_on, expr.right_index)
+    left = _JoinSide(translate, expr.left, expr.left_on, expr.left_index)
+    right = _JoinSide(translate, expr.right, expr.right_on, expr.right_index)
     require(len(left.keys) == len(right.keys), "a merge on different numbers of keys")
     if expr.left_index or expr.right_index:
-        _require_plain_index_join(expr, left, right)
+        _require_supported_index_join(expr, left, right)
     tests = " AND ".join(map(_keys_match, left.keys, right.keys))
     join = f"FROM {left.frame.step} {_JOINS[expr.how]} JOIN {right.frame.step} ON {tests}"
     if expr.how in ("right", "outer"):
-        left.allow_gaps(translate, f"left of {expr._name}", join)
+        left.allow_unmatched(translate, f"left of {expr._name}", join)
     if expr.how in ("left", "outer"):
-        right.allow_gaps(translate, f"right of {expr._name}", join)
+        right.allow_unmatched(translate, f"right of {expr._name}", join)
 
     keys = [_merged_key(expr.how, *pair) for pair in zip(left.keys, right.keys, strict=True)]
     shared = {label: key for label, other, key in zip(left.on, right.on, keys, strict=False) if label == other}
     columns = [shared.get(label, value) for label, value in zip(left.labels, left.frame.columns, strict=True)]
     columns += [value for label, value in zip(right.labels, right.frame.columns, strict=True) if label not in shared]
-    frame = _arrange(translate, expr, left, right)
+    frame = _join_layout(translate, expr, left, right)
     frame = replace(frame, columns=(*columns, *frame.columns), index=left.frame.index, origin=expr._name)
     frame = translate.select(frame, join, is_costly=True)
     frame, calls = replace(frame, columns=frame.columns[: len(columns)]), frame.columns[len(columns) :]
     return frame if expr.right_index else translate.number_rows(expr, frame, calls)
 
 
-def _require_plain_index_join(expr: Expr, left: _Side, right: _Side) -> None:
+def _require_supported_index_join(expr: Expr, left: _JoinSide, right: _JoinSide) -> None:
     """In these cases the rows keep the labels and keys of the left side."""
     require(expr.right_index and expr.how in ("inner", "left"), "this merge on an index")
     require(all(same_dtype(a.dtype, b.dtype) for a, b in zip(left.keys, right.keys, strict=True)), "keys of two dtypes")
@@ -94,11 +96,11 @@ def _require_plain_index_join(expr: Expr, left: _Side, right: _Side) -> None:
 
 
 def _keys_match(left: Column, right: Column) -> str:
-    is_alike = same_dtype(left.dtype, right.dtype) or {left.kind, right.kind} in ({Kind.INTEGER}, {Kind.STRING})
+    is_compatible = same_dtype(left.dtype, right.dtype) or {left.kind, right.kind} in ({Kind.INTEGER}, {Kind.STRING})
     if {str(left.dtype), str(right.dtype)} == {"int64", "float64"}:
-        left, right, is_alike = cast(left, FLOAT64), cast(right, FLOAT64), True
-    require(is_alike, f"a merge of {left.dtype} with {right.dtype}")
-    # In pandas a missing key finds the missing keys of the other side.
+        left, right, is_compatible = cast(left, FLOAT64), cast(right, FLOAT64), True
+    require(is_compatible, f"a merge of {left.dtype} with {right.dtype}")
+    # In pandas a missing key matches the missing keys of the other side.
     if left.may_be_missing and right.may_be_missing:
         return f"({left.without_nan} IS NOT DISTINCT FROM {right.without_nan})"
     return f"({left.sql} = {right.sql})"
@@ -113,8 +115,8 @@ def _merged_key(how: str, left: Column, right: Column) -> Value:
     return Column(text, left.dtype, left.may_be_missing or right.may_be_missing)
 
 
-def _arrange(translate: Translator, expr: Expr, left: _Side, right: _Side) -> Frame:
-    """The order and partitions of a join. Its columns tell the calls of pandas' `merge` apart."""
+def _join_layout(translate: Translator, expr: Expr, left: _JoinSide, right: _JoinSide) -> Frame:
+    """The order and partitions of a join. Its columns identify the call of pandas' `merge` for each row."""
     order = _order_of_merge(expr.how, left, right)
     major, minor = (right.frame, left.frame) if expr.how == "right" else (left.frame, right.frame)
     if minor.npartitions == 1 and (major.npartitions == 1 or expr.how != "outer"):
@@ -122,11 +124,11 @@ def _arrange(translate: Translator, expr: Expr, left: _Side, right: _Side) -> Fr
     if major.npartitions == 1 and expr.how == "inner":
         frame = replace(minor, columns=(minor.partition or FIRST_PARTITION,))
     else:
-        frame = _distribute(translate, expr, left, right)
+        frame = _distributed_layout(translate, expr, left, right)
     return replace(frame, order=(*map(SortKey, frame.columns), *order))
 
 
-def _order_of_merge(how: str, left: _Side, right: _Side) -> tuple[SortKey, ...]:
+def _order_of_merge(how: str, left: _JoinSide, right: _JoinSide) -> tuple[SortKey, ...]:
     """The order of one call of pandas' `merge`."""
     if how in ("leftsemi", "right"):
         return left.frame.order if how == "leftsemi" else (*right.frame.order, *left.frame.order)
@@ -138,20 +140,20 @@ def _order_of_merge(how: str, left: _Side, right: _Side) -> tuple[SortKey, ...]:
     return (*by_keys, *left.frame.order, *right.frame.order)
 
 
-def _distribute(translate: Translator, expr: Expr, left: _Side, right: _Side) -> Frame:
-    """As :func:`_arrange`, for a broadcast or a shuffle. It has no order yet."""
+def _distributed_layout(translate: Translator, expr: Expr, left: _JoinSide, right: _JoinSide) -> Frame:
+    """As :func:`_join_layout`, for a broadcast or a shuffle. It has no order yet."""
     fewer, more = sorted((left.frame.npartitions, right.frame.npartitions))
     count, shuffle = expr.operand("_npartitions") or more, None if _is_broadcast(expr, fewer, more) else Shuffle.JOIN
     if hole := translate.unknown_layout(expr):
         return Frame(None, (hole,)).partitioned(hole, count, shuffle)
     lowered = expr._lower()
-    is_plain = not expr.operand("_npartitions") and (expr.how, expr.broadcast_side) != ("leftsemi", "left")
+    is_supported = not expr.operand("_npartitions") and (expr.how, expr.broadcast_side) != ("leftsemi", "left")
     if change := translate.find_change(
         "broadcast join" if operation_of(lowered) == "BroadcastJoin" else "shuffled join"
     ):
         hole = layout_hole(change)
         return Frame(None, (hole,)).partitioned(hole, expr.npartitions)
-    if operation_of(lowered) == "BroadcastJoin" and is_plain:
+    if operation_of(lowered) == "BroadcastJoin" and is_supported:
         small, large = (left, right) if expr.broadcast_side == "left" else (right, left)
         partition = large.frame.partition or FIRST_PARTITION
         part = (small.frame.partition or FIRST_PARTITION) if expr.how == "inner" else hash_partition(large.keys, fewer)
@@ -166,7 +168,7 @@ def _distribute(translate: Translator, expr: Expr, left: _Side, right: _Side) ->
         )
 
     hashes = [hash_partition(side.keys, count) for side in (left, right)]
-    partition = attempt(of_either, *hashes) if expr.how == "outer" else hashes[expr.how == "right"]
+    partition = column_or_hole(of_either, *hashes) if expr.how == "outer" else hashes[expr.how == "right"]
     return Frame(None, (partition,)).partitioned(partition, count, Shuffle.JOIN)
 
 
@@ -188,9 +190,9 @@ def _concat(translate: Translator, expr: Expr) -> Frame:
     frames = list(map(_as_part, frames, starts))
     require(len({len(frame.index) for frame in frames}) == 1, "concat of different indexes")
     rows = list(zip(*(frame.values() for frame in frames), strict=True))
-    united = [attempt(_unite, *row) for row in rows]
+    united = [column_or_hole(_union_column, *row) for row in rows]
     kept = [row for row, value in zip(rows, united, strict=True) if isinstance(value, Column)]
-    selects = [([known(row[at]).sql for row in kept], frame.from_clause()) for at, frame in enumerate(frames)]
+    selects = [([require_column(row[at]).sql for row in kept], frame.from_clause()) for at, frame in enumerate(frames)]
     step = translate.steps.add(selects, is_costly=False, is_unstable=False)
     names = iter(step.columns)
     values = (replace(value, sql=next(names)) if isinstance(value, Column) else value for value in united)
@@ -201,10 +203,12 @@ def _concat(translate: Translator, expr: Expr) -> Frame:
 def _as_part(frame: Frame, start: int) -> Frame:
     """The order and partitions of a frame within a concatenation, in which its first partition is `start`."""
     order = (SortKey(Column(f"({start})", INT64, False)), SortKey(position(frame)))
-    partition = attempt(lambda it: Column(f"({it.sql} + {start})", INT64, False), frame.partition or FIRST_PARTITION)
+    partition = column_or_hole(
+        lambda it: Column(f"({it.sql} + {start})", INT64, False), frame.partition or FIRST_PARTITION
+    )
     return replace(frame, order=order, partition=partition)
 
 
-def _unite(*columns: Column) -> Column:
+def _union_column(*columns: Column) -> Column:
     require(all(same_dtype(column.dtype, columns[0].dtype) for column in columns), "concat of different dtypes")
     return Column("", columns[0].dtype, any(it.may_be_null for it in columns), any(it.may_be_nan for it in columns))

@@ -1,4 +1,4 @@
-"""Expressions about the order and the labels of rows."""
+"""Rules for sorts, top-k, `head`, `reset_index` and `repartition`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 from starling._dask_compat.expressions import Elemwise
 from starling._frames import pandas_quirks
-from starling._frames.column import known
+from starling._frames.column import require_column
 from starling._frames.decline import Decline, Hole, layout_hole, require
 from starling._frames.dtypes import NUMBERS, Kind, is_narrow_integer, labels_of
 from starling._frames.expressions import Expr, as_list, operation_of, options_of, walk
@@ -17,7 +17,7 @@ from starling._frames.translator import SAMPLED, UNTUNED, Translator, lookup, ru
 
 
 def _sort(expr: Expr, frame: Frame, keys: list[SortKey]) -> Frame:
-    """Ties keep their order."""
+    """A stable sort."""
     count = options_of(expr).get("npartitions") or frame.npartitions
     return replace(frame, order=(*keys, *frame.order), origin=expr._name).partitioned(SAMPLED, count)
 
@@ -71,7 +71,7 @@ def _set_index(translate: Translator, expr: Expr) -> Frame:
     options = options_of(expr)
     require(options["user_divisions"] is None and not options["append"], "set_index with divisions or append")
     frame = translate.select(translate.input(expr.frame))
-    key = known(lookup(frame, expr.frame._meta, options["_other"]))
+    key = require_column(lookup(frame, expr.frame._meta, options["_other"]))
     require(key.kind is not Kind.CATEGORY, "set_index to a categorical")
     by_label = dict(zip(labels_of(expr.frame._meta), frame.columns, strict=True))
     # pandas makes them a range of `int64` in each partition in which they happen to be evenly spaced.
@@ -103,7 +103,7 @@ def _head(translate: Translator, expr: Expr) -> Frame:
         raise Decline(UNTUNED)
     require(frame.shuffle is Shuffle.GROUPS and count in (1, -1), "the head of a partition")
     if frame.partition and count == 1:
-        frame = replace(frame, filters=(*frame.filters, f"({known(frame.partition).sql} = 0)"))
+        frame = replace(frame, filters=(*frame.filters, f"({require_column(frame.partition).sql} = 0)"))
     return _limit(translate, expr, frame)
 
 
@@ -111,7 +111,7 @@ def _head(translate: Translator, expr: Expr) -> Frame:
 def _first_rows(translate: Translator, expr: Expr) -> Frame:
     options, frame = options_of(expr), translate.select(translate.input(expr.frame))
     require(options.get("end", "head") == "head", "the tail of a sort")
-    keys = _sort_keys(expr, frame, expr._columns, expr.ascending, options.get("na_position") == "first")
+    keys = _sort_keys(expr, frame, expr.operand("_columns"), expr.ascending, options.get("na_position") == "first")
     return _limit(translate, expr, _sort(expr, frame, _with_ties(translate, expr, frame, keys)))
 
 
@@ -121,8 +121,8 @@ def _extreme_rows(translate: Translator, expr: Expr) -> Frame:
         raise Decline(layout_hole("the ties of nlargest and nsmallest before pandas 3"))
     translate.require_unchanged("ties of nlargest")
     frame = translate.select(translate.input(expr.frame))
-    keys = _sort_keys(expr, frame, expr._columns, operation_of(expr) == "NSmallest")
-    columns = [known(key.value) for key in keys]
+    keys = _sort_keys(expr, frame, expr.operand("_columns"), operation_of(expr) == "NSmallest")
+    columns = [require_column(key.value) for key in keys]
     require(all(column.kind in NUMBERS for column in columns), "nlargest or nsmallest of this dtype")
     require(
         len(keys) == 1 or not any(it.may_be_missing for it in columns),

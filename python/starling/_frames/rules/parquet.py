@@ -15,9 +15,10 @@ import pyarrow.parquet as pq
 from fsspec.implementations.local import LocalFileSystem
 
 from starling._client.arrow_exchange import FILE_NUMBER_COLUMN, NumberedFiles
+from starling._dask_compat.expressions import fusion_buckets
 from starling._dask_compat.frames import ArrowDatasetEngine, parquet_dataset, parquet_part_paths
 from starling._frames import operators, sql
-from starling._frames.column import Column, Value, attempt, cast_to, known, literal, stored
+from starling._frames.column import Column, Value, cast_to, column_or_hole, literal, require_column, table_column
 from starling._frames.convert import ROW_BITS
 from starling._frames.decline import Decline, Hole, require
 from starling._frames.dtypes import (
@@ -31,7 +32,7 @@ from starling._frames.dtypes import (
     index_dtypes,
     is_numpy,
     labels_of,
-    plain_type,
+    normalize_type,
 )
 from starling._frames.expressions import Expr, operation_of, options_of
 from starling._frames.frame import Frame
@@ -40,7 +41,7 @@ from starling._frames.translator import FileTable, Translator, rule
 _FILES_MAX: Final = 2_000
 """The client reads the footer of each file. Python's tasks read more files than this."""
 _SETTLED_NS: Final = 3 * 10**9
-"""File systems round times by up to 2 s, so a younger file may change again and keep its times."""
+"""File systems round times by up to 2 s, so a more recent file may change without a new timestamp."""
 _NAT: Final = -(2**63)
 _FILTERS: Final = {"==": "eq", "=": "eq", "!=": "ne", "<": "lt", "<=": "le", ">": "gt", ">=": "ge"}
 
@@ -50,7 +51,7 @@ class _Footer(NamedTuple):
     has_nulls: dict[str, bool | None]
     """None without statistics."""
     may_have_nat: set[str]
-    """The timestamps that may have the least integer, which is NaT for pandas."""
+    """The timestamps that may have the minimum int64, which is NaT for pandas."""
     counts_from_zero: bool
     """True if pandas labels the rows 0, 1, 2 and so on."""
 
@@ -60,7 +61,7 @@ def _footer(path: str) -> _Footer:
         status = os.stat(path)
         if time.time_ns() - status.st_ctime_ns < _SETTLED_NS:
             return _read_footer(path)
-        # Programs can set the time of modification, but not that of the last change.
+        # Programs can set mtime, but not ctime.
         return _cached_footer(path, (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
     except (OSError, pa.ArrowException):
         raise Decline("a file that the client cannot read") from None
@@ -112,11 +113,11 @@ class _Dataset:
     def column(self, name: Any, dtype: Dtype) -> Value:
         require(isinstance(name, str), "a column whose name is not a string")
         has_nulls = {footer.has_nulls.get(name) for footer in self.footers}
-        column = known(stored(sql.identifier(name), dtype, has_nulls != {False}))
+        column = require_column(table_column(sql.identifier(name), dtype, has_nulls != {False}))
         if name in self.info.partition_names:
             require(column.kind is Kind.CATEGORY, "a partition column of this dtype")
             return self._partition_column(name, column)
-        types = {plain_type(footer.types.get(name)) for footer in self.footers}
+        types = {normalize_type(footer.types.get(name)) for footer in self.footers}
         require(types == {arrow_type(dtype)} and column.kind is not Kind.CATEGORY, "a column that pandas converts")
         zones = {getattr(footer.types[name], "tz", None) for footer in self.footers}
         require(len(zones) == 1, "a column with different time zones")
@@ -150,9 +151,11 @@ class _Dataset:
     def index(self, meta: Any) -> list[Value]:
         if names := self.info.index_names:
             levels = zip(names, index_dtypes(meta.index), strict=True)
-            return [attempt(functools.partial(self.column, *level)) for level in levels]
-        is_plain = self.is_file_by_file and not self._is_filtered and all(it.counts_from_zero for it in self.footers)
-        return [_ROW if is_plain else Hole("the labels of these files")]
+            return [column_or_hole(functools.partial(self.column, *level)) for level in levels]
+        is_supported = (
+            self.is_file_by_file and not self._is_filtered and all(it.counts_from_zero for it in self.footers)
+        )
+        return [_ROW if is_supported else Hole("the labels of these files")]
 
     def position(self) -> Value:
         return replace(_ROW, sql=f"({FILE_NUMBER_COLUMN} * {2**ROW_BITS} + {_ROW.sql})") if self.paths[1:] else _ROW
@@ -174,7 +177,7 @@ class _Dataset:
         meta = self.info.meta
         require(name in meta.columns and comparison in (*_FILTERS, "in"), "these filters")
         require(not self._may_have_nat(name), "a filter on times that may be NaT, which is a time for pyarrow")
-        column = known(self.column(name, meta.dtypes[name]))
+        column = require_column(self.column(name, meta.dtypes[name]))
         if comparison == "in":
             return operators.is_in(value, column).condition
         require(column.kind is not Kind.FLOAT or (column.dtype == FLOAT64 and comparison != "!="), "these filters")
@@ -199,14 +202,14 @@ def _read_fused(translate: Translator, expr: Expr) -> Frame:
     read = expr.operand("_expr")
     require(operation_of(read) == "ReadParquetFSSpec", operation_of(read))
     translate.require_unchanged("ReadParquetFSSpec")
-    return _scan(translate, expr, read, expr._fusion_buckets)
+    return _scan(translate, expr, read, fusion_buckets(expr))
 
 
 def _scan(translate: Translator, origin: Expr, expr: Expr, buckets: Sequence[Sequence[int]]) -> Frame:
     options, meta = options_of(expr), expr._meta
     require(type(parquet_dataset(expr).filesystem) is LocalFileSystem, "files in an object store")
-    is_plain = expr.engine is ArrowDatasetEngine and set(options["kwargs"] or ()) <= {"dtype_backend"}
-    require(is_plain and options["_partitions"] is None, "read_parquet with these options")
+    is_supported = expr.engine is ArrowDatasetEngine and set(options["kwargs"] or ()) <= {"dtype_backend"}
+    require(is_supported and options["_partitions"] is None, "read_parquet with these options")
     if options["filters"]:
         translate.require_unchanged("Parquet filters")
     dataset = _Dataset(expr)
@@ -214,7 +217,7 @@ def _scan(translate: Translator, origin: Expr, expr: Expr, buckets: Sequence[Seq
     return translate.scan(
         origin,
         FileTable(NumberedFiles(dataset.paths), dataset.paths, dataset.is_file_by_file),
-        [attempt(functools.partial(dataset.column, *each)) for each in named],
+        [column_or_hole(functools.partial(dataset.column, *each)) for each in named],
         dataset.index(meta),
         dataset.position(),
         dataset.partition(buckets),

@@ -1,4 +1,4 @@
-"""Expressions that compute columns or drop rows."""
+"""Rules for projections, elementwise operations and filters."""
 
 from __future__ import annotations
 
@@ -10,12 +10,13 @@ from typing import Any, Final
 import numpy as np
 
 from starling._frames import accessors, operators
-from starling._frames.column import Column, Value, attempt, cast, dtype_in_pandas, known, literal
+from starling._frames.column import Column, Value, cast, column_or_hole, dtype_in_pandas, literal, require_column
 from starling._frames.decline import Decline, require
-from starling._frames.dtypes import NUMBERS, Kind, dtypes_of, labels_of, same_dtype
+from starling._frames.dtypes import NUMBERS, Dtype, Kind, dtypes_of, labels_of, same_dtype
 from starling._frames.expressions import Expr, as_list, is_expr, ndim_of, operation_of, options_of
 from starling._frames.frame import Frame
-from starling._frames.translator import Translator, lookup, rule
+from starling._frames.rules.csv import ObjectStrings
+from starling._frames.translator import UNTUNED, Translator, lookup, rule
 
 _BINARY: Final = {
     **{name.upper() + suffix: name for name in operators.COMPARISONS for suffix in ("", "Series")},
@@ -41,13 +42,15 @@ def _elementwise(translate: Translator, expr: Expr, function: Callable[..., Colu
     frames = [translate(operand) for operand in operands]
     shaped = [(frame, operand) for frame, operand in zip(frames, operands, strict=True) if frame.step is not None]
     if not shaped:
-        return Frame(None, (replace(function(*(known(frame.columns[0]) for frame in frames)), is_scalar=True),))
+        return Frame(
+            None, (replace(function(*(require_column(frame.columns[0]) for frame in frames)), is_scalar=True),)
+        )
     first = shaped[0][0]
     for frame, operand in shaped:
         require(frame.is_aligned_with(first) and operand.ndim == expr.ndim, _ALIGNMENT)
         require(expr.ndim == 1 or labels_of(operand._meta) == labels_of(expr._meta), "alignment by column names")
     columns = (
-        attempt(function, *(frame.columns[at if frame.step else 0] for frame in frames))
+        column_or_hole(function, *(frame.columns[at if frame.step else 0] for frame in frames))
         for at in range(len(first.columns))
     )
     return replace(first, columns=tuple(columns))
@@ -60,7 +63,7 @@ def _by_column(translate: Translator, expr: Expr, function: Callable[[Any, Colum
     require(expr.ndim == 2 and expr._meta.columns.nlevels == 1, f"{operation_of(expr)} with this dict")
     frame = translate(expr.frame)
     columns = (
-        attempt(partial(function, argument[label]), value) if label in argument else value
+        column_or_hole(partial(function, argument[label]), value) if label in argument else value
         for label, value in zip(labels_of(expr._meta), frame.columns, strict=True)
     )
     return replace(frame, columns=tuple(columns))
@@ -116,7 +119,7 @@ def _is_in(translate: Translator, expr: Expr) -> Frame:
             raise Decline("isin with these values")
         return _elementwise(translate, expr, partial(operators.is_in, values), expr.frame)
     other = translate.select(translate.input(given))
-    is_in_other = partial(operators.is_in_query, known(other.columns[0]), other.from_clause())
+    is_in_other = partial(operators.is_in_query, require_column(other.columns[0]), other.from_clause())
     return _elementwise(translate, expr, is_in_other, expr.frame)
 
 
@@ -148,11 +151,17 @@ def _rename_series(translate: Translator, expr: Expr) -> Frame:
 def _convert_strings(translate: Translator, expr: Expr) -> Frame:
     frame = translate(expr.frame)
     require(same_dtype(expr._meta.index.dtype, expr.frame._meta.index.dtype), "an index of objects")
-    columns = (
-        replace(value, dtype=dtype) if isinstance(value, Column) and value.kind is Kind.STRING else value
-        for value, dtype in zip(frame.columns, dtypes_of(expr._meta), strict=True)
-    )
-    return replace(frame, columns=tuple(columns))
+    source = expr.frame
+    while operation_of(source) in ("Filter", "Projection"):
+        source = source.frame
+
+    def convert(value: Value, dtype: Dtype) -> Value:
+        if isinstance(value, ObjectStrings) and operation_of(source) == "FromMapProjectable":
+            # A filter that Dask's optimizer moves before the conversion treats missing values differently.
+            value = UNTUNED if translate.may_move_filter_before(expr) else value.converted
+        return replace(value, dtype=dtype) if isinstance(value, Column) and value.kind is Kind.STRING else value
+
+    return replace(frame, columns=tuple(map(convert, frame.columns, dtypes_of(expr._meta))))
 
 
 @rule("Projection", "Drop")
@@ -172,17 +181,17 @@ def _assign(translate: Translator, expr: Expr) -> Frame:
     require(frame.columns, "assigning to a frame without columns")
     columns = dict(zip(labels_of(expr.frame._meta), frame.columns, strict=True))
     for label, value in zip(expr.keys, expr.vals, strict=True):
-        columns[label] = attempt(partial(_assigned, translate, frame, value))
+        columns[label] = column_or_hole(partial(_assigned_column, translate, frame, value))
     require(list(columns) == labels_of(expr._meta), "assigning to a level of the columns")
     return replace(frame, columns=tuple(columns.values()))
 
 
-def _assigned(translate: Translator, frame: Frame, value: Any) -> Value:
+def _assigned_column(translate: Translator, frame: Frame, value: Any) -> Value:
     given = translate(value)
     if given.step is not None:
         require(given.is_aligned_with(frame) and len(given.columns) == 1, _ALIGNMENT)
         return given.columns[0]
-    scalar = known(given.columns[0])
+    scalar = require_column(given.columns[0])
     require(scalar.has_fixed_dtype, "a column of a reduction that may be missing")
     require(scalar.constant is not None or scalar.kind in NUMBERS, f"a column of a reduction of {scalar.dtype}")
     row = Column("", np.dtype(int))
@@ -196,7 +205,7 @@ def _assigned(translate: Translator, frame: Frame, value: Any) -> Value:
 def _filter(translate: Translator, expr: Expr) -> Frame:
     frame, mask = translate(expr.frame), translate(expr.predicate)
     require(mask.includes(frame) and ndim_of(expr.predicate) == 1, _ALIGNMENT)
-    keep = known(mask.columns[0])
+    keep = require_column(mask.columns[0])
     require(keep.kind is Kind.BOOLEAN, "a filter that is not boolean")
     return replace(frame, filters=(*frame.filters, keep.condition))
 
@@ -208,6 +217,6 @@ def _drop_missing(translate: Translator, expr: Expr) -> Frame:
     subset = options.get("subset")
     columns = frame.columns if subset is None else [lookup(frame, expr.frame._meta, it) for it in as_list(subset)]
     require(columns, "dropna without columns")
-    tests = (operators.is_present(known(column)).sql for column in columns)
+    tests = (operators.is_present(require_column(column)).sql for column in columns)
     condition = (" OR " if options.get("how") == "all" else " AND ").join(tests)
     return replace(frame, filters=(*frame.filters, f"({condition})"))
