@@ -112,7 +112,7 @@ def test_order_and_labels_of_files_are_kept_and_results_are_writable(sales):
     result.iloc[0, 0] = 1
 
 
-def test_a_function_between_two_pieces_sees_equal_keys_together(sales, items):
+def test_a_function_between_two_fragments_sees_equal_keys_together(sales, items):
     def share(part):
         return part.assign(price=part.price / part.groupby("item").price.transform("sum"))
 

@@ -34,12 +34,13 @@ class Probe(NamedTuple):
     """The names in `WRAPPER_PROBES` without which tasks would not agree with the rule."""
     classes: Sequence[str] = ()
     """Other classes that must have their known signatures."""
-    source: Callable[[], contextlib.AbstractContextManager[Any]] = lambda: contextlib.nullcontext(_table())
+    source: Callable[[], contextlib.AbstractContextManager[Any]] | None = None
+    """Provides the program's argument, by default a frame of four rows."""
 
     @contextlib.contextmanager
     def build(self) -> Iterator[Any]:
         """The expression, which can be computed inside of the block."""
-        with self.source() as source:
+        with self.source() if self.source else contextlib.nullcontext(_table()) as source:
             built = self.program(source)
             yield built.expr if isinstance(built, FrameBase) else built
 
