@@ -30,6 +30,7 @@ use super::{CliError, block_on, print_text, units};
 mod finding;
 mod machine;
 mod network;
+mod packages;
 mod protocols;
 mod python;
 
@@ -50,6 +51,10 @@ pub(super) struct DoctorOptions {
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     port: u16,
 
+    /// The Python interpreter whose packages are checked. The default is the one that a worker on this machine would use.
+    #[arg(long, value_name = "PATH")]
+    python: Option<PathBuf>,
+
     #[command(flatten)]
     connection: ConnectionOptions,
 }
@@ -60,7 +65,9 @@ pub(super) fn doctor(options: &DoctorOptions) -> Result<(), CliError> {
     let here = Machine::read(&directories(&file));
     let mut findings = here.verdicts("this machine");
     findings.extend(memory_limit(file.memory_limit_bytes()?, here.memory));
+    let python = options.python.clone().or_else(|| file.python.clone()).or_else(starling_pyhost::beside_program);
     block_on(async {
+        findings.extend(packages::findings(python.as_deref()).await);
         findings.extend(cluster_findings(options, &here).await);
         print_text(&hide_tickets(&finding::text(&findings)))?;
         if findings.iter().any(Finding::is_wrong) { Err(CliError::Unwell) } else { Ok(()) }

@@ -1,0 +1,96 @@
+//! The Python of this machine: its packages, Starling's patches of them, and the SQL engine for data frames.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use serde::Deserialize;
+use starling_pyhost::Interpreter;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use super::finding::Finding;
+
+/// The longest time for importing Dask, pandas and xarray.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(120);
+/// As in a worker, a file in the working directory does not hide a module of the standard library.
+const PROGRAM: &str = "import sys;sys.path.sort(key=lambda d:not d);import starling._doctor as d;d.print_json()";
+
+/// A finding of `python/starling/_doctor.py`.
+#[derive(Debug, Deserialize)]
+struct Reported {
+    verdict: String,
+    subject: String,
+    text: String,
+}
+
+/// The findings about the interpreter that a worker on this machine would use.
+pub(super) async fn findings(python: Option<&Path>) -> Vec<Finding> {
+    let Some(python) = python else {
+        return vec![Finding::note("python", "none is named: --python PATH checks an interpreter and its packages")];
+    };
+    // Nothing else runs on this thread meanwhile.
+    if let Err(error) = Interpreter::probe(python.to_owned()) {
+        return vec![Finding::wrong("python", format!("a node here would run no Python tasks: {error}"))];
+    }
+    let mut command = Command::new(python);
+    command.args(["-c", PROGRAM]).stdin(Stdio::null()).kill_on_drop(true);
+    let cause = match timeout(REPORT_TIMEOUT, command.output()).await {
+        Ok(Ok(output)) => match parse_report(&String::from_utf8_lossy(&output.stdout), cfg!(feature = "frame")) {
+            Some(findings) => return findings,
+            None => String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or("no output").to_owned(),
+        },
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("no answer in {} s", REPORT_TIMEOUT.as_secs()),
+    };
+    let remedy = "install the package starling of this release there";
+    vec![Finding::note("python", format!("{} does not describe its packages ({cause}): {remedy}", python.display()))]
+}
+
+/// `None` if the output has no report. Imports and exit handlers may print lines of their own.
+fn parse_report(output: &str, has_sql: bool) -> Option<Vec<Finding>> {
+    let report: Vec<Reported> = output.lines().rev().find_map(|line| serde_json::from_str(line).ok())?;
+    Some(report.into_iter().map(|reported| reported.into_finding(has_sql)).collect())
+}
+
+impl Reported {
+    fn into_finding(self, has_sql: bool) -> Finding {
+        let about = ["patch", "engine"].into_iter().find(|known| *known == self.subject).unwrap_or("python");
+        match self.verdict.as_str() {
+            "ok" if about == "engine" && !has_sql => {
+                Finding::note(about, "off for data frames, since this program has no SQL: install the full program")
+            }
+            "ok" => Finding::good(about, self.text),
+            "WRONG" => Finding::wrong(about, self.text),
+            _ => Finding::note(about, self.text),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REPORT: &str = concat!(
+        "an import prints this\n",
+        r#"[{"verdict": "WRONG", "subject": "patch", "text": "a"}, {"verdict": "ok", "subject": "engine", "text": "on"}]"#,
+        "\nan exit handler prints this\n",
+    );
+
+    #[test]
+    fn the_report_is_found_among_other_output() {
+        assert_eq!(parse_report(REPORT, true).unwrap(), [Finding::wrong("patch", "a"), Finding::good("engine", "on")]);
+        assert_eq!(parse_report("Traceback\n", true), None);
+    }
+
+    #[test]
+    fn the_engine_is_off_in_a_program_without_sql() {
+        assert!(parse_report(REPORT, false).unwrap()[1].text.starts_with("off"));
+    }
+
+    #[tokio::test]
+    async fn only_a_named_python_that_does_not_start_is_wrong() {
+        assert!(!findings(None).await[0].is_wrong());
+        assert!(findings(Some(Path::new("/nowhere/python"))).await[0].is_wrong());
+    }
+}
