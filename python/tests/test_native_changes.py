@@ -20,7 +20,7 @@ from starling._dask_compat.expressions import new_collection
 from starling._dask_compat.expressions_known import SIGNATURES
 from starling._dask_hooks import native_hooks
 from starling._frames import fallback, pandas_quirks, self_checks, settings, shuffle
-from starling._frames.compute import outcomes
+from starling._frames.compute import outcomes, report_unavailable
 from starling._frames.probes import _FILE_PROBES, PROBES, WRAPPER_PROBES, render
 from starling._frames.translator import RULES
 from starling.errors import NativeWarning
@@ -237,6 +237,13 @@ def test_an_unavailable_engine_warns_once_where_it_would_be_used(engine, request
     assert advice in starling.explain(numbers.sum())
     with dask.config.set({"starling.native": "require"}), pytest.raises(starling.NativeError, match=advice):
         numbers.sum().compute()
+
+
+def test_lowered_expressions_of_an_old_dask_are_measured_too(engine):
+    lowered = dd.from_pandas(pd.Series(range(1000)), 2).abs().sum().optimize().expr
+    for size, count in [("1 MiB", 0), (1000, 1)]:
+        with dask.config.set({"starling.native-min-size": size}):
+            assert len(native_warnings(lambda: report_unavailable([lowered], "Dask is too old"))) == count
 
 
 def test_a_later_version_alone_turns_nothing_off(engine, monkeypatch):

@@ -53,6 +53,7 @@ Blockwise: Final = import_private(f"{PACKAGE}._expr", "Blockwise")
 BlockwiseIO: Final = import_private(f"{PACKAGE}.io", "BlockwiseIO")
 
 Elemwise: Final = import_private(f"{PACKAGE}._expr", "Elemwise")
+_Fused: Final = import_private(f"{PACKAGE}._expr", "Fused")
 plain_column_projection: Final = import_private(f"{PACKAGE}._expr", "plain_column_projection")
 GroupByBase: Final = import_private(f"{PACKAGE}._groupby", "GroupByBase")
 NUnique: Final = import_private(f"{PACKAGE}._groupby", "NUnique")
@@ -107,3 +108,10 @@ def would_fuse(read: Any) -> bool:
 def is_decomposable(grouping: Any) -> bool:
     """False if an `agg` has a function that needs whole groups, such as the median."""
     return bool(getattr(grouping, "_is_decomposable", True))
+
+
+def fused_members(expr: Any) -> list[Any]:
+    """The expressions that Dask's blockwise fusion has combined in this one, or else only this one."""
+    if not isinstance(expr, _Fused):
+        return [expr]
+    return [member for each in expr.operand("exprs") for member in fused_members(each)]

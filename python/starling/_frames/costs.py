@@ -11,7 +11,7 @@ from typing import Final
 import numpy as np
 from fsspec.implementations.local import LocalFileSystem
 
-from starling._dask_compat.expressions import InternalsChanged
+from starling._dask_compat.expressions import InternalsChanged, fused_members
 from starling._dask_compat.frames import from_pandas_data, parquet_dataset
 from starling._frames.decline import Decline, require
 from starling._frames.expressions import Expr, operation_of, walk
@@ -26,6 +26,8 @@ _GROUPING: Final = {*GROUPINGS, "ValueCounts", "DropDuplicates", "Unique"}
 _REDUCING: Final = {*_GROUPING, *REDUCTIONS, "Len", "Size", "NLargest", "NSmallest", "NFirst", "TopK", "Head"}
 HEAVY: Final = {*_REDUCING, "Merge", "SortValues", "SetIndex"}
 """The operations that make the engine worth using."""
+_LOWERED_HEAVY: Final = {"TreeReduce", "BlockwiseMerge", "BroadcastJoin", "TaskShuffle", "DiskShuffle"}
+"""What those become. Before Dask 2025.4, a scheduler sees only lowered and fused expressions."""
 _UNKNOWN_PARTITION_BYTES: Final = 2**20
 _SCANS_MAX: Final = 8
 
@@ -40,7 +42,8 @@ class CostModel:
     def check_inputs(self, roots: list[Expr]) -> None:
         """Declines before anything is translated."""
         if self._nbytes_min:
-            require(any(operation_of(expr) in HEAVY for expr in walk(roots)), "no join, grouping, reduction or sort")
+            operations = {operation_of(each) for expr in walk(roots) for each in fused_members(expr)}
+            require(operations & (HEAVY | _LOWERED_HEAVY), "no join, grouping, reduction or sort")
         self.check_size(roots)
 
     def check_size(self, roots: list[Expr]) -> None:
@@ -76,7 +79,7 @@ class CostModel:
         require(not self._nbytes_min or max(scans.values(), default=0) <= _SCANS_MAX, "many results of one table")
 
     def _input_bytes(self, roots: Iterable[Expr]) -> int:
-        leaves = [expr for expr in walk(roots) if not expr.dependencies()]
+        leaves = [each for expr in walk(roots) for each in fused_members(expr) if not each.dependencies()]
         leaves = [leaf.operand("_expr") if operation_of(leaf).startswith("Fused") else leaf for leaf in leaves]
         self._sizes.update({leaf._name: _estimate_bytes(leaf) for leaf in leaves if leaf._name not in self._sizes})
         return sum(self._sizes[leaf._name] for leaf in leaves)
