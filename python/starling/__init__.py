@@ -10,13 +10,14 @@ import importlib
 from typing import TYPE_CHECKING
 
 from starling import _distributed, _pickle_names
-from starling._client.notebook import performance_report, progress
-from starling._client.task_stream import get_task_stream
+from starling._core.task_context import get_worker
+from starling._diagnostics.task_stream import get_task_stream
 from starling._distributed import as_distributed
+from starling._notebook import performance_report, progress
 from starling._worker.output import print as print
 from starling._worker.output import warn
-from starling._worker.slot import Worker, get_worker
 from starling._worker.task_api import fire_and_forget, rejoin, secede, worker_client
+from starling._worker.worker_info import Worker
 from starling.actor import Actor, ActorFuture, ActorRestartedWarning, BaseActorFuture
 from starling.asynchronous import AsyncClient
 from starling.client import Client, default_client, get_client

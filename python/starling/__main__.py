@@ -8,7 +8,7 @@ import sys
 import types
 from typing import Final
 
-from starling import as_distributed
+from starling._distributed import as_distributed
 
 _USAGE: Final = """\
 usage: python -m starling (SCRIPT | -m MODULE | -c CODE) [ARGUMENT ...]

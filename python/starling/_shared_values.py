@@ -9,13 +9,11 @@ from __future__ import annotations
 import base64
 import contextlib
 import uuid
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from starling import datasets, errors
-from starling._client.session import Question, Session
-
-if TYPE_CHECKING:
-    from starling.client import Client
+from starling._core.client_base import ClientBase
+from starling._core.session import Question, Session
 
 
 class Replaced(errors.StarlingError):
@@ -37,7 +35,7 @@ def dump(value: object, session: Session) -> str:
     return f"{name} {len(tasks)} {text}"
 
 
-def load(text: str, client: Client) -> Any:
+def load(text: str, client: ClientBase) -> Any:
     """Decodes a value, with futures of this client."""
     session, words, tasks = client._session, text.split(" "), []
     if has_futures(text):

@@ -15,11 +15,13 @@ from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
 
 from starling import errors
-from starling._client import plain_results
-from starling._client.session import PENDING, Task
+from starling._core import open_clients, plain_results, task_context, thread_context
+from starling._core.callbacks import called_back
+from starling._core.client_base import ClientBase
+from starling._core.durations import deadline
+from starling._core.session import PENDING, Task
 from starling._protocol import call_format, serialization, wire
-from starling._worker import thread_context
-from starling.future import Future, called_back, deadline
+from starling.future import Future
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -52,7 +54,7 @@ class ActorInfo(NamedTuple):
 
 
 class _Ownership(NamedTuple):
-    client: Client
+    client: ClientBase
     inputs: list[call_format.Input]
     """What the constructor has got. A restart needs it again, and the actor may use other actors among it."""
 
@@ -109,9 +111,7 @@ class Actor:
     @property
     def client(self) -> Client:
         """The client that sends the calls."""
-        from starling.client import get_client
-
-        return self._client or get_client()
+        return self._client or open_clients.get()
 
     @property
     def _address(self) -> str:
@@ -278,7 +278,7 @@ class ActorFuture(BaseActorFuture[_T]):
 
 
 def submit_actor(
-    client: Client,
+    client: ClientBase,
     make: Callable[..., Any],
     args: Any,
     kwargs: Any,
@@ -307,6 +307,6 @@ def submit_actor(
 
 def _start(name: str, make: Callable[..., Any], args: Any, kwargs: Any, kept_as: str | None = None) -> Actor:
     """The task of an actor."""
-    from starling._worker import actor_host
-
-    return Actor(actor_host.start(name, functools.partial(make, *args, **kwargs))._replace(kept_as=kept_as))
+    slot = task_context.current_slot()
+    assert slot is not None
+    return Actor(slot.start_actor(name, functools.partial(make, *args, **kwargs))._replace(kept_as=kept_as))

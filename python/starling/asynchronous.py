@@ -7,8 +7,8 @@ import functools
 from collections.abc import Callable, Generator
 from typing import Any
 
-from starling._client import event_loop
-from starling._client.assignable import assignable_property
+from starling._core import event_loop
+from starling._core.assignable import assignable_property
 from starling.client import Client
 
 
@@ -71,9 +71,4 @@ class AsyncClient(Client):
         return "<Client: not connected>" if self._connect is not None else super().__repr__()
 
 
-@functools.cache
-def _async_variant(kind: type[Client]) -> type[Client]:
-    """The class of `kind(asynchronous=True)`. A library's subclass keeps its methods."""
-    if kind is Client:
-        return AsyncClient
-    return kind if issubclass(kind, AsyncClient) else type(kind.__name__, (kind, AsyncClient), {})
+Client._async_class = AsyncClient

@@ -13,12 +13,12 @@ import warnings
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
-from starling._client import dashboard, event_loop, node_logs, stalls
-from starling._client.companion import Companion
-from starling._client.event_loop import awaitable
-from starling._client.scaler import Policy, Scaler
-from starling._worker import thread_context
-from starling.future import deadline, seconds
+from starling._core import event_loop, open_clients, thread_context
+from starling._core.durations import deadline, seconds
+from starling._core.event_loop import awaitable
+from starling._deploy.companion import Companion
+from starling._deploy.scaler import Policy, Scaler
+from starling._diagnostics import dashboard, displays, node_logs, stalls
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -330,14 +330,16 @@ class Cluster:
 
     def get_client(self) -> Client:
         """A client of this cluster."""
-        from starling.client import Client
-
-        return Client(self, asynchronous=self._is_async)
+        return open_clients.client_class(self, asynchronous=self._is_async)
 
     def _repr_html_(self) -> str:
-        from starling._client import displays
-
-        return displays.cluster_html(self)
+        title = f"{type(self).__name__} {self.name}"
+        if self.status == "closed":
+            return displays.closed_html(title)
+        pending = sum(not job.addresses for job in self.workers.values())
+        rows = {"Pending jobs": pending, "Last error": self._scaler.start_error}
+        rows = {name: value for name, value in rows.items() if value}
+        return displays.overview_html(title, self.scheduler_info, self.dashboard_link, rows)
 
     def __repr__(self) -> str:
         if self.status == "closed":

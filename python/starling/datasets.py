@@ -10,15 +10,13 @@ import sys
 import threading
 import uuid
 from collections.abc import Iterator, MutableMapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from starling._client.session import Session, Task, has_token, with_suffix
+from starling._core.client_base import ClientBase
+from starling._core.session import Session, Task, has_token, with_suffix
 from starling._protocol import serialization
 from starling._protocol.wire import Buffer
 from starling.future import Future
-
-if TYPE_CHECKING:
-    from starling.client import Client
 
 ACTOR_PREFIX: Final = "starling.actor/"
 SHARE_PREFIX: Final = "starling.share/"
@@ -43,7 +41,7 @@ class Datasets(MutableMapping[str, Any]):
     {'limits': [0, 20]}
     """
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: ClientBase) -> None:
         self._client, self._session = client, client._session
 
     def __setitem__(self, name: str, value: Any) -> None:
@@ -115,7 +113,7 @@ def dump_with_futures(value: Any, session: Session, first: int) -> tuple[list[Bu
     return serialization.dumps_with_futures(value, reduce_future), list(numbers)
 
 
-def load_with_futures(pieces: Sequence[Buffer], tasks: list[Task], client: Client) -> Any:
+def load_with_futures(pieces: Sequence[Buffer], tasks: list[Task], client: ClientBase) -> Any:
     """Undoes :func:`dump_with_futures`. `tasks` has the client's task for each number."""
     _loading.client, _loading.tasks, _loading.suffix = client, tasks, None
     try:
@@ -132,7 +130,7 @@ def load_with_futures(pieces: Sequence[Buffer], tasks: list[Task], client: Clien
 class _Loading(threading.local):
     """The data set that this thread loads."""
 
-    client: Client
+    client: ClientBase
     tasks: list[Task]
     suffix: str | None
     """What was added to the keys that other futures have, if there was one."""

@@ -5,11 +5,12 @@ from __future__ import annotations
 import concurrent.futures
 import functools
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from starling.client import Client
 from starling.future import Future
 
+if TYPE_CHECKING:
+    from starling.client import Client
 _OPTIONS: Final = {"allow_other_workers", "priority", "pure", "resources", "retries", "task_timeout", "workers"}
 
 

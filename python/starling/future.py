@@ -3,34 +3,27 @@
 from __future__ import annotations
 
 import contextlib
-import datetime
 import functools
 import queue
-import re
 import sys
 import threading
-import time
 import types
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable, Collection, Generator, Hashable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from starling import errors
-from starling._client import event_loop
-from starling._client.session import CANCELLED, ERROR, FINISHED, PENDING, Released, Session, Task
+from starling._core import event_loop, open_clients
+from starling._core.callbacks import call_when_done, called_back
+from starling._core.client_base import ClientBase
+from starling._core.durations import deadline, seconds
+from starling._core.session import CANCELLED, ERROR, FINISHED, PENDING, Released, Session, Task
+from starling._diagnostics import displays
 from starling._protocol import serialization
 from starling._protocol.pinned_results import UnpicklableResultError
 
 if TYPE_CHECKING:
     from starling.client import Client
-
-_UNITS: Final = {
-    **dict.fromkeys(("us", "microsecond", "microseconds"), 1e-6),
-    **dict.fromkeys(("ms", "millisecond", "milliseconds"), 1e-3),
-    **dict.fromkeys(("", "s", "second", "seconds"), 1.0),
-    **dict.fromkeys(("m", "min", "minute", "minutes"), 60.0),
-    **dict.fromkeys(("h", "hour", "hours"), 3600.0),
-}
 
 
 class Future:
@@ -60,12 +53,12 @@ class Future:
     # Libraries put attributes of their own on futures. The dict is made for the first one.
     __slots__ = ("__dict__", "__weakref__", "_task", "client", "key")
 
-    def __init__(self, task: Task | Hashable, client: Client | None = None, key: Any = None) -> None:
+    def __init__(self, task: Task | Hashable, client: ClientBase | None = None, key: Any = None) -> None:
         if client is None or not isinstance(task, Task):
             task, client, key = _find_by_key(task, client)
         self.key = task.key if key is None else key
         self._task = task
-        self.client = client
+        self.client: Client = client  # type: ignore[assignment]  # Every `ClientBase` is a `Client`.
 
     @property  # type: ignore[misc]
     def __class__(self) -> Any:
@@ -296,105 +289,17 @@ class Future:
         return self._task.number
 
     def _repr_html_(self) -> str:
-        from starling._client import displays
-
-        return displays.future_html(self)
+        return displays.future_html(self.key, self._task)
 
     def __repr__(self) -> str:
         return f"<Future: {self.status}, key: {self.key}>"
 
 
-def _find_by_key(key: Any, client: Client | None) -> tuple[Task, Client, Any]:
-    from starling.client import get_client
-
-    client = client or get_client()
+def _find_by_key(key: Any, client: ClientBase | None) -> tuple[Task, ClientBase, Any]:
+    client = client or open_clients.get()
     if (task := client._session.find(key)) is None:
         raise KeyError(f"this client has no future with the key {key!r}: share futures by publish_dataset")
     return task, client, key
-
-
-async def called_back(register: Callable[[Callable[[], None]], object]) -> None:
-    """Gives `register` a function, and waits until any thread has called it. The wait takes no thread."""
-    import asyncio
-
-    loop = asyncio.get_running_loop()
-    called = loop.create_future()
-
-    def tell() -> None:
-        if not called.done():
-            called.set_result(None)
-
-    def call() -> None:
-        # The loop may be closed, and then nobody waits any more.
-        with contextlib.suppress(RuntimeError):
-            loop.call_soon_threadsafe(tell)
-
-    register(call)
-    await called
-
-
-_Callback = Callable[[], Any]
-_followed: set[Task] = set()
-"""The tasks with callbacks. The session does not keep them."""
-_callback_queue: queue.SimpleQueue[_Callback] | None = None
-_callback_lock = threading.Lock()
-
-
-def call_when_done(task: Task, function: _Callback) -> None:
-    """Keeps the task until it has ended, and then calls `function` on the thread for callbacks."""
-
-    def ended() -> None:
-        _followed.discard(task)
-        _callbacks().put(function)
-
-    _followed.add(task)
-    task.when_done(ended)
-
-
-def _callbacks() -> queue.SimpleQueue[_Callback]:
-    """The queue of the thread that runs the users' callbacks, which may wait for other futures."""
-    global _callback_queue
-    with _callback_lock:
-        if _callback_queue is None:
-            _callback_queue = queue.SimpleQueue()
-            threading.Thread(target=_call_back, args=(_callback_queue,), name="starling-callbacks", daemon=True).start()
-        return _callback_queue
-
-
-def _call_back(called: queue.SimpleQueue[_Callback]) -> None:
-    while True:
-        function = called.get()
-        try:
-            function()
-        except Exception:
-            # As the standard library's futures do: the callback's author sees it, and the next one is called.
-            import traceback
-
-            traceback.print_exc()
-        del function
-
-
-def seconds(timeout: float | str | datetime.timedelta | None) -> float | None:
-    """A time limit in seconds, which may be written as in `"10s"` or `"100 ms"`."""
-    if isinstance(timeout, datetime.timedelta):
-        return timeout.total_seconds()
-    if timeout is not None and not isinstance(timeout, (int, float, str)):
-        raise TypeError(f"the timeout is {timeout!r}: give a number of seconds, and several futures in a list")
-    if not isinstance(timeout, str):
-        return timeout
-    written = re.fullmatch(r"(\d+\.?\d*|\.\d+)([a-z]*)", timeout.replace(" ", ""))
-    if written and written[2] in _UNITS:
-        return float(written[1]) * _UNITS[written[2]]
-    raise ValueError(f"{timeout!r} is not a duration: use seconds, or a string like '100 ms'")
-
-
-def deadline(timeout: float | str | None) -> Callable[[], float | None]:
-    """A function that tells the seconds that are left."""
-    limit = seconds(timeout)
-    if limit is None:
-        return lambda: None
-    end = time.monotonic() + limit
-    return lambda: max(0.0, end - time.monotonic())
 
 
 def futures_of(collections: Any, client: Client | None = None) -> list[Future]:

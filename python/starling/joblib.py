@@ -14,7 +14,7 @@ from typing import Any
 import joblib
 from joblib._parallel_backends import AutoBatchingMixin, ParallelBackendBase
 
-from starling._client import event_loop
+from starling._core import event_loop
 from starling.client import Client, get_client
 from starling.future import Future
 

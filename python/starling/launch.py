@@ -14,9 +14,9 @@ import sys
 from collections.abc import Sequence
 
 from starling import _os, errors
-from starling._client.companion import program
+from starling._deploy.companion import program
+from starling._deploy.program import LOCAL_DIRECTORY
 from starling.cluster import parse_bytes
-from starling.local_cluster import LOCAL_DIRECTORY
 
 _REPEATABLE = ("--nthreads", "--memory-limit", "--death-timeout", "--scheduler-timeout", "--lifetime", "--interface")
 

@@ -12,18 +12,18 @@ import tempfile
 import uuid
 import warnings
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from starling import _os
-from starling._client import connecting, dask_config
-from starling._client.companion import Companion
-from starling._client.event_loop import awaitable
-from starling._client.program import Program
+from starling._client import dask_config
+from starling._core.event_loop import awaitable
+from starling._deploy import connecting, program
+from starling._deploy.companion import Companion
+from starling._deploy.program import LOCAL_DIRECTORY as LOCAL_DIRECTORY
+from starling._deploy.program import Program
+from starling._worker.threads import ThreadHost
 from starling.cluster import Cluster, Job
 from starling.plugins._preload import Preload, Scripts
-
-if TYPE_CHECKING:
-    from starling._worker.threads import ThreadHost
 
 _WITHOUT_EFFECT: Final = {
     "dashboard",
@@ -43,12 +43,6 @@ _WITHOUT_EFFECT: Final = {
 _ONLY_EMPTY: Final = {"blocked_handlers", "service_kwargs", "services", "worker_class", "worker_services"}
 """Options of Dask that are accepted with their defaults."""
 _PREFIX: Final = "worker"
-
-LOCAL_DIRECTORY: Final = "STARLING_LOCAL_DIRECTORY"
-"""The environment variable with the folder in which workers make their own ones."""
-
-_is_importing_script = False
-"""True while a process for tasks imports the program's script."""
 
 
 class LocalCluster(Cluster):
@@ -130,7 +124,7 @@ class LocalCluster(Cluster):
         scheduler |= {"dashboard_address": dashboard_address, "dashboard": others.get("dashboard") is not False}
         _check_options(others, (scheduler_kwargs or {}).keys() - scheduler.keys())
         scheduler.update(scheduler_kwargs or {})
-        if _is_importing_script:
+        if program.is_importing_script:
             raise RuntimeError(
                 "each process for tasks would start a cluster: make it below `if __name__ == '__main__':`"
             )
@@ -185,8 +179,6 @@ class LocalCluster(Cluster):
         return companion
 
     def _start_with_threads(self, arguments: list[str], timeout: float | None) -> Companion:
-        from starling._worker.threads import ThreadHost
-
         self._threads = threads = ThreadHost(self._folder, self._preload)
         try:
             with threads.companion_socket as its:

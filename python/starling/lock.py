@@ -8,16 +8,18 @@ import os
 import threading
 import uuid
 from collections.abc import Generator
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from starling import errors
-from starling._client.event_loop import in_thread
-from starling._client.questions import ask, is_awaited
-from starling._client.session import Question
+from starling._core import open_clients
+from starling._core.durations import seconds
+from starling._core.event_loop import in_thread
+from starling._core.questions import ask, is_awaited
+from starling._core.session import Question
 from starling._protocol import wire
-from starling.client import Client, get_client
-from starling.future import seconds
 
+if TYPE_CHECKING:
+    from starling.client import Client
 _Self = TypeVar("_Self", bound="_Leased")
 
 _SLOT_SECONDS: Final = 0.25
@@ -62,7 +64,7 @@ class _Leased:
         self._thread = 0
 
     def _own_client(self) -> Client:
-        self._client = self._client or get_client()
+        self._client = self._client or open_clients.get()
         return self._client
 
     def _acquire(self, limit: float | None) -> bool:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from starling._client.questions import is_awaited
-from starling.client import Client, get_client
-from starling.future import deadline
+from starling._core import open_clients
+from starling._core.durations import deadline
+from starling._core.questions import is_awaited
 from starling.lock import Lock
 
+if TYPE_CHECKING:
+    from starling.client import Client
 _RETRY_SECONDS: Final = (0.01, 0.1)
 """The range of the pause between two searches for free locks. It is random so that rivals do not meet again."""
 
@@ -46,7 +48,7 @@ class MultiLock:
     @property
     def client(self) -> Client:
         """The client through which the locks are held."""
-        self._client = self._client or get_client()
+        self._client = self._client or open_clients.get()
         return self._client
 
     def acquire(self, blocking: bool = True, timeout: float | str | None = None, num_locks: int | None = None) -> Any:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from starling._client import open_clients
+from starling._core import open_clients
 
 
 class _Text(str):

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import datetime
-import glob
-import numbers
 import os
 import threading
 import weakref
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from starling._client.arrow_exchange import (
+from starling._core.durations import deadline
+from starling._core.session import FINISHED, PENDING, Task
+from starling._sql.arrow_exchange import (
     StoredRows,
     has_stored_rows,
     receive_rows,
@@ -19,10 +18,11 @@ from starling._client.arrow_exchange import (
     start_query,
     take_partitions,
 )
-from starling._client.frame_tables import frame_to_table, is_frame, partitions_to_dask, scatter_table
-from starling._client.parameters import Parameters, encode_parameters
-from starling._client.session import FINISHED, PENDING, Task
-from starling.future import deadline
+from starling._sql.file_tables import Files as Files
+from starling._sql.file_tables import Table as Table
+from starling._sql.file_tables import locations_of
+from starling._sql.frame_tables import frame_to_table, is_frame, partitions_to_dask, scatter_table
+from starling._sql.parameters import Parameters, encode_parameters
 
 if TYPE_CHECKING:
     import dask.dataframe
@@ -32,42 +32,8 @@ if TYPE_CHECKING:
 
     from starling.client import Client
 
-Files: TypeAlias = "str | os.PathLike[str] | Iterable[str | os.PathLike[str]]"
-"""A path, a glob or a URL, or several of them."""
 Frame: TypeAlias = "pandas.DataFrame | polars.DataFrame | pyarrow.Table | dask.dataframe.DataFrame"
 """One of these, or another table with Arrow's C stream interface."""
-
-
-class Table:
-    """The files of a table with options for reading them, for :meth:`Client.sql`.
-
-    Parameters
-    ----------
-    files
-        A path, a glob or a URL, or a list of these.
-    **options
-        The options of `starling sql --option`, and `format` for files whose names do not tell it. A value is a string,
-        number, boolean, date or datetime; a list for `nulls`; a dict for `types`. `None` leaves the default. The query
-        fails for an unknown option, and lists the known ones.
-
-    Raises
-    ------
-    TypeError
-        A value has another type.
-
-    Examples
-    --------
-    >>> Table("prices.txt", format="csv", has_header=False, nulls=["N/A", "-"])
-    Table('prices.txt', format='csv', has_header='false', nulls='N/A,-')
-    """
-
-    def __init__(self, files: Files, /, **options: object) -> None:
-        self.files = list(files) if isinstance(files, Iterator) else files
-        self.options = {name: _option_string(name, value) for name, value in options.items() if value is not None}
-
-    def __repr__(self) -> str:
-        options = "".join(f", {name}={value!r}" for name, value in self.options.items())
-        return f"Table({self.files!r}{options})"
 
 
 class Query:
@@ -96,7 +62,7 @@ class Query:
     ) -> None:
         if not isinstance(sql, str):
             raise TypeError(f"the query is a {type(sql).__qualname__}: give a string")
-        files = {name: _paths(name, given) for name, given in tables.items() if not is_frame(given)}
+        files = {name: locations_of(name, given) for name, given in tables.items() if not is_frame(given)}
         request: dict[str, object] = {"sql": sql, "tables": files, "destination": "by_size"}
         if directory := _working_directory():
             request["directory"] = directory
@@ -205,43 +171,9 @@ class Query:
         return f"<Query: {rows.status if isinstance(rows, Task) else FINISHED}, {self.sql!r}>"
 
 
-def _option_string(name: str, value: object) -> str:
-    if isinstance(value, bool):
-        return str(value).lower()
-    if isinstance(value, (str, numbers.Real)):
-        return str(value)
-    if isinstance(value, datetime.date):
-        return value.isoformat()
-    if isinstance(value, Mapping):
-        return ",".join(f"{key}:{_option_string(name, item)}" for key, item in value.items())
-    if isinstance(value, (list, tuple)):
-        return ",".join(_option_string(name, item) for item in value)
-    raise TypeError(f"option {name} is a {type(value).__qualname__}: give a string, as for `starling sql --option`")
-
-
-def _paths(name: str, table: object) -> list[str]:
-    files = table.files if isinstance(table, Table) else table
-    given = [files] if isinstance(files, (str, os.PathLike)) else files
-    if not isinstance(given, Iterable):
-        raise TypeError(f"table {name} is a {type(files).__qualname__}: give a data frame, a path, or a list of paths")
-    paths = list(given)
-    is_named_values = name in ("params", "parameters") and isinstance(given, Mapping)
-    if is_named_values or not all(isinstance(path, (str, os.PathLike)) for path in paths):
-        raise TypeError(f"table {name} needs paths: give parameters without a keyword, as in sql(query, [1, 2])")
-    return [_from_working_directory(os.fspath(path)) for path in paths]
-
-
 def _working_directory() -> str | None:
     """`None` if the directory is gone, or its name is not UTF-8. A statement without relative paths runs anyway."""
     try:
         return os.getcwd().encode().decode()
     except (OSError, UnicodeError):
         return None
-
-
-def _from_working_directory(location: str) -> str:
-    """The companion does not follow this process to another working directory."""
-    if not location or "://" in location or location.startswith("file:") or os.path.isabs(location):
-        return location
-    is_glob = glob.escape(location) != location and not os.path.exists(location)
-    return os.path.join(glob.escape(os.getcwd()) if is_glob else os.getcwd(), location)

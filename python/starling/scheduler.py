@@ -12,10 +12,11 @@ from collections.abc import Callable, Collection
 from typing import Any, Final
 
 from starling import errors
-from starling._client import event_loop
-from starling._client.observer import Observer
+from starling._core import event_loop, open_clients, task_context, thread_context
+from starling._diagnostics.observer import Observer
 from starling._protocol import serialization
 from starling.scheduler_plugin import hooks_of, name_of
+from starling.shared import Variable
 
 _POLL_SECONDS: Final = 0.1
 _PLUGINS_VARIABLE: Final = "starling.scheduler.plugins"
@@ -49,10 +50,7 @@ class Scheduler:
     def __init__(self, *args: Any, **options: Any) -> None:
         import asyncio
 
-        from starling import Variable, get_client
-        from starling._worker import slot, thread_context
-
-        if args or options or slot.current() is None:
+        if args or options or task_context.current_slot() is None:
             raise TypeError(
                 "a scheduler is not a Python object: use LocalCluster(n_workers=0), or `starling --role scheduler`"
             )
@@ -60,7 +58,7 @@ class Scheduler:
         self.extensions: dict[str, Any] = {}
         self.plugins: dict[str, Any] = {}
         self.loop = self.io_loop = event_loop.shared_loop()
-        self._client = get_client()
+        self._client = open_clients.get()
         self._observer, self._observing = Observer(self._client._session), asyncio.Lock()
         # The pickles of the registered plugins, from which the next process makes them again.
         self._registered: dict[str, bytes] = {}

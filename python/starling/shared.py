@@ -7,15 +7,17 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Generator
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from starling._client import event_loop, shared_values
-from starling._client.assignable import assignable_property
-from starling._client.questions import ask, is_awaited
-from starling._client.session import Question
-from starling.client import Client, get_client
-from starling.future import seconds
+from starling import _shared_values
+from starling._core import event_loop, open_clients
+from starling._core.assignable import assignable_property
+from starling._core.durations import seconds
+from starling._core.questions import ask, is_awaited
+from starling._core.session import Question
 
+if TYPE_CHECKING:
+    from starling.client import Client
 _TEXT_BYTES_MAX = 2**20
 """The cluster refuses a longer value."""
 
@@ -35,7 +37,7 @@ class _Shared:
         return self._resolved_client()
 
     def _resolved_client(self) -> Client:
-        self._client = self._client or get_client()
+        self._client = self._client or open_clients.get()
         return self._client
 
     def _ask(
@@ -58,12 +60,12 @@ class _Shared:
         client = self._resolved_client()
 
         def send() -> Any:
-            text = shared_values.dump(value, client._session)
+            text = _shared_values.dump(value, client._session)
             question = make_question(text).if_refused(
-                lambda: shared_values.unlink_later(text, client._session), len(text) > _TEXT_BYTES_MAX
+                lambda: _shared_values.unlink_later(text, client._session), len(text) > _TEXT_BYTES_MAX
             )
             # A write that is withdrawn may have happened all the same.
-            question.runs_to_end = shared_values.has_futures(text) and not may_wait
+            question.runs_to_end = _shared_values.has_futures(text) and not may_wait
             return ask(client, question, then)
 
         async def send_when_awaited() -> None:
@@ -196,8 +198,8 @@ class Variable(_Shared):
 
         def load(text: str) -> Any:
             try:
-                return shared_values.load(text, self._resolved_client())
-            except shared_values.Replaced:
+                return _shared_values.load(text, self._resolved_client())
+            except _shared_values.Replaced:
                 with event_loop.blocking():
                     newer = read(str)
                 if newer == text:
@@ -294,21 +296,21 @@ class Queue(_Shared):
         client, values = self._resolved_client(), []
         for index, text in enumerate(texts):
             try:
-                values.append(shared_values.load(text, client))
+                values.append(_shared_values.load(text, client))
             except BaseException:
                 for other in texts[:index] + texts[index + 1 :]:
                     self._give_back(other)
-                shared_values.unlink(text, client._session)
+                _shared_values.unlink(text, client._session)
                 raise
         for text in texts:
-            shared_values.unlink(text, client._session)
+            _shared_values.unlink(text, client._session)
         return values
 
     def _load(self, text: str) -> Any:
         try:
-            return shared_values.load(text, self._resolved_client())
+            return _shared_values.load(text, self._resolved_client())
         finally:
-            shared_values.unlink(text, self._resolved_client()._session)
+            _shared_values.unlink(text, self._resolved_client()._session)
 
     def _give_back(self, text: str) -> None:
         self._question("put", value=text, maxsize=0, wait_ms=None).ask()

@@ -11,11 +11,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from starling._client.event_loop import awaitable, blocking
-from starling._client.remote_clusters import SchedulerOptions, refuse_certificates, write_secret
-from starling._client.ssh import Host, RemoteNode, logger
+from starling._core.durations import deadline, seconds
+from starling._core.event_loop import awaitable, blocking
+from starling._deploy.remote_clusters import SchedulerOptions, refuse_certificates, write_secret
+from starling._deploy.ssh import Host, RemoteNode, logger
 from starling.cluster import Cluster, parse_bytes
-from starling.future import deadline, seconds
 
 _CONNECT_SECONDS: Final = 5
 _LOGINS_MAX: Final = 8

@@ -14,7 +14,7 @@ from nodes import Nodes
 from waiting import PATIENCE, until
 
 from starling import Client, get_client, get_worker, wait
-from starling._client import addresses as address_forms
+from starling._core import addresses as address_forms
 
 
 def own_address() -> str:

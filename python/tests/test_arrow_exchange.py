@@ -16,7 +16,7 @@ from nodes import Nodes
 from waiting import until
 
 from starling import Client, Future, StarlingError, Table, wait
-from starling._client.arrow_exchange import Partitions, as_partition, fetch_rows, store_rows
+from starling._sql.arrow_exchange import Partitions, as_partition, fetch_rows, store_rows
 
 pytestmark = pytest.mark.full_program
 

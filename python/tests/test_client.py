@@ -21,7 +21,7 @@ from waiting import is_running, until
 
 import starling
 from starling import Client, Event, Future, Queue, as_completed, get_client, get_worker, wait
-from starling.future import seconds
+from starling._core.durations import seconds
 
 
 def double(x: Any) -> Any:

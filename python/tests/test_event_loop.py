@@ -13,7 +13,7 @@ import pytest
 from waiting import PATIENCE
 
 from starling import Client, FutureCancelledError, get_client, wait
-from starling._client import event_loop
+from starling._core import event_loop
 
 
 def test_calls_are_awaited_on_the_loop_only(client: Any) -> None:

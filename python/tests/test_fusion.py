@@ -18,7 +18,7 @@ from dask._task_spec import Alias, Task, TaskRef
 from submitted import on_submit
 
 from starling import Client, get_worker
-from starling._client.graph_fusion import find_groups
+from starling._graph.fusion import find_groups
 
 da = pytest.importorskip("dask.array")
 

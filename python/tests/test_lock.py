@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from starling import Client, Lock
-from starling._client.session import Question
+from starling._core.session import Question
 
 
 @pytest.fixture

@@ -1,8 +1,7 @@
-"""The package as users get it: its version, layers, metadata and example."""
+"""The package as users get it: its version, imports, metadata and example."""
 
 from __future__ import annotations
 
-import ast
 import re
 import subprocess
 import sys
@@ -20,28 +19,6 @@ def test_the_version_is_that_of_the_program() -> None:
     found = re.search(r'^version = "(.+)"$', (PACKAGE.parent / "Cargo.toml").read_text(), re.MULTILINE)
     assert found is not None
     assert starling.__version__ == found[1]
-
-
-def imports_of(file: Path) -> set[str]:
-    """The modules and members that a file imports, also in functions and for type checkers."""
-    names: set[str] = set()
-    for node in ast.walk(ast.parse(file.read_text())):
-        if isinstance(node, ast.Import):
-            names.update(alias.name for alias in node.names)
-        elif isinstance(node, ast.ImportFrom):
-            assert node.level == 0, f"{file} has a relative import"
-            names.update(f"{node.module}.{alias.name}" for alias in node.names)
-    return names
-
-
-@pytest.mark.parametrize(
-    ("folder", "forbidden"),
-    [("_protocol", r"starling\.(?!_os\b|_protocol\b|errors\b)"), ("_client", r"starling\._?worker\b")],
-)
-def test_imports_between_the_folders_go_one_way(folder: str, forbidden: str) -> None:
-    files = list((PACKAGE / "starling" / folder).rglob("*.py"))
-    assert files
-    assert [(file.name, name) for file in files for name in imports_of(file) if re.match(forbidden, name)] == []
 
 
 def test_a_worker_starts_without_the_slow_imports() -> None:

@@ -15,9 +15,9 @@ from waiting import until
 
 import starling
 from starling import StarlingError, errors
-from starling._client import plain_results
-from starling._client.session import Failure
-from starling._protocol import event_format, plain_pickles
+from starling._core import plain_results
+from starling._core.session import Failure
+from starling._protocol import error_format, event_format, plain_pickles
 
 
 class Payload:
@@ -46,7 +46,7 @@ def marker(tmp_path: Path) -> Iterator[Path]:
 def misbehave(marker: Path, way: str) -> None:
     """In a worker's process: answers the client's own calls with a payload, as a result or in an exception."""
     from starling import actor, scheduler
-    from starling._client import versions
+    from starling._diagnostics import versions
     from starling.plugins import _host
 
     def answer(*_: object, **__: object) -> Payload:
@@ -59,7 +59,7 @@ def misbehave(marker: Path, way: str) -> None:
         return answer()
 
     payload = pickle.dumps(Payload(marker), 5)
-    errors.pack = lambda error: (
+    error_format.pack = lambda error: (
         "ValueError: no answer",
         payload if way == "outer" else pickle.dumps((payload, [], b"")),
     )
@@ -166,7 +166,7 @@ def test_anything_else_is_refused(pickled: bytes) -> None:
 
 
 def rebuilt(error: BaseException) -> Any:
-    return plain_results.exception(Failure(errors.RAISED, *errors.pack(error)))
+    return plain_results.exception(Failure(errors.RAISED, *error_format.pack(error)))
 
 
 def test_an_exception_keeps_its_class_and_plain_attributes() -> None:

@@ -14,7 +14,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from starling import Client, StarlingError
-from starling._client.arrow_exchange import fetch_rows
+from starling._sql.arrow_exchange import fetch_rows
 
 pytestmark = pytest.mark.full_program
 

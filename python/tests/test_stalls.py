@@ -16,7 +16,7 @@ from waiting import PATIENCE, until
 
 import starling
 from starling import Client, Event, LocalCluster, Lock, Queue, Semaphore, StallWarning, Variable, get_client
-from starling._client import stalls
+from starling._diagnostics import stalls
 
 pytestmark = pytest.mark.full_program
 

@@ -10,7 +10,7 @@ import pyarrow as pa
 import pytest
 
 from starling import Client, StarlingError
-from starling._client.arrow_exchange import CsvFiles, fetch_rows
+from starling._sql.arrow_exchange import CsvFiles, fetch_rows
 
 pytestmark = pytest.mark.full_program
 

@@ -15,7 +15,7 @@ from waiting import PATIENCE, until
 
 from starling import Client, LocalCluster
 from starling._client import dask_config
-from starling._client.companion import Companion
+from starling._deploy.companion import Companion
 from starling.errors import ClusterLost, StarlingError
 
 

@@ -1,4 +1,1 @@
-"""What is behind `Client` and `Future`: the session with a cluster, and the companion process.
-
-It imports `_protocol`, and never `_worker`.
-"""
+"""The implementation of `Client`: its methods by subject, and the helpers that only these use."""

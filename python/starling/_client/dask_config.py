@@ -12,8 +12,10 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
-from starling._client import addresses, file_locks, import_hooks, native_hooks, p2p
-from starling._client.base import ClientBase
+from starling._client import file_locks, import_hooks, native_hooks, p2p
+from starling._core import addresses
+from starling._core.client_base import ClientBase
+from starling._core.open_clients import _Scheduler
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -28,7 +30,8 @@ _THRESHOLD_WANTED: Final = 16
 while each step copies the whole array. A program's own threshold stays."""
 _HIDDEN: Final = "admin.traceback.shorten"
 _OWN_FRAMES: Final = (
-    r"starling[\\/](client|dask|_client[\\/](dask_config|event_loop|native_hooks)|_frames[\\/]compute)\.py"
+    r"starling[\\/](client|dask|_client[\\/](methods[\\/](collections|results)|native_hooks)"
+    r"|_core[\\/](event_loop|open_clients)|_frames[\\/]compute)\.py"
 )
 """Dask leaves the frames of these files out of the tracebacks of tasks, as it does with its own."""
 _PRE_SPAWN_ENVIRON: Final = "distributed.nanny.pre-spawn-environ"
@@ -124,28 +127,3 @@ def _allow_on_loop(own: Callable[[Any], Any], client: Any) -> Any:
     all the same, and this client does not need its loop."""
     is_on_loop = isinstance(client, ClientBase) and client.asynchronous and not client._is_async
     return _Scheduler(client) if is_on_loop else own(client)
-
-
-class _Scheduler:
-    """A scheduler for Dask that always blocks. Without a client it is `scheduler="starling"`, and uses that of
-    :func:`starling.get_client`."""
-
-    _client: Client | None = None
-
-    def __init__(self, client: Client | None = None) -> None:
-        self._client = client
-
-    def __call__(self, dsk: Any, keys: Any, **options: Any) -> Any:
-        return self._choose_client().get(dsk, keys, **{**options, "asynchronous": False})
-
-    def persist(self, collections: Any, **options: Any) -> Any:
-        return self._choose_client().persist(collections, **options)
-
-    def _choose_client(self) -> Client:
-        from starling.client import get_client
-
-        return self._client or get_client()
-
-
-TASKS_SCHEDULER: Final = _Scheduler()
-"""The scheduler inside of `as_current`, and of tasks for which Dask would look into the real `distributed`."""

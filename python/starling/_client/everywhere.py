@@ -9,11 +9,13 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from starling import errors
-from starling._client import addresses, versions
-from starling._client.session import Failure, Session, Task
+from starling._core import addresses
+from starling._core.callbacks import call_when_done
+from starling._core.session import Failure, Session, Task
+from starling._core.task_context import get_worker
+from starling._diagnostics import versions
 from starling._protocol import call_format, pinned_results, serialization
 from starling._protocol.call_format import PickledCall
-from starling.future import call_when_done
 
 
 def pickle_call(function: Callable[..., Any], args: Any, kwargs: Any) -> PickledCall:
@@ -23,13 +25,15 @@ def pickle_call(function: Callable[..., Any], args: Any, kwargs: Any) -> Pickled
 
 def with_worker(function: Callable[..., Any]) -> Callable[..., Any]:
     """The function, which gets the worker if it has the parameter `dask_worker`."""
-    from starling.client import _with_worker
-
     # Not everything that can be called has a signature.
     with contextlib.suppress(TypeError, ValueError):
         if "dask_worker" in inspect.signature(function).parameters:
             function = functools.partial(_with_worker, function)
     return function
+
+
+def _with_worker(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    return function(*args, **{"dask_worker": get_worker(), **kwargs})
 
 
 def start(session: Session, call: PickledCall, workers: Iterable[str] | None, **options: Any) -> dict[str, Task]:

@@ -12,6 +12,9 @@ from collections.abc import Callable
 from typing import Any
 
 from starling._client import import_hooks
+from starling._core.client_base import ClientBase
+from starling._core.open_clients import _Scheduler
+from starling.lock import _FileLock
 
 _is_installed = False
 
@@ -29,18 +32,13 @@ def install() -> None:
 
 def _is_ours(scheduler: Any = None, collection: Any = None) -> bool:
     """True if Dask would compute on a cluster of Starling."""
-    from starling._client.dask_config import _Scheduler
-    from starling.client import Client
-
     if (base := sys.modules.get("dask.base")) is None:
         return False
     get = base.get_scheduler(scheduler=scheduler, collections=[collection])
-    return isinstance(getattr(get, "__self__", get), (Client, _Scheduler))
+    return isinstance(getattr(get, "__self__", get), (ClientBase, _Scheduler))
 
 
 def _lock(name: object = None) -> Any:
-    from starling.lock import _FileLock
-
     return _FileLock.of(name)
 
 

@@ -7,10 +7,11 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from starling._client.event_loop import in_thread
-from starling._client.session import PENDING, Failure, Fetch, Task
+from starling._core.callbacks import called_back
+from starling._core.event_loop import in_thread
+from starling._core.session import PENDING, Failure, Fetch, Task
 from starling._protocol.pinned_results import UnpicklableResultError
-from starling.future import Future, called_back, collect
+from starling.future import Future, collect
 
 _FETCHES_MAX: Final = 64
 """The number of results that are on their way at a time. Each may take a descriptor."""

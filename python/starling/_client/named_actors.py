@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
-from starling._client import plain_results
-from starling._client.session import Failure, Task
+from starling._core import plain_results
+from starling._core.session import Failure, Task
 from starling.actor import Actor, ActorInfo, submit_actor
 from starling.datasets import ACTOR_PREFIX
 

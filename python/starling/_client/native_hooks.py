@@ -15,7 +15,8 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from starling._client import import_hooks
-from starling._client.base import ClientBase
+from starling._core.client_base import ClientBase
+from starling._core.open_clients import _Scheduler
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -147,8 +148,6 @@ def _persist(persist: Callable[..., Any], frame: Any, /, *args: Any, **options: 
 
 
 def _client_of(scheduler: Any) -> Client | None:
-    from starling._client.dask_config import _Scheduler
-
     client = scheduler._choose_client() if isinstance(scheduler, _Scheduler) else getattr(scheduler, "__self__", None)
     return cast("Client", client) if isinstance(client, ClientBase) and not client.asynchronous else None
 

@@ -6,8 +6,9 @@ import urllib.parse
 from typing import TYPE_CHECKING, Any
 
 from starling import errors
-from starling._client import event_loop, named_actors
-from starling._client.task_options import _PRIORITY_MAX, _options
+from starling._client import named_actors
+from starling._core import event_loop
+from starling._core.task_options import _PRIORITY_MAX, _options
 from starling.actor import Actor, ActorFuture
 from starling.scheduler import Scheduler, no_handler
 

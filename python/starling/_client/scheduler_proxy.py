@@ -6,8 +6,8 @@ import functools
 from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
-from starling._client.event_loop import in_thread
 from starling._client.scheduler_process import start_handler
+from starling._core.event_loop import in_thread
 from starling.future import Future
 
 if TYPE_CHECKING:

@@ -7,10 +7,11 @@ import warnings
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from starling._client import event_loop
-from starling._client.assignable import assignable_property
-from starling._client.session import Session
-from starling.future import seconds
+from starling._core import event_loop
+from starling._core.assignable import assignable_property
+from starling._core.durations import seconds
+from starling._core.key_scope import KeyScope
+from starling._core.session import Session
 
 if TYPE_CHECKING:
     from starling.cluster import Cluster
@@ -22,6 +23,7 @@ class ClientBase:
     id: str
     cluster: Cluster | None
     _session: Session
+    _key_scope = KeyScope()
     _is_async = False
     """True for a client that was made with `asynchronous=True`."""
 

@@ -6,7 +6,7 @@ import uuid
 import weakref
 from typing import Any
 
-from starling._client.session import Session, Task, with_suffix
+from starling._core.session import Session, Task, with_suffix
 
 
 class KeyScope:

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from starling import errors
-from starling._client.session import Failure, Task
-from starling._protocol import exception_pickles, plain_pickles, wire
+from starling._core.session import Failure, Task
+from starling._protocol import error_format, exception_pickles, plain_pickles, wire
 
 _ASSEMBLE: Final = ("starling._exceptions", "_assemble")
 _TEXT: Final = re.compile(r"^(?:([\w.]+)\.)?(\w+)(?:: (.*)|$)", re.MULTILINE | re.DOTALL)
@@ -37,9 +37,9 @@ def exception(failure: Failure) -> BaseException:
     """As `failure.exception()`, without calling a constructor. The exception keeps its class if this process has
     imported that, and its arguments and attributes if they are plain data."""
     try:
-        return errors.unpack(failure.reason, failure.text, failure.pickled, _load_exception)
+        return error_format.unpack(failure.reason, failure.text, failure.pickled, _load_exception)
     except Exception:
-        return errors.unpack(failure.reason, failure.text, b"")
+        return error_format.unpack(failure.reason, failure.text, b"")
 
 
 @dataclasses.dataclass

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
 
-from starling._client.session import Question
-from starling.client import Client
-from starling.future import called_back
+from starling._core.callbacks import called_back
+from starling._core.client_base import ClientBase
+from starling._core.session import Question
 
 _T = TypeVar("_T")
 
 
-def is_awaited(client: Client) -> bool:
+def is_awaited(client: ClientBase) -> bool:
     """True for an asynchronous client on the thread of an event loop. Other threads wait themselves."""
     if not client.asynchronous:
         return False
@@ -26,7 +26,7 @@ def is_awaited(client: Client) -> bool:
 
 
 def ask(
-    client: Client,
+    client: ClientBase,
     question: Question,
     then: Callable[[Any], _T],
     give_back: Callable[[Any], None] = lambda _: None,

@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from starling import errors
-from starling._protocol import serialization, wire
+from starling._protocol import error_format, serialization, wire
 from starling._protocol.call_format import Input, PickledCall
 from starling._protocol.task_keys import TaskKeys, with_key
 from starling._protocol.wire import Buffer, Connection, Frame, Received, Value
@@ -108,7 +108,7 @@ class Failure:
 
     def exception(self) -> BaseException:
         """A new exception object each time, since raising one changes it."""
-        return errors.unpack(self.reason, self.text, self.pickled)
+        return error_format.unpack(self.reason, self.text, self.pickled)
 
 
 class Task:

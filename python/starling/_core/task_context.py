@@ -1,9 +1,43 @@
-"""The threads of this process that run tasks. Workers register them, and clients inside of tasks ask."""
+"""The slot, worker and tasks that run in this process. Workers register them here, so that clients can ask."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
+
+from starling._core import thread_context
+
+if TYPE_CHECKING:
+    from starling._worker.slot import Slot, Worker
 
 functions_by_thread: Final[dict[int, Callable[..., Any]]] = {}
 """The function of each running task."""
+process_slot: Slot | None = None
+"""Set in a process that a node has started to run tasks."""
+is_forked = False
+"""True in a process that a task has forked."""
+
+
+def current_slot() -> Slot | None:
+    """The slot of this thread, or else that of this process."""
+    return thread_context.slot.get() or process_slot
+
+
+def is_waiting_for_tasks() -> bool:
+    """True if the slot of this process is ready, and no task runs."""
+    return process_slot is not None and not functions_by_thread
+
+
+def get_worker() -> Worker:
+    """The :class:`Worker` that runs this task. Raises `ValueError` outside of tasks.
+
+    Examples
+    --------
+    >>> client.submit(lambda: get_worker().name).result()
+    'worker-...'
+    """
+    if (of_thread := thread_context.worker.get()) is not None:
+        return of_thread.info
+    if process_slot is None:
+        raise ValueError("no task runs here: call get_worker in a task")
+    return process_slot.worker

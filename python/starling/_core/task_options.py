@@ -9,7 +9,7 @@ import math
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from starling.future import seconds
+from starling._core.durations import seconds
 
 _PRIORITY_MAX: Final = 2**31 - 1
 

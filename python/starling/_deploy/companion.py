@@ -16,8 +16,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from starling import _os, errors
-from starling._client.addresses import is_ticket
-from starling._client.session import Session
+from starling._core.addresses import is_ticket
+from starling._core.session import Session
 from starling._protocol import wire
 from starling._protocol.wire import Connection
 

@@ -8,8 +8,9 @@ import threading
 import warnings
 from typing import Any, Final
 
-from starling._client import addresses, stalls, versions
-from starling._client.companion import Companion
+from starling._core import addresses
+from starling._deploy.companion import Companion
+from starling._diagnostics import stalls, versions
 from starling._protocol.call_format import StandIn
 
 _OF_CLIENT: Final = {"connection_limit", "deserializers", "extensions", "security", "serializers"}

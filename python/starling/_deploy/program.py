@@ -22,6 +22,11 @@ _DESCRIPTION: Final = "STARLING_PROGRAM_PART_"
 _PART_BYTES: Final = 100_000
 MAIN_IN_TASKS: Final = "__mp_main__"
 """The name under which processes import the script, as with `multiprocessing`."""
+LOCAL_DIRECTORY: Final = "STARLING_LOCAL_DIRECTORY"
+"""The environment variable with the folder in which workers make their own ones."""
+
+is_importing_script = False
+"""True while a process for tasks imports the program's script."""
 
 
 class Program(NamedTuple):

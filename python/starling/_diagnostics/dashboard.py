@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from starling._client.session import Session
+from starling._core.session import Session
 
 _TEMPLATE: Final = "{scheme}://{host}:{port}/status"
 

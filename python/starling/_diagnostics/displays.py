@@ -4,49 +4,33 @@ from __future__ import annotations
 
 import html
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from urllib.parse import urlsplit
 
-from starling._client import event_loop, plain_results
-
-if TYPE_CHECKING:
-    from starling.client import Client
-    from starling.cluster import Cluster
-    from starling.future import Future
+from starling._core import plain_results
+from starling._core.session import Task
 
 _WORKERS_MAX: Final = 100
 _ERROR_LENGTH_MAX: Final = 300
 _LEFT: Final = "text-align: left"
 
 
-def client_html(client: Client) -> str:
-    """The client's scheduler, dashboard and workers."""
-    if client._session.is_over:
-        return _element("strong", "Client: closed")
-    with event_loop.blocking():
-        return _overview("Client", client.scheduler_info(), client.dashboard_link, {})
+def closed_html(title: str) -> str:
+    """A client or cluster that is closed."""
+    return _element("strong", f"{title}: closed")
 
 
-def cluster_html(cluster: Cluster) -> str:
-    """The same for a cluster, with the jobs that it waits for."""
-    title = f"{type(cluster).__name__} {cluster.name}"
-    if cluster.status == "closed":
-        return _element("strong", f"{title}: closed")
-    pending = sum(not job.addresses for job in cluster.workers.values())
-    more = {"Pending jobs": pending, "Last error": cluster._scaler.start_error}
-    return _overview(title, cluster.scheduler_info, cluster.dashboard_link, {k: v for k, v in more.items() if v})
-
-
-def future_html(future: Future) -> str:
+def future_html(key: Any, task: Task) -> str:
     """The key and status, and the exception of a failed task. It neither waits nor fetches a result."""
-    status = future.status
-    parts = [_element("strong", "Future"), _element("code", future.key), _element("span", status)]
-    if status == "error" and (failure := future._task.failure):
+    status = task.status
+    parts = [_element("strong", "Future"), _element("code", key), _element("span", status)]
+    if status == "error" and (failure := task.failure):
         parts.append(_element("code", repr(plain_results.exception(failure))[:_ERROR_LENGTH_MAX]))
     return " ".join(parts)
 
 
-def _overview(title: str, info: Mapping[str, Any], link: str | None, more: Mapping[str, object]) -> str:
+def overview_html(title: str, info: Mapping[str, Any], link: str | None, more: Mapping[str, object]) -> str:
+    """The scheduler, dashboard and workers of a `scheduler_info`, with the further rows in `more`."""
     workers = list(info["workers"].values())
     limits = [worker["memory_limit"] for worker in workers]
     facts = {

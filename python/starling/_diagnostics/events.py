@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
 from starling import errors
-from starling._client.session import Question, Session
+from starling._core.session import Question, Session
 from starling._protocol import event_format
 
 Event: TypeAlias = tuple[float, Any]

@@ -6,8 +6,8 @@ import time
 from collections.abc import Iterable
 from typing import Any, TypeAlias
 
-from starling._client import addresses
-from starling._client.session import Session
+from starling._core import addresses
+from starling._core.session import Session
 
 Log: TypeAlias = tuple[tuple[str, str], ...]
 """Pairs of level and text, newest first."""

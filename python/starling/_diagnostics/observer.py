@@ -7,9 +7,9 @@ import threading
 from collections.abc import Collection
 from typing import Any
 
-from starling._client.events import EventReader
-from starling._client.session import Session
-from starling._client.task_stream import TaskStreamReader
+from starling._core.session import Session
+from starling._diagnostics.events import EventReader
+from starling._diagnostics.task_stream import TaskStreamReader
 
 
 @dataclasses.dataclass

@@ -16,9 +16,9 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling import errors
-from starling._client.session import PENDING, Question, Session
-from starling._client.task_threads import functions_by_thread
-from starling._protocol import event_format, task_keys
+from starling._core.session import PENDING, Question, Session
+from starling._core.task_context import functions_by_thread
+from starling._protocol import error_format, event_format, task_keys
 
 if TYPE_CHECKING:
     from starling.cluster import Cluster
@@ -146,7 +146,7 @@ class _Watcher:
             else:
                 others, delay = "", _CERTAIN_SECONDS
                 message = f"{key} cannot finish, since {subject} cannot start: {reason}"
-            yield _Stall(others + reason, message.translate(errors._CONTROL_ESCAPES), delay)
+            yield _Stall(others + reason, message.translate(error_format.CONTROL_ESCAPES), delay)
 
     def _describe_suspended(self, count: int) -> tuple[str, float]:
         """What is known of the tasks that have given up their slots, and the time until that is worth a warning.

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
-from starling._client import event_loop
-from starling._client.session import Session
+from starling._core import event_loop, open_clients
+from starling._core.session import Session
 from starling._protocol.task_keys import HIDDEN
 
 if TYPE_CHECKING:
@@ -87,10 +87,8 @@ class get_task_stream:  # noqa: N801
     """
 
     def __init__(self, client: Client | None = None, plot: bool | str = False, filename: str | None = None) -> None:
-        from starling.client import get_client
-
         refuse_plot(plot)
-        self.client = client or get_client()
+        self.client = client or open_clients.get()
         self.data: list[dict[str, Any]] = []
 
     def __enter__(self) -> get_task_stream:

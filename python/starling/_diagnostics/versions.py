@@ -11,9 +11,10 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from starling import errors
-from starling._client import plain_results
-from starling._client.session import PENDING, Question, Session, Task
-from starling._client.task_options import _PRIORITY_MAX, _options
+from starling._core import plain_results
+from starling._core.callbacks import call_when_done
+from starling._core.session import PENDING, Question, Session, Task
+from starling._core.task_options import _PRIORITY_MAX, _options
 from starling._protocol import call_format, task_keys
 
 PACKAGES: Final = ("cloudpickle", "dask", "numpy", "pandas", "pyarrow")
@@ -79,8 +80,6 @@ def other_python(worker: Mapping[str, Any]) -> str:
 def watch(session: Session) -> None:
     """Compares each worker with this process, also those that join later, until the session ends. Warns once of each
     difference."""
-    from starling.future import call_when_done
-
     # A task is dropped once it has ended: its result would keep the cluster from scaling down to no worker.
     asked: dict[str, Task | None] = {}
     warned: set[str] = set()

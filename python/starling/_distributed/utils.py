@@ -15,10 +15,9 @@ from collections.abc import Callable, Iterator
 from types import TracebackType
 from typing import Any, Final
 
-from starling._client import event_loop
-from starling._client.task_threads import functions_by_thread
-from starling._worker import slot
-from starling.future import seconds
+from starling._core import event_loop, task_context
+from starling._core.durations import seconds
+from starling._core.task_context import functions_by_thread
 
 
 class _ThreadState(threading.local):
@@ -29,7 +28,7 @@ class _ThreadState(threading.local):
         """Exists only on the thread of a task."""
         if threading.get_ident() not in functions_by_thread:
             raise AttributeError("no task runs on this thread, so it has no execution_state")
-        return {"worker": slot.get_worker()}
+        return {"worker": task_context.get_worker()}
 
     @property
     def on_event_loop_thread(self) -> bool:

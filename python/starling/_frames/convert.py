@@ -10,8 +10,8 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
-from starling._client.arrow_exchange import as_partition
 from starling._frames.dtypes import INT64, Dtype, arrow_type, holds_missing, is_numpy, same_dtype
+from starling._sql.arrow_exchange import as_partition
 
 ROW_BITS: Final = 36
 """A row's position is the number of its partition, followed by this many bits for its number there."""

@@ -12,7 +12,6 @@ from dask._task_spec import Task, TaskRef
 from dask.dataframe.dask_expr._expr import Blockwise
 from dask.dataframe.dask_expr.io import BlockwiseIO
 
-from starling._client.arrow_exchange import Partitions, fetch_rows, store_rows
 from starling._frames import convert
 from starling._frames.expressions import Expr
 from starling._frames.hash_check import check_hash
@@ -22,6 +21,7 @@ from starling._frames.planner import Plan, make_plan
 from starling._frames.sql import Statement, names_in
 from starling._frames.translator import FileTable
 from starling._frames.writing import run_write
+from starling._sql.arrow_exchange import Partitions, fetch_rows, store_rows
 
 if TYPE_CHECKING:
     from starling.client import Client

@@ -10,10 +10,10 @@ import numpy as np
 import pandas as pd
 from dask.dataframe.dask_expr._shuffle import AssignPartitioningIndex
 
-from starling._client.arrow_exchange import fetch_rows
 from starling._frames.column import Column, cast_to, known, literal
 from starling._frames.partitioning import hash_partition
 from starling._frames.sql import Statement
+from starling._sql.arrow_exchange import fetch_rows
 from starling.errors import NativeError
 
 if TYPE_CHECKING:

@@ -14,16 +14,16 @@ import pyarrow as pa
 from dask.dataframe.io.parquet.arrow import ArrowDatasetEngine
 from fsspec.implementations.local import LocalFileSystem
 
-from starling._client.arrow_exchange import CsvFiles, NumberedFiles, receive_rows, start_write
 from starling._frames.column import Column, known
 from starling._frames.decline import Decline, require
 from starling._frames.dtypes import Dtype, Kind, arrow_type, labels_of, plain_type, same_dtype
 from starling._frames.expressions import Expr, operation_of, options_of, walk
 from starling._frames.sql import Statement
 from starling._frames.translator import FileTable, Translator
+from starling._sql.arrow_exchange import CsvFiles, NumberedFiles, receive_rows, start_write
 
 if TYPE_CHECKING:
-    from starling._client.session import Task
+    from starling._core.session import Task
     from starling.client import Client
 
 _COMPRESSIONS: Final = {"none": "uncompressed", "snappy": "snappy", "zstd": "zstd(1)", "gzip": "gzip(9)"}

@@ -6,9 +6,16 @@ that step would, and moves no further data.
 
 from __future__ import annotations
 
+import functools
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final
+
+from dask import config
+
+from starling._graph.graph import TASK_OPTIONS, TaskGraph
+from starling._graph.target import Target
+from starling._graph.task_spec import Alias, DaskTask
 
 _STEPS_MAX: Final = 16
 """The largest number of steps, all of which a lost process has to repeat."""
@@ -16,6 +23,25 @@ _BRANCHES_MAX: Final = 4
 """The largest number of outputs that wait for a step. They cannot be spilled."""
 _TASKS_PER_THREAD_MIN: Final = 8
 """The number of tasks of a layer that each thread must still get if their inputs no longer run in parallel."""
+
+
+def fuse_tasks(graph: TaskGraph, target: Target) -> None:
+    """Groups blocks of arrays and partitions of frames or bags. Delayed calls, whose keys are strings, stay tasks."""
+    # These options apply to each task by itself, and plugins observe each key.
+    if graph.options.get("retries") or graph.options.get("task_timeout") or target.session.keys.are_sent:
+        return
+    if config.get("optimization.fuse.active", None) is False:
+        return
+    nodes, resolve = graph.nodes, graph.resolve
+    blocks = {key for key, node in nodes.items() if type(key) is tuple and key and isinstance(node, DaskTask)}
+    if not blocks:
+        return
+    tasks = (key for key in graph.order if key in nodes and not isinstance(nodes[key], Alias))
+    inputs = {key: set(map(resolve, nodes[key].dependencies)) for key in tasks}
+    parts = {key for key, sources in inputs.items() if len(sources) == 1 and next(iter(sources)) in graph.splits}
+    with_options = graph.actors.union(*(graph.annotations.get(name) or () for name in TASK_OPTIONS))
+    fusible = blocks - parts - set(map(resolve, with_options))
+    graph.groups = find_groups(inputs, fusible, graph.outputs, functools.cache(target.expected_threads))
 
 
 def find_groups(

@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 import array
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection
 from typing import Any, Final
 
-from starling._client.session import Session
-from starling._protocol import wire
+from starling._graph.graph import TaskGraph
+from starling._graph.target import Target
 
 _ORDERED_MIN: Final = 8
 """The number of tasks from which their order is worth a question."""
 
 
-def in_order(session: Session, wanted: Iterable[Any], inputs_of: Callable[[Any], Collection[Any]]) -> list[Any]:
-    """The keys that the wanted ones need, each behind its inputs, and so that few outputs exist at a time."""
+def order_tasks(graph: TaskGraph, target: Target) -> None:
+    """Sorts the needed keys topologically, so that few outputs exist at a time. Raises `RuntimeError` for a cycle."""
     numbers: dict[Any, int] = {}
     ends, inputs = array.array("I"), array.array("I")
     seen: set[Any] = set()
-    for first in wanted:
+    for first in graph.wanted:
         stack: list[tuple[Any, Collection[Any] | None]] = [(first, None)]
         while stack:
             key, taken = stack.pop()
@@ -31,13 +31,10 @@ def in_order(session: Session, wanted: Iterable[Any], inputs_of: Callable[[Any],
                 numbers[key] = len(numbers)
             elif key not in seen:
                 seen.add(key)
-                taken = inputs_of(key)
+                taken = () if (node := graph.nodes.get(key)) is None else node.dependencies
                 stack.append((key, taken))
                 stack += [(name, None) for name in taken if name not in seen]
     keys = list(numbers)
-    if len(keys) < _ORDERED_MIN or not inputs:
-        return keys
-    answer = session.request(wire.ORDER, "order", [ends.tobytes(), inputs.tobytes()])
-    answer.wait(flags=None)
-    (order,) = answer.fetch().pieces(session)
-    return [keys[number] for number in memoryview(order).cast("I")] or keys
+    is_worth_asking = len(keys) >= _ORDERED_MIN and inputs
+    best = target.best_order(ends.tobytes(), inputs.tobytes()) if is_worth_asking else ()
+    graph.order = [keys[number] for number in best] or keys

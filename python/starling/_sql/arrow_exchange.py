@@ -9,15 +9,15 @@ import uuid
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-from starling._client.session import FINISHED, Question, Session, Task
+from starling._core.client_base import ClientBase
+from starling._core.session import FINISHED, Question, Session, Task
 from starling._protocol.partitions import as_partition, load_table
+from starling._sql.file_tables import Table, locations_of
 from starling.future import Future
 
 if TYPE_CHECKING:
     import pyarrow
 
-    from starling.client import Client
-    from starling.query import Table
 
 __all__ = ["CsvFiles", "Partitions", "StoredRows", "as_partition", "fetch_rows", "store_rows"]
 
@@ -100,13 +100,13 @@ TemporaryTable: TypeAlias = "list[str] | Table | Partitions | NumberedFiles | Cs
 """A table for one query. A list has exactly its Parquet files: no globs, directories or partition columns."""
 
 
-def fetch_rows(client: Client, sql: str, tables: Mapping[str, TemporaryTable]) -> pyarrow.Table:
+def fetch_rows(client: ClientBase, sql: str, tables: Mapping[str, TemporaryTable]) -> pyarrow.Table:
     """Runs a query, and returns its rows. Raises `StarlingError` if it fails, or a task of its partitions does."""
     return receive_rows(start_query(client._session, {"sql": sql, "is_isolated": True}, tables))
 
 
 def store_rows(
-    client: Client,
+    client: ClientBase,
     sql: str,
     tables: Mapping[str, TemporaryTable],
     by: Sequence[str] = (),
@@ -138,7 +138,12 @@ def store_rows(
 
 
 def start_write(
-    client: Client, sql: str, tables: Mapping[str, TemporaryTable], path: str, schema: pyarrow.Schema, compression: str
+    client: ClientBase,
+    sql: str,
+    tables: Mapping[str, TemporaryTable],
+    path: str,
+    schema: pyarrow.Schema,
+    compression: str,
 ) -> Task:
     """Has a worker write a query's rows to a Parquet file. Scans of one file, and their unions, keep their order."""
     file = {"path": path, "schema": list(schema.serialize().to_pybytes()), "compression": compression}
@@ -179,7 +184,7 @@ def request_rows(query: Task) -> Task:
     return query._session.query(json.dumps({"rows_of": query.number}).encode())
 
 
-def take_partitions(client: Client, query: Task, by: Sequence[str] = (), count: int | None = None) -> StoredRows:
+def take_partitions(client: ClientBase, query: Task, by: Sequence[str] = (), count: int | None = None) -> StoredRows:
     """Makes partitions of the rows that a query has left on the workers."""
     session, name = client._session, f"query-{uuid.uuid4().hex}"
 
@@ -212,9 +217,7 @@ def _describe_table(name: str, table: TemporaryTable, inputs: list[Task]) -> dic
         return {"parquet": {"paths": _absolute(table.paths), "first_number": table.first_number}}
     if isinstance(table, list):
         return {"parquet": {"paths": _absolute(table)}}
-    from starling.query import _paths
-
-    return {"locations": {"locations": _paths(name, table), "options": table.options}}
+    return {"locations": {"locations": locations_of(name, table), "options": table.options}}
 
 
 def _is_number(text: str) -> bool:

@@ -7,9 +7,9 @@ import uuid
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from starling._client.arrow_exchange import Partitions, StoredRows
 from starling._protocol import serialization
 from starling._protocol.partitions import as_partition, without_views
+from starling._sql.arrow_exchange import Partitions, StoredRows
 from starling.future import Future
 
 if TYPE_CHECKING:
@@ -87,13 +87,12 @@ def _pandas_to_arrow(name: str, frame: pandas.DataFrame) -> pyarrow.Table:
 def _compute_partitions(client: Client, name: str, frame: dask.dataframe.DataFrame) -> Partitions:
     import pyarrow
 
-    from starling.dask import get
-
     # An empty column of objects shows no type.
     fields = _pandas_to_arrow(name, frame._meta).schema
     schema = pyarrow.schema(it.with_type(pyarrow.large_string()) if it.type == pyarrow.null() else it for it in fields)
     converted = frame.map_partitions(_to_partition, name, schema, meta=frame._meta, enforce_metadata=False).optimize()
-    return Partitions(get(client, converted.expr, converted.__dask_keys__(), sync=False), schema, release=True)
+    futures = client.get(converted.expr, converted.__dask_keys__(), sync=False, asynchronous=False)
+    return Partitions(futures, schema, release=True)
 
 
 def _to_partition(frame: pandas.DataFrame, name: str, schema: pyarrow.Schema) -> object:

@@ -19,10 +19,10 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from starling import actor, errors
-from starling._client import event_loop
+from starling._core import event_loop, task_context, thread_context
 from starling._protocol import serialization, wire
 from starling._protocol.wire import Buffer, Connection, Frame, Value
-from starling._worker import slot, thread_context
+from starling._worker.failures import raised_frame
 
 
 class ActorHost:
@@ -42,7 +42,7 @@ class ActorHost:
         members = {name: getattr(kind, name, None) for name in dir(kind) if not name.startswith("__")}
         self._coroutines = {name for name, member in members.items() if inspect.iscoroutinefunction(member)}
         methods = frozenset(name for name, member in members.items() if callable(member))
-        address = slot.get_worker().address
+        address = task_context.get_worker().address
         self.info = actor.ActorInfo(name, kind.__name__, methods, uuid.uuid4().hex, address, sys.version_info[:2])
 
     def _serve(self, constructor: list[Callable[[], Any]], made: concurrent.futures.Future[Any]) -> None:
@@ -98,20 +98,4 @@ class ActorHost:
         except BaseException as error:
             # The cluster may have been closed during the call.
             with contextlib.suppress(OSError, errors.ClusterLost):
-                self._connection.send(slot.raised_frame(number, error))
-
-
-def start(name: str, make: Callable[[], Any]) -> actor.ActorInfo:
-    """Makes this slot that of an actor."""
-    own = slot.current()
-    assert own is not None
-    # The connection of a client is read all the time, so that calls can overlap.
-    own.client()
-    own._connection.start_writer()
-    host = ActorHost(name, make, own._connection)
-    own.invoke = host.take
-    if (thread := thread_context.slot.get()) is not None:
-        thread.exits.callback(host.close)
-        # The two would keep each other, and the actor's object, until the garbage collector runs.
-        thread.exits.callback(setattr, own, "invoke", None)
-    return host.info
+                self._connection.send(raised_frame(number, error))

@@ -13,9 +13,11 @@ from typing import Any, cast
 
 import cloudpickle
 
-from starling import _distributed, local_cluster
-from starling._client import import_hooks, open_clients
-from starling._client.program import MAIN_IN_TASKS, Program
+from starling import _distributed
+from starling._client import import_hooks
+from starling._core import open_clients
+from starling._deploy import program as program_module
+from starling._deploy.program import MAIN_IN_TASKS, Program
 from starling._protocol.call_format import StandIn
 
 
@@ -46,7 +48,7 @@ def _import_script(script: str, name: str | None) -> None:
     main = types.ModuleType(MAIN_IN_TASKS)
     main.__dict__.update(__file__=script, __package__=(name or "").rpartition(".")[0])
     sys.modules["__main__"] = sys.modules[MAIN_IN_TASKS] = main
-    local_cluster._is_importing_script = True
+    program_module.is_importing_script = True
     try:
         main.__spec__ = importlib.util.find_spec(name) if name else None
         with open(script, "rb") as file:
@@ -56,7 +58,7 @@ def _import_script(script: str, name: str | None) -> None:
     except BaseException:
         print(f"starling: a process for tasks cannot import {script}:", traceback.format_exc(), file=sys.stderr)
     finally:
-        local_cluster._is_importing_script = False
+        program_module.is_importing_script = False
 
 
 @contextlib.contextmanager

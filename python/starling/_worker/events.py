@@ -16,8 +16,8 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from starling import _os
+from starling._core import thread_context
 from starling._protocol import event_format
-from starling._worker import thread_context
 
 _TIMEOUT_MS: Final = 10_000
 """The longest wait for a cluster that takes no events."""

@@ -8,6 +8,7 @@ import socket
 import sys
 
 from starling import _os
+from starling._core import task_context
 from starling._protocol.wire import Connection
 from starling._worker import ending, environment, slot
 
@@ -30,7 +31,7 @@ def main() -> None:
         os.close(nothing)
     else:
         os.close(given)
-    ending.watch(own, slot.is_waiting_for_tasks)
+    ending.watch(own, task_context.is_waiting_for_tasks)
     _os.be_killed_first()
     environment.prepare()
     slot.serve(Connection(own))

@@ -14,37 +14,39 @@ import platform
 import queue
 import select
 import socket
-import struct
 import sys
 import threading
 import traceback
 import types
 from collections.abc import Callable
-from typing import Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from starling import errors
-from starling._client.session import Session
-from starling._client.task_threads import functions_by_thread
-from starling._protocol import call_format, oom, pinned_results, task_keys, wire
+from starling._core import open_clients, task_context, thread_context
+from starling._core.session import Session
+from starling._core.task_context import functions_by_thread
+from starling._core.task_context import get_worker as get_worker
+from starling._protocol import call_format, pinned_results, task_keys, wire
 from starling._protocol.wire import Connection, Frame, Received, Value
-from starling._worker import events, heap, job_signals, lifeline, profiler, thread_context
+from starling._worker import heap, job_signals, lifeline, profiler
+from starling._worker.actor_host import ActorHost
 from starling._worker.events import to_node
+from starling._worker.failures import raised_frame
 from starling._worker.prefetch import Call, PrefetchBuffer
 from starling._worker.shared_arrays import shared_arrays
 from starling._worker.worker_info import Worker as Worker
-from starling.client import Client
+from starling.actor import ActorInfo
 from starling.plugins import _host as plugin_host
 from starling.plugins._preload import Preload
 
+if TYPE_CHECKING:
+    from starling.client import Client
 _OF_NODE: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wire.RUN, wire.INVOKE, wire.UNPIN)
 """The kinds of the frames that are for a slot, and not for a client in it."""
 _OPEN_INPUTS_MAX: Final = 32
 """The number of a task's inputs that may keep a descriptor open until they are loaded."""
-_ENDS_PROGRAM: Final = (SystemExit, KeyboardInterrupt, GeneratorExit)
 
 
-_is_forked = False
-"""True in a process that a task has forked."""
 acts_for: Final[contextvars.ContextVar[int]] = contextvars.ContextVar("acts_for")
 """In a thread that waits on behalf of a task: the thread of that task."""
 
@@ -197,8 +199,7 @@ class Slot:
 
     def forked(self) -> None:
         """In a child that a task has forked: lets go of the sockets, which belong to the parent."""
-        global _is_forked
-        _is_forked = True
+        task_context.is_forked = True
         self._connection.forget()
         for other in (self._prefetch.tickets if self._prefetch else None, self._profiles):
             if other is not None:
@@ -206,7 +207,7 @@ class Slot:
 
     def client(self) -> Client:
         """The client for tasks, which is made for the first one that asks."""
-        if _is_forked:
+        if task_context.is_forked:
             raise errors.ClusterLost("this process was forked from a task: use the client in the task itself")
         with self._lock:
             if self._client is None:
@@ -219,8 +220,21 @@ class Slot:
                 self._connection.put(wire.RELEASE, 0)
                 self._connection.wake()
                 threading.Thread(target=self._read, args=(session, self._calls), daemon=True).start()
-                self._client = Client._of_session(session)
+                self._client = open_clients.client_class._of_session(session)
             return self._client
+
+    def start_actor(self, name: str, make: Callable[[], Any]) -> ActorInfo:
+        """Makes this slot that of an actor."""
+        # The connection of a client is read all the time, so that calls can overlap.
+        self.client()
+        self._connection.start_writer()
+        host = ActorHost(name, make, self._connection)
+        self.invoke = host.take
+        if (thread := thread_context.slot.get()) is not None:
+            thread.exits.callback(host.close)
+            # The two would keep each other, and the actor's object, until the garbage collector runs.
+            thread.exits.callback(setattr, self, "invoke", None)
+        return host.info
 
     def _read(self, session: Session, calls: queue.SimpleQueue[Call | None]) -> None:
         try:
@@ -283,10 +297,10 @@ def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tu
 
             result = asyncio.run(result)
     except BaseException as error:
-        if _is_forked:
+        if task_context.is_forked:
             _end_child(error)
         raise
-    if _is_forked:
+    if task_context.is_forked:
         _end_child(SystemExit())
     del args, kwargs
     try:
@@ -298,15 +312,6 @@ def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tu
         return wire.value_frame(wire.RETURN, number, [pinned_results.pin(result, reason, get_worker().id)])
     del result
     return wire.value_frame(wire.RETURN, number, pieces, flags, b"", shared_arrays.share)
-
-
-def raised_frame(number: int, error: BaseException, name: str = "a call") -> bytes:
-    """The frame that reports the exception of a task or call. The worker's log gets it, too."""
-    text, pickled = errors.pack(_for_client(error))
-    events.current().log_line("ERROR", f"{name} has failed: {text}")
-    told = text.encode(errors="replace")[: 8 * 1024]
-    body = struct.pack("<I", len(told)) + told + pickled
-    return wire.HEADER.pack(len(body), wire.RAISED, 0, 0, number) + body
 
 
 def _end_child(error: BaseException) -> NoReturn:
@@ -323,58 +328,16 @@ def _end_child(error: BaseException) -> NoReturn:
         os._exit(code)
 
 
-def _for_client(error: BaseException) -> BaseException:
-    """The exception of a task for its client. One about memory says what to do."""
-    if isinstance(error, _ENDS_PROGRAM):
-        # Raised again in the client, it would end that one.
-        harmless = errors.TaskError(f"the task raised {error!r}, which ends a program: raise another exception")
-        harmless.__cause__ = error
-        return harmless
-    if not isinstance(error, MemoryError) or oom.ADVICE in str(error):
-        return error
-    told = MemoryError(f"{str(error) or 'the task has run out of memory'}: {oom.ADVICE}")
-    return told.with_traceback(error.__traceback__)
-
-
-_slot: Slot | None = None
-
-
 def hello() -> str:
     """What this process tells its node about itself."""
     return json.dumps({"protocol": wire.PROTOCOL, "python": platform.python_version()})
 
 
-def is_waiting_for_tasks() -> bool:
-    """True if the slot is ready, and no task runs."""
-    return _slot is not None and not functions_by_thread
-
-
-def current() -> Slot | None:
-    """The slot of this thread, or else that of this process."""
-    return thread_context.slot.get() or _slot
-
-
-def get_worker() -> Worker:
-    """The :class:`Worker` that runs this task. Raises `ValueError` outside of tasks.
-
-    Examples
-    --------
-    >>> client.submit(lambda: get_worker().name).result()
-    'worker-...'
-    """
-    if (of_thread := thread_context.worker.get()) is not None:
-        return of_thread.info
-    if _slot is None:
-        raise ValueError("no task runs here: call get_worker in a task")
-    return _slot.worker
-
-
 def serve(connection: Connection) -> None:
     """Runs the tasks that come over this connection until the node ends it."""
-    global _slot
-    _slot = Slot(connection)
-    os.register_at_fork(after_in_child=_slot.forked)
+    slot = task_context.process_slot = Slot(connection)
+    os.register_at_fork(after_in_child=slot.forked)
     job_signals.install()
     # The node may end while a task runs.
     with contextlib.suppress(BrokenPipeError, ConnectionResetError):
-        _slot.serve()
+        slot.serve()

@@ -6,14 +6,16 @@ import contextlib
 import contextvars
 import threading
 from collections.abc import Callable, Iterator
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from starling._client.session import Session, Task
+from starling._core import open_clients, task_context
+from starling._core.session import Session, Task
 from starling._protocol import wire
 from starling._worker import slot
-from starling.client import Client, get_client
 from starling.future import futures_of
 
+if TYPE_CHECKING:
+    from starling.client import Client
 _SECEDE_AFTER_SECONDS: Final = 1.0
 """The time for which a task in :func:`worker_client` keeps its slot. If each gave it up at once, all queued tasks would
 begin before the first one had submitted anything."""
@@ -41,8 +43,8 @@ def secede() -> None:
     ...     time.sleep(0.01)
     >>> client.submit(pause).result()
     """
-    before_waiting = get_client()._session.before_waiting
-    if before_waiting is None or slot.current() is None:
+    before_waiting = open_clients.get()._session.before_waiting
+    if before_waiting is None or task_context.current_slot() is None:
         raise ValueError("no task runs here: call secede in a task")
     rejoin()
     _place.take_back = before_waiting(wire.SECEDES)
@@ -87,7 +89,7 @@ def worker_client(timeout: float | None = None, separate_thread: bool = True) ->
     >>> client.submit(total, [-1, -2]).result()
     3
     """
-    client = get_client()
+    client = open_clients.get()
     before_waiting = client._session.before_waiting
     if before_waiting is None or not separate_thread:
         yield client

@@ -11,8 +11,7 @@ import functools
 import threading
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from starling._client import task_options
-from starling._worker import thread_context
+from starling._core import task_options, thread_context
 
 if TYPE_CHECKING:
     from starling._worker.threads import ThreadHost, ThreadSlot

@@ -19,18 +19,18 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import _os, errors
-from starling._client import open_clients, task_options
-from starling._client.task_threads import functions_by_thread
+from starling._core import open_clients, task_context, task_options, thread_context
+from starling._core.task_context import functions_by_thread
 from starling._protocol import pinned_results, wire
 from starling._protocol.wire import Connection, Frame, Received
-from starling._worker import events, profiler, slot, task_threads, thread_context
+from starling._worker import events, profiler, slot, task_threads
 from starling._worker.prefetch import Call
 from starling._worker.worker_info import Worker
-from starling.client import Client
 from starling.plugins import _host as plugin_host
 from starling.plugins._preload import Preload
 
 if TYPE_CHECKING:
+    from starling.client import Client
     from starling.cluster import Cluster
 
 _logger: Final = logging.getLogger("starling.worker")
@@ -134,7 +134,7 @@ class ThreadHost:
             if session.is_over:
                 raise errors.ClusterLost("the cluster of this task is closed")
             if self._own_client is None:
-                self._own_client = Client._without_subscriptions(session, self.cluster)
+                self._own_client = open_clients.client_class._without_subscriptions(session, self.cluster)
             return self._own_client
 
     def close_workers(self) -> None:
@@ -262,7 +262,7 @@ class ThreadSlot(slot.Slot):
 
     def client(self) -> Client:
         """The client for tasks."""
-        if slot._is_forked:
+        if task_context.is_forked:
             return super().client()
         if self._running:
             self._tell(None)

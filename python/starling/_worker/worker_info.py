@@ -7,15 +7,17 @@ import tempfile
 import types
 import weakref
 from collections.abc import Iterable
-from typing import Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
-from starling._client import addresses, event_loop
-from starling._client.scheduler_proxy import SchedulerProxy
+from starling._core import addresses, event_loop, open_clients, thread_context
+from starling._deploy.program import LOCAL_DIRECTORY
 from starling._distributed.refused import REFUSED_OF_WORKER, no_attribute
-from starling._worker import events, thread_context
-from starling.client import Client, get_client
-from starling.local_cluster import LOCAL_DIRECTORY
+from starling._worker import events
 from starling.plugins import _host as plugin_host
+
+if TYPE_CHECKING:
+    from starling._client.scheduler_proxy import SchedulerProxy
+    from starling.client import Client
 
 
 class Worker:
@@ -66,12 +68,12 @@ class Worker:
     @property
     def client(self) -> Client:
         """The client of :func:`starling.get_client`."""
-        return get_client()
+        return open_clients.get()
 
     @property
     def scheduler(self) -> SchedulerProxy:
         """That client's `scheduler`."""
-        return get_client().scheduler
+        return open_clients.get().scheduler
 
     @property
     def loop(self) -> Any:

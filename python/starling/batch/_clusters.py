@@ -7,8 +7,8 @@ import time
 from collections.abc import Iterable, Sequence
 from typing import Any, ClassVar, Final
 
-from starling._client.event_loop import awaitable
-from starling._client.remote_clusters import SchedulerOptions, refuse_certificates, write_secret
+from starling._core.event_loop import awaitable
+from starling._deploy.remote_clusters import SchedulerOptions, refuse_certificates, write_secret
 from starling.batch import _systems
 from starling.batch._queue import JobQueue, logger
 from starling.batch._script import JobScript

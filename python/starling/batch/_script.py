@@ -8,9 +8,9 @@ import shlex
 import sys
 from typing import Final
 
+from starling._core.durations import seconds
 from starling.batch._settings import COMMON_DEFAULTS, Settings
 from starling.batch._systems import BatchSystem
-from starling.future import seconds
 
 _LEAVING_SECONDS: Final = 90
 """The end of the wall time that is kept for leaving. A worker gives that up after 60 s."""

@@ -15,11 +15,10 @@ import types
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from starling._client import event_loop
+from starling._core import event_loop, thread_context
 from starling._protocol import serialization
 from starling._protocol.task_keys import TaskKeys
 from starling._protocol.wire import Buffer
-from starling._worker import thread_context
 from starling.plugins.base import Nanny, is_kind, observes_tasks
 
 _logger: Final = logging.getLogger("starling.worker")

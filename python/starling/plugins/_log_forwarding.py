@@ -6,8 +6,8 @@ import logging
 import uuid
 from typing import Any, Final
 
+from starling._core import thread_context
 from starling._protocol import event_format
-from starling._worker import thread_context
 from starling.plugins.base import WorkerPlugin
 
 _CUT_CHARACTERS: Final = 2000

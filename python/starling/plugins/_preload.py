@@ -15,7 +15,7 @@ import types
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from starling._worker import thread_context
+from starling._core import thread_context
 from starling.plugins._host import wait_for
 
 Scripts: TypeAlias = str | os.PathLike[str] | Iterable[str | os.PathLike[str]]

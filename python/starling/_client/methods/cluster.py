@@ -8,13 +8,16 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from typing import Any, Final
 
-from starling._client import addresses, dashboard, everywhere, stalls, versions
-from starling._client.assignable import assignable_property
-from starling._client.base import ClientBase
-from starling._client.event_loop import awaitable
-from starling._client.session import FINISHED, PENDING, Question, Task
+from starling._client import everywhere
+from starling._core import addresses
+from starling._core.assignable import assignable_property
+from starling._core.client_base import ClientBase
+from starling._core.durations import deadline
+from starling._core.event_loop import awaitable
+from starling._core.session import FINISHED, PENDING, Question, Task
+from starling._diagnostics import dashboard, stalls, versions
 from starling.errors import VersionMismatch
-from starling.future import deadline, futures_of, wait
+from starling.future import futures_of, wait
 
 _NO_DEFAULT: Final = object()
 

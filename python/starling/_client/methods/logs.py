@@ -10,12 +10,13 @@ import warnings
 from collections.abc import Iterable
 from typing import Any
 
-from starling._client import event_loop, events, node_logs
-from starling._client.event_loop import awaitable
-from starling._client.plugin_methods import PluginMethods
-from starling._client.task_stream import TaskStreamReader, refuse_plot
+from starling._client.methods.plugins import PluginMethods
+from starling._core import event_loop
+from starling._core.durations import seconds
+from starling._core.event_loop import awaitable
+from starling._diagnostics import events, node_logs
+from starling._diagnostics.task_stream import TaskStreamReader, refuse_plot
 from starling._protocol import event_format
-from starling.future import seconds
 from starling.plugins._log_forwarding import ForwardLogging, handle_record
 
 

@@ -12,10 +12,11 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, cast
 
 from starling import errors
-from starling._client import everywhere, plain_results
-from starling._client.base import ClientBase
-from starling._client.event_loop import awaitable
-from starling._client.events import Subscriptions
+from starling._client import everywhere
+from starling._core import plain_results
+from starling._core.client_base import ClientBase
+from starling._core.event_loop import awaitable
+from starling._diagnostics.events import Subscriptions
 from starling._protocol import call_format, serialization
 from starling.plugins import InstallPlugin, UploadDirectory, UploadFile, _host
 from starling.plugins.base import Callback, is_kind, observes_tasks

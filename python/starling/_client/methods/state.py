@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, cast
 
 from starling import scheduler_plugin
 from starling._client import named_actors, scheduler_process
-from starling._client.base import ClientBase
-from starling._client.event_loop import awaitable
-from starling._client.task_options import _options
+from starling._core.client_base import ClientBase
+from starling._core.event_loop import awaitable
+from starling._core.task_options import _options
 from starling._protocol import call_format, serialization
 from starling.actor import Actor
 

@@ -11,7 +11,6 @@ from dask.dataframe.io.csv import _read_csv
 from fsspec.implementations.local import LocalFileSystem
 from pandas._libs.parsers import STR_NA_VALUES
 
-from starling._client.arrow_exchange import CsvFiles
 from starling._frames import operators
 from starling._frames.column import Value, known, stored
 from starling._frames.decline import Decline, Hole, require
@@ -19,6 +18,7 @@ from starling._frames.dtypes import Dtype, Kind, arrow_type, dtypes_of, kind_of,
 from starling._frames.expressions import Expr
 from starling._frames.frame import Frame
 from starling._frames.translator import FileTable, Translator, rule
+from starling._sql.arrow_exchange import CsvFiles
 
 _OPTIONS: Final = {"header", "sep", "delimiter", "dtype", "usecols", "parse_dates"}
 _PARSED: Final = ("int64", "Int64", "float64", "datetime64[us]")

@@ -15,7 +15,6 @@ import pyarrow.parquet as pq
 from dask.dataframe.io.parquet.arrow import ArrowDatasetEngine
 from fsspec.implementations.local import LocalFileSystem
 
-from starling._client.arrow_exchange import FILE_NUMBER_COLUMN, NumberedFiles
 from starling._frames import operators, sql
 from starling._frames.column import Column, Value, attempt, cast_to, known, literal, stored
 from starling._frames.convert import ROW_BITS
@@ -36,6 +35,7 @@ from starling._frames.dtypes import (
 from starling._frames.expressions import Expr, operation_of, options_of
 from starling._frames.frame import Frame
 from starling._frames.translator import FileTable, Translator, rule
+from starling._sql.arrow_exchange import FILE_NUMBER_COLUMN, NumberedFiles
 
 _FILES_MAX: Final = 2_000
 """The client reads the footer of each file. Python's tasks read more files than this."""

@@ -1,0 +1,1 @@
+"""The methods of `Client`, as one subclass of `ClientBase` for each subject."""

@@ -1,0 +1,124 @@
+"""The client's methods that list, gather, cancel and retry futures."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from starling._client import gathering
+from starling._core import event_loop
+from starling._core.assignable import assignable_property
+from starling._core.client_base import ClientBase
+from starling._core.session import CANCELLED, ERROR, Failure
+from starling.future import Future, futures_of
+
+
+class ResultMethods(ClientBase):
+    """A part of :class:`starling.Client`."""
+
+    @assignable_property
+    def futures(self) -> dict[Any, Future]:
+        """A future of each task that this client has one of, by its key."""
+        return {key: Future(task, self, key) for key, task in self._session.listed().items()}
+
+    def futures_of(self, futures: Any) -> list[Future]:
+        """The futures in a value, as :func:`starling.futures_of` finds them.
+
+        Parameters
+        ----------
+        futures
+            Futures or persisted collections, also in nested lists and dicts.
+
+        Examples
+        --------
+        >>> len(client.futures_of({"parts": client.map(abs, [-1, -2])}))
+        2
+        """
+        return futures_of(futures)
+
+    def gather(
+        self, futures: Any, errors: str = "raise", direct: bool | None = None, asynchronous: bool | None = None
+    ) -> Any:
+        """Waits for futures, and returns their results in the same form.
+
+        Parameters
+        ----------
+        futures
+            A future, or futures in lists, tuples, sets and dicts, however nested.
+        errors
+            `"raise"` raises the exception of a failed future. With `"skip"`, failed futures are left out of the
+            outermost list, and become `None` elsewhere.
+        asynchronous
+            True to return an awaitable. The default is `client.asynchronous`.
+        direct
+            Accepted for Dask's sake, and has no effect.
+
+        Examples
+        --------
+        >>> client.gather({"total": client.submit(sum, [1, 2])})
+        {'total': 3}
+        >>> client.gather(client.map(int, ["1", "two", "3"]), errors="skip")
+        [1, 3]
+        """
+        if errors not in ("raise", "skip"):
+            raise ValueError(f"errors is {errors!r}: give 'raise' or 'skip'")
+        if self.asynchronous if asynchronous is None else asynchronous:
+            return gathering.gather_async(futures, skips=errors == "skip")
+        gathered = gathering.gather(futures, skips=errors == "skip")
+        if isinstance(gathered, Failure):
+            # Raised here, so that the traceback is short.
+            raise gathered.exception()
+        return gathered
+
+    @event_loop.awaitable_eagerly
+    def cancel(
+        self,
+        futures: Any,
+        asynchronous: bool | None = None,
+        force: bool = False,
+        reason: str | None = None,
+        msg: str | None = None,
+    ) -> None:
+        """Cancels tasks and their dependents. Does not wait.
+
+        Parameters
+        ----------
+        futures
+            Futures or persisted collections, also in nested lists and dicts.
+        asynchronous
+            True to return an awaitable. The default is `client.asynchronous`.
+        force, reason, msg
+            Accepted for Dask's sake, and have no effect.
+
+        Examples
+        --------
+        >>> future = client.submit(abs, -1, pure=False, resources={"gpu": 1})  # waits for a worker with a GPU
+        >>> client.cancel(future)
+        >>> future.status
+        'cancelled'
+        """
+        self._session.cancel([future._task for future in futures_of(futures)])
+
+    @event_loop.awaitable_eagerly
+    def retry(self, futures: Any, asynchronous: bool | None = None) -> None:
+        """Runs failed tasks again. Their futures are pending again when this returns.
+
+        Parameters
+        ----------
+        futures
+            Futures or persisted collections, also in nested lists and dicts.
+        asynchronous
+            True to return an awaitable. The default is `client.asynchronous`.
+
+        Examples
+        --------
+        >>> path = Path("late.txt").absolute()
+        >>> future = client.submit(path.read_text)
+        >>> future.exception()
+        FileNotFoundError(...)
+        >>> path.touch()
+        >>> client.retry(future)
+        >>> future.result()
+        ''
+        """
+        failed = [future._task for future in futures_of(futures) if future.status in (ERROR, CANCELLED)]
+        self._session.retry(failed)

@@ -1,0 +1,113 @@
+"""The client's method that sends values to workers."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from starling._client import gathering
+from starling._client.methods.submit import SubmitMethods
+from starling._core import plain_results
+from starling._core.event_loop import awaitable
+from starling._core.task_options import _options
+from starling._protocol import call_format, serialization
+from starling.errors import KilledWorker
+from starling.future import Future, wait_for
+
+
+class ScatterMethods(SubmitMethods):
+    """A part of :class:`starling.Client`."""
+
+    @awaitable
+    def scatter(
+        self,
+        data: Any,
+        workers: str | Iterable[str] | None = None,
+        broadcast: bool = False,
+        direct: bool | None = None,
+        hash: bool = True,
+        timeout: float | str | None = None,
+        asynchronous: bool | None = None,
+    ) -> Any:
+        """Puts values on workers, and returns their futures in the form of `data`.
+
+        If a value's workers are lost, the client sends it again.
+
+        Parameters
+        ----------
+        data
+            A list, tuple, set or dict of values, or else a single value. The futures of a dict have its keys, unless
+            other futures have these already.
+        workers
+            Names, hosts or addresses. The default is all workers.
+        broadcast
+            True to send each value to every worker.
+        hash
+            True if equal values may share one future.
+        timeout
+            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+        asynchronous
+            True to return an awaitable. The default is `client.asynchronous`.
+        direct
+            Accepted for Dask's sake, and has no effect.
+
+        Examples
+        --------
+        >>> [numbers] = client.scatter([[1, 2, 3]])
+        >>> client.submit(sum, numbers).result()
+        6
+        """
+        options = _options(workers, None, None, 0, False, broadcast=broadcast)
+        if isinstance(data, dict):
+            futures: Any = {key: self._scatter(value, options, hash, key) for key, value in data.items()}
+            all_futures = list(futures.values())
+        elif isinstance(data, (list, tuple, set, frozenset, range, Iterator)):
+            all_futures = [self._scatter(value, options, hash) for value in data]
+            futures = gathering.like(data, all_futures)
+        else:
+            futures = self._scatter(data, options, hash)
+            all_futures = [futures]
+        wait_for(all_futures, timeout, len(all_futures))
+        for future in all_futures:
+            if future._task.failure is not None:
+                raise plain_results.exception(future._task.failure)
+        return futures
+
+    def _scatter(self, value: Any, options: bytes, may_share: bool, key: Any = None) -> Future:
+        try:
+            pieces = serialization.dumps(value)
+        except TypeError:
+            if not self._runs_in_threads:
+                raise
+            return self._hand_to_thread(value, options, key)
+        if key is None:
+            name = type(value).__name__
+            same = call_format.PickledFunction(name, options, False).key(pieces) if may_share else None
+            key = same or f"{name}-{uuid.uuid4()}"
+            if found := self._session.usable(self._session.find_all([key])):
+                return Future(found[key], self)
+            return Future(self._session.scatter(key, pieces, options), self)
+        task = self._session.scatter(f"{key}-{uuid.uuid4()}" if self._session.is_taken(key) else key, pieces, options)
+        task.is_named = True
+        return Future(task, self)
+
+    def _hand_to_thread(self, value: Any, options: bytes, key: Any) -> Future:
+        """Scatters a value that cannot be pickled: a task in this process takes it, and returns it."""
+        token = uuid.uuid4().hex
+        if key is None or self._session.is_taken(key):
+            key = f"{type(value).__name__ if key is None else key}-{token}"
+        _handed[token] = value
+        future = self._submit(call_format.pickle_function(_take_handed), (token,), {}, key, False, options)
+        future._task.when_done(lambda: _handed.pop(token, None))
+        return future
+
+
+_handed: dict[str, Any] = {}
+"""Scattered values that cannot be pickled, until their tasks have ended."""
+
+
+def _take_handed(token: str) -> Any:
+    if token not in _handed:
+        raise KilledWorker("a scattered value that cannot be pickled was lost with its worker: scatter it again")
+    return _handed[token]

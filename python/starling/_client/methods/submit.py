@@ -1,0 +1,239 @@
+"""The client's methods that submit calls."""
+
+from __future__ import annotations
+
+import functools
+import gc
+import itertools
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Final
+
+from starling._core.client_base import ClientBase
+from starling._core.task_options import _options, _timeout_ms
+from starling._protocol import call_format, serialization, wire
+from starling.actor import submit_actor
+from starling.future import Future
+
+_HELD_BYTES_MIN: Final = 1024
+"""From this size on, the function of a `map` is sent once, and not with each call."""
+_HELD_CALLS_MIN: Final = 32
+"""The number of calls from which that is worth a task, and a smaller function is compressed."""
+_SHARED_BYTES_MIN: Final = 64 * 1024
+"""From this size on, a keyword argument of a `map` is sent once."""
+
+
+class SubmitMethods(ClientBase):
+    """A part of :class:`starling.Client`."""
+
+    def submit(
+        self,
+        func: Callable[..., Any],
+        *args: Any,
+        key: Any = None,
+        workers: str | Iterable[str] | None = None,
+        resources: Mapping[str, float] | None = None,
+        retries: int | None = None,
+        priority: int = 0,
+        fifo_timeout: float | str = "100 ms",
+        allow_other_workers: bool = False,
+        actor: bool = False,
+        actors: bool = False,
+        pure: bool = True,
+        task_timeout: float | str | None = None,
+        **kwargs: Any,
+    ) -> Future:
+        """Runs `func(*args, **kwargs)` on a worker, and returns its future at once.
+
+        Parameters
+        ----------
+        func, *args, **kwargs
+            The call. Futures among the arguments are replaced by their results, also inside lists and other values.
+        key
+            The task's key; by default the function's name with a hash of the call. If a future has this key already,
+            the new one shares its task.
+        workers
+            The names, hosts or addresses of the workers that may run the task. The default is all.
+        resources
+            What the task needs of its worker's resources while it runs, such as `{"gpu": 1}`.
+        retries
+            How often the task runs again after an exception; 0 by default.
+        priority
+            An integer. Tasks with a higher one run first.
+        allow_other_workers
+            True to make `workers` a preference.
+        actor, actors
+            True to keep the result in a process of its own. The future then gives an :class:`Actor`.
+        pure
+            True if equal calls may share one task. Give false for functions with side effects or random results.
+        task_timeout
+            Seconds, or a string like `"10s"`. A task that runs longer is stopped, and raises :class:`TaskTimeout`.
+            With `processes=False` it cannot be stopped, and this warns.
+        fifo_timeout
+            Accepted for Dask's sake, and has no effect.
+
+        Examples
+        --------
+        >>> power = client.submit(pow, 2, 10)
+        >>> client.submit(str, power).result()
+        '1024'
+        """
+        function = call_format.pickle_function(func)
+        limit = _timeout_ms(task_timeout)
+        if limit is not None:
+            self._check_task_timeout(limit)
+        options = _options(workers, resources, retries, priority, allow_other_workers, function.name, timeout_ms=limit)
+        if actor or actors:
+            return submit_actor(self, func, args, kwargs, options, key)
+        return self._submit(function, args, kwargs, key, pure, options)
+
+    def _submit(
+        self, function: call_format.PickledFunction, args: Any, kwargs: Any, key: Any, pure: bool, options: bytes
+    ) -> Future:
+        session = self._session
+        session.check()
+        if list in map(type, args):
+            args = tuple(map(_as_sent, args))
+        arguments = call_format.pickle_arguments(args, kwargs)
+        is_named = key is not None
+        if is_named:
+            key = self._key_scope.resolve(key)
+        else:
+            key = function.key(*arguments) if pure else function.new_keys(1)[0]
+        task = session.find(key)
+        # An input that was submitted again has its old key. The old task may fail with the old input.
+        if task and not is_named and session.may_fail(task) and any(its.number > task.number for its in arguments[1]):
+            task = None
+        if task is None:
+            task = session.submit(key, function.call(arguments), options)
+            if is_named:
+                self._key_scope.add(task)
+        return Future(task, self)
+
+    def map(
+        self,
+        func: Callable[..., Any],
+        *iterables: Iterable[Any],
+        key: str | Sequence[Any] | None = None,
+        workers: str | Iterable[str] | None = None,
+        retries: int | None = None,
+        resources: Mapping[str, float] | None = None,
+        priority: int = 0,
+        allow_other_workers: bool = False,
+        fifo_timeout: float | str = "100 ms",
+        actor: bool = False,
+        actors: bool = False,
+        pure: bool = True,
+        batch_size: int | None = None,
+        task_timeout: float | str | None = None,
+        **kwargs: Any,
+    ) -> list[Future]:
+        """Runs `func` on each item, and returns the futures in the order of the items.
+
+        Parameters
+        ----------
+        func
+            The function. It gets one argument from each iterable.
+        *iterables
+            The items, which may be futures. The shortest iterable decides the number of tasks.
+        key
+            The prefix of the keys, or a list with a key for each task.
+        workers, retries, resources, priority, allow_other_workers, actor, actors, pure, task_timeout
+            As for :meth:`submit`.
+        fifo_timeout, batch_size
+            Accepted for Dask's sake, and have no effect.
+        **kwargs
+            Keyword arguments for every call.
+
+        Examples
+        --------
+        >>> client.gather(client.map(pow, [2, 3, 4], [3, 2, 1]))
+        [8, 9, 4]
+        """
+        function = call_format.pickle_function(func)
+        if isinstance(key, str):
+            function.name = key
+        workers = [workers] if isinstance(workers, str) else list(workers or ())
+        options_of = functools.partial(_options, workers, resources, retries, priority, allow_other_workers)
+        options = options_of(function.name, timeout_ms=_timeout_ms(task_timeout))
+        self._check_task_timeout(task_timeout)
+        calls = list(zip(*iterables, strict=False))
+        keys: list[Any] = [None] * len(calls)
+        if key is not None and not isinstance(key, str):
+            keys = list(key)
+            if len(keys) != len(calls):
+                raise ValueError(f"there are {len(keys)} keys for {len(calls)} calls: give one key for each call")
+        if actor or actors:
+            return [submit_actor(self, func, args, kwargs, options, its) for args, its in zip(calls, keys, strict=True)]
+        if len(function.head) >= _HELD_BYTES_MIN and len(calls) >= _HELD_CALLS_MIN:
+            self._hold(function, options_of("function"))
+        elif len(calls) >= _HELD_CALLS_MIN:
+            function.compress()
+        if kwargs and len(calls) > 1:
+            kwargs = {name: self._shared(value, pure, options_of("argument")) for name, value in kwargs.items()}
+        has_keys = key is not None and not isinstance(key, str)
+        futures = [] if has_keys else _without_gc(self._submit_plain, function, calls, kwargs, pure, options)
+        for at in range(len(futures), len(calls)):
+            futures.append(self._submit(function, calls[at], kwargs, keys[at], pure, options))
+        return futures
+
+    def _submit_plain(
+        self, function: call_format.PickledFunction, calls: Iterable[Any], kwargs: Any, pure: bool, options: bytes
+    ) -> list[Future]:
+        """Submits the first calls, as long as their arguments are plain. That takes a third of the time."""
+        session = self._session
+        session.check()
+        (head,), inputs = function.call(([b""], []))
+        futures: list[Future] = []
+        if len(head) >= _HELD_BYTES_MIN:
+            return futures
+        submit = functools.partial(session.submit_all, head, inputs, options)
+        for pickles in serialization.dumps_plain(zip(calls, itertools.repeat(kwargs))):
+            if pure:
+                keys = function.keys(pickles)
+                by_key = session.find_all(keys)
+                new = {key: pickled for key, pickled in zip(keys, pickles, strict=True) if key not in by_key}
+                by_key.update(zip(new, submit(list(new), list(new.values())), strict=True))
+                tasks = [by_key[key] for key in keys]
+            else:
+                tasks = submit(function.new_keys(len(pickles)), pickles)
+            futures += [Future(task, self) for task in tasks]
+        return futures
+
+    def _shared(self, value: Any, pure: bool, options: bytes) -> Any:
+        """An argument of many calls, or if it is large, the future of a task that returns it."""
+        pieces, inputs = call_format.pickle_arguments(value, None)
+        is_small = inputs or wire.nbytes(pieces) < _SHARED_BYTES_MIN
+        return (
+            value
+            if is_small
+            else self._submit(call_format.pickle_function(_argument), (value,), {}, None, pure, options)
+        )
+
+    def _hold(self, function: call_format.PickledFunction, options: bytes) -> None:
+        """Has a task return the function, which its calls then take as an input. Unlike a scattered value, that output
+        can be computed again."""
+        call = call_format.pickle_call(call_format.pickle_function(bytes), (function.head,), {})
+        key = f"function-{function.name}"
+        function.holder = self._session.submit(key, call, options, is_silent=True, is_listed=False)
+
+
+def _without_gc(make: Callable[..., list[Future]], *args: Any) -> list[Future]:
+    """Makes many futures. The collector of cycles would go through them several times meanwhile, and find nothing."""
+    if not gc.isenabled():
+        return make(*args)
+    try:
+        gc.disable()
+        return make(*args)
+    finally:
+        gc.enable()
+
+
+def _as_sent(argument: Any) -> Any:
+    """An argument of a call, or what stands for it if it is a list of futures."""
+    if type(argument) is list and argument and type(argument[0]) is Future and set(map(type, argument)) == {Future}:
+        return call_format.FutureList([future._task for future in argument])
+    return argument
+
+
+def _argument(value: Any) -> Any:
+    return value

@@ -1,0 +1,40 @@
+"""Timeouts, given in seconds or as strings like `"100 ms"`."""
+
+from __future__ import annotations
+
+import datetime
+import re
+import time
+from collections.abc import Callable
+from typing import Final
+
+_UNITS: Final = {
+    **dict.fromkeys(("us", "microsecond", "microseconds"), 1e-6),
+    **dict.fromkeys(("ms", "millisecond", "milliseconds"), 1e-3),
+    **dict.fromkeys(("", "s", "second", "seconds"), 1.0),
+    **dict.fromkeys(("m", "min", "minute", "minutes"), 60.0),
+    **dict.fromkeys(("h", "hour", "hours"), 3600.0),
+}
+
+
+def seconds(timeout: float | str | datetime.timedelta | None) -> float | None:
+    """A time limit in seconds, which may be written as in `"10s"` or `"100 ms"`."""
+    if isinstance(timeout, datetime.timedelta):
+        return timeout.total_seconds()
+    if timeout is not None and not isinstance(timeout, (int, float, str)):
+        raise TypeError(f"the timeout is {timeout!r}: give a number of seconds, and several futures in a list")
+    if not isinstance(timeout, str):
+        return timeout
+    written = re.fullmatch(r"(\d+\.?\d*|\.\d+)([a-z]*)", timeout.replace(" ", ""))
+    if written and written[2] in _UNITS:
+        return float(written[1]) * _UNITS[written[2]]
+    raise ValueError(f"{timeout!r} is not a duration: use seconds, or a string like '100 ms'")
+
+
+def deadline(timeout: float | str | None) -> Callable[[], float | None]:
+    """A function that tells the seconds that are left."""
+    limit = seconds(timeout)
+    if limit is None:
+        return lambda: None
+    end = time.monotonic() + limit
+    return lambda: max(0.0, end - time.monotonic())

@@ -1,0 +1,33 @@
+"""Removes the tasks that a computation does not need."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from dask.base import is_dask_collection
+from dask.core import flatten
+
+from starling._graph.graph import Key, TaskGraph
+from starling._graph.target import Target
+from starling._graph.task_spec import cull
+
+
+def cull_tasks(graph: TaskGraph, target: Target) -> None:
+    """Keeps only what the wanted keys need and the cluster lacks, and finds the outputs and the actors."""
+    actors = graph.options.get("actors")
+    # The option may name tasks that are culled.
+    graph.actors = set() if actors is None or isinstance(actors, bool) else _named_actors(graph, actors)
+    missing = {key: node for key, node in graph.nodes.items() if key not in graph.existing}
+    graph.nodes = cull(missing, {key for key in graph.wanted if key not in graph.existing})
+    graph.outputs = set(map(graph.resolve, graph.wanted))
+    if actors is True:
+        graph.actors = set(graph.outputs)
+
+
+def _named_actors(graph: TaskGraph, actors: object) -> set[Key]:
+    """The tasks of the keys and collections in the option `actors`."""
+    given: Any = actors if isinstance(actors, (list, tuple, set)) else [actors]
+    keys = set(flatten([each.__dask_keys__() if is_dask_collection(each) else each for each in given]))
+    if missing := keys - graph.nodes.keys():
+        raise KeyError(f"the graph has no task {missing.pop()!r} for an actor: give optimize_graph=False")
+    return set(map(graph.resolve, keys))

@@ -1,0 +1,61 @@
+"""The graph that the passes analyze and rewrite."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Collection, Mapping
+from typing import Any, Final, TypeAlias
+
+from starling._core.session import Task
+from starling._graph.task_spec import Alias, GraphNode
+
+Key: TypeAlias = Any
+Item: TypeAlias = int | tuple[tuple[int, int], ...]
+"""An item of an output: its index, or for a slice of an array its start and stop on each axis."""
+
+TASK_OPTIONS: Final = ("workers", "resources", "retries", "priority", "allow_other_workers", "task_timeout")
+"""The options that a call sets for all tasks, and an annotation for some."""
+
+
+@dataclasses.dataclass(slots=True)
+class TaskGraph:
+    """The tasks of one computation. The caller gives the first fields, and each pass fills in its own."""
+
+    nodes: Mapping[Key, GraphNode]
+    """Passes replace this mapping, and never change it: it may be the caller's."""
+    wanted: Collection[Key]
+    """The distinct keys whose futures the caller gets."""
+    annotations: Mapping[str, Mapping[Key, Any]] = dataclasses.field(default_factory=dict)
+    """The values of each annotation, by key."""
+    options: Mapping[str, Any] = dataclasses.field(default_factory=dict)
+    """The keyword arguments of the call."""
+    keeps_futures: bool = False
+    """True if the program gets the futures, so that later graphs may refer to them."""
+    has_named_layer: bool = False
+    """True if the program has chosen the name of a layer. Then all keys count as `ambiguous`."""
+
+    existing: dict[Key, Task] = dataclasses.field(default_factory=dict)
+    """The keys that stand for tasks on the cluster. Set by `look_up_futures`, and extended by `bind_inputs`."""
+    ambiguous: set[Key] = dataclasses.field(default_factory=set)
+    """The keys that may stand for different work in different graphs. Set by `look_up_futures`."""
+    outputs: set[Key] = dataclasses.field(default_factory=set)
+    """The wanted keys with aliases resolved. The cluster reports the end of only these. Set by `cull_tasks`."""
+    actors: set[Key] = dataclasses.field(default_factory=set)
+    """The tasks that construct actors. Set by `cull_tasks`."""
+    splits: dict[Key, dict[Item, int]] = dataclasses.field(default_factory=dict)
+    """The tasks whose outputs have parts, with the part number of each item. Set by `split_outputs`."""
+    order: list[Key] = dataclasses.field(default_factory=list)
+    """All keys that the wanted ones need, each after its dependencies. Set by `order_tasks`."""
+    groups: dict[Key, list[Key]] = dataclasses.field(default_factory=dict)
+    """The steps of each fused task, by the key of its last step. Set by `fuse_tasks`."""
+
+    def resolve(self, key: Key) -> Key:
+        """The key at the end of a chain of aliases."""
+        while isinstance(node := self.nodes.get(key), Alias) and node.target != key:
+            key = node.target
+        return key
+
+
+def layer_of(key: Key) -> Any:
+    """The name that a key shares with the other keys of its collection."""
+    return layer_of(key[0]) if type(key) is tuple and key else key

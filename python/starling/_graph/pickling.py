@@ -1,0 +1,150 @@
+"""Turns the tasks of a graph into pickled calls. It needs no cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple, cast
+
+from starling._graph.graph import Key, TaskGraph
+from starling._graph.options import OptionEncoder
+from starling._graph.splitting import selection_of
+from starling._graph.steps import Argument, Output, ReturnResults, ScatterData, Source, StartActor, Step, SubmitCall
+from starling._graph.task_spec import Alias, DataNode, GraphNode
+from starling._protocol import call_format, serialization
+from starling._protocol.call_format import PickledFunction
+from starling._protocol.fused_steps import FusedSteps
+
+_INLINE_BYTES_MAX: Final = 16 * 1024
+"""A value of a graph with at most this size is pickled into the calls that take it."""
+
+
+class Runners(NamedTuple):
+    """The pickles of the functions that workers call. The last argument of each is a dict of the task's inputs."""
+
+    run: bytes
+    """Runs a node."""
+    split: bytes
+    """Runs a node, and returns the given items of its result as parts."""
+    take: bytes
+    """Returns its only input."""
+
+
+class _Part(NamedTuple):
+    """A part of a split output."""
+
+    source: Source
+    number: int
+    total: int
+
+
+class _Inline(NamedTuple):
+    """A small value of the graph."""
+
+    value: Any
+
+
+def pickle_tasks(graph: TaskGraph, runners: Runners) -> Iterator[Step]:
+    """Yields the steps in the graph's order. It is lazy, so that the first tasks run while later ones are pickled."""
+    return _Pickler(graph, runners).steps()
+
+
+class _Pickler:
+    def __init__(self, graph: TaskGraph, runners: Runners) -> None:
+        self._graph, self._options = graph, OptionEncoder(graph)
+        self._run, self._split, self._take = (PickledFunction("dask", pickled, True) for pickled in runners)
+        # A `Source`, `_Part` or `_Inline` for each key that has had its turn.
+        self._values: dict[Key, Any] = dict(graph.existing)
+
+    def steps(self) -> Iterator[Step]:
+        graph, values = self._graph, self._values
+        inner_steps = {step for steps in graph.groups.values() for step in steps[:-1]}
+        for key in graph.order:
+            if key in graph.existing or (inner_steps and graph.resolve(key) in inner_steps):
+                continue
+            node = graph.nodes[key]
+            if key in graph.groups:
+                yield from self._pickle_group(graph.groups[key])
+            elif key in graph.actors:
+                yield from self._start_actor(key, node)
+            elif isinstance(node, Alias):
+                values[key] = values[node.target]
+            elif isinstance(node, DataNode) and key not in graph.outputs:
+                yield from self._pickle_data(key, node)
+            elif graph.splits and (part := self._part_selected_by(node)) is not None:
+                values[key] = part
+                if key in graph.outputs:
+                    yield self._fetch_part(key, part)
+            else:
+                yield from self._pickle_task(key, node, node.dependencies)
+        yield ReturnResults({key: values[key] for key in graph.wanted})
+
+    def _pickle_task(self, key: Key, node: Any, dependencies: Iterable[Key]) -> Iterator[Step]:
+        values, splits = self._values, self._graph.splits
+        # The aliases of the inner steps of a group have no value.
+        inputs = {name: values[name if name in values else self._graph.resolve(name)] for name in dependencies}
+        # The cluster gives a task the same part of all its split inputs.
+        if splits and len({(it.number, it.total) for it in inputs.values() if type(it) is _Part}) > 1:
+            yield from self._fetch_parts(inputs)
+        if key in splits:
+            yield self._pickle_call(key, self._split, (node, list(splits[key])), inputs)
+        else:
+            yield self._pickle_call(key, self._run, (node,), inputs)
+
+    def _pickle_group(self, steps: list[Key]) -> Iterator[Step]:
+        nodes = [self._graph.nodes[step] for step in steps]
+        sources = ({name: self._graph.resolve(name) for name in node.dependencies} for node in nodes)
+        if fused := FusedSteps.of(zip(steps, nodes, sources, strict=True)):
+            yield from self._pickle_task(steps[-1], fused, nodes[0].dependencies)
+        else:
+            for step, node in zip(steps, nodes, strict=True):
+                yield from self._pickle_task(step, node, node.dependencies)
+
+    def _pickle_data(self, key: Key, node: DataNode) -> Iterator[Step]:
+        pieces = serialization.dumps(node.value)
+        if sum(map(len, pieces)) <= _INLINE_BYTES_MAX:
+            self._values[key] = _Inline(node.value)
+        else:
+            output = self._values[key] = Output()
+            yield ScatterData(output, f"data-{node.key}", pieces)
+
+    def _start_actor(self, key: Key, node: GraphNode) -> Iterator[Step]:
+        inputs = {name: self._values[name] for name in node.dependencies}
+        yield from self._fetch_parts(inputs)
+        output = self._values[key] = Output()
+        arguments = {name: _as_argument(value) for name, value in inputs.items()}
+        yield StartActor(output, node, arguments, self._options.encode(key))
+
+    def _part_selected_by(self, node: GraphNode) -> _Part | None:
+        if (selection := selection_of(node)) is None:
+            return None
+        source = self._graph.resolve(selection[0])
+        numbers = self._graph.splits.get(source)
+        return None if numbers is None else _Part(self._values[source], numbers[selection[1]], len(numbers))
+
+    def _fetch_parts(self, inputs: dict[Key, Any]) -> Iterator[Step]:
+        """Replaces each part among the inputs by the output of a task that returns it."""
+        for name, value in inputs.items():
+            if type(value) is _Part:
+                yield self._fetch_part(name, value)
+                inputs[name] = self._values[name]
+
+    def _fetch_part(self, key: Key, part: _Part) -> SubmitCall:
+        return self._pickle_call(key, self._take, (), {key: part})
+
+    def _pickle_call(
+        self, key: Key, function: PickledFunction, args: tuple[Any, ...], inputs: dict[Key, Any]
+    ) -> SubmitCall:
+        """The parts among the inputs all have the same number. Their tasks become the first inputs of the call."""
+        parts = [value for value in inputs.values() if type(value) is _Part]
+        split: dict[Any, None] = dict.fromkeys([part.source for part in parts])
+        arguments = {name: _as_argument(value) for name, value in inputs.items()}
+        pieces, sources = call_format.pickle_call(function, (*args, arguments), {}, split)
+        options = self._options.encode(key, [parts[0].number, parts[0].total, len(split)] if parts else None)
+        output = self._values[key] = Output()
+        return SubmitCall(output, key, pieces, cast("list[Source]", sources), options, key not in self._graph.outputs)
+
+
+def _as_argument(value: Any) -> Any:
+    if type(value) is _Inline:
+        return value.value
+    return Argument(value.source if type(value) is _Part else value)

@@ -1,0 +1,45 @@
+"""The passes that a graph goes through, in their order."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+from starling._client import p2p
+from starling._graph.culling import cull_tasks
+from starling._graph.fusion import fuse_tasks
+from starling._graph.graph import Key, TaskGraph
+from starling._graph.lookup import bind_inputs, look_up_futures
+from starling._graph.order import order_tasks
+from starling._graph.pickling import Runners, pickle_tasks
+from starling._graph.splitting import split_outputs
+from starling._graph.submitting import submit_steps
+from starling._graph.target import Target
+from starling.future import Future
+
+Pass: TypeAlias = Callable[[TaskGraph, Target], None]
+"""Updates the graph in place. It may ask the cluster, but submits no task."""
+
+
+def warn_of_disk_shuffles(graph: TaskGraph, target: Target) -> None:
+    """A shuffle through local files loses data if the workers are on several machines."""
+    if not target.is_local:
+        p2p.warn_of_files(graph.nodes)
+
+
+PASSES: Final[tuple[Pass, ...]] = (
+    look_up_futures,
+    cull_tasks,
+    warn_of_disk_shuffles,
+    split_outputs,
+    order_tasks,
+    bind_inputs,
+    fuse_tasks,
+)
+
+
+def submit_graph(graph: TaskGraph, target: Target, runners: Runners) -> dict[Key, Future]:
+    """Submits what the wanted keys need, and returns their futures."""
+    for run_pass in PASSES:
+        run_pass(graph, target)
+    return submit_steps(graph, target, pickle_tasks(graph, runners))

@@ -1,0 +1,64 @@
+"""Splits the outputs from which other tasks take only items, as in shuffles and rechunks.
+
+A dependent then fetches only its own part, and the tasks that select the items never run.
+"""
+
+from __future__ import annotations
+
+import operator
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from starling._graph.graph import Item, Key, TaskGraph
+from starling._graph.target import Target
+from starling._graph.task_spec import Alias, DaskTask, GraphNode, TaskRef
+
+
+def split_outputs(graph: TaskGraph, target: Target) -> None:
+    """Finds the tasks whose dependents all select items, and numbers the parts."""
+    # `None` stands for an output that some task needs as a whole.
+    selected: dict[Key, set[Item] | None] = {}
+    for node in graph.nodes.values():
+        if isinstance(node, Alias):
+            continue
+        selection = selection_of(node)
+        for source in map(graph.resolve, node.dependencies):
+            if selection is None:
+                selected[source] = None
+            elif (items := selected.setdefault(source, set())) is not None:
+                items.add(selection[1])
+    graph.splits = {
+        key: {item: part for part, item in enumerate(sorted(items, key=lambda item: (type(item) is int, item)))}
+        for key, items in selected.items()
+        if items and len(items) > 1 and key not in graph.outputs and _is_splittable(graph.nodes.get(key))
+    }
+
+
+def selection_of(node: GraphNode) -> tuple[Key, Item] | None:
+    """The source and the item, if the task only selects an item of another task's output."""
+    if not isinstance(node, DaskTask) or len(node.args) != 2 or len(node.dependencies) != 1:
+        return None
+    (key,), (source, index) = node.dependencies, node.args
+    if not isinstance(source, (Alias, TaskRef)):
+        return None
+    if node.func is operator.getitem and type(index) is int:
+        return key, index
+    if type(index) is tuple and _is_array_getitem(node.func) and all(map(_is_range, index)):
+        return key, tuple((axis.start, axis.stop) for axis in index)
+    return None
+
+
+def _is_splittable(node: GraphNode | None) -> bool:
+    # A selection may become a part itself, and parts have no parts.
+    return isinstance(node, DaskTask) and selection_of(node) is None
+
+
+def _is_array_getitem(function: Callable[..., Any]) -> bool:
+    # Without this module there are no arrays, and perhaps no NumPy.
+    chunk = sys.modules.get("dask.array.chunk")
+    return chunk is not None and function is chunk.getitem
+
+
+def _is_range(index: Any) -> bool:
+    return type(index) is slice and type(index.start) is type(index.stop) is int and index.step is None

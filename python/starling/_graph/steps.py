@@ -1,0 +1,74 @@
+"""What pickling makes of a graph, and submitting sends to the cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple, TypeAlias
+
+from starling._core.session import Task
+from starling._graph.graph import Key
+from starling._graph.task_spec import GraphNode
+from starling._protocol import serialization
+from starling._protocol.wire import Buffer
+
+
+class Output:
+    """Stands for the task of an earlier step, which may not have been submitted yet."""
+
+    __slots__ = ()
+
+
+Source: TypeAlias = Output | Task
+
+
+class Argument:
+    """A task's output among the arguments of a call. It is pickled as a future is: as the number of an input."""
+
+    __slots__ = ("_task",)
+
+    def __init__(self, task: Source) -> None:
+        self._task = task
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        assert serialization.pickling.reduce_future is not None
+        return serialization.pickling.reduce_future(self)
+
+
+class SubmitCall(NamedTuple):
+    """Submits a pickled call."""
+
+    output: Output
+    key: Key
+    pieces: list[Buffer]
+    inputs: list[Source]
+    options: bytes
+    is_silent: bool
+    """True if the cluster need not report the end of the task."""
+
+
+class ScatterData(NamedTuple):
+    """Sends a large value of the graph to a worker."""
+
+    output: Output
+    key: Key
+    pieces: list[Buffer]
+
+
+class StartActor(NamedTuple):
+    """Submits a task whose result becomes an actor."""
+
+    output: Output
+    node: GraphNode
+    arguments: Mapping[Key, Any]
+    """An :class:`Argument` or a small value for each dependency."""
+    options: bytes
+
+
+class ReturnResults(NamedTuple):
+    """The last step."""
+
+    sources: Mapping[Key, Source]
+    """The task of each wanted key."""
+
+
+Step: TypeAlias = SubmitCall | ScatterData | StartActor | ReturnResults

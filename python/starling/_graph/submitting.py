@@ -1,0 +1,70 @@
+"""Sends the steps of a graph to the cluster, and makes the futures."""
+
+from __future__ import annotations
+
+import functools
+import uuid
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from starling._core.session import Session, Task, with_suffix
+from starling._graph.graph import Key, TaskGraph, layer_of
+from starling._graph.steps import Argument, Output, ScatterData, StartActor, Step, SubmitCall
+from starling._graph.target import Target
+from starling.actor import submit_actor
+from starling.future import Future
+
+
+def submit_steps(graph: TaskGraph, target: Target, steps: Iterable[Step]) -> dict[Key, Future]:
+    """Returns the future of each wanted key. The client holds no other task, so the cluster frees their outputs."""
+    submitted: dict[Any, Task] = {}
+    try:
+        tasks = _send_steps(graph, target, steps, submitted)
+    finally:
+        # The traceback of an error refers to this dict.
+        submitted.clear()
+    renamed = _register_keys(target.session, tasks, graph.ambiguous) if graph.keeps_futures else {}
+    return {key: Future(task, target.client, renamed.get(key, key)) for key, task in tasks.items()}
+
+
+def _send_steps(graph: TaskGraph, target: Target, steps: Iterable[Step], submitted: dict[Any, Any]) -> dict[Key, Task]:
+    """Returns the task of each wanted key. `submitted` gets the task of each step's output."""
+    session = target.session
+    scattered: list[Output] = []
+    for step in steps:
+        if isinstance(step, SubmitCall):
+            call = step.pieces, [submitted.get(source, source) for source in step.inputs]
+            submitted[step.output] = session.submit(step.key, call, step.options, step.is_silent, is_listed=False)
+        elif isinstance(step, ScatterData):
+            submitted[step.output] = session.send_ahead(step.key, step.pieces)
+            scattered.append(step.output)
+        elif isinstance(step, StartActor):
+            arguments = {name: _bind_argument(value, submitted) for name, value in step.arguments.items()}
+            submitted[step.output] = submit_actor(target.client, step.node, (arguments,), {}, step.options)._task
+        else:
+            tasks = {key: submitted.get(source, source) for key, source in step.sources.items()}
+    if scattered:
+        # They stay until the end, since outputs may be lost, and the client may not be able to send them again.
+        keep = functools.partial(_keep_alive, [submitted[output] for output in scattered])
+        for key in tasks.keys() - graph.existing.keys():
+            tasks[key].when_done(keep)
+    return tasks
+
+
+def _bind_argument(value: Any, submitted: Mapping[Any, Task]) -> Any:
+    return Argument(submitted.get(value._task, value._task)) if isinstance(value, Argument) else value
+
+
+def _keep_alive(tasks: list[Task]) -> None:
+    """A callback that holds its tasks until it is called."""
+
+
+def _register_keys(session: Session, tasks: Mapping[Key, Task], ambiguous: set[Key]) -> dict[Key, Key]:
+    """Lets later graphs find the tasks. Returns new keys for the layers whose names belong to earlier futures."""
+    taken = {layer_of(key) for key, task in tasks.items() if key in ambiguous and session.is_taken(key, task)}
+    suffix = uuid.uuid4().hex if taken else ""
+    renamed = {key: with_suffix(key, suffix) for key in tasks if layer_of(key) in taken}
+    for key, task in tasks.items():
+        task.is_named |= key in ambiguous
+        session.name(renamed.get(key, key), task)
+    return renamed

@@ -1,0 +1,91 @@
+"""How the exception of a task travels to the client, with its traceback and its causes."""
+
+from __future__ import annotations
+
+import os
+import pickle
+import sys
+import traceback
+import types
+from collections.abc import Callable
+from typing import Final
+
+from starling import errors
+from starling._protocol import exception_pickles, plain_pickles
+
+_PICKLE_MAX: Final = 16 * 1024
+_FRAMING_BYTES: Final = 64
+"""What the pickle of an exception, its places and its cause has besides these."""
+_FRAMES_MAX: Final = 64
+_OURS: Final = os.path.dirname(os.path.dirname(__file__)) + os.sep
+"""The folder of this package, whose places in tracebacks say nothing to users."""
+CONTROL_ESCAPES: Final = {
+    code: f"\\u{code:04x}" for code in [*range(0x20), *range(0x7F, 0xA0)] if chr(code) not in "\n\t"
+}
+"""Errors quote data and the names of nodes, and a terminal would obey the control characters in a traceback."""
+
+_BY_REASON: Final[dict[int, type[BaseException]]] = {
+    errors.RAISED: errors.TaskError,
+    errors.CANCELLED: errors.FutureCancelledError,
+    errors.TIMED_OUT: errors.TaskTimeout,
+    errors.WORKERS_LOST: errors.KilledWorker,
+    errors.PROCESS_ENDED: errors.ProcessEnded,
+    errors.CLUSTER_LOST: errors.ClusterLost,
+    errors.OTHER: errors.StarlingError,
+}
+
+
+def pack(error: BaseException) -> tuple[str, bytes]:
+    """The text of a task's exception, and a pickle of the exception with its traceback and its cause. What does not fit
+    is left out."""
+    text = "".join(traceback.format_exception_only(type(error), error)).strip()
+    return text, _pack(error, _PICKLE_MAX)
+
+
+def _pack(error: BaseException, room: int) -> bytes:
+    places = [(place.filename, place.lineno or 0, place.name) for place in traceback.extract_tb(error.__traceback__)]
+    places = [place for place in places if not place[0].startswith(_OURS)][-_FRAMES_MAX:]
+    room -= len(pickle.dumps(places, 5)) + _FRAMING_BYTES
+    if room < 0:
+        return b""
+    pickled = exception_pickles.dumps(error, room)
+    cause = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
+    return pickle.dumps((pickled, places, _pack(cause, room - len(pickled)) if cause is not None else b""), 5)
+
+
+def _unpickle(pickled: bytes, text: str) -> BaseException:
+    try:
+        error: BaseException = pickle.loads(pickled)
+    except Exception as failure:
+        return errors.TaskError(f"{text} (the exception itself cannot be loaded here: {failure})")
+    return error
+
+
+def unpack(
+    reason: int, text: str, pickled: bytes, load: Callable[[bytes, str], BaseException] = _unpickle
+) -> BaseException:
+    """The exception, as it was raised in the task. `load` makes it and each of its causes from a pickle and a text."""
+    text = text.translate(CONTROL_ESCAPES)
+    if not pickled:
+        return _BY_REASON.get(reason, errors.StarlingError)(text)
+    own, places, cause = plain_pickles.loads(pickled)
+    error = load(own, text) if own else errors.TaskError(text)
+    if cause:
+        # The class may be frozen.
+        object.__setattr__(error, "__cause__", unpack(reason, "an earlier exception", cause, load))
+    return error.with_traceback(_traceback(places))
+
+
+def _traceback(places: list[tuple[str, int, str]]) -> types.TracebackType | None:
+    """A traceback that shows these places."""
+    following = None
+    for filename, line, name in reversed(places):
+        code = compile("frame = _getframe()", filename, "exec").replace(co_name=name)
+        if sys.version_info >= (3, 11):
+            code = code.replace(co_qualname=name)
+        namespace = {"_getframe": sys._getframe, "__name__": name}
+        exec(code, namespace)
+        frame = namespace["frame"]
+        assert isinstance(frame, types.FrameType)
+        following = types.TracebackType(following, frame, -1, line)
+    return following

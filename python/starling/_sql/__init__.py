@@ -1,0 +1,1 @@
+"""The tables, parameters and results of SQL queries."""

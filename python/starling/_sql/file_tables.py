@@ -1,0 +1,79 @@
+"""Tables that consist of files: their locations and options."""
+
+from __future__ import annotations
+
+import datetime
+import glob
+import numbers
+import os
+from collections.abc import Iterable, Iterator, Mapping
+from typing import TypeAlias
+
+Files: TypeAlias = "str | os.PathLike[str] | Iterable[str | os.PathLike[str]]"
+"""A path, a glob or a URL, or several of them."""
+
+
+class Table:
+    """The files of a table with options for reading them, for :meth:`Client.sql`.
+
+    Parameters
+    ----------
+    files
+        A path, a glob or a URL, or a list of these.
+    **options
+        The options of `starling sql --option`, and `format` for files whose names do not tell it. A value is a string,
+        number, boolean, date or datetime; a list for `nulls`; a dict for `types`. `None` leaves the default. The query
+        fails for an unknown option, and lists the known ones.
+
+    Raises
+    ------
+    TypeError
+        A value has another type.
+
+    Examples
+    --------
+    >>> Table("prices.txt", format="csv", has_header=False, nulls=["N/A", "-"])
+    Table('prices.txt', format='csv', has_header='false', nulls='N/A,-')
+    """
+
+    def __init__(self, files: Files, /, **options: object) -> None:
+        self.files = list(files) if isinstance(files, Iterator) else files
+        self.options = {name: _option_string(name, value) for name, value in options.items() if value is not None}
+
+    def __repr__(self) -> str:
+        options = "".join(f", {name}={value!r}" for name, value in self.options.items())
+        return f"Table({self.files!r}{options})"
+
+
+def _option_string(name: str, value: object) -> str:
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, (str, numbers.Real)):
+        return str(value)
+    if isinstance(value, datetime.date):
+        return value.isoformat()
+    if isinstance(value, Mapping):
+        return ",".join(f"{key}:{_option_string(name, item)}" for key, item in value.items())
+    if isinstance(value, (list, tuple)):
+        return ",".join(_option_string(name, item) for item in value)
+    raise TypeError(f"option {name} is a {type(value).__qualname__}: give a string, as for `starling sql --option`")
+
+
+def locations_of(name: str, table: object) -> list[str]:
+    files = table.files if isinstance(table, Table) else table
+    given = [files] if isinstance(files, (str, os.PathLike)) else files
+    if not isinstance(given, Iterable):
+        raise TypeError(f"table {name} is a {type(files).__qualname__}: give a data frame, a path, or a list of paths")
+    paths = list(given)
+    is_named_values = name in ("params", "parameters") and isinstance(given, Mapping)
+    if is_named_values or not all(isinstance(path, (str, os.PathLike)) for path in paths):
+        raise TypeError(f"table {name} needs paths: give parameters without a keyword, as in sql(query, [1, 2])")
+    return [_from_working_directory(os.fspath(path)) for path in paths]
+
+
+def _from_working_directory(location: str) -> str:
+    """The companion does not follow this process to another working directory."""
+    if not location or "://" in location or location.startswith("file:") or os.path.isabs(location):
+        return location
+    is_glob = glob.escape(location) != location and not os.path.exists(location)
+    return os.path.join(glob.escape(os.getcwd()) if is_glob else os.getcwd(), location)

@@ -1,0 +1,34 @@
+"""Reports the exception of a task, or of an actor's method, to the node."""
+
+from __future__ import annotations
+
+import struct
+from typing import Final
+
+from starling import errors
+from starling._protocol import error_format, oom, wire
+from starling._worker import events
+
+_ENDS_PROGRAM: Final = (SystemExit, KeyboardInterrupt, GeneratorExit)
+
+
+def raised_frame(number: int, error: BaseException, name: str = "a call") -> bytes:
+    """The frame that reports the exception of a task or call. The worker's log gets it, too."""
+    text, pickled = error_format.pack(_for_client(error))
+    events.current().log_line("ERROR", f"{name} has failed: {text}")
+    told = text.encode(errors="replace")[: 8 * 1024]
+    body = struct.pack("<I", len(told)) + told + pickled
+    return wire.HEADER.pack(len(body), wire.RAISED, 0, 0, number) + body
+
+
+def _for_client(error: BaseException) -> BaseException:
+    """The exception of a task for its client. One about memory says what to do."""
+    if isinstance(error, _ENDS_PROGRAM):
+        # Raised again in the client, it would end that one.
+        harmless = errors.TaskError(f"the task raised {error!r}, which ends a program: raise another exception")
+        harmless.__cause__ = error
+        return harmless
+    if not isinstance(error, MemoryError) or oom.ADVICE in str(error):
+        return error
+    told = MemoryError(f"{str(error) or 'the task has run out of memory'}: {oom.ADVICE}")
+    return told.with_traceback(error.__traceback__)
