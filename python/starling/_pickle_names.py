@@ -35,7 +35,6 @@ _MOVED: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
     "_tray": ("_worker.prefetch", ()),
     "_versions": ("_diagnostics.versions", ("here",)),
     "_wire": ("_protocol.wire", ("ProtocolError",)),
-    # Modules that had these names in protocol 10.
     "_client.addresses": (
         "_core.addresses",
         (

@@ -37,6 +37,8 @@ from starling._distributed.refused import REFUSED_METHODS, no_attribute
 from starling._sql.parameters import Parameters
 from starling.cluster import Cluster
 from starling.executor import ClientExecutor
+from starling.future import Future as Future
+from starling.future import futures_of as futures_of
 from starling.local_cluster import _WITHOUT_EFFECT
 from starling.local_cluster import LOCAL_DIRECTORY as LOCAL_DIRECTORY
 from starling.local_cluster import LocalCluster as LocalCluster

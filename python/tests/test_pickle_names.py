@@ -52,6 +52,19 @@ OTHERS = {
     "worker": ("get_worker", "main"),
 }
 """Further names of that release, which a function of a user may refer to."""
+SENT_IN_PROTOCOL_10 = {
+    "_client.addresses": ("get_address_host", "get_ip", "parse_address", "unparse_host_port"),
+    "_client.event_loop": ("in_thread",),
+    "_client.frame_tables": ("_columns_with_nulls", "_to_pandas", "_to_partition"),
+    "_client.open_clients": ("default",),
+    "_client.shared_values": ("Replaced",),
+    "_client.task_stream": ("get_task_stream",),
+    "actor": ("Actor", "ActorInfo", "_start"),
+    "asynchronous": ("AsyncClient",),
+    "query": ("Table",),
+    "scheduler": ("Scheduler",),
+}
+"""The same for the names that c9d0f61 has added."""
 
 
 def pickles_of(names: dict[str, tuple[str, ...]]) -> dict[bytes, str]:
@@ -59,12 +72,12 @@ def pickles_of(names: dict[str, tuple[str, ...]]) -> dict[bytes, str]:
     return {f"cstarling.{module}\n{name}\n.".encode(): name for module in names for name in names[module]}
 
 
-RELEASED = pickles_of(SENT) | pickles_of(OTHERS)
+RELEASED = pickles_of(SENT) | pickles_of(OTHERS) | pickles_of(SENT_IN_PROTOCOL_10)
 
 
-@pytest.mark.parametrize("module", ["_calls", "_async"])
+@pytest.mark.parametrize("module", ["_calls", "_async", "_client.frame_tables"])
 def test_a_released_name_loads_before_the_package_is_imported(module: str) -> None:
-    (pickled, *_) = pickles_of({module: (SENT | OTHERS)[module]})
+    (pickled, *_) = pickles_of({module: (SENT | OTHERS | SENT_IN_PROTOCOL_10)[module]})
     script = f"import pickle; pickle.loads({pickled!r})"
     subprocess.run([sys.executable, "-c", script], cwd=Path(__file__).parent.parent, check=True)
 
@@ -78,8 +91,8 @@ def test_a_worker_loads_the_released_names(client: Client) -> None:
     assert loaded.result() == RELEASED
 
 
-def test_what_is_sent_has_the_names_that_the_first_release_can_load() -> None:
-    for pickled in pickles_of(SENT):
+def test_what_is_sent_has_the_names_that_earlier_releases_can_load() -> None:
+    for pickled in pickles_of(SENT | SENT_IN_PROTOCOL_10):
         module = pickled[1:].split()[0]
         value = pickle.loads(pickled)
         assert pickle.dumps(value, 0, fix_imports=False).split()[0][1:] == module
