@@ -17,7 +17,9 @@ def cull_tasks(graph: TaskGraph, target: Target) -> None:
     actors = graph.options.get("actors")
     # The option may name tasks that are culled.
     graph.actors = set() if actors is None or isinstance(actors, bool) else _named_actors(graph, actors)
-    missing = {key: node for key, node in graph.nodes.items() if key not in graph.existing}
+    missing = dict(graph.nodes)
+    for key in graph.existing:
+        del missing[key]
     graph.nodes = cull(missing, {key for key in graph.wanted if key not in graph.existing})
     graph.outputs = set(map(graph.resolve, graph.wanted))
     if actors is True:

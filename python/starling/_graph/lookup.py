@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+
 from starling._core.session import Session, has_token
 from starling._graph.graph import Key, TaskGraph, layer_of
 from starling._graph.target import Target
@@ -18,8 +20,8 @@ def look_up_futures(graph: TaskGraph, target: Target) -> None:
 
 def bind_inputs(graph: TaskGraph, target: Target) -> None:
     """Finds the future of each key that the graph needs but does not define. Raises `KeyError` if one has none."""
-    for key in graph.order:
-        if key not in graph.nodes and key not in graph.existing:
+    for key in itertools.filterfalse(graph.nodes.__contains__, graph.order):
+        if key not in graph.existing:
             if (task := target.session.find(key)) is None:
                 raise KeyError(f"the graph has no task {key!r}, and no future has this key")
             graph.existing[key] = task

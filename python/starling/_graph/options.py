@@ -8,7 +8,7 @@ from typing import Any
 from dask.utils import key_split
 
 from starling._core.task_options import _options, _timeout_ms
-from starling._graph.graph import TASK_OPTIONS, Key, TaskGraph
+from starling._graph.graph import TASK_OPTIONS, Key, TaskGraph, layer_of
 
 
 class OptionEncoder:
@@ -24,8 +24,8 @@ class OptionEncoder:
 
     def encode(self, key: Key, part: list[int] | None = None) -> bytes:
         """`part` has the number of the part that the task reads, the number of parts, and that of split inputs."""
-        # Dask's own dashboard groups tasks in the same way.
-        label = key_split(key)
+        # Dask's own dashboard groups tasks in the same way. The function has a cache, which layers hit.
+        label = key_split(layer_of(key))
         if part is not None or key in self._by_key:
             return _encode({**self._common, **self._by_key.get(key, {})}, label, part)
         if label not in self._by_label:

@@ -6,7 +6,7 @@ import array
 from collections.abc import Collection
 from typing import Any, Final
 
-from starling._graph.graph import TaskGraph
+from starling._graph.graph import Key, TaskGraph
 from starling._graph.target import Target
 
 _ORDERED_MIN: Final = 8
@@ -18,22 +18,25 @@ def order_tasks(graph: TaskGraph, target: Target) -> None:
     numbers: dict[Any, int] = {}
     ends, inputs = array.array("I"), array.array("I")
     seen: set[Any] = set()
-    for first in graph.wanted:
-        stack: list[tuple[Any, Collection[Any] | None]] = [(first, None)]
-        while stack:
-            key, taken = stack.pop()
-            if taken is not None:
-                try:
-                    inputs.extend([numbers[name] for name in taken])
-                except KeyError:
-                    raise RuntimeError(f"the graph has a cycle through {key!r}: remove one of its inputs") from None
-                ends.append(len(inputs))
-                numbers[key] = len(numbers)
-            elif key not in seen:
-                seen.add(key)
-                taken = () if (node := graph.nodes.get(key)) is None else node.dependencies
-                stack.append((key, taken))
-                stack += [(name, None) for name in taken if name not in seen]
+    # A key comes off the stack twice: to push its dependencies, and with these, to get its number.
+    stack: list[tuple[Key, Collection[Key] | None]] = [(key, None) for key in reversed(list(graph.wanted))]
+    while stack:
+        key, dependencies = stack.pop()
+        if dependencies is None:
+            if key in seen:
+                continue
+            seen.add(key)
+            dependencies = () if (node := graph.nodes.get(key)) is None else node.dependencies
+            if dependencies:
+                stack.append((key, dependencies))
+                stack += [(name, None) for name in dependencies if name not in seen]
+                continue
+        try:
+            inputs.extend(map(numbers.__getitem__, dependencies))
+        except KeyError:
+            raise RuntimeError(f"the graph has a cycle through {key!r}: remove one of its inputs") from None
+        ends.append(len(inputs))
+        numbers[key] = len(numbers)
     keys = list(numbers)
     is_worth_asking = len(keys) >= _ORDERED_MIN and inputs
     best = target.best_order(ends.tobytes(), inputs.tobytes()) if is_worth_asking else ()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple
 
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.options import OptionEncoder
@@ -74,14 +74,19 @@ class _Pickler:
                 values[key] = part
                 if key in graph.outputs:
                     yield self._fetch_part(key, part)
-            else:
+            elif graph.splits:
                 yield from self._pickle_task(key, node, node.dependencies)
+            else:
+                yield self._pickle_call(key, self._run, (node,), self._inputs_of(node.dependencies))
         yield ReturnResults({key: values[key] for key in graph.wanted})
 
-    def _pickle_task(self, key: Key, node: Any, dependencies: Iterable[Key]) -> Iterator[Step]:
-        values, splits = self._values, self._graph.splits
+    def _inputs_of(self, dependencies: Iterable[Key]) -> dict[Key, Any]:
+        values = self._values
         # The aliases of the inner steps of a group have no value.
-        inputs = {name: values[name if name in values else self._graph.resolve(name)] for name in dependencies}
+        return {name: values[name if name in values else self._graph.resolve(name)] for name in dependencies}
+
+    def _pickle_task(self, key: Key, node: Any, dependencies: Iterable[Key]) -> Iterator[Step]:
+        inputs, splits = self._inputs_of(dependencies), self._graph.splits
         # The cluster gives a task the same part of all its split inputs.
         if splits and len({(it.number, it.total) for it in inputs.values() if type(it) is _Part}) > 1:
             yield from self._fetch_parts(inputs)
@@ -108,7 +113,7 @@ class _Pickler:
             yield ScatterData(output, f"data-{node.key}", pieces)
 
     def _start_actor(self, key: Key, node: GraphNode) -> Iterator[Step]:
-        inputs = {name: self._values[name] for name in node.dependencies}
+        inputs = self._inputs_of(node.dependencies)
         yield from self._fetch_parts(inputs)
         output = self._values[key] = Output()
         arguments = {name: _as_argument(value) for name, value in inputs.items()}
@@ -135,13 +140,13 @@ class _Pickler:
         self, key: Key, function: PickledFunction, args: tuple[Any, ...], inputs: dict[Key, Any]
     ) -> SubmitCall:
         """The parts among the inputs all have the same number. Their tasks become the first inputs of the call."""
-        parts = [value for value in inputs.values() if type(value) is _Part]
-        split: dict[Any, None] = dict.fromkeys([part.source for part in parts])
-        arguments = {name: _as_argument(value) for name, value in inputs.items()}
-        pieces, sources = call_format.pickle_call(function, (*args, arguments), {}, split)
+        parts = [value for value in inputs.values() if type(value) is _Part] if self._graph.splits else ()
+        split: Any = dict.fromkeys([part.source for part in parts]) if parts else ()
+        arguments = {name: Argument(it) if type(it) is Output else _as_argument(it) for name, it in inputs.items()}
+        call: Any = call_format.pickle_call(function, (*args, arguments), {}, split)
         options = self._options.encode(key, [parts[0].number, parts[0].total, len(split)] if parts else None)
         output = self._values[key] = Output()
-        return SubmitCall(output, key, pieces, cast("list[Source]", sources), options, key not in self._graph.outputs)
+        return SubmitCall(output, key, call[0], call[1], options, key not in self._graph.outputs)
 
 
 def _as_argument(value: Any) -> Any:

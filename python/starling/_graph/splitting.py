@@ -17,21 +17,21 @@ from starling._graph.task_spec import Alias, DaskTask, GraphNode, TaskRef
 
 def split_outputs(graph: TaskGraph, target: Target) -> None:
     """Finds the tasks whose dependents all select items, and numbers the parts."""
-    # `None` stands for an output that some task needs as a whole.
-    selected: dict[Key, set[Item] | None] = {}
+    selected: dict[Key, set[Item]] = {}
+    others = []
     for node in graph.nodes.values():
-        if isinstance(node, Alias):
-            continue
-        selection = selection_of(node)
-        for source in map(graph.resolve, node.dependencies):
-            if selection is None:
-                selected[source] = None
-            elif (items := selected.setdefault(source, set())) is not None:
-                items.add(selection[1])
+        if (selection := selection_of(node)) is not None:
+            selected.setdefault(graph.resolve(selection[0]), set()).add(selection[1])
+        elif not isinstance(node, Alias):
+            others.append(node)
+    # An output that some task needs as a whole is not split.
+    for node in others if selected else ():
+        for name in node.dependencies:
+            selected.pop(graph.resolve(name), None)
     graph.splits = {
         key: {item: part for part, item in enumerate(sorted(items, key=lambda item: (type(item) is int, item)))}
         for key, items in selected.items()
-        if items and len(items) > 1 and key not in graph.outputs and _is_splittable(graph.nodes.get(key))
+        if len(items) > 1 and key not in graph.outputs and _is_splittable(graph.nodes.get(key))
     }
 
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Mapping
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, TypeAlias
 
 from starling._core.session import Task
 from starling._graph.graph import Key
@@ -29,12 +30,13 @@ class Argument:
     def __init__(self, task: Source) -> None:
         self._task = task
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
         assert serialization.pickling.reduce_future is not None
         return serialization.pickling.reduce_future(self)
 
 
-class SubmitCall(NamedTuple):
+@dataclasses.dataclass(slots=True)
+class SubmitCall:
     """Submits a pickled call."""
 
     output: Output
@@ -46,7 +48,8 @@ class SubmitCall(NamedTuple):
     """True if the cluster need not report the end of the task."""
 
 
-class ScatterData(NamedTuple):
+@dataclasses.dataclass(slots=True)
+class ScatterData:
     """Sends a large value of the graph to a worker."""
 
     output: Output
@@ -54,7 +57,8 @@ class ScatterData(NamedTuple):
     pieces: list[Buffer]
 
 
-class StartActor(NamedTuple):
+@dataclasses.dataclass(slots=True)
+class StartActor:
     """Submits a task whose result becomes an actor."""
 
     output: Output
@@ -64,7 +68,8 @@ class StartActor(NamedTuple):
     options: bytes
 
 
-class ReturnResults(NamedTuple):
+@dataclasses.dataclass(slots=True)
+class ReturnResults:
     """The last step."""
 
     sources: Mapping[Key, Source]
