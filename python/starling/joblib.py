@@ -13,7 +13,7 @@ from typing import Any
 
 import joblib
 
-from starling._client import event_loop
+from starling._core import event_loop
 from starling._dask_compat.joblib_backends import AutoBatchingMixin, ParallelBackendBase
 from starling.client import Client, get_client
 from starling.future import Future

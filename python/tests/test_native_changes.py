@@ -15,7 +15,7 @@ import pandas as pd
 import pytest
 
 import starling
-from starling._client import open_clients
+from starling._core import open_clients
 from starling._dask_compat.expressions import new_collection
 from starling._dask_compat.expressions_known import SIGNATURES
 from starling._dask_hooks import native_hooks

@@ -11,7 +11,7 @@ import warnings
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
-from starling._client import addresses
+from starling._core import addresses
 from starling._dask_compat import import_hooks, releases
 from starling._dask_compat.private_members import INHERITED_CONFIG_VARIABLE
 from starling._dask_hooks import entry_points, file_locks, native_hooks, p2p
@@ -29,7 +29,10 @@ _THRESHOLD_WANTED: Final = 16
 """Dask rechunks in several steps if one would cut more pieces than this for each block. Here the pieces are not tasks,
 while each step copies the whole array. A program's own threshold stays."""
 _HIDDEN: Final = "admin.traceback.shorten"
-_OWN_FRAMES: Final = r"starling[\\/](client|dask|_client[\\/]event_loop|_dask_\w+[\\/]\w+|_frames[\\/]compute)\.py"
+_OWN_FRAMES: Final = (
+    r"starling[\\/](client|dask|_client[\\/]methods[\\/](collections|results)|_core[\\/](event_loop|open_clients)"
+    r"|_dask_\w+[\\/]\w+|_frames[\\/]compute)\.py"
+)
 """Dask leaves the frames of these files out of the tracebacks of tasks, as it does with its own."""
 _PRE_SPAWN_ENVIRON: Final = "distributed.nanny.pre-spawn-environ"
 _ENVIRON: Final = "distributed.nanny.environ"

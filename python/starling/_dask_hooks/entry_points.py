@@ -8,7 +8,7 @@ import uuid
 from collections.abc import Callable
 from typing import Any
 
-from starling._client.base import ClientBase
+from starling._core.client_base import ClientBase
 from starling._dask_compat import patching
 from starling._dask_hooks.scheduler import _Scheduler, client_of
 from starling.future import Future

@@ -15,9 +15,7 @@ from typing import Any, Final
 from starling._dask_compat import patching
 from starling._dask_compat.patches import PATCHES
 from starling._dask_hooks.scheduler import computes_on_cluster
-
-lock_file: Callable[[object], Any]
-"""Returns the lock of a path, or a new lock for anything else. The package `starling` registers it here."""
+from starling.lock import _FileLock
 
 _NETCDF_GUARDS: Final = ("dataset_guard", "data_array_guard", "data_tree_guard", "mfdataset_guard")
 _GIVE_A_LOCK: Final = "pass lock=starling.Lock(), or lock=False if concurrent writes are safe"
@@ -42,7 +40,7 @@ def install() -> None:
 
 
 def _lock(path: object = None) -> Any:
-    return lock_file(path)  # noqa: F821
+    return _FileLock.of(path)
 
 
 def _bind(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> inspect.BoundArguments:

@@ -3,35 +3,13 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, cast
 
-from starling._client.base import ClientBase
+from starling._core.client_base import ClientBase
+from starling._core.open_clients import _Scheduler as _Scheduler
 
 if TYPE_CHECKING:
     from starling.client import Client
-
-get_client: Callable[[], Client]
-""":func:`starling.get_client`, which the package `starling` registers here."""
-
-
-class _Scheduler:
-    """A scheduler for Dask that always blocks. Without a client it is `scheduler="starling"`, and uses that of
-    :func:`starling.get_client`."""
-
-    _client: Client | None = None
-
-    def __init__(self, client: Client | None = None) -> None:
-        self._client = client
-
-    def __call__(self, dsk: Any, keys: Any, **options: Any) -> Any:
-        return self._choose_client().get(dsk, keys, **{**options, "asynchronous": False})
-
-    def persist(self, collections: Any, **options: Any) -> Any:
-        return self._choose_client().persist(collections, **options)
-
-    def _choose_client(self) -> Client:
-        return self._client or get_client()  # noqa: F821
 
 
 def is_starling(schedule: Any) -> bool:

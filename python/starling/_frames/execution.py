@@ -7,7 +7,6 @@ import uuid
 from collections import Counter
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from starling._client.arrow_exchange import Partitions, fetch_rows, store_rows
 from starling._dask_compat.expressions import Blockwise, BlockwiseIO, ExprSequence, Task, TaskRef
 from starling._frames import convert
 from starling._frames.expressions import Expr
@@ -18,6 +17,7 @@ from starling._frames.planner import Plan, make_plan
 from starling._frames.sql import Statement, names_in
 from starling._frames.translator import FileTable
 from starling._frames.writing import run_write
+from starling._sql.arrow_exchange import Partitions, fetch_rows, store_rows
 
 if TYPE_CHECKING:
     from starling.client import Client

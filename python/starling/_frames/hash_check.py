@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 import pandas as pd
 
-from starling._client.arrow_exchange import fetch_rows
 from starling._dask_compat.expressions import AssignPartitioningIndex
 from starling._frames import pandas_quirks
 from starling._frames.column import Column, cast_to, literal, require_column
 from starling._frames.partitioning import hash_partition
 from starling._frames.sql import Statement
+from starling._sql.arrow_exchange import fetch_rows
 from starling.errors import NativeError
 
 if TYPE_CHECKING:

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, Final
 import pyarrow as pa
 from fsspec.implementations.local import LocalFileSystem
 
-from starling._client.arrow_exchange import CsvFiles, NumberedFiles, receive_rows, start_write
 from starling._dask_compat.expressions import fusion_buckets
 from starling._dask_compat.frames import ArrowDatasetEngine
 from starling._frames.column import Column, require_column
@@ -22,9 +21,10 @@ from starling._frames.dtypes import Dtype, Kind, arrow_type, labels_of, normaliz
 from starling._frames.expressions import Expr, operation_of, options_of, walk
 from starling._frames.sql import Statement
 from starling._frames.translator import FileTable, Translator
+from starling._sql.arrow_exchange import CsvFiles, NumberedFiles, receive_rows, start_write
 
 if TYPE_CHECKING:
-    from starling._client.session import Task
+    from starling._core.session import Task
     from starling.client import Client
 
 _COMPRESSIONS: Final = {"none": "uncompressed", "snappy": "snappy", "zstd": "zstd(1)", "gzip": "gzip(9)"}

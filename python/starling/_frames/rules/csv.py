@@ -11,7 +11,6 @@ import pyarrow as pa
 from fsspec.implementations.local import LocalFileSystem
 from pandas.api.types import infer_dtype, is_object_dtype
 
-from starling._client.arrow_exchange import CsvFiles
 from starling._dask_compat.frames import CsvBlock, CsvRead, csv_na_strings, csv_read
 from starling._frames import operators, pandas_quirks
 from starling._frames.column import Value, require_column, table_column
@@ -20,6 +19,7 @@ from starling._frames.dtypes import Dtype, Kind, arrow_type, dtypes_of, kind_of,
 from starling._frames.expressions import Expr
 from starling._frames.frame import Frame
 from starling._frames.translator import FileTable, Translator, rule
+from starling._sql.arrow_exchange import CsvFiles
 
 _OPTIONS: Final = {"header", "sep", "delimiter", "dtype", "usecols", "parse_dates"}
 _PARSED: Final = ("int64", "Int64", "float64", pandas_quirks.PARSED_TIME_DTYPE)

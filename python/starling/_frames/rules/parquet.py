@@ -14,7 +14,6 @@ import pyarrow.dataset
 import pyarrow.parquet as pq
 from fsspec.implementations.local import LocalFileSystem
 
-from starling._client.arrow_exchange import FILE_NUMBER_COLUMN, NumberedFiles
 from starling._dask_compat.expressions import fusion_buckets
 from starling._dask_compat.frames import ArrowDatasetEngine, parquet_dataset, parquet_part_paths
 from starling._frames import operators, sql
@@ -37,6 +36,7 @@ from starling._frames.dtypes import (
 from starling._frames.expressions import Expr, operation_of, options_of
 from starling._frames.frame import Frame
 from starling._frames.translator import FileTable, Translator, rule
+from starling._sql.arrow_exchange import FILE_NUMBER_COLUMN, NumberedFiles
 
 _FILES_MAX: Final = 2_000
 """The client reads the footer of each file. Python's tasks read more files than this."""

@@ -1,0 +1,411 @@
+"""The client's methods that look at the workers, and at the results that these hold."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections import Counter
+from collections.abc import Collection, Iterable
+from typing import Any, Final
+
+from starling._client import everywhere
+from starling._core import addresses
+from starling._core.assignable import assignable_property
+from starling._core.client_base import ClientBase
+from starling._core.durations import deadline
+from starling._core.event_loop import awaitable
+from starling._core.session import FINISHED, PENDING, Question, Task
+from starling._diagnostics import dashboard, stalls, versions
+from starling.errors import VersionMismatch
+from starling.future import futures_of, wait
+
+_NO_DEFAULT: Final = object()
+
+
+class ClusterMethods(ClientBase):
+    """A part of :class:`starling.Client`."""
+
+    @assignable_property
+    def dashboard_link(self) -> str | None:
+        """The link to the cluster's dashboard; `None` if no node has one."""
+        return dashboard.link(self._session)
+
+    def scheduler_info(self, n_workers: int = -1) -> dict[str, Any]:
+        """Describes the scheduler and its workers.
+
+        Parameters
+        ----------
+        n_workers
+            The number of workers to list; -1 for all.
+
+        Returns
+        -------
+        dict
+            The scheduler's `address` and `id`, the sums `n_workers`, `total_threads` and `total_memory`, and the
+            `workers` by address. Each has `id`, `name`, `host`, `nthreads`, `memory_limit`, `resources`, and `python`:
+            its version, such as `"3.11"`, or `None`.
+
+        Examples
+        --------
+        >>> client.scheduler_info()["total_threads"]
+        2
+        """
+        workers, scheduler = self._select_workers(None), self._describe_scheduler()
+        return {
+            "type": "Scheduler",
+            "id": scheduler["id"],
+            "address": scheduler["address"],
+            "n_workers": len(workers),
+            "total_threads": sum(worker["nthreads"] for worker in workers),
+            "total_memory": sum(worker["memory_limit"] for worker in workers),
+            "workers": {worker.pop("address"): worker for worker in workers[: None if n_workers < 0 else n_workers]},
+        }
+
+    def _describe_scheduler(self) -> Any:
+        # A task keeps its slot, since its own node answers.
+        return Question(self._session, "scheduler", {}).answer(flags=None)
+
+    def _select_workers(self, names: str | Iterable[str] | None) -> list[dict[str, Any]]:
+        return addresses.select(self._session.ask("workers"), names)
+
+    def write_scheduler_file(self, scheduler_file: str | os.PathLike[str]) -> None:
+        """Writes the scheduler's address for `Client(scheduler_file=)` and `starling --scheduler-file`.
+
+        Parameters
+        ----------
+        scheduler_file
+            The path of the JSON file to write.
+
+        Examples
+        --------
+        >>> client.write_scheduler_file("scheduler.json")
+        >>> Path("scheduler.json").read_text()
+        '{"address": "tcp://127.0.0.1:...}'
+        """
+        address = self._describe_scheduler()["address"]
+        with open(scheduler_file, "w") as file:
+            json.dump({"address": address, "addresses": [addresses.to_join(address)]}, file)
+
+    @awaitable
+    def nthreads(self, workers: Collection[str] | None = None) -> dict[str, int]:
+        """The number of tasks that each worker runs at a time, by its address.
+
+        Parameters
+        ----------
+        workers
+            Names, hosts or addresses. The default is all workers.
+
+        Examples
+        --------
+        >>> client.nthreads()
+        {'tcp://...': 1, 'tcp://...': 1}
+        """
+        return {worker["address"]: worker["nthreads"] for worker in self._select_workers(workers)}
+
+    ncores = nthreads
+
+    @awaitable
+    def wait_for_workers(self, n_workers: int, timeout: float | str | None = None) -> None:
+        """Waits until enough workers have joined, or raises `TimeoutError`.
+
+        Parameters
+        ----------
+        n_workers
+            The least number of workers.
+        timeout
+            The longest wait: seconds, or a string like `"10s"`. `None` waits forever.
+
+        Examples
+        --------
+        >>> client.wait_for_workers(2, timeout="5 minutes")
+        """
+        if n_workers < 1:
+            raise ValueError(f"n_workers is {n_workers}: give at least 1")
+        question = stalls.workers_question(self._session, n_workers, timeout)
+        try:
+            question.answer(deadline(timeout)())
+        except BaseException:
+            question.withdraw()
+            raise
+
+    @awaitable
+    def get_versions(self, check: bool = False, packages: Iterable[str] | None = ()) -> dict[str, Any]:
+        """The versions of Python and of the packages that matter for pickles.
+
+        Parameters
+        ----------
+        check
+            True to raise :class:`VersionMismatch` if a worker differs from the client.
+        packages
+            The names of further packages.
+
+        Returns
+        -------
+        dict
+            The versions under `client`, and under `workers` by address. The `scheduler` runs no Python, so all of its
+            versions are `None`.
+
+        Examples
+        --------
+        >>> client.get_versions(check=True)["client"]["packages"]["python"]
+        '3...'
+        """
+        names = (*versions.PACKAGES, *(packages or ()))
+        own, call = versions.here(names), everywhere.pickle_call(versions.here, (names,), {})
+        tasks = everywhere.start(self._session, call, None)
+        workers = {address: versions.of_worker(task) for address, task in tasks.items()}
+        for address, its in workers.items() if check else ():
+            if difference := versions.differences(own, its):
+                raise VersionMismatch(versions.told(address, difference))
+        for address, its in self.scheduler_info()["workers"].items():
+            if its["python"] is not None and not versions.runs_here(its):
+                if check:
+                    raise VersionMismatch(versions.other_python(its))
+                workers[address] = {"python": its["python"]}
+        by_address = {address: {"packages": its} for address, its in workers.items()}
+        return {"client": {"packages": dict(own)}, "scheduler": {"packages": dict.fromkeys(own)}, "workers": by_address}
+
+    @awaitable
+    def retire_workers(
+        self, workers: Iterable[str] | None = None, close_workers: bool = True
+    ) -> dict[str, dict[str, Any]]:
+        """Stops workers once others hold their data, and returns their entries of :meth:`scheduler_info`.
+
+        Parameters
+        ----------
+        workers
+            Names, hosts or addresses. The default is all workers.
+        close_workers
+            Has to be true.
+
+        Examples
+        --------
+        >>> with Client(n_workers=2) as client:
+        ...     first, second = client.nthreads()
+        ...     list(client.retire_workers([first])) == [first]
+        True
+        """
+        if not close_workers:
+            raise ValueError("a worker that retires always ends: leave out close_workers")
+        present = self._select_workers(None)
+        named = [workers] if isinstance(workers, str) else workers
+        named = [worker["address"] for worker in present] if named is None else list(named)
+        if not named:
+            return {}
+        self._session.ask("retire_workers", workers=named)
+        return {worker.pop("address"): worker for worker in addresses.select(present, named)}
+
+    @awaitable
+    def who_has(self, futures: Any = None) -> dict[Any, tuple[str, ...]]:
+        """The addresses of the workers that hold each future's result, by its key.
+
+        Parameters
+        ----------
+        futures
+            Futures or persisted collections. The default is all futures of this client.
+
+        Examples
+        --------
+        >>> futures = client.scatter({"weights": [1, 2]})
+        >>> client.who_has(futures)
+        {'weights': ('tcp://...',)}
+        """
+        tasks = self._session.listed() if futures is None else {each.key: each._task for each in futures_of(futures)}
+        held = dict(self._session.ask("who_has", tasks=list(_keys_by_number(tasks, FINISHED))))
+        return {key: tuple(held.get(task.number, ())) for key, task in tasks.items()}
+
+    @awaitable
+    def has_what(self, workers: Collection[str] | None = None) -> dict[str, tuple[Any, ...]]:
+        """The keys of this client's futures whose results each worker holds, by its address.
+
+        Parameters
+        ----------
+        workers
+            Names, hosts or addresses. The default is all workers.
+
+        Examples
+        --------
+        >>> first, second = client.nthreads()
+        >>> futures = client.scatter({"model": [1, 2]}, workers=[first])
+        >>> "model" in client.has_what()[first]
+        True
+        """
+        keys: dict[str, list[Any]] = {address: [] for address in self.nthreads(workers)}
+        for key, holders in self.who_has().items():
+            for address in keys.keys() & holders:
+                keys[address].append(key)
+        return {address: tuple(held) for address, held in keys.items()}
+
+    @awaitable
+    def processing(self, workers: Collection[str] | None = None) -> dict[str, tuple[Any, ...]]:
+        """The keys of the tasks that run or wait on each worker, by its address.
+
+        A task of which this client has no future is named by its function and its id.
+
+        Parameters
+        ----------
+        workers
+            Names, hosts or addresses. The default is all workers.
+
+        Examples
+        --------
+        >>> client.processing()
+        {'tcp://...': (...), 'tcp://...': (...)}
+        """
+        tasks = self._session.listed()
+        keys = _keys_by_number(tasks, PENDING)
+        assigned = self._session.ask("processing", tasks=list(keys))
+        return {at: tuple(keys.get(task, task) for task in assigned.get(at, ())) for at in self.nthreads(workers)}
+
+    @awaitable
+    def nbytes(self, keys: Iterable[Any] | None = None, summary: bool = True) -> dict[Any, int]:
+        """The sizes of the pickled results of this client's futures.
+
+        Parameters
+        ----------
+        keys
+            The keys of the futures. The default is all.
+        summary
+            True for sums by the prefixes of the keys, which needs Dask. False for the size of each.
+
+        Examples
+        --------
+        >>> futures = client.scatter({"zeros": bytes(1_000_000)})
+        >>> client.nbytes(["zeros"], summary=False)
+        {'zeros': 1000...}
+        """
+        tasks = self._session.listed() if keys is None else self._session.find_all(keys)
+        by_number = _keys_by_number(tasks, FINISHED)
+        sizes = {by_number[number]: size for number, size in self._session.ask("nbytes", tasks=list(by_number))}
+        if not summary:
+            return sizes
+        from dask.utils import key_split
+
+        sums: Counter[str] = Counter()
+        for key, size in sizes.items():
+            sums[key_split(key)] += size
+        return dict(sums)
+
+    @awaitable
+    def replicate(self, futures: Any, n: int | None = None, workers: None = None, branching_factor: int = 2) -> None:
+        """Copies results to several workers, and waits for that.
+
+        Parameters
+        ----------
+        futures
+            Futures or persisted collections, also in nested lists and dicts.
+        n
+            The number of workers that are to hold each result. The default is all.
+        workers
+            Has to be `None`: the scheduler chooses them.
+        branching_factor
+            Accepted for Dask's sake, and has no effect.
+
+        Examples
+        --------
+        >>> future = client.submit(bytes, 1_000_000)
+        >>> client.replicate(future, n=2)
+        >>> len(client.who_has(future)[future.key])
+        2
+        """
+        _refuse_workers(workers)
+        if n is not None and n < 1:
+            raise ValueError(f"n is {n}: give at least 1")
+        self._session.ask("replicate", tasks=[future._task.number for future in futures_of(futures)], copies=n)
+
+    @awaitable
+    def rebalance(self, futures: Any = None, workers: None = None) -> None:
+        """Moves results from full workers to empty ones.
+
+        Parameters
+        ----------
+        futures
+            Futures to wait for first. The results of others are moved, too.
+        workers
+            Has to be `None`: the scheduler chooses them.
+
+        Examples
+        --------
+        >>> client.rebalance(client.map(bytes, [1_000_000, 2_000_000]))
+        """
+        _refuse_workers(workers)
+        wait(futures)
+        self._session.ask("rebalance")
+
+    @awaitable
+    def set_weight(self, weight: int) -> None:
+        """Sets this client's share of a busy cluster.
+
+        Clients whose tasks have the same priority share the threads in proportion to their weights. The weight also
+        applies to tasks that are queued already. Dask has no such method.
+
+        Parameters
+        ----------
+        weight
+            From 1, the default, to 1000.
+
+        Raises
+        ------
+        ValueError
+            If `weight` is not such an integer.
+
+        Examples
+        --------
+        >>> client.set_weight(3)
+        """
+        if weight not in range(1, 1001):
+            raise ValueError(f"{weight!r} is not a weight: use an integer from 1 to 1000")
+        self._session.ask("set_weight", weight=int(weight))
+
+    @awaitable
+    def set_metadata(self, key: str | Iterable[str], value: Any) -> None:
+        """Stores a value for all clients.
+
+        Parameters
+        ----------
+        key
+            A key, or a list of keys that is a path into nested dicts.
+        value
+            Anything that JSON can hold.
+
+        Examples
+        --------
+        >>> client.set_metadata(["run", "best"], 0.9)
+        >>> client.get_metadata("run")
+        {'best': 0.9}
+        """
+        self._session.ask("set_metadata", path=_path(key), value=value)
+
+    @awaitable
+    def get_metadata(self, keys: str | Iterable[str], default: Any = _NO_DEFAULT) -> Any:
+        """A value that :meth:`set_metadata` has stored.
+
+        Parameters
+        ----------
+        keys
+            A key, or a list of keys that is a path into nested dicts.
+        default
+            What to return if there is no value. Without it, the call raises `KeyError`.
+
+        Examples
+        --------
+        >>> client.get_metadata(["training", "epoch"], default=0)
+        0
+        """
+        found = self._session.ask("get_metadata", path=_path(keys))
+        if not found and default is _NO_DEFAULT:
+            raise KeyError(keys)
+        return found[0] if found else default
+
+
+def _keys_by_number(tasks: dict[Any, Task], status: str) -> dict[int, Any]:
+    return {task.number: key for key, task in tasks.items() if task.status == status}
+
+
+def _path(keys: str | Iterable[str]) -> list[str]:
+    return [keys] if isinstance(keys, str) else list(map(str, keys))
+
+
+def _refuse_workers(workers: object) -> None:
+    if workers is not None:
+        raise ValueError("the scheduler chooses where results go: leave out workers, or give it to scatter or submit")

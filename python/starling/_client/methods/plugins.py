@@ -1,0 +1,254 @@
+"""The client's methods that register plugins and upload files."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import pickle
+import uuid
+import warnings
+from collections.abc import Callable, Iterable
+from typing import Any, Final, cast
+
+from starling import errors
+from starling._client import everywhere
+from starling._core import plain_results
+from starling._core.client_base import ClientBase
+from starling._core.event_loop import awaitable
+from starling._diagnostics.events import Subscriptions
+from starling._protocol import call_format, serialization
+from starling.plugins import InstallPlugin, UploadDirectory, UploadFile, _host
+from starling.plugins.base import Callback, is_kind, observes_tasks
+
+_NEED_DASK: Final = ("InstallPlugin", "PipInstall", "UploadDirectory", "UploadFile")
+"""Plugins of the real `distributed` that use its internals."""
+_WITHDRAW_SECONDS: Final = 10
+"""The longest wait for the removal of a plugin that has failed. The removal goes on afterwards."""
+_TRIES: Final = 3
+"""The number of processes that have to end during a plugin's `setup` before that counts as the plugin's fault."""
+
+
+class PluginMethods(ClientBase):
+    """Sets up all workers, also those that join later."""
+
+    _subscriptions: Subscriptions
+
+    @awaitable
+    def register_plugin(self, plugin: Any, name: str | None = None, idempotent: bool | None = None) -> Any:
+        """Sets a plugin up on all workers, now and when they join. It stays after this client has closed.
+
+        Parameters
+        ----------
+        plugin
+            A :class:`WorkerPlugin`, :class:`NannyPlugin` or :class:`SchedulerPlugin`.
+        name
+            The default is `plugin.name`, or a new name. A plugin that has this name already is replaced.
+        idempotent
+            True to keep that plugin instead. The default is `plugin.idempotent`.
+
+        Returns
+        -------
+        dict
+            `{"status": "OK"}` by the addresses of the workers.
+
+        Raises
+        ------
+        Exception
+            That of `setup` on a present worker. Then no plugin of this name is registered.
+        StarlingError
+            A present worker cannot fetch the plugin, with the same effect.
+
+        Examples
+        --------
+        >>> class Cache(WorkerPlugin):
+        ...     def setup(self, worker):
+        ...         worker.cache = {}
+        >>> client.register_plugin(Cache(), name="cache")
+        {'tcp://...': {'status': 'OK'}, ...}
+        """
+        if isinstance(plugin, type):
+            raise TypeError(f"{plugin.__qualname__} is a class: give an instance of it")
+        if type(plugin).__module__.startswith("distributed.") and type(plugin).__name__ in _NEED_DASK:
+            raise TypeError(f"this {type(plugin).__name__} needs Dask's own workers: import it from starling")
+        if is_kind(plugin, "SchedulerPlugin"):
+            return cast(Any, self).register_scheduler_plugin(plugin, name=name, idempotent=idempotent)
+        if not any(hasattr(plugin, method) for method in ("setup", "teardown", "transition")):
+            raise TypeError(f"a {type(plugin).__qualname__} is not a plugin: derive it from WorkerPlugin")
+        if self._runs_in_threads and is_kind(plugin, "NannyPlugin"):
+            advice = "tasks run in this process, so set it up here, or leave out processes=False"
+            warnings.warn(f"{type(plugin).__name__} is a plugin for nannies, and does not run: {advice}", stacklevel=3)
+        id = uuid.uuid4().hex
+        name = name or getattr(plugin, "name", None) or f"{type(plugin).__name__}-{id}"
+        if not isinstance(name, str):
+            raise TypeError(f"the plugin's name is {name!r}: give a string")
+        is_idempotent = bool(getattr(plugin, "idempotent", False) if idempotent is None else idempotent)
+        try:
+            stored = self._store_plugin(plugin, name, id, is_idempotent)
+            has_plugin = self._check_plugin(id) if stored["id"] == id and stored["workers"] else {}
+            lacking = [address for address, has in has_plugin.items() if not has]
+            # If it is not registered any more, another client has replaced or removed it.
+            if lacking and self._session.ask("unregister_plugin", name=id):
+                raise errors.StarlingError(
+                    f"the worker {lacking[0]} cannot fetch the plugin {name!r}: register it again"
+                )
+        except BaseException:
+            with contextlib.suppress(errors.StarlingError, TimeoutError):
+                self._session.ask("unregister_plugin", _WITHDRAW_SECONDS, name=id)
+            raise
+        if has_plugin and _restarts(plugin):
+            self._session.ask("retire_processes")
+        if has_plugin:
+            self._session.ask("start_processes")
+        self._subscriptions.refresh_keys()
+        return _statuses(has_plugin)
+
+    @awaitable
+    def register_worker_plugin(self, plugin: Any, name: str | None = None, nanny: bool | None = None) -> Any:
+        """Dask's former name of :meth:`register_plugin`.
+
+        Parameters
+        ----------
+        plugin, name
+            As for :meth:`register_plugin`.
+        nanny
+            The plugin's class decides that. The call warns if this says otherwise.
+
+        Examples
+        --------
+        >>> client.register_worker_plugin(WorkerPlugin(), name="empty")
+        {'tcp://...': {'status': 'OK'}, ...}
+        """
+        if nanny is not None and nanny != is_kind(plugin, "NannyPlugin"):
+            advice = "derive the plugin from NannyPlugin or WorkerPlugin to choose"
+            warnings.warn(f"nanny={nanny} has no effect: {advice}", stacklevel=3)
+        return self.register_plugin(plugin, name)
+
+    @awaitable
+    def unregister_worker_plugin(self, name: str, nanny: bool | None = None) -> dict[str, Any]:
+        """Removes a plugin. Idle processes tear it down at once, and busy ones before their next task.
+
+        Parameters
+        ----------
+        name
+            The name under which `worker.plugins` has it.
+        nanny
+            Accepted for Dask's sake, and has no effect: both kinds of plugins share their names.
+
+        Raises
+        ------
+        ValueError
+            There is no such plugin.
+        Exception
+            That of `teardown`. The plugin is removed all the same.
+
+        Examples
+        --------
+        >>> _ = client.register_plugin(WorkerPlugin(), name="empty")
+        >>> client.unregister_worker_plugin("empty")
+        {'tcp://...': {'status': 'OK'}, ...}
+        """
+        id = self._session.ask("unregister_plugin", name=name)
+        if id is None:
+            raise ValueError(f"the worker plugin {name!r} does not exist: `get_worker().plugins` has the names")
+        self._session.ask("start_processes")
+        return _statuses(self._check_plugin(id))
+
+    @awaitable
+    def register_worker_callbacks(self, setup: Callable[..., Any], name: str | None = None) -> Any:
+        """As :meth:`register_plugin`, for a plugin that only calls a function.
+
+        Parameters
+        ----------
+        setup
+            The function. A parameter named `dask_worker` gets the :class:`Worker`.
+        name
+            The name for :meth:`unregister_worker_plugin`. By default, equal functions have the same one.
+
+        Examples
+        --------
+        >>> def load_model(dask_worker):
+        ...     dask_worker.model = {"slope": 2}
+        >>> _ = client.register_worker_callbacks(load_model)
+        >>> client.submit(lambda x: get_worker().model["slope"] * x, 21).result()
+        42
+        """
+        default_name = call_format.pickle_function(setup).key(())
+        return self.register_plugin(Callback(everywhere.with_worker(setup)), name or default_name)
+
+    @awaitable
+    def upload_file(self, filename: str | os.PathLike[str], load: bool = True) -> Any:
+        """Copies a file or folder into the `local_directory` of all workers, now and when they join.
+
+        That folder is on `sys.path` afterwards. The upload is a plugin, named `upload-` and the last part of the path.
+
+        Parameters
+        ----------
+        filename
+            The path. It replaces an earlier upload with the same last part.
+        load
+            True to import a `.py` file or the modules of a `.zip`, `.egg` or `.pyz`, and to reload earlier versions.
+
+        Examples
+        --------
+        >>> _ = Path("rates.py").write_text("VAT = 0.2")
+        >>> _ = client.upload_file("rates.py")
+        >>> def tax(price):
+        ...     import rates
+        ...     return price * rates.VAT
+        >>> client.submit(tax, 50).result()
+        10.0
+        """
+        is_folder = os.path.isdir(os.path.expanduser(filename))
+        upload = UploadDirectory(filename, skip_words=[".git"]) if is_folder else UploadFile(filename)
+        upload.load = load
+        return self.register_plugin(upload)
+
+    def _store_plugin(self, plugin: Any, name: str, id: str, is_idempotent: bool) -> Any:
+        """Adds a plugin to the registry. Returns the `id` that its name has now, and the number of `workers`."""
+        # `install` loads the plugin itself, so that it can report a missing module.
+        pieces = list(map(pickle.PickleBuffer, serialization.dumps(plugin)))
+        setup, _ = everywhere.pickle_call(_host.install, (name, id, pieces), {})
+        teardown, _ = everywhere.pickle_call(_host.uninstall, (id,), {})
+        options = {
+            "name": name,
+            "id": id,
+            "environment": getattr(plugin, "environ", {}) if is_kind(plugin, "Environ") else {},
+            "needs_keys": observes_tasks(plugin),
+            "idempotent": is_idempotent,
+        }
+        stored = self._session.run_on("register_plugin", (setup + teardown, []), {"plugin": options})
+        stored.wait()
+        return json.loads(bytes(stored.fetch().pieces(self._session)[0]))
+
+    def _check_plugin(self, id: str) -> dict[str, bool]:
+        """Waits until one process of each worker has caught up with the registry, and raises the plugin's exception.
+        Returns whether each worker has the plugin."""
+        session, call = self._session, everywhere.pickle_call(_host.check, (id,), {})
+        outcomes: dict[str, Any] = {}
+        workers = None
+        for _ in range(_TRIES):
+            tasks = everywhere.start(session, call, workers)
+            everywhere.keep(tasks)
+            for address, task in tasks.items():
+                try:
+                    outcomes[address] = plain_results.load(task)
+                except Exception as error:
+                    outcomes[address] = error
+            if not (workers := [address for address, it in outcomes.items() if isinstance(it, errors.ProcessEnded)]):
+                break
+        for outcome in outcomes.values():
+            # A worker that was lost catches up if it comes back.
+            if isinstance(outcome, BaseException) and type(outcome) is not errors.KilledWorker:
+                raise outcome
+        return {address: outcome for address, outcome in outcomes.items() if isinstance(outcome, bool)}
+
+
+def _statuses(addresses: Iterable[str]) -> dict[str, Any]:
+    return {address: {"status": "OK"} for address in addresses}
+
+
+def _restarts(plugin: Any) -> bool:
+    if isinstance(plugin, (InstallPlugin, UploadDirectory)):
+        return plugin.restart_workers
+    return is_kind(plugin, "NannyPlugin") and bool(plugin.restart)

@@ -1,0 +1,168 @@
+"""The client's methods for state that outlasts it: named actors, and the process that stands in for the scheduler."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, cast
+
+from starling import scheduler_plugin
+from starling._client import named_actors, scheduler_process
+from starling._core.client_base import ClientBase
+from starling._core.event_loop import awaitable
+from starling._core.task_options import _options
+from starling._protocol import call_format, serialization
+from starling.actor import Actor
+
+if TYPE_CHECKING:
+    from starling.client import Client
+
+
+class StateMethods(ClientBase):
+    """A part of :class:`starling.Client`."""
+
+    _scheduler_process: Actor | None = None
+
+    @awaitable
+    def start_actor(
+        self,
+        name: str,
+        cls: Callable[..., Any],
+        /,
+        *args: Any,
+        workers: str | Iterable[str] | None = None,
+        resources: Mapping[str, float] | None = None,
+        allow_other_workers: bool = False,
+        **kwargs: Any,
+    ) -> Actor:
+        """Starts an actor that outlasts this client, and returns its handle once it is constructed.
+
+        Parameters
+        ----------
+        name
+            The name for :meth:`get_actor` and :meth:`stop_actor`, in the whole cluster.
+        cls, *args, **kwargs
+            The call of the constructor. A restart repeats it.
+        workers, resources, allow_other_workers
+            As for :meth:`submit`.
+
+        Raises
+        ------
+        KeyError
+            The name is taken.
+        Exception
+            That of the constructor. Then the name is free.
+
+        Examples
+        --------
+        >>> stack = client.start_actor("stack", list, [1, 2])
+        >>> stack.pop().result()
+        2
+        """
+        options = _options(workers, resources, None, 0, allow_other_workers, call_format.name_of(cls))
+        if actor := named_actors.start(cast("Client", self), name, cls, args, kwargs, options):
+            return actor
+        raise KeyError(f"the actor {name!r} exists already: use get_actor, or stop_actor first")
+
+    @awaitable
+    def get_actor(self, name: str) -> Actor:
+        """The handle of a named actor, once it runs. Raises `KeyError` if there is none.
+
+        Parameters
+        ----------
+        name
+            The name that :meth:`start_actor` was given.
+
+        Examples
+        --------
+        >>> _ = client.start_actor("settings", dict, rate=0.1)
+        >>> client.get_actor("settings").get("rate").result()  # in any client or task
+        0.1
+        """
+        if actor := named_actors.find(cast("Client", self), name):
+            return actor
+        raise _no_actor(name)
+
+    @awaitable
+    def stop_actor(self, name: str) -> None:
+        """Stops a named actor, without waiting for its calls. Raises `KeyError` if there is none.
+
+        Parameters
+        ----------
+        name
+            The name that :meth:`start_actor` was given.
+
+        Examples
+        --------
+        >>> _ = client.start_actor("seen", set)
+        >>> client.stop_actor("seen")
+        """
+        if not named_actors.stop(cast("Client", self), name):
+            raise _no_actor(name)
+
+    @awaitable
+    def run_on_scheduler(self, function: Callable[..., Any], *args: Any, wait: bool = True, **kwargs: Any) -> Any:
+        """Runs a function in the cluster's one lasting Python process, and returns its result.
+
+        That process is on a worker. The first call starts it, and waits for a free slot.
+
+        Parameters
+        ----------
+        function, *args, **kwargs
+            The call, also of a coroutine function. A parameter named `dask_scheduler` gets the :class:`Scheduler`.
+        wait
+            False to return `None` once the process has the call.
+
+        Examples
+        --------
+        >>> client.run_on_scheduler(lambda dask_scheduler: len(dask_scheduler.workers))
+        2
+        """
+        call = scheduler_process.ensure(cast("Client", self))._run(function, args, kwargs, wait)
+        return call.result() if wait else call._confirm()
+
+    @awaitable
+    def register_scheduler_plugin(self, plugin: Any, name: str | None = None, idempotent: bool | None = None) -> None:
+        """Registers a :class:`SchedulerPlugin`, which observes the cluster. Warns of hooks that are never called.
+
+        Parameters
+        ----------
+        plugin
+            The cluster keeps its pickle, up to 700 KB for all plugins together.
+        name
+            The default is `plugin.name`, or a new one.
+        idempotent
+            True to keep a plugin of the same name, and false to replace it. The default is `plugin.idempotent`.
+
+        Examples
+        --------
+        >>> client.register_scheduler_plugin(SchedulerPlugin(), name="empty")
+        >>> client.run_on_scheduler(lambda dask_scheduler: "empty" in dask_scheduler.plugins)
+        True
+        """
+        if unused := sorted(scheduler_plugin.hooks_of(plugin).intersection(scheduler_plugin.NEVER_CALLED)):
+            advice = "plugins observe only workers, ends of tasks and events"
+            warnings.warn(f"{type(plugin).__name__}: {', '.join(unused)} will not be called: {advice}", stacklevel=3)
+        is_idempotent = getattr(plugin, "idempotent", False) if idempotent is None else idempotent
+        pickled, name = serialization.dumps_by_value(plugin), name or scheduler_plugin.name_of(plugin)
+        scheduler_process.ensure(cast("Client", self))._register(pickled, name, is_idempotent)._confirm()
+
+    @awaitable
+    def unregister_scheduler_plugin(self, name: str) -> None:
+        """Removes a scheduler plugin. Raises `ValueError` if there is none of this name.
+
+        Parameters
+        ----------
+        name
+            The name under which `dask_scheduler.plugins` has it.
+
+        Examples
+        --------
+        >>> client.register_scheduler_plugin(SchedulerPlugin(), name="empty")
+        >>> client.unregister_scheduler_plugin("empty")
+        """
+        scheduler_process.ensure(cast("Client", self))._unregister(name)._confirm()
+
+
+def _no_actor(name: str) -> KeyError:
+    return KeyError(f"no actor {name!r} was started by start_actor: `starling actors` lists the names")

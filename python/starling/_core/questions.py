@@ -1,0 +1,57 @@
+"""Questions that may wait for long, which an asynchronous client awaits."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeVar, cast
+
+from starling._core.callbacks import called_back
+from starling._core.client_base import ClientBase
+from starling._core.session import Question
+
+_T = TypeVar("_T")
+
+
+def is_awaited(client: ClientBase) -> bool:
+    """True for an asynchronous client on the thread of an event loop. Other threads wait themselves."""
+    if not client.asynchronous:
+        return False
+    import asyncio
+
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
+
+
+def ask(
+    client: ClientBase,
+    question: Question,
+    then: Callable[[Any], _T],
+    give_back: Callable[[Any], None] = lambda _: None,
+    wait: Callable[[Question], Any] = Question.answer,
+) -> _T:
+    """What `then` makes of the answer; if :func:`is_awaited`, an awaitable of that. If Ctrl-C or a cancellation
+    ends the wait, the answer goes to `give_back`. Threads get the answer by `wait`."""
+    if is_awaited(client):
+        return cast(_T, _ask_async(question, then, give_back))
+    try:
+        answer = wait(question)
+    except BaseException:
+        question.withdraw(give_back)
+        raise
+    return then(answer)
+
+
+async def _ask_async(question: Question, then: Callable[[Any], _T], give_back: Callable[[Any], None]) -> _T:
+    def register(callback: Callable[[], None]) -> None:
+        question.on_arrival = callback
+        question.ask()
+
+    try:
+        await called_back(register)
+    except BaseException:
+        question.withdraw(give_back)
+        raise
+    return then(question.told())

@@ -1,0 +1,68 @@
+"""How the arguments of `Client` lead to a running cluster."""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+import warnings
+from typing import Any, Final
+
+from starling._core import addresses
+from starling._deploy.companion import Companion
+from starling._diagnostics import stalls, versions
+from starling._protocol.call_format import StandIn
+
+_OF_CLIENT: Final = {"connection_limit", "deserializers", "extensions", "security", "serializers"}
+"""Options of Dask's client that have no effect. Connections are always encrypted."""
+_LIKE_PICKLE: Final = {"cuda", "dask", "error", "msgpack", "pickle"}
+"""Dask's own serializers, which give the same values as pickle."""
+
+
+def cluster_options(options: dict[str, Any]) -> dict[str, Any]:
+    """Those keyword arguments of a client that are for its cluster."""
+    if options.get("security") not in (None, False, True):
+        raise TypeError("Starling takes no certificates: leave out security, and give the cluster's secret_file")
+    for name in ("serializers", "deserializers"):
+        if (given := options.get(name)) is not None and not {"pickle"} <= set(given) <= _LIKE_PICKLE:
+            warnings.warn(f"{name}={given!r} has no effect: all values are sent and loaded as pickles", stacklevel=3)
+    if options.get("extensions"):
+        warnings.warn("extensions has no effect: the client does not create them", stacklevel=3)
+    return {name: value for name, value in options.items() if name not in _OF_CLIENT}
+
+
+def configured_address() -> str | None:
+    """Dask's setting `scheduler-address`. Without `as_distributed`, it is meant for Dask itself."""
+    if not StandIn.is_used:
+        return None
+    config = sys.modules.get("dask.config")
+    return (config.get("scheduler-address", None) if config else os.environ.get("DASK_SCHEDULER_ADDRESS")) or None
+
+
+def join(
+    address: str | None,
+    scheduler_file: str | os.PathLike[str] | None,
+    name: str | None,
+    secret_file: str | None,
+    insecure: bool,
+    timeout: float | None,
+) -> Companion:
+    """Starts a companion that joins the cluster at the address or of the ticket, or else that of the file."""
+    ticket = address if addresses.is_ticket(address) else None
+    if ticket and (secret_file or insecure):
+        raise ValueError("a ticket replaces the secret: leave out secret_file and insecure")
+    if address is None:
+        arguments = ["--scheduler-file", str(scheduler_file)]
+    else:
+        arguments = [] if ticket else ["--join", addresses.to_join(address)]
+    arguments += ["--name", name] if name else []
+    arguments += ["--secret-file", secret_file] if secret_file else []
+    arguments += ["--insecure"] if insecure else []
+    companion = Companion(arguments, timeout, {}, ticket)
+    # The comparison of versions runs tasks.
+    if not companion.is_viewer:
+        threading.Thread(
+            target=versions.watch, args=(companion.session,), name="starling-versions", daemon=True
+        ).start()
+        stalls.watch(companion.session)
+    return companion

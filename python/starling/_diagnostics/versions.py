@@ -1,0 +1,127 @@
+"""The versions of Python and of the packages whose pickles go between a client and its workers."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import platform
+import time
+import warnings
+from collections.abc import Mapping
+from typing import Any, Final
+
+from starling import errors
+from starling._core import plain_results
+from starling._core.callbacks import call_when_done
+from starling._core.session import PENDING, Question, Session, Task
+from starling._core.task_options import _PRIORITY_MAX, _options
+from starling._protocol import call_format, task_keys
+
+PACKAGES: Final = ("cloudpickle", "dask", "numpy", "pandas", "pyarrow")
+_PYTHON: Final = ".".join(platform.python_version_tuple()[:2])
+_PAUSE_SECONDS: Final = 1.0
+"""The shortest time between two polls of the workers, of which many may join at once."""
+_POLL_INTERVAL_SECONDS: Final = 60.0
+"""The time after which a worker is noticed that has taken the place of another."""
+
+Versions = Mapping[str, str | None]
+
+
+@functools.cache
+def here(packages: tuple[str, ...] = PACKAGES) -> Versions:
+    """The versions in this process's environment; `None` for a package that is missing. Imports none of them."""
+    from importlib import metadata
+
+    versions: dict[str, str | None] = {"python": platform.python_version(), **dict.fromkeys(packages)}
+    for name in packages:
+        with contextlib.suppress(metadata.PackageNotFoundError):
+            versions[name] = metadata.version(name)
+    return versions
+
+
+def of_worker(task: Task) -> Versions:
+    """Waits for a worker's result of :func:`here`."""
+    versions = plain_results.load(task)
+    if not isinstance(versions, dict) or not {*map(type, [*versions, *versions.values()])} <= {str, type(None)}:
+        raise errors.StarlingError("a worker's answer is refused, since it is not a dict of versions")
+    return versions
+
+
+def differences(own: Versions, its: Versions) -> str:
+    """The client's packages that a worker lacks or has in another version, in words; empty if there are none. Python
+    itself decides which workers get tasks."""
+    return ", ".join(
+        f"{name} is {version} here and {its.get(name) or 'missing'} there"
+        for name, version in own.items()
+        if name != "python" and version is not None and its.get(name) != version
+    )
+
+
+def told(worker: str, difference: str) -> str:
+    """The message about a worker's :func:`differences`."""
+    return f"the worker {worker} has other packages than this client ({difference}): install the same versions for both"
+
+
+def runs_here(worker: Mapping[str, Any]) -> bool:
+    """True if a worker of `scheduler_info` can run this process's tasks."""
+    return bool(worker["python"] == _PYTHON)
+
+
+def other_python(worker: Mapping[str, Any]) -> str:
+    """The message about a worker that cannot."""
+    if worker["python"] is None:
+        return f"the worker {worker['name']} runs no Python: start it with `--python PATH`, and check its log"
+    return (
+        f"the worker {worker['name']} runs Python {worker['python']} and this client {_PYTHON}, so it gets none of its "
+        "tasks: start both with the same version"
+    )
+
+
+def watch(session: Session) -> None:
+    """Compares each worker with this process, also those that join later, until the session ends. Warns once of each
+    difference."""
+    # A task is dropped once it has ended: its result would keep the cluster from scaling down to no worker.
+    asked: dict[str, Task | None] = {}
+    warned: set[str] = set()
+
+    def warn(difference: str, message: str) -> None:
+        if difference and difference not in warned:
+            warned.add(difference)
+            warnings.warn(message, errors.VersionMismatchWarning, stacklevel=1)
+
+    def compare(worker: str, task: Task) -> None:
+        try:
+            difference = differences(here(), of_worker(task))
+        except Exception:
+            # The worker may have left. If it is faulty, the user's own tasks will show that.
+            return
+        warn(difference, told(worker, difference))
+
+    while not session.is_over:
+        with contextlib.suppress(errors.StarlingError):
+            workers = session.ask("workers")
+            names = {worker["address"]: worker["name"] for worker in workers if runs_here(worker)}
+            for worker in workers:
+                if worker["python"] is not None and not runs_here(worker):
+                    warn(worker["python"], other_python(worker))
+            session.cancel([task for address, task in asked.items() if task and address not in names])
+            asked = {at: task if task and task.status == PENDING else None for at, task in asked.items() if at in names}
+            for address in names.keys() - asked.keys():
+                call = call_format.pickle_call(call_format.pickle_function(here), (), {})
+                options = _options([address], None, None, _PRIORITY_MAX, False, task_keys.HIDDEN)
+                task = asked[address] = session.submit(task_keys.HIDDEN, call, options, is_listed=False)
+                call_when_done(task, functools.partial(compare, names[address], task))
+                del task
+            if (not workers or names) and not any(asked.values()):
+                _wait_for_more(session, len(workers))
+            elif not names and session.has_submitted:
+                warn("none", f"tasks wait, since no worker can run them: {other_python(workers[0])}")
+        time.sleep(_PAUSE_SECONDS)
+
+
+def _wait_for_more(session: Session, count: int) -> None:
+    another = Question(session, "wait_for_workers", {"count": count + 1})
+    try:
+        another.answer(_POLL_INTERVAL_SECONDS)
+    except TimeoutError:
+        another.withdraw()
