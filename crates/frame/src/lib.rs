@@ -17,97 +17,44 @@
 //! store of the worker that made them, are spilled when memory is short, and are computed again if the worker is lost.
 //! Each reader fetches only its part.
 
-mod cancellation;
-mod casts;
-mod cells;
-mod chains;
 mod codec;
-#[cfg(any(test, feature = "fuzzing"))]
-mod codec_fuzzing;
-mod converter;
-pub mod csv;
-mod cte_copies;
-mod cut;
-mod decompress;
-mod deep;
-mod estimate;
-mod exchange;
-mod existing;
-mod failure;
+mod exec;
 pub mod files;
-mod formulas;
 mod functions;
-mod guard;
-mod idle_filters;
-mod json;
-mod keys;
-mod labels;
-mod low_memory;
-mod memory;
-mod mesh_exec;
-mod messages;
-mod metrics;
-mod movable;
-mod nan_to_null;
-mod node;
 #[doc(hidden)]
 pub mod outputs;
-mod parameters;
-mod parquet_files;
-mod parquet_scan;
-mod partitions;
-#[cfg(any(test, feature = "fuzzing"))]
-mod partitions_fuzzing;
 mod persist;
-mod plan_methods;
-mod planner;
-mod planning;
-mod pool;
+mod plan;
 mod progress;
 mod python;
-mod repeatable;
-mod row;
+mod read;
+mod recursion;
 mod rows;
-mod scan;
 mod semantics;
 mod session;
 mod settings;
-mod shown;
-mod single;
-mod sink;
-mod skipped_rows;
-mod slice;
-mod stage;
-mod statement;
-mod stored;
-mod substitutes;
-mod syntax_tree;
-mod tables;
-mod utf8;
-mod value_size;
-mod values;
+mod sql;
 mod write;
-mod write_exec;
-mod write_partitions;
 
 // `Cluster::local` needs the nodes of this crate.
 #[cfg(test)]
 use starling_actors as _;
 
-pub use csv::OnBadRow;
-pub use existing::{ExistingFiles, WriteExt};
-pub use formulas::escape_formulas;
 pub use functions::LinkedFunctions;
-pub use json::JsonTableError;
-#[doc(hidden)]
-pub use json::json_writer;
 pub use persist::Persist;
 pub use progress::{QueryProgress, StageProgress};
-pub use row::{Cell, FromCell, Row, RowError, Unit};
+pub use read::csv;
+pub use read::csv::OnBadRow;
+pub use read::json::JsonTableError;
+#[doc(hidden)]
+pub use read::json::json_writer;
+pub use read::tables::{TableError, TableFormat, TableOptions, TableSource};
+pub use rows::row::{Cell, FromCell, Row, RowError, Unit};
 pub use rows::{ColumnItem, RowsExt};
 pub use session::{FrameExt, Frames};
 pub use starling_frame_common::{FrameError, RowsError};
-pub use tables::{TableError, TableFormat, TableOptions, TableSource};
+pub use write::existing::{ExistingFiles, WriteExt};
+pub use write::formulas::escape_formulas;
 
 /// The version of DataFusion that sessions use.
 pub use datafusion;

@@ -11,9 +11,9 @@ use starling_frame_common::{FrameError, Partitions, QueryEngine};
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
-use super::rows;
-use super::session::Frames;
-use super::stored::StoredTable;
+use crate::exec::stored::StoredTable;
+use crate::rows;
+use crate::session::Frames;
 
 impl QueryEngine<Frames> for Cluster {
     type Frame = DataFrame;

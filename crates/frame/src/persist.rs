@@ -14,9 +14,9 @@ use futures::TryStreamExt;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
-use super::labels::QueryTitle;
-use super::mesh_exec::{MeshExec, MeshSession};
-use super::stored::StoredTable;
+use crate::exec::mesh_exec::{MeshExec, MeshSession};
+use crate::exec::stored::StoredTable;
+use crate::plan::labels::QueryTitle;
 use starling_frame_common::FrameError;
 use starling_frame_common::batches::Batches;
 
@@ -58,12 +58,12 @@ impl Persist for DataFrame {
     }
 }
 
-pub(super) fn no_cluster() -> DataFusionError {
+pub(crate) fn no_cluster() -> DataFusionError {
     DataFusionError::Plan("the frame's session has no cluster to keep it in".to_owned())
 }
 
 /// Runs the plan's scalar subqueries, and returns the plan below them, which refers to their results.
-pub(super) async fn with_subqueries_run(
+pub(crate) async fn with_subqueries_run(
     plan: Arc<dyn ExecutionPlan>,
     state: &SessionState,
 ) -> Result<Arc<dyn ExecutionPlan>> {
@@ -75,7 +75,7 @@ pub(super) async fn with_subqueries_run(
 }
 
 /// Runs a plan, and keeps the outputs on the workers.
-pub(super) async fn store(
+pub(crate) async fn store(
     plan: Arc<dyn ExecutionPlan>,
     state: &SessionState,
 ) -> Result<(Vec<Future<Parts>>, Arc<dyn ExecutionPlan>)> {

@@ -7,18 +7,18 @@ use datafusion::prelude::{DataFrame, SessionConfig, SessionContext};
 use starling_client::Cluster;
 use tokio::sync::watch;
 
-use super::csv::CsvTableFactory;
-use super::files::{MeshFiles, runtime_env};
-use super::functions::register_linked;
-use super::json::JsonTablesFactory;
-use super::mesh_exec::MeshSession;
-use super::planner;
-use super::planning::plan_text;
-use super::progress::QueryProgress;
-use super::semantics;
-use super::settings::SessionSettings;
-use super::tables::StatementTables;
-use super::value_size::limit_folding;
+use crate::exec::mesh_exec::MeshSession;
+use crate::exec::value_size::limit_folding;
+use crate::files::{MeshFiles, runtime_env};
+use crate::functions::register_linked;
+use crate::plan::optimizer;
+use crate::progress::QueryProgress;
+use crate::read::csv::CsvTableFactory;
+use crate::read::json::JsonTablesFactory;
+use crate::read::tables::StatementTables;
+use crate::semantics;
+use crate::settings::SessionSettings;
+use crate::sql::plan_text;
 use starling_frame_common::FrameError;
 
 /// The largest size of a join's smaller side that is sent whole to every worker, if the size is known.
@@ -107,9 +107,9 @@ fn context(cluster: &Cluster, session: MeshSession) -> SessionContext {
         .with_config(config(cluster).with_extension(Arc::new(session.clone())))
         .with_default_features()
         .with_runtime_env(Arc::clone(&session.runtime))
-        .with_optimizer_rule(Arc::new(planner::SemiJoinsFirst))
-        .with_query_planner(Arc::new(planner::MeshPlanner))
-        .with_physical_optimizer_rules(planner::rules(session))
+        .with_optimizer_rule(Arc::new(optimizer::SemiJoinsFirst))
+        .with_query_planner(Arc::new(optimizer::MeshPlanner))
+        .with_physical_optimizer_rules(optimizer::rules(session))
         .build();
     state.table_factories_mut().insert("CSV".to_owned(), Arc::new(CsvTableFactory::new(cluster)));
     StatementTables::install(&mut state);

@@ -8,21 +8,21 @@ use datafusion::common::{config_datafusion_err, config_err};
 use datafusion::error::Result;
 use datafusion::logical_expr::{LogicalPlan, SetVariable, Statement};
 
-pub(super) const WRAP_INTEGER_OVERFLOW: &str = "starling.wrap_integer_overflow";
+pub(crate) const WRAP_INTEGER_OVERFLOW: &str = "starling.wrap_integer_overflow";
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct SessionSettings {
-    pub(super) wrap_integer_overflow: bool,
+pub(crate) struct SessionSettings {
+    pub(crate) wrap_integer_overflow: bool,
 }
 
 impl SessionSettings {
-    pub(super) fn of(options: &ConfigOptions) -> SessionSettings {
+    pub(crate) fn of(options: &ConfigOptions) -> SessionSettings {
         options.extensions.get::<SessionSettings>().copied().unwrap_or_default()
     }
 }
 
 /// Turns `RESET` of the setting into `SET`, since DataFusion resets only its own.
-pub(super) fn reset_as_set(plan: LogicalPlan) -> LogicalPlan {
+pub(crate) fn reset_as_set(plan: LogicalPlan) -> LogicalPlan {
     match plan {
         LogicalPlan::Statement(Statement::ResetVariable(reset)) if reset.variable == WRAP_INTEGER_OVERFLOW => {
             let value = SessionSettings::default().wrap_integer_overflow.to_string();

@@ -68,7 +68,7 @@ pub fn check(plan: &Arc<dyn ExecutionPlan>, runtime: &RuntimeEnv) -> Result<Chec
     for_each_scan(plan, |scan| {
         let is_local = is_local(scan);
         // Such files never change, so they are not worth a request.
-        let is_lake = crate::parquet_files::is_lake(scan);
+        let is_lake = crate::read::parquet_adapter::is_lake(scan);
         let mut metas: Vec<&ObjectMeta> = metas_of(scan).collect();
         // A plan can have several ranges of one file.
         metas.sort_unstable_by(|a, b| a.location.cmp(&b.location));

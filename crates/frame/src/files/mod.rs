@@ -24,11 +24,11 @@
 
 mod check;
 mod error;
-mod explained;
 mod local;
 mod mesh;
-mod place;
+mod placement;
 mod registry;
+mod remote;
 mod versions;
 
 #[cfg(test)]
@@ -37,5 +37,5 @@ mod tests;
 pub use check::{Checked, check};
 pub use error::StoreError;
 pub use mesh::MeshFiles;
-pub(super) use place::together;
+pub(crate) use placement::together;
 pub use registry::{registry, runtime_env};

@@ -12,8 +12,8 @@ use parking_lot::{Mutex, MutexGuard};
 use url::Url;
 
 use super::error::StoreError;
-use super::explained::ExplainedStore;
 use super::local::LocalStore;
+use super::remote::ExplainedStore;
 use starling_files::paths::without_user;
 pub(super) use starling_files::stores::environment;
 use starling_files::stores::{self, MakeError, Remote};

@@ -23,7 +23,7 @@ use starling_runtime::task::{Call, Entries, Future, Linked, TaskArgs, TaskDef};
 use starling_runtime::value::{Buffer, CodecError, Encoded, Value};
 
 use super::request::read_schema;
-use crate::exchange::batches_of;
+use crate::exec::exchange::batches_of;
 
 /// The pickle of the call `starling._protocol.partitions.load_table(buffer)`, whose buffer is out of band.
 const PICKLE: &[u8] = b"\x80\x05cstarling._protocol.partitions\nload_table\n\x97\x85R.";

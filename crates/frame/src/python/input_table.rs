@@ -23,10 +23,10 @@ use starling_runtime::task::Future;
 use starling_runtime::value::Value;
 
 use super::convert::{import_call, schema_stream};
-use crate::exchange::batches_of;
-use crate::failure::failed;
+use crate::exec::exchange::batches_of;
+use crate::exec::failure::failed;
+use crate::exec::stored::StoredExec;
 use crate::persist::no_cluster;
-use crate::stored::StoredExec;
 
 type Outputs = Vec<Future<Parts>>;
 

@@ -19,14 +19,14 @@ use starling_runtime::task::Future;
 use starling_runtime::value::{Buffer, Value};
 
 use super::convert::export_call;
+use super::execute::{StoredResult, wait_for_sizes};
 use super::ranges::merge_by_ranges;
 use super::request::read_schema;
-use super::running::{StoredResult, wait_for_sizes};
-use crate::exchange::batches_of;
-use crate::memory::OutputRoom;
+use crate::exec::exchange::batches_of;
+use crate::exec::memory::OutputRoom;
+use crate::exec::sink::OutputSink;
+use crate::exec::stored::StoredExec;
 use crate::persist::store;
-use crate::sink::OutputSink;
-use crate::stored::StoredExec;
 
 /// Larger outputs are split. Workers with little memory get smaller partitions.
 const PARTITION_BYTES_MAX: u64 = 128 << 20;

@@ -9,12 +9,12 @@
 
 mod convert;
 mod dask_partition;
+mod execute;
 mod input_table;
 mod layout;
 mod partition_file;
 mod ranges;
 mod request;
-mod running;
 mod stability;
 
 use std::sync::Arc;
@@ -31,12 +31,12 @@ use starling_runtime::value::Value;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, oneshot};
 
-pub(super) use self::dask_partition::dask_partition_function;
+pub(crate) use self::dask_partition::dask_partition_function;
+use self::execute::{run_plan, wait_for_all};
 use self::input_table::MeasureInputs;
 use self::partition_file::{scan_in_order, write_rows};
 use self::request::QueryRequest;
-use self::running::{run_plan, wait_for_all};
-use crate::{FrameExt, deep};
+use crate::{FrameExt, recursion};
 
 inventory::submit! { QueryAnswerer(rows) }
 
@@ -100,7 +100,7 @@ async fn on_planner_thread<T: Send + 'static>(work: BoxFuture<'static, Result<T,
     let (_wanted, unwanted) = oneshot::channel::<()>();
     let thread = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        Handle::current().block_on(deep::statement(deep::LEVELS_MAX, async {
+        Handle::current().block_on(recursion::statement(recursion::LEVELS_MAX, async {
             tokio::select! {
                 outcome = work => outcome,
                 _ = unwanted => Err("the query was cancelled".to_owned()),
@@ -114,7 +114,7 @@ async fn on_planner_thread<T: Send + 'static>(work: BoxFuture<'static, Result<T,
 }
 
 async fn with_deep_stack<T>(work: BoxFuture<'_, Result<T>>) -> Result<T, String> {
-    deep::statement(deep::LEVELS_MAX, work).await.map_err(message)
+    recursion::statement(recursion::LEVELS_MAX, work).await.map_err(message)
 }
 
 /// The message of the exception that the client raises.

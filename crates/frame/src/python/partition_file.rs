@@ -21,8 +21,8 @@ use starling_runtime::parts::Parts;
 
 use super::convert::with_schema;
 use super::request::read_schema;
-use crate::exchange::batches_of;
-use crate::failure::failed;
+use crate::exec::exchange::batches_of;
+use crate::exec::failure::failed;
 use crate::persist::store;
 
 /// A column with more distinct values goes on without a dictionary. At the usual 1 MiB, most of the time for a partition

@@ -17,13 +17,13 @@ use starling_frame_common::batches::Batches;
 use starling_macros::task;
 use starling_runtime::parts::Parts;
 
-use super::running::StoredResult;
+use super::execute::StoredResult;
 use super::stability::is_stable;
-use crate::exchange::batches_of;
-use crate::failure::failed;
-use crate::low_memory::owned::owned;
-use crate::movable::is_movable;
-use crate::stored::StoredExec;
+use crate::exec::exchange::batches_of;
+use crate::exec::failure::failed;
+use crate::exec::stored::StoredExec;
+use crate::plan::low_memory::compact::owned;
+use crate::plan::movable::is_movable;
 
 const SAMPLES_PER_RANGE: u64 = 32;
 

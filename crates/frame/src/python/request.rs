@@ -19,11 +19,11 @@ use starling_runtime::value::Value;
 
 use super::input_table::InputTable;
 use super::partition_file::PartitionFile;
-use crate::csv::CsvTable;
-use crate::parameters::Parameters;
-use crate::planning::plan_text_in;
+use crate::read::csv::CsvTable;
+use crate::read::tables::{WorkingDirectory, find_exact, open_parquet, with_temporary_tables};
 use crate::settings::SessionSettings;
-use crate::tables::{WorkingDirectory, find_exact, open_parquet, with_temporary_tables};
+use crate::sql::parameters::Parameters;
+use crate::sql::plan_text_in;
 use crate::{FrameError, Frames, TableFormat, TableSource};
 
 #[derive(Debug, Deserialize)]

@@ -18,12 +18,12 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 
-use crate::converter::window_exprs;
-use crate::deep;
-use crate::estimate::origin_of;
-use crate::movable::is_movable;
-use crate::repeatable::is_repeatable;
-use crate::scan::config_of;
+use crate::codec::converter::window_exprs;
+use crate::codec::file_scan::config_of;
+use crate::plan::cardinality::origin_of;
+use crate::plan::movable::is_movable;
+use crate::plan::repeatable::is_repeatable;
+use crate::recursion;
 
 pub(super) struct Stability {
     /// True if the rows have the same order in every run.
@@ -55,7 +55,7 @@ fn stable_columns(plan: &Arc<dyn ExecutionPlan>) -> Result<Vec<bool>> {
     let width = schema.fields().len();
     let mut inputs: Vec<Vec<bool>> = Vec::with_capacity(children.len());
     for child in &children {
-        inputs.push(deep::step(|| stable_columns(child))?);
+        inputs.push(recursion::step(|| stable_columns(child))?);
     }
     let Some(input) = inputs.first() else { return stable_scan(plan) };
     let mut columns: Vec<bool> = if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {

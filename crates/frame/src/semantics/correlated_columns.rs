@@ -16,7 +16,7 @@ use datafusion::logical_expr::{
 };
 
 use super::output_columns;
-use crate::deep;
+use crate::recursion;
 
 /// Rewrites the node if it is a subquery that needs it.
 pub(super) fn name_operands(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
@@ -49,7 +49,7 @@ fn exported_columns(plan: &LogicalPlan, is_grouped: bool) -> Result<Option<BTree
     }
     let is_grouped = is_grouped || matches!(plan, LogicalPlan::Aggregate(_) | LogicalPlan::Distinct(_));
     for input in plan.inputs() {
-        let Some(below) = deep::step(|| exported_columns(input, is_grouped))? else { return Ok(None) };
+        let Some(below) = recursion::step(|| exported_columns(input, is_grouped))? else { return Ok(None) };
         columns.extend(below);
     }
     match plan {
@@ -97,7 +97,7 @@ fn with_own_columns(plan: LogicalPlan, count: &mut usize) -> Result<Transformed<
         LogicalPlan::SubqueryAlias(ref alias) => output_columns(&alias.input).into_iter().zip(plan.schema().columns()),
         _ => Vec::new().into_iter().zip(Vec::new()),
     };
-    let rewritten = plan.map_children(|input| deep::step(|| with_own_columns(input, count)))?;
+    let rewritten = plan.map_children(|input| recursion::step(|| with_own_columns(input, count)))?;
     Ok(Transformed::yes(match rewritten.data {
         LogicalPlan::Filter(filter) if filter.predicate.contains_outer() => project_operands(filter, count)?,
         plan if !rewritten.transformed => return Ok(Transformed::no(plan)),

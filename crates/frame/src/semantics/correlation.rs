@@ -13,7 +13,7 @@ use datafusion::logical_expr::{Distinct, Expr, JoinType, LogicalPlan, SkipType};
 use super::correlated_columns::equated_operand;
 use super::has_expr;
 use super::single_row::{lateral_subquery, row_source, selects_correlated_aggregate};
-use crate::deep;
+use crate::recursion;
 
 /// Fails if the node is or has such a subquery.
 pub(super) fn check_subquery(node: &LogicalPlan) -> Result<()> {
@@ -40,7 +40,8 @@ fn exists_loses_limit(expr: &Expr) -> bool {
 fn loses_limit(plan: &LogicalPlan, are_rows_read: bool, has_condition: &mut bool) -> bool {
     use LogicalPlan::{Limit, Projection, SubqueryAlias};
     let reads_rows = are_rows_read || !matches!(plan, Limit(_) | Projection(_) | SubqueryAlias(_));
-    let is_lost = plan.inputs().into_iter().any(|input| deep::step(|| loses_limit(input, reads_rows, has_condition)));
+    let is_lost =
+        plan.inputs().into_iter().any(|input| recursion::step(|| loses_limit(input, reads_rows, has_condition)));
     *has_condition |= plan.contains_outer_reference();
     is_lost || (matches!(plan, Limit(_)) && are_rows_read && *has_condition)
 }
@@ -53,7 +54,7 @@ fn outer_conditions(plan: &LogicalPlan, is_lateral: bool) -> Result<Vec<&Expr>> 
     }
     let mut conditions = Vec::new();
     for (side, input) in plan.inputs().into_iter().enumerate() {
-        let below = deep::step(|| outer_conditions(input, is_lateral))?;
+        let below = recursion::step(|| outer_conditions(input, is_lateral))?;
         if !below.is_empty()
             && let Some(obstacle) = obstacle(plan, side, &below, is_lateral)?
         {

@@ -12,7 +12,7 @@ use datafusion::error::Result;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{BinaryExpr, Expr, Filter, LogicalPlan, Operator, lit};
 
-use crate::deep;
+use crate::recursion;
 
 /// Applies DataFusion's `push_down` to a node without showing it a volatile term. The optimizer visits the inputs next.
 pub(super) fn push_down_safely(
@@ -56,7 +56,7 @@ fn normalize_filters(node: &mut LogicalPlan) {
     let LogicalPlan::Filter(filter) = node else { return };
     normalize_terms(&mut filter.predicate);
     if matches!(*filter.input, LogicalPlan::Filter(_)) {
-        deep::step(|| normalize_filters(Arc::make_mut(&mut filter.input)));
+        recursion::step(|| normalize_filters(Arc::make_mut(&mut filter.input)));
     }
 }
 
@@ -65,7 +65,7 @@ fn normalize_terms(predicate: &mut Expr) {
     let Expr::BinaryExpr(BinaryExpr { left, op, right }) = predicate else { return };
     let is_null = |operand: &Expr| operand.as_literal().is_some_and(ScalarValue::is_null);
     match (*op, op.swap()) {
-        (And, _) => deep::step(|| {
+        (And, _) => recursion::step(|| {
             normalize_terms(left);
             normalize_terms(right);
         }),

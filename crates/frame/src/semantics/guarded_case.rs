@@ -23,7 +23,7 @@ use datafusion::physical_plan::joins::NestedLoopJoinExec;
 use datafusion::physical_plan::projection::remove_unnecessary_projections;
 
 use super::{has_expr, input_schema, rewrite_exprs};
-use crate::deep;
+use crate::recursion;
 
 /// Rewrites each `CASE` of the node that would be simplified although it guards something that can fail.
 pub(super) fn keep_guards(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
@@ -77,7 +77,7 @@ fn guard_arguments(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr
 fn rewrite(expr: Expr, schema: &DFSchema) -> Result<(Transformed<Expr>, bool)> {
     let mut fallible = Vec::new();
     let mut expr = expr.map_children(|child| {
-        let (child, can_fail) = deep::step(|| rewrite(child, schema))?;
+        let (child, can_fail) = recursion::step(|| rewrite(child, schema))?;
         fallible.push(can_fail);
         Ok(child)
     })?;

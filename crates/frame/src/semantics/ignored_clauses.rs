@@ -6,7 +6,7 @@ use datafusion::sql::sqlparser::ast::{
     Expr, FunctionArguments, GroupByExpr, Query, Select, SelectFlavor, SelectItem, SetExpr, SetOperator, TableFactor,
 };
 
-use crate::syntax_tree::Rewriter;
+use crate::sql::syntax_tree::Rewriter;
 
 pub(super) struct IgnoredClauses;
 

@@ -11,9 +11,9 @@ use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::error::Result;
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, case, lit};
 
-use super::position::Position;
+use super::null_context::Position;
 use super::{has_expr, input_schema, rewrite_exprs};
-use crate::deep;
+use crate::recursion;
 
 /// Hides the node's lists whose merging would change the answer.
 pub(super) fn keep_nulls(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
@@ -55,7 +55,7 @@ fn rewrite(
         if hides_operands && ListTest::of(&child).is_some() {
             return Ok(Transformed::no(child));
         }
-        deep::step(|| rewrite(child, below, lists, schema))
+        recursion::step(|| rewrite(child, below, lists, schema))
     })
 }
 
@@ -93,7 +93,7 @@ impl<'a> ListTest<'a> {
 
     fn of_term(term: &'a Expr) -> Option<ListTest<'a>> {
         let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) = term else {
-            return deep::step(|| ListTest::of(term)).filter(|test| !test.is_negated);
+            return recursion::step(|| ListTest::of(term)).filter(|test| !test.is_negated);
         };
         match (without_casts(left), without_casts(right)) {
             (value @ Expr::Column(_), other) | (other, value @ Expr::Column(_)) if !other.any_column_refs() => {

@@ -20,9 +20,9 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, replace_children_if_necessary};
 
-use crate::converter::window_exprs;
-use crate::deep;
-use crate::estimate::index_of;
+use crate::codec::converter::window_exprs;
+use crate::plan::cardinality::index_of;
+use crate::recursion;
 
 /// Takes the limit from the aggregates that must keep all groups. This rule directly follows the one that sets it.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ fn check_top_k(mut plan: Arc<dyn ExecutionPlan>, key: Option<usize>) -> Result<A
     } else if plan.is::<RepartitionExec>() || plan.is::<CoalescePartitionsExec>() || plan.is::<UnionExec>() {
         input_key = key;
     }
-    let inputs = plan.children().into_iter().map(|input| deep::step(|| check_top_k(Arc::clone(input), input_key)));
+    let inputs = plan.children().into_iter().map(|input| recursion::step(|| check_top_k(Arc::clone(input), input_key)));
     let inputs = inputs.collect::<Result<_>>()?;
     replace_children_if_necessary(plan, inputs)
 }

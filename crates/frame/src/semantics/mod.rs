@@ -19,7 +19,6 @@ mod array_has;
 mod casts;
 mod correlated_columns;
 mod correlation;
-mod distant_times;
 mod filter_pushdown;
 mod guarded_case;
 mod ignored_clauses;
@@ -28,11 +27,11 @@ mod joins;
 mod limits;
 mod nan_statistics;
 mod negation;
+mod null_context;
 mod opaque;
 mod optimizer;
 mod orderings;
 mod overflow;
-mod position;
 mod set_operations;
 mod shared_ctes;
 mod signed_zeros;
@@ -42,6 +41,7 @@ mod subqueries;
 mod table_sample;
 #[cfg(test)]
 mod tests;
+mod timestamp_range;
 mod unique_keys;
 mod using_joins;
 
@@ -59,21 +59,21 @@ use datafusion::optimizer::AnalyzerRule;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast;
 
+use crate::read::tables::QuotedPaths;
 use crate::settings::SessionSettings;
-use crate::syntax_tree::visit;
-use crate::tables::QuotedPaths;
-pub(super) use aggregates::{corrected_aggregate, register_aggregates};
-pub(super) use array_has::array_has_function;
-pub(super) use guarded_case::OutsideJoinedCases;
-pub(super) use limits::{ForOneWindow, SoundTopK};
-pub(super) use nan_statistics::{InexactFloatBounds, NanSafePruning};
-pub(super) use opaque::{OpaqueExec, opaque_function};
-pub(super) use orderings::SoundOrderings;
-pub(super) use overflow::{CheckedOperator, GuardedArithmetic, with_checked_operators};
-pub(super) use shared_ctes::compute_shared_ctes;
+use crate::sql::syntax_tree::visit;
+pub(crate) use aggregates::{corrected_aggregate, register_aggregates};
+pub(crate) use array_has::array_has_function;
+pub(crate) use guarded_case::OutsideJoinedCases;
+pub(crate) use limits::{ForOneWindow, SoundTopK};
+pub(crate) use nan_statistics::{InexactFloatBounds, NanSafePruning};
+pub(crate) use opaque::{OpaqueExec, opaque_function};
+pub(crate) use orderings::SoundOrderings;
+pub(crate) use overflow::{CheckedOperator, GuardedArithmetic, with_checked_operators};
+pub(crate) use shared_ctes::compute_shared_ctes;
 
 /// Adds the rules for logical plans to a session.
-pub(super) fn with_rules(mut session: SessionStateBuilder) -> SessionStateBuilder {
+pub(crate) fn with_rules(mut session: SessionStateBuilder) -> SessionStateBuilder {
     optimizer::correct_rules(&mut session.optimizer().get_or_insert_default().rules);
     session
         .with_relation_planners(vec![Arc::new(table_sample::TableSamples), Arc::new(shared_ctes::SharedUses)])
@@ -81,7 +81,7 @@ pub(super) fn with_rules(mut session: SessionStateBuilder) -> SessionStateBuilde
 }
 
 /// [`SessionState::statement_to_plan`] with the rules that need the statement.
-pub(super) async fn plan_statement(state: &SessionState, mut statement: Statement) -> Result<LogicalPlan> {
+pub(crate) async fn plan_statement(state: &SessionState, mut statement: Statement) -> Result<LogicalPlan> {
     visit(&mut statement, &mut ignored_clauses::IgnoredClauses)?;
     overflow::check_constant_arguments(&mut statement, state)?;
     let mut paths = QuotedPaths::new(&statement);
@@ -113,7 +113,7 @@ impl AnalyzerRule for StandardSemantics {
                 .transform_data(correlated_columns::name_operands)?
                 .transform_data(single_row::lift_aggregate_rows)?
                 .transform_data(|node| if wraps { Ok(Transformed::no(node)) } else { overflow::check_operators(node) })?
-                .transform_data(distant_times::compare_in_microseconds)?
+                .transform_data(timestamp_range::compare_in_microseconds)?
                 .transform_data(guarded_case::guard_filtered_arguments)?
                 .transform_data(signed_zeros::normalize_keys)?
                 .transform_data(single_row::allow_missing_rows)?

@@ -24,7 +24,7 @@ use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 
 use super::signed_zeros::is_float_zero;
-use crate::deep;
+use crate::recursion;
 
 /// Marks the bounds of floats as inexact. Exact ones would answer `max`, and replace a column by its only number. This
 /// rule comes first.
@@ -128,7 +128,7 @@ fn safe_predicate(
 
 fn may_prune(term: &Arc<dyn PhysicalExpr>, schema: &Schema) -> bool {
     if let Some(both) = term.downcast_ref::<BinaryExpr>().filter(|both| both.op().is_logic_operator()) {
-        return deep::step(|| may_prune(both.left(), schema) && may_prune(both.right(), schema));
+        return recursion::step(|| may_prune(both.left(), schema) && may_prune(both.right(), schema));
     }
     term.is::<IsNullExpr>()
         || term.is::<IsNotNullExpr>()

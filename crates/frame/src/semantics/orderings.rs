@@ -30,8 +30,8 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, replace_
 
 use super::opaque::{OpaqueExec, opaque};
 use super::output_columns;
-use crate::converter::window_exprs;
-use crate::deep;
+use crate::codec::converter::window_exprs;
+use crate::recursion;
 
 /// Hides the inputs from which an operator would infer a wrong order. This rule comes just before the one that places
 /// sorts, when joins have their sides and filters their places.
@@ -57,7 +57,7 @@ fn guard_inputs(plan: &Arc<dyn ExecutionPlan>, is_sorted_above: bool) -> Result<
     let is_sorted = is_sorted_above || needs_order(plan);
     let mut inputs: Vec<Arc<dyn ExecutionPlan>> = Vec::new();
     for (index, input) in plan.children().into_iter().enumerate() {
-        let input = deep::step(|| guard_inputs(input, is_sorted))?;
+        let input = recursion::step(|| guard_inputs(input, is_sorted))?;
         let is_misleading = adds_nulls_to_facts(plan, index, &input)
             || (index == 0 && appends_left_order(plan, is_sorted_above)?)
             || (is_sorted_above && sorts_unique_keys(plan, &input))

@@ -28,9 +28,9 @@ use datafusion::sql::planner::IdentNormalizer;
 use datafusion::sql::sqlparser::ast::{self, TableFactor};
 
 use super::{has_expr, output_columns};
+use crate::exec::stored::StoredTable;
 use crate::persist::store;
-use crate::stored::StoredTable;
-use crate::syntax_tree::{Rewriter, visit};
+use crate::sql::syntax_tree::{Rewriter, visit};
 
 /// The prefix of the table hint and the alias that mark the uses of a CTE. The CTE's id follows.
 const MARK: &str = "__shared_cte_";

@@ -22,7 +22,7 @@ use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 
 use super::opaque::{is_opaque, opaque};
 use super::{casts, has_expr, input_schema, rewrite_exprs, signed_zeros};
-use crate::deep;
+use crate::recursion;
 
 pub(super) fn guard_exprs(node: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
     if !has_expr(&node, |expr| !matches!(expr, Expr::Column(_) | Expr::Literal(..) | Expr::Alias(_)))? {
@@ -149,7 +149,7 @@ fn hide_repeated_term(chain: &Expr, term: &mut Expr) -> bool {
 fn has_xor_term(chain: &Expr, term: &Expr) -> bool {
     match chain {
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::BitwiseXor, right }) => {
-            deep::step(|| has_xor_term(left, term) || has_xor_term(right, term))
+            recursion::step(|| has_xor_term(left, term) || has_xor_term(right, term))
         }
         _ => chain == term,
     }

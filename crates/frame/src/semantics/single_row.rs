@@ -13,9 +13,9 @@ use datafusion::logical_expr::{
     scalar_subquery, when,
 };
 
-use super::position::Position;
+use super::null_context::Position;
 use super::{has_expr, output_columns, rewrite_exprs};
-use crate::deep;
+use crate::recursion;
 
 const VALUE: &str = "__value";
 const HAS_ROW: &str = "__has_row";
@@ -36,7 +36,7 @@ impl AggregateRow {
             return Ok(Some(AggregateRow { values: values.collect::<Result<_>>()?, exists: lit(true) }));
         }
         let Some(input) = row_source(plan) else { return Ok(None) };
-        let Some(mut row) = deep::step(|| AggregateRow::of(input))? else { return Ok(None) };
+        let Some(mut row) = recursion::step(|| AggregateRow::of(input))? else { return Ok(None) };
         match plan {
             LogicalPlan::Projection(projection) => {
                 row.values = projection.expr.iter().map(|expr| row.inline(expr, input)).collect::<Result<_>>()?;
@@ -194,7 +194,7 @@ fn make_nullable(expr: Expr, position: Position) -> Result<Transformed<Expr>> {
         }
         _ => {
             let below = position.below(&expr);
-            expr.map_children(|child| deep::step(|| make_nullable(child, below)))
+            expr.map_children(|child| recursion::step(|| make_nullable(child, below)))
         }
     }
 }

@@ -28,10 +28,10 @@ use datafusion::logical_expr::{
 use datafusion::optimizer::decorrelate::PullUpCorrelatedExpr;
 use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
 
-use super::position::Position;
+use super::null_context::Position;
 use super::single_row::{AggregateRow, selects_aggregate};
 use super::{has_expr, output_columns, rewrite_bottom_up};
-use crate::deep;
+use crate::recursion;
 
 /// The name of what a rewritten subquery selects.
 const ITEM: &str = "__item";
@@ -100,7 +100,7 @@ impl SubqueryJoins<'_> {
         }
         let below = position.below(&expr);
         let shows_null = position == Position::Value;
-        expr.map_children(|child| deep::step(|| self.rewrite(child, below)))?.transform_data(|expr| {
+        expr.map_children(|child| recursion::step(|| self.rewrite(child, below)))?.transform_data(|expr| {
             let (value, is_negated) = match expr {
                 expr if is_planned_correctly(&expr, false, position) => return Ok(Transformed::no(expr)),
                 Expr::Exists(Exists { subquery, negated }) => (self.exists(&subquery)?, negated),

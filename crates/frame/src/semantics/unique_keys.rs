@@ -14,7 +14,7 @@ use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
 use datafusion::sql::sqlparser::ast::{Expr, NamedWindowExpr, Select, WindowFrame, WindowSpec, WindowType};
 
 use super::rewrite_bottom_up;
-use crate::syntax_tree::Rewriter;
+use crate::sql::syntax_tree::Rewriter;
 
 /// The rules of DataFusion that rely on unique keys.
 pub(super) const RELYING_RULES: [&str; 4] =

@@ -10,9 +10,9 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::SessionContext;
 use tempfile::TempDir;
 
-use super::super::check::{Checked, check};
-use super::super::error::StoreError;
 use super::stores::session;
+use crate::files::check::{Checked, check};
+use crate::files::error::StoreError;
 use starling_files::stores::server::Server;
 
 /// A table with one local file, and a plan that reads it.

@@ -1,3 +1,3 @@
 mod changes;
-mod placing;
+mod placement;
 mod stores;

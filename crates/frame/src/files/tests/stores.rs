@@ -10,8 +10,8 @@ use object_store::path::Path;
 use object_store::{Error, GetResultPayload, ObjectStore, ObjectStoreExt};
 use tempfile::TempDir;
 
-use super::super::local::LocalStore;
-use super::super::registry::{Stores, runtime_env};
+use crate::files::local::LocalStore;
+use crate::files::registry::{Stores, runtime_env};
 use starling_files::stores::server::{KEY, Manner, Server, Tags};
 
 /// The number of rows in every table.

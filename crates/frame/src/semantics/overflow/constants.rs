@@ -15,7 +15,7 @@ use datafusion::sql::sqlparser::ast::{self, FunctionArg, FunctionArgExpr, LimitC
 
 use super::with_checked_operators;
 use crate::settings::{SessionSettings, WRAP_INTEGER_OVERFLOW};
-use crate::syntax_tree::{Rewriter, contains, visit};
+use crate::sql::syntax_tree::{Rewriter, contains, visit};
 
 /// Fails if such an argument overflows.
 pub(crate) fn check_constant_arguments(statement: &mut Statement, state: &SessionState) -> Result<()> {

@@ -15,8 +15,8 @@ use datafusion::logical_expr::Operator::{Minus, Multiply, Plus};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, lit};
 
 use super::{has_expr, input_schema, rewrite_exprs};
-use crate::chains::{check_steps, is_chain};
-use crate::deep;
+use crate::recursion;
+use crate::sql::chains::{check_steps, is_chain};
 pub(super) use constants::check_constant_arguments;
 pub(crate) use filters::GuardedArithmetic;
 pub(crate) use function::CheckedOperator;
@@ -77,7 +77,7 @@ struct Bounds {
 impl Bounds {
     /// `None` for other types than integers. The operators in the expression must be free of overflow.
     fn of(expr: &Expr, schema: &DFSchema) -> Result<Option<Bounds>> {
-        let below = |operand: &Expr| deep::step(|| Bounds::of(operand, schema));
+        let below = |operand: &Expr| recursion::step(|| Bounds::of(operand, schema));
         match expr {
             Expr::Literal(value, _) if value.data_type().is_integer() => {
                 let number = i128::try_from(value.cast_to(&DataType::Decimal128(38, 0))?).unwrap_or_default();

@@ -13,7 +13,7 @@ use datafusion::sql::sqlparser::ast::{self, AccessExpr, BinaryOperator, Function
 use parking_lot::Mutex;
 
 use super::{MARK, has_using};
-use crate::syntax_tree::{Rewriter, visit_part};
+use crate::sql::syntax_tree::{Rewriter, visit_part};
 
 /// Marks the bare names in each `SELECT` that has a `USING` join.
 #[derive(Default)]

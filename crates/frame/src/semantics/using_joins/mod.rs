@@ -26,8 +26,8 @@ use datafusion::logical_expr::{Expr, Join, JoinConstraint, JoinType, LogicalPlan
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, JoinOperator, TableFactor, TableWithJoins};
 
-use crate::deep;
-use crate::syntax_tree::{Rewriter, visit};
+use crate::recursion;
+use crate::sql::syntax_tree::{Rewriter, visit};
 use bare_keys::{BareKeys, KeyMarker};
 
 /// The aliases that mark a join for [`UsingJoins`], in a `SELECT` without and with `*`.
@@ -73,7 +73,7 @@ impl JoinMarker {
 
     fn mark_nested(&mut self, relation: &mut TableFactor, mark: &str) {
         if let TableFactor::NestedJoin { table_with_joins, .. } = relation {
-            deep::step(|| self.mark_joins(table_with_joins, mark));
+            recursion::step(|| self.mark_joins(table_with_joins, mark));
         }
     }
 }
@@ -89,7 +89,7 @@ impl Rewriter for JoinMarker {
 
 fn has_using(from: &TableWithJoins) -> bool {
     let nests_using = |relation: &TableFactor| match relation {
-        TableFactor::NestedJoin { table_with_joins, .. } => deep::step(|| has_using(table_with_joins)),
+        TableFactor::NestedJoin { table_with_joins, .. } => recursion::step(|| has_using(table_with_joins)),
         _ => false,
     };
     from.joins.iter().any(|join| is_using(&join.join_operator) || nests_using(&join.relation))
@@ -121,7 +121,7 @@ impl RelationPlanner for UsingJoins {
         let TableFactor::NestedJoin { table_with_joins, alias: Some(alias) } = relation else {
             return Ok(RelationPlanning::Original(Box::new(relation)));
         };
-        let plan = deep::step(|| context.plan(TableFactor::NestedJoin { table_with_joins, alias: None }))?;
+        let plan = recursion::step(|| context.plan(TableFactor::NestedJoin { table_with_joins, alias: None }))?;
         let planned = match (plan, alias.name.value.as_str()) {
             (LogicalPlan::Join(join), mark @ (MARK | MARK_WILDCARD)) => {
                 let keys: Vec<_> = join.on.iter().filter_map(|(left, _)| left.try_as_col().cloned()).collect();

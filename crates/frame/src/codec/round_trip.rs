@@ -1,0 +1,296 @@
+//! Finds plans that would change in the encoding before they are sent: a stage's plan is decoded as a worker does, and
+//! every operator, expression, aggregate and window function is compared with the original.
+//!
+//! Of a plan with many files or large tables a sample is compared, in which each scan has one file and no table rows.
+
+use std::fmt::{self, Debug, Write};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, OnceLock};
+
+use datafusion::arrow::datatypes::Schema;
+use datafusion::common::ScalarValue;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::datasource::memory::{DataSourceExec, MemorySourceConfig};
+use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig, FileScanConfigBuilder};
+use datafusion::datasource::source::DataSource;
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::TaskContext;
+use datafusion::functions::core::nullif;
+use datafusion::logical_expr::AggregateUDF;
+use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
+use datafusion::physical_expr::expressions::{DynamicFilterPhysicalExpr, Literal};
+use datafusion::physical_expr::window::{PlainAggregateWindowExpr, SlidingAggregateWindowExpr};
+use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr, ScalarFunctionExpr};
+use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, WindowExpr};
+
+use super::converter::{WindowFlags, function_of, window_exprs};
+use super::{EncodedPlan, encode};
+use crate::exec::slice::orders_of;
+use crate::read::csv::CsvScanExec;
+
+/// The largest encoding that is compared whole. Larger ones consist of lists of files or of tables.
+const WHOLE_BYTES_MAX: usize = 64 << 10;
+
+/// Compares a plan with its decoded encoding. `context` must be like a worker's.
+///
+/// # Errors
+/// [`DataFusionError::NotImplemented`] names the operator and the part of it that would be lost.
+pub(crate) fn check(plan: &Arc<dyn ExecutionPlan>, encoded: &EncodedPlan, context: &TaskContext) -> Result<()> {
+    if encoded.len() <= WHOLE_BYTES_MAX {
+        return compare(plan, &encoded.decode(context)?);
+    }
+    let sample = Arc::clone(plan).transform_up(sampled).data()?;
+    compare(&sample, &encode(&sample)?.decode(context)?)
+}
+
+/// Reduces a scan to one file, or to an empty table.
+fn sampled(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+    if let Some(scan) = plan.downcast_ref::<CsvScanExec>() {
+        return Ok(Transformed::yes(scan.slice(0)?));
+    }
+    let Some(source) = plan.downcast_ref::<DataSourceExec>() else { return Ok(Transformed::no(plan)) };
+    if let Some(scan) = source.data_source().downcast_ref::<FileScanConfig>() {
+        let first = scan.file_groups.iter().find_map(|group| group.files().first()).cloned();
+        let mut groups = vec![FileGroup::new(Vec::new()); scan.file_groups.len()];
+        if let (Some(group), Some(file)) = (groups.first_mut(), first) {
+            *group = FileGroup::new(vec![file]);
+        }
+        let scan = FileScanConfigBuilder::from(scan.clone()).with_file_groups(groups).build();
+        return Ok(Transformed::yes(DataSourceExec::from_data_source(scan)));
+    }
+    if let Some(table) = source.data_source().downcast_ref::<MemorySourceConfig>() {
+        let partitions = vec![Vec::new(); table.partitions().len()];
+        let empty = MemorySourceConfig::try_new(&partitions, table.original_schema(), table.projection().clone())?;
+        let empty = empty.with_limit(table.fetch()).try_with_sort_information(orders_of(table))?;
+        return Ok(Transformed::yes(DataSourceExec::from_data_source(empty)));
+    }
+    Ok(Transformed::no(plan))
+}
+
+fn compare(sent: &Arc<dyn ExecutionPlan>, got: &Arc<dyn ExecutionPlan>) -> Result<()> {
+    let mut pairs = vec![(sent, got)];
+    while let Some((sent, got)) = pairs.pop() {
+        if let Some(lost) = difference(sent, got)? {
+            let what = format!("{lost} of {} would be lost on the way to workers", sent.name());
+            return Err(DataFusionError::NotImplemented(what));
+        }
+        pairs.extend(sent.children().into_iter().zip(got.children()));
+    }
+    Ok(())
+}
+
+/// The first part of an operator that differs, apart from its inputs.
+fn difference(sent: &Arc<dyn ExecutionPlan>, got: &Arc<dyn ExecutionPlan>) -> Result<Option<&'static str>> {
+    if sent.name() != got.name() || sent.children().len() != got.children().len() {
+        return Ok(Some("the kind"));
+    }
+    if sent.schema() != got.schema() {
+        return Ok(Some("the columns' types"));
+    }
+    if sent.output_partitioning().partition_count() != got.output_partitioning().partition_count() {
+        return Ok(Some("the partitions"));
+    }
+    if sent.fetch() != got.fetch() {
+        return Ok(Some("the limit"));
+    }
+    if !are_same(&exprs(sent)?, &exprs(got)?)? {
+        return Ok(Some("an expression"));
+    }
+    for (sent, got) in window_exprs(sent).iter().zip(window_exprs(got)) {
+        if !is_same_window(sent, got)? {
+            return Ok(Some("a window function"));
+        }
+    }
+    if let (Some(sent), Some(got)) = (sent.downcast_ref::<AggregateExec>(), got.downcast_ref::<AggregateExec>()) {
+        for (sent, got) in sent.aggr_expr().iter().zip(got.aggr_expr()) {
+            if !is_same_aggregate(sent, got)? {
+                return Ok(Some("an aggregate function"));
+            }
+        }
+        if words(sent.group_expr()) != words(got.group_expr()) {
+            return Ok(Some("a grouping"));
+        }
+    }
+    // The text of a scan depends on its files, and its expressions were compared above.
+    let is_same = sent.is::<DataSourceExec>() || shown(sent) == shown(got);
+    Ok((!is_same).then_some("an option"))
+}
+
+fn exprs(plan: &Arc<dyn ExecutionPlan>) -> Result<Vec<Arc<dyn PhysicalExpr>>> {
+    let mut exprs = Vec::new();
+    plan.apply_expressions(&mut |expr| {
+        exprs.push(Arc::clone(expr));
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(exprs)
+}
+
+/// Compares lists of expressions. Lists of different lengths differ.
+fn are_same(sent: &[Arc<dyn PhysicalExpr>], got: &[Arc<dyn PhysicalExpr>]) -> Result<bool> {
+    if sent.len() != got.len() {
+        return Ok(false);
+    }
+    for (sent, got) in sent.iter().zip(got) {
+        if comparable(sent)? != comparable(got)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// An expression, and the functions that it calls as sums of [`words`].
+type Comparable = (Arc<dyn PhysicalExpr>, Vec<(u64, u64)>);
+
+/// Makes an expression comparable: a dynamic filter, which is never equal to another, becomes a literal, and functions
+/// lose the session's settings, which take long to compare. Functions count as equal if their debug strings have the
+/// same words, since the decoded ones are other objects.
+fn comparable(expr: &Arc<dyn PhysicalExpr>) -> Result<Comparable> {
+    static SETTINGS: OnceLock<Arc<ConfigOptions>> = OnceLock::new();
+    let mut functions = Vec::new();
+    let replaced = Arc::clone(expr).transform_up(|expr| {
+        if expr.is::<DynamicFilterPhysicalExpr>() {
+            return Ok(Transformed::yes(Arc::new(Literal::new(ScalarValue::Boolean(Some(true)))) as _));
+        }
+        let Some(function) = expr.downcast_ref::<ScalarFunctionExpr>() else { return Ok(Transformed::no(expr)) };
+        functions.push(words(function.fun().inner()));
+        let function = ScalarFunctionExpr::new(
+            function.name(),
+            nullif(),
+            function.args().to_vec(),
+            function.return_field(&Schema::empty())?,
+            Arc::clone(SETTINGS.get_or_init(Arc::default)),
+        );
+        Ok(Transformed::yes(Arc::new(function) as _))
+    });
+    Ok((replaced.data()?, functions))
+}
+
+fn is_same_aggregate(sent: &AggregateFunctionExpr, got: &AggregateFunctionExpr) -> Result<bool> {
+    let flags = |expr: &AggregateFunctionExpr| (expr.is_distinct(), expr.ignore_nulls(), expr.is_reversed());
+    Ok(sent.name() == got.name()
+        && flags(sent) == flags(got)
+        && sent.field().data_type() == got.field().data_type()
+        && words_of_aggregate(sent.fun()) == words_of_aggregate(got.fun())
+        && is_same_order(sent.order_bys(), got.order_bys())?
+        && are_same(&sent.expressions(), &got.expressions())?)
+}
+
+/// The words of an aggregate function's debug text, without the order of its input, which the worker finds out again.
+fn words_of_aggregate(function: &AggregateUDF) -> (u64, u64) {
+    let unordered = function.clone().with_beneficial_ordering(false).ok().flatten();
+    words(unordered.as_ref().unwrap_or(function).inner())
+}
+
+fn is_same_window(sent: &Arc<dyn WindowExpr>, got: &Arc<dyn WindowExpr>) -> Result<bool> {
+    if sent.name() != got.name()
+        || sent.get_window_frame() != got.get_window_frame()
+        || !is_same_order(sent.order_by(), got.order_by())?
+    {
+        return Ok(false);
+    }
+    if let (Some(sent_aggregate), Some(got_aggregate)) = (aggregate_of(sent), aggregate_of(got)) {
+        return Ok(has_filter(sent) == has_filter(got) && is_same_aggregate(sent_aggregate, got_aggregate)?);
+    }
+    let (Some(sent), Some(got)) = (function_of(sent), function_of(got)) else { return Ok(false) };
+    Ok(words(sent.fun().inner()) == words(got.fun().inner())
+        && WindowFlags::of(sent) == WindowFlags::of(got)
+        && are_same(sent.args(), got.args())?)
+}
+
+fn is_same_order(sent: &[PhysicalSortExpr], got: &[PhysicalSortExpr]) -> Result<bool> {
+    let exprs = |order: &[PhysicalSortExpr]| order.iter().map(|by| Arc::clone(&by.expr)).collect::<Vec<_>>();
+    let is_same = sent.iter().map(|by| by.options).eq(got.iter().map(|by| by.options));
+    Ok(is_same && are_same(&exprs(sent), &exprs(got))?)
+}
+
+pub(crate) fn aggregate_of(expr: &Arc<dyn WindowExpr>) -> Option<&AggregateFunctionExpr> {
+    let expr = expr.as_any();
+    let plain = expr.downcast_ref::<PlainAggregateWindowExpr>().map(PlainAggregateWindowExpr::get_aggregate_expr);
+    plain.or_else(|| expr.downcast_ref().map(SlidingAggregateWindowExpr::get_aggregate_expr))
+}
+
+/// True if an aggregate over a window has a `FILTER`. Only the end of its debug text tells.
+fn has_filter(expr: &Arc<dyn WindowExpr>) -> bool {
+    !format!("{expr:?}").ends_with("filter: None }")
+}
+
+/// The words that an operator shows in `EXPLAIN`, without the order of its input, which the worker finds out again.
+fn shown(plan: &Arc<dyn ExecutionPlan>) -> (u64, u64) {
+    const FOUND_OUT: [&str; 2] = [", maintains_sort_order=", ", sort_prefix="];
+    let text = format!("{:?}", OperatorText(plan));
+    let end = FOUND_OUT.into_iter().filter_map(|found| text.find(found)).min();
+    words(&text[..end.unwrap_or(text.len())])
+}
+
+struct OperatorText<'a>(&'a Arc<dyn ExecutionPlan>);
+
+impl Debug for OperatorText<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt_as(DisplayFormatType::Default, f)
+    }
+}
+
+/// The sum of the hashes of a debug text's words, and their number. The order of the words does not matter, since
+/// metadata is in hash maps.
+fn words<T: Debug + ?Sized>(value: &T) -> (u64, u64) {
+    static HASHER: OnceLock<RandomState> = OnceLock::new();
+    let mut words = Words { hasher: HASHER.get_or_init(RandomState::new), word: String::new(), sum: 0, count: 0 };
+    // Writing to `Words` never fails.
+    let _ = write!(words, "{value:?}");
+    words.end();
+    (words.sum, words.count)
+}
+
+struct Words<'a> {
+    hasher: &'a RandomState,
+    word: String,
+    sum: u64,
+    count: u64,
+}
+
+impl Words<'_> {
+    fn end(&mut self) {
+        self.sum = self.sum.wrapping_add(self.hasher.hash_one(&self.word));
+        self.count += 1;
+        self.word.clear();
+    }
+}
+
+impl Write for Words<'_> {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        for (number, part) in text.split([',', '{', '}', '(', ')', '[', ']']).enumerate() {
+            if number > 0 {
+                self.end();
+            }
+            self.word.push_str(part);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::arrow::array::{ArrayRef, Int64Array, RecordBatch};
+    use datafusion::datasource::MemTable;
+    use datafusion::prelude::{SessionContext, col};
+
+    use super::*;
+    use crate::exec::slice::slice;
+
+    #[tokio::test]
+    async fn a_large_table_in_order_can_be_sent_like_a_small_one() {
+        let context = SessionContext::new();
+        let numbers = || Arc::new(Int64Array::from_iter_values(0..10_000)) as ArrayRef;
+        let batch = RecordBatch::try_from_iter([("a", numbers()), ("b", numbers())]).unwrap();
+        let table = MemTable::try_new(batch.schema(), vec![vec![batch.clone()], vec![batch]]).unwrap();
+        let table = table.with_sort_order(vec![vec![col("b").sort(true, false)]]);
+        context.register_table("t", Arc::new(table)).unwrap();
+        let plan = context.sql("SELECT b FROM t").await.unwrap().create_physical_plan().await.unwrap();
+        let encoded = encode(&plan).unwrap();
+        assert!(encoded.len() > WHOLE_BYTES_MAX);
+        check(&plan, &encoded, &context.task_ctx()).unwrap();
+        slice(&plan, 1).unwrap();
+    }
+}

@@ -1,0 +1,91 @@
+//! Equivalents of the expressions and operators that workers of protocol 10 lack, so that queries run during a rolling
+//! upgrade.
+//!
+//! A plan is sent with the substitute, and with a mark that such a worker ignores. Other workers restore the original.
+//!
+//! | original | substitute |
+//! |---|---|
+//! | `checked_add(a, b)` and its kin | the operator on decimals, and a cast back that fails on overflow |
+//! | `starling_opaque(x)` | a chain of the one term `x` |
+//! | `OpaqueExec` | a projection with such a chain for each column |
+
+use std::sync::{Arc, LazyLock};
+
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::common::config::ConfigOptions;
+use datafusion::error::Result;
+use datafusion::logical_expr::{Operator, ScalarUDF};
+use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, lit};
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::projection::ProjectionExec;
+
+use super::messages::malformed;
+use crate::semantics::{CheckedOperator, OpaqueExec, opaque_function};
+use crate::sql::chains::chain_function;
+
+/// It holds every integer. A product that Arrow cannot compute in it is too large for all integer types.
+const WIDE: DataType = DataType::Decimal128(20, 0);
+
+/// `None` if every worker knows the function.
+pub(crate) fn substitute_call(call: &ScalarFunctionExpr) -> Option<Arc<dyn PhysicalExpr>> {
+    match (call.fun().inner().downcast_ref::<CheckedOperator>(), call.args()) {
+        (Some(checked), [left, right]) => {
+            let widen = |operand: &Arc<dyn PhysicalExpr>| Arc::new(CastExpr::new(Arc::clone(operand), WIDE, None));
+            let wide = Arc::new(BinaryExpr::new(widen(left), checked.op, widen(right)));
+            Some(Arc::new(CastExpr::new(wide, call.return_type().clone(), None)))
+        }
+        (None, [value]) if *call.fun() == *opaque_function() => {
+            Some(chain_of_one(Arc::clone(value), call.return_type(), call.nullable()))
+        }
+        _ => None,
+    }
+}
+
+/// The reverse of [`substitute_call`], for a call with this return field.
+pub(crate) fn restore_call(substitute: &Arc<dyn PhysicalExpr>, field: FieldRef) -> Result<Arc<dyn PhysicalExpr>> {
+    let unknown = || malformed("an unknown substitute of a function");
+    match substitute.children()[..] {
+        [_, value] => Ok(call_of(opaque_function(), vec![Arc::clone(value)], field)),
+        [wide] => {
+            let is_checked =
+                |wide: &&BinaryExpr| matches!(wide.op(), Operator::Plus | Operator::Minus | Operator::Multiply);
+            let wide = wide.downcast_ref::<BinaryExpr>().filter(is_checked).ok_or_else(unknown)?;
+            let operands = [wide.left(), wide.right()]
+                .into_iter()
+                .map(|operand| operand.downcast_ref::<CastExpr>().map(|cast| Arc::clone(cast.expr())));
+            let operands = operands.collect::<Option<_>>().ok_or_else(unknown)?;
+            Ok(call_of(CheckedOperator::function(*wide.op()), operands, field))
+        }
+        _ => Err(unknown()),
+    }
+}
+
+/// `None` for other operators than [`OpaqueExec`].
+pub(crate) fn substitute_opaque(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let (true, [input]) = (plan.is::<OpaqueExec>(), &plan.children()[..]) else { return Ok(None) };
+    let schema = plan.schema();
+    let columns = schema.fields().iter().enumerate().map(|(index, field)| {
+        let column = Arc::new(Column::new(field.name(), index));
+        (chain_of_one(column, field.data_type(), field.is_nullable()), field.name().clone())
+    });
+    Ok(Some(Arc::new(ProjectionExec::try_new(columns, Arc::clone(input))?)))
+}
+
+/// The reverse of [`substitute_opaque`].
+pub(crate) fn restore_opaque(substitute: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let [input] = substitute.children()[..] else { return Err(malformed("an opaque operator needs one input")) };
+    Ok(Arc::new(OpaqueExec::new(Arc::clone(input))))
+}
+
+fn chain_of_one(value: Arc<dyn PhysicalExpr>, data_type: &DataType, is_nullable: bool) -> Arc<dyn PhysicalExpr> {
+    let function = chain_function();
+    let field = Arc::new(Field::new(function.name(), data_type.clone(), is_nullable));
+    call_of(function, vec![lit(""), value], field)
+}
+
+/// A call of a function that reads no setting.
+fn call_of(function: Arc<ScalarUDF>, args: Vec<Arc<dyn PhysicalExpr>>, field: FieldRef) -> Arc<dyn PhysicalExpr> {
+    static OPTIONS: LazyLock<Arc<ConfigOptions>> = LazyLock::new(Arc::default);
+    Arc::new(ScalarFunctionExpr::new(function.name(), Arc::clone(&function), args, field, Arc::clone(&OPTIONS)))
+}

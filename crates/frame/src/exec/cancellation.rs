@@ -1,0 +1,278 @@
+//! Stops operators when their task is cancelled.
+//!
+//! DataFusion's operators can be interrupted only where they read a source. A join without a condition makes very many
+//! rows of few, and would run on. Here every operator checks before each batch if its task was cancelled. `EXPLAIN` and
+//! downcasts see the original operators.
+//!
+//! The inputs of sorts also get buffers of their own here, by [`owned`].
+
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::arrow::record_batch::RecordBatch;
+use datafusion::common::Statistics;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::{RecordBatchStream, SendableRecordBatchStream, TaskContext};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_plan::metrics::MetricsSet;
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::{
+    ChildStats, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions, StatisticsArgs,
+    replace_children_if_necessary,
+};
+use futures::future::{Either, select};
+use futures::{Stream, StreamExt};
+use starling_runtime::executor::Cancellation;
+
+use crate::plan::low_memory::compact::owned;
+
+/// Wraps all operators of a plan, so that they stop when the current task is cancelled.
+pub(crate) fn watched(plan: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    watch(plan, false, &Cancellation::current())
+}
+
+/// `is_sorted` says that a sort reads the plan's batches.
+fn watch(
+    plan: &Arc<dyn ExecutionPlan>,
+    is_sorted: bool,
+    cancellation: &Cancellation,
+) -> Result<Arc<dyn ExecutionPlan>> {
+    let is_sort = plan.is::<SortExec>();
+    let children: Vec<_> =
+        plan.children().into_iter().map(|child| watch(child, is_sort, cancellation)).collect::<Result<_>>()?;
+    let inner =
+        if children.is_empty() { Arc::clone(plan) } else { replace_children_if_necessary(Arc::clone(plan), children)? };
+    Ok(Arc::new(WatchedExec { inner, is_sorted, cancellation: cancellation.clone() }))
+}
+
+/// The error of a cancelled operator. Nobody reads it.
+fn cancelled() -> DataFusionError {
+    DataFusionError::Execution("the task was cancelled".to_owned())
+}
+
+/// Waits for `work`, or until the current task is cancelled.
+pub(crate) async fn unless_cancelled<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    let cancellation = Cancellation::current();
+    match select(pin!(cancellation.cancelled()), pin!(work)).await {
+        Either::Left(_) => Err(cancelled()),
+        Either::Right((outcome, _)) => outcome,
+    }
+}
+
+#[derive(Debug)]
+struct WatchedExec {
+    inner: Arc<dyn ExecutionPlan>,
+    is_sorted: bool,
+    cancellation: Cancellation,
+}
+
+impl WatchedExec {
+    fn again(&self, inner: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
+        Arc::new(WatchedExec { inner, is_sorted: self.is_sorted, cancellation: self.cancellation.clone() })
+    }
+}
+
+impl DisplayAs for WatchedExec {
+    fn fmt_as(&self, format: DisplayFormatType, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.inner.fmt_as(format, f)
+    }
+}
+
+/// Forwards the methods that a plan needs to run. It is not optimized again.
+impl ExecutionPlan for WatchedExec {
+    fn name(&self) -> &str {
+        self.inner.name()
+    }
+
+    fn downcast_delegate(&self) -> Option<&dyn ExecutionPlan> {
+        Some(&*self.inner)
+    }
+
+    fn schema(&self) -> SchemaRef {
+        self.inner.schema()
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        self.inner.properties()
+    }
+
+    fn dynamic_expressions_produced(&self) -> Vec<Arc<dyn PhysicalExpr>> {
+        self.inner.dynamic_expressions_produced()
+    }
+
+    fn maintains_input_order(&self) -> Vec<bool> {
+        self.inner.maintains_input_order()
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        self.inner.children()
+    }
+
+    fn apply_expressions(
+        &self,
+        look: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        self.inner.apply_expressions(look)
+    }
+
+    fn replace_children(
+        self: Arc<Self>,
+        children: Vec<Arc<dyn ExecutionPlan>>,
+        options: ReplaceChildrenOptions,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(self.again(Arc::clone(&self.inner).replace_children(children, options)?))
+    }
+
+    fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(self.again(replace_children_if_necessary(Arc::clone(&self.inner), children)?))
+    }
+
+    fn reset_state(self: Arc<Self>) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(self.again(Arc::clone(&self.inner).reset_state()?))
+    }
+
+    fn with_new_state(&self, state: Arc<dyn std::any::Any + Send + Sync>) -> Option<Arc<dyn ExecutionPlan>> {
+        self.inner.with_new_state(state).map(|inner| self.again(inner))
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let batches = self.inner.execute(partition, context)?;
+        Ok(Box::pin(WatchedStream { batches, is_sorted: self.is_sorted, cancellation: self.cancellation.clone() }))
+    }
+
+    fn metrics(&self) -> Option<MetricsSet> {
+        self.inner.metrics()
+    }
+
+    fn statistics_from_inputs(&self, inputs: &[Arc<Statistics>], args: &StatisticsArgs) -> Result<Arc<Statistics>> {
+        self.inner.statistics_from_inputs(inputs, args)
+    }
+
+    fn child_stats_requests(&self, partition: Option<usize>) -> Vec<ChildStats> {
+        self.inner.child_stats_requests(partition)
+    }
+
+    fn fetch(&self) -> Option<usize> {
+        self.inner.fetch()
+    }
+}
+
+struct WatchedStream {
+    batches: SendableRecordBatchStream,
+    is_sorted: bool,
+    cancellation: Cancellation,
+}
+
+impl Stream for WatchedStream {
+    type Item = Result<RecordBatch>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<RecordBatch>>> {
+        if self.cancellation.is_cancelled() {
+            return Poll::Ready(Some(Err(cancelled())));
+        }
+        match self.batches.poll_next_unpin(context) {
+            Poll::Ready(Some(Ok(batch))) if self.is_sorted => Poll::Ready(Some(owned(batch).map_err(Into::into))),
+            polled => polled,
+        }
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.batches.size_hint()
+    }
+}
+
+impl RecordBatchStream for WatchedStream {
+    fn schema(&self) -> SchemaRef {
+        self.batches.schema()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::mpsc::sync_channel;
+    use std::time::{Duration, Instant};
+
+    use datafusion::physical_plan::{collect, displayable};
+    use datafusion::prelude::{SessionConfig, SessionContext};
+    use starling_core::failure::FailureCause;
+    use starling_core::ids::{Attempt, JobId, TaskId};
+    use starling_core::worker::{Event, Execution, Outcome};
+    use starling_macros::task;
+    use starling_runtime::executor::Executor;
+    use starling_runtime::store::Store;
+
+    use super::*;
+    use crate::exec::stage::with_runtime;
+
+    async fn plan_of(query: &str) -> Result<(Arc<dyn ExecutionPlan>, Arc<TaskContext>)> {
+        let context = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(2));
+        Ok((context.sql(query).await?.create_physical_plan().await?, context.task_ctx()))
+    }
+
+    static IS_BEGUN: AtomicBool = AtomicBool::new(false);
+
+    /// Runs a join without a condition that takes hours.
+    #[task(crate = starling_runtime, json = false)]
+    fn counts_for_hours() -> Result<u64> {
+        with_runtime(|runtime| {
+            runtime.block_on(async {
+                let rows = "range(3000) a, range(3000) b, range(3000) c, range(3000) d";
+                let (plan, context) =
+                    plan_of(&format!("SELECT count(*) FROM {rows} WHERE (a.value * b.value + c.value) % 7 = d.value"))
+                        .await?;
+                let plan = watched(&plan)?;
+                IS_BEGUN.store(true, Ordering::Release);
+                Ok::<u64, DataFusionError>(collect(plan, context).await?.len() as u64)
+            })
+        })?
+    }
+
+    #[test]
+    fn a_join_without_a_condition_ends_when_its_task_is_cancelled() {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let (say, said) = sync_channel(10);
+        let done = move |event| say.send(event).unwrap();
+        let executor = Executor::start(1, Store::unlimited(), runtime.handle().clone(), None, done).unwrap();
+        let parts = counts_for_hours::task().into_parts().unwrap();
+        let (task, attempt) = (TaskId::new(JobId(0), 0), Attempt(1));
+        let execution = Execution {
+            task,
+            attempt,
+            kind: parts.def.kind(),
+            payload: parts.payload.into(),
+            inputs: Default::default(),
+            part: None,
+            inline_result: false,
+            user_priority: 0,
+        };
+        executor.execute(execution).unwrap();
+        let deadline = Instant::now() + Duration::from_secs(120);
+        while !IS_BEGUN.load(Ordering::Acquire) {
+            assert!(Instant::now() < deadline, "the query has not begun");
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        assert!(executor.cancel(task, attempt).is_none(), "it runs");
+        let Event::Executed { outcome, .. } = said.recv_timeout(Duration::from_secs(120)).unwrap() else {
+            panic!("it has no reason to wait")
+        };
+        assert!(matches!(outcome, Outcome::Failed { cause: FailureCause::Cancelled, .. }), "{outcome:?}");
+    }
+
+    #[tokio::test]
+    async fn a_watched_plan_looks_and_answers_as_before_and_tells_its_metrics() {
+        let query =
+            "SELECT count(*) AS n, sum(a.value) AS total FROM range(100) a JOIN range(50) b ON a.value = b.value";
+        let (plan, context) = plan_of(query).await.unwrap();
+        let watched = watched(&plan).unwrap();
+        let shown = |plan: &Arc<dyn ExecutionPlan>| displayable(&**plan).indent(true).to_string();
+        assert_eq!(shown(&watched), shown(&plan));
+        let answer = collect(Arc::clone(&watched), Arc::clone(&context)).await.unwrap();
+        assert_eq!(watched.metrics().and_then(|metrics| metrics.output_rows()), Some(1));
+        let (plain, context) = plan_of(query).await.unwrap();
+        assert_eq!(answer, collect(plain, context).await.unwrap());
+    }
+}

@@ -1,0 +1,152 @@
+//! Turns the failure of a query's task into the error that DataFusion gives when it runs alone, so that programs can
+//! tell a division by zero from a missing file. The message ends with the task and its node.
+
+use std::fmt;
+
+use datafusion::arrow::error::ArrowError;
+use datafusion::error::DataFusionError;
+use datafusion::parquet::errors::ParquetError;
+use starling_core::failure::{FailureCause, TaskFailure};
+use starling_runtime::task::ClientError;
+
+/// The text that DataFusion appends to its internal errors.
+const BUG_REPORT: &str = ".\nThis issue was likely caused by a bug in DataFusion's code.";
+
+/// The text between an error and its cause.
+const CAUSED_BY: &str = "\ncaused by\n";
+
+pub(crate) fn failed(error: ClientError) -> DataFusionError {
+    let ClientError::Failed(TaskFailure { cause: FailureCause::Error { message, .. }, task, node, .. }) = &error else {
+        return DataFusionError::External(Box::new(error));
+    };
+    let place = match node {
+        Some(node) => format!(" (task {task} on node {node})"),
+        None => format!(" (task {task})"),
+    };
+    if let Some(parsed) = error_of_text(message, &place) {
+        return parsed;
+    }
+    // The error that wraps this text begins with "External error" too.
+    let text = format!("{}{place}", message.strip_prefix("External error: ").unwrap_or(message));
+    DataFusionError::External(Box::new(QueryFailed { text, error }))
+}
+
+/// A failure that is not an error of DataFusion's own.
+#[derive(Debug)]
+struct QueryFailed {
+    text: String,
+    error: ClientError,
+}
+
+impl fmt::Display for QueryFailed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl std::error::Error for QueryFailed {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(&self.error)
+    }
+}
+
+/// Parses the text of a DataFusion error; `None` if its kind is unknown.
+fn error_of_text(message: &str, place: &str) -> Option<DataFusionError> {
+    if let Some((what, cause)) = message.split_once(CAUSED_BY) {
+        return Some(error_of_text(cause, place)?.context(what));
+    }
+    let (kind, rest) = message.split_once(": ")?;
+    let text = format!("{rest}{place}");
+    Some(match kind {
+        "Execution error" => DataFusionError::Execution(text),
+        "Resources exhausted" => DataFusionError::ResourcesExhausted(text),
+        "Error during planning" => DataFusionError::Plan(text),
+        "This feature is not implemented" => DataFusionError::NotImplemented(text),
+        "Invalid or Unsupported Configuration" => DataFusionError::Configuration(text),
+        "Internal error" => {
+            let what = rest.split_once(BUG_REPORT).map_or(rest, |(what, _)| what);
+            DataFusionError::Internal(format!("{what}{place}"))
+        }
+        "IO error" => DataFusionError::IoError(std::io::Error::other(text)),
+        "Parquet error" => DataFusionError::ParquetError(Box::new(parquet(rest, place)?)),
+        // The place becomes the backtrace, which is shown behind the text. Some kinds of Arrow errors have no text.
+        "Arrow error" => DataFusionError::ArrowError(Box::new(arrow(rest)?), Some(place.to_owned())),
+        _ => return None,
+    })
+}
+
+fn parquet(message: &str, place: &str) -> Option<ParquetError> {
+    let (kind, rest) = message.split_once(": ")?;
+    let text = format!("{rest}{place}");
+    Some(match kind {
+        "Parquet error" => ParquetError::General(text),
+        "NYI" => ParquetError::NYI(text),
+        "EOF" => ParquetError::EOF(text),
+        "Arrow" => ParquetError::ArrowError(text),
+        "External" => ParquetError::External(text.into()),
+        _ => return None,
+    })
+}
+
+fn arrow(message: &str) -> Option<ArrowError> {
+    match message {
+        "Divide by zero error" => return Some(ArrowError::DivideByZero),
+        "Dictionary key bigger than the key type" => return Some(ArrowError::DictionaryKeyOverflowError),
+        "Run end encoded array index overflow error" => return Some(ArrowError::RunEndIndexOverflowError),
+        _ => {}
+    }
+    let (kind, rest) = message.split_once(": ")?;
+    let rest = rest.to_owned();
+    Some(match kind {
+        "Not yet implemented" => ArrowError::NotYetImplemented(rest),
+        "External error" => ArrowError::ExternalError(rest.into()),
+        "Cast error" => ArrowError::CastError(rest),
+        "Memory error" => ArrowError::MemoryError(rest),
+        "Parser error" => ArrowError::ParseError(rest),
+        "Schema error" => ArrowError::SchemaError(rest),
+        "Compute error" => ArrowError::ComputeError(rest),
+        "Arithmetic overflow" => ArrowError::ArithmeticOverflow(rest),
+        "Avro error" => ArrowError::AvroError(rest),
+        "Csv error" => ArrowError::CsvError(rest),
+        "Json error" => ArrowError::JsonError(rest),
+        "Io error" => ArrowError::IoError(rest.clone(), std::io::Error::other(rest)),
+        "Ipc error" => ArrowError::IpcError(rest),
+        "Invalid argument error" => ArrowError::InvalidArgumentError(rest),
+        "Parquet argument error" => ArrowError::ParquetError(rest),
+        "Offset overflow error" => ArrowError::OffsetOverflowError(rest.parse().ok()?),
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_is_of_the_same_kind_and_reads_the_same_with_its_place_behind() {
+        let errors = [
+            DataFusionError::Execution("a: b".into()),
+            DataFusionError::ResourcesExhausted("no memory".into()),
+            DataFusionError::Plan("p".into()),
+            DataFusionError::NotImplemented("n".into()),
+            DataFusionError::Configuration("c".into()),
+            DataFusionError::IoError(std::io::Error::other("i")),
+            DataFusionError::ParquetError(Box::new(ParquetError::General("g".into()))),
+            DataFusionError::ParquetError(Box::new(ParquetError::EOF("e".into()))),
+            DataFusionError::ArrowError(Box::new(ArrowError::DivideByZero), None),
+            DataFusionError::ArrowError(Box::new(ArrowError::CastError("x".into())), None),
+            DataFusionError::ArrowError(Box::new(ArrowError::ArithmeticOverflow("x".into())), None),
+            DataFusionError::ArrowError(Box::new(ArrowError::OffsetOverflowError(7)), None),
+            DataFusionError::Execution("e".into()).context("while it ran"),
+        ];
+        for error in errors {
+            let again = error_of_text(&error.to_string(), " (here)").unwrap();
+            assert_eq!(again.to_string(), format!("{error} (here)"));
+            assert_eq!(std::mem::discriminant(&again), std::mem::discriminant(&error));
+        }
+        let internal = error_of_text(&DataFusionError::Internal("i".into()).to_string(), " (here)").unwrap();
+        assert_eq!(internal.to_string(), DataFusionError::Internal("i (here)".into()).to_string());
+        assert!(error_of_text("External error: something: else", "").is_none());
+        assert!(error_of_text("nothing", "").is_none());
+    }
+}

@@ -1,0 +1,140 @@
+//! The memory of a node's operators, and how they share it.
+//!
+//! Operators that can spill, such as sorts, share it evenly, but leave at least a quarter to those that cannot, and to
+//! what a sort needs while it merges and writes its rows. Without this quarter two sorts at once would fill the memory,
+//! and then neither could spill.
+
+use std::fmt;
+
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::memory_pool::{
+    MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation, human_readable_size,
+};
+use parking_lot::{Mutex, MutexGuard};
+
+/// A limit on the memory of all operators together.
+#[derive(Debug)]
+pub(crate) struct OperatorPool {
+    limit: usize,
+    shares: Mutex<Shares>,
+}
+
+/// The bytes that operators have reserved.
+#[derive(Debug, Default)]
+struct Shares {
+    /// The number of operators that can spill.
+    spillers: usize,
+    /// The bytes of those operators.
+    spillable: usize,
+    /// The bytes of all others.
+    fixed: usize,
+}
+
+impl OperatorPool {
+    pub(crate) fn new(limit: usize) -> OperatorPool {
+        OperatorPool { limit, shares: Mutex::default() }
+    }
+
+    fn shares(&self) -> MutexGuard<'_, Shares> {
+        self.shares.lock()
+    }
+}
+
+impl Shares {
+    /// The bytes that an operator may have in all, if it can spill.
+    fn spiller_max(&self, limit: usize) -> usize {
+        limit.saturating_sub(self.fixed.max(limit / 4)) / self.spillers.max(1)
+    }
+}
+
+impl MemoryPool for OperatorPool {
+    fn name(&self) -> &str {
+        "operators"
+    }
+
+    fn register(&self, consumer: &MemoryConsumer) {
+        self.shares().spillers += usize::from(consumer.can_spill());
+    }
+
+    fn unregister(&self, consumer: &MemoryConsumer) {
+        let mut shares = self.shares();
+        shares.spillers = shares.spillers.saturating_sub(usize::from(consumer.can_spill()));
+    }
+
+    fn grow(&self, reservation: &MemoryReservation, additional: usize) {
+        let mut shares = self.shares();
+        let held = if reservation.consumer().can_spill() { &mut shares.spillable } else { &mut shares.fixed };
+        *held += additional;
+    }
+
+    fn shrink(&self, reservation: &MemoryReservation, shrink: usize) {
+        let mut shares = self.shares();
+        let held = if reservation.consumer().can_spill() { &mut shares.spillable } else { &mut shares.fixed };
+        *held = held.saturating_sub(shrink);
+    }
+
+    fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
+        let mut shares = self.shares();
+        let free = self.limit.saturating_sub(shares.spillable + shares.fixed);
+        let (held, available) = if reservation.consumer().can_spill() {
+            let available = shares.spiller_max(self.limit).saturating_sub(reservation.size()).min(free);
+            (&mut shares.spillable, available)
+        } else {
+            (&mut shares.fixed, free)
+        };
+        if additional > available {
+            return Err(DataFusionError::ResourcesExhausted(format!(
+                "{} has {} and needs {} more, but {} of {} are left for it",
+                reservation.consumer().name(),
+                human_readable_size(reservation.size()),
+                human_readable_size(additional),
+                human_readable_size(available),
+                human_readable_size(self.limit),
+            )));
+        }
+        *held += additional;
+        Ok(())
+    }
+
+    fn reserved(&self) -> usize {
+        let shares = self.shares();
+        shares.spillable + shares.fixed
+    }
+
+    fn memory_limit(&self) -> MemoryLimit {
+        MemoryLimit::Finite(self.limit)
+    }
+}
+
+impl fmt::Display for OperatorPool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}({})", self.name(), human_readable_size(self.limit))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn operators_that_spill_leave_room_for_merging() {
+        let pool: Arc<dyn MemoryPool> = Arc::new(OperatorPool::new(1600));
+        let sorts = ["a", "b"].map(|name| MemoryConsumer::new(name).with_can_spill(true).register(&pool));
+        for sort in &sorts {
+            sort.try_grow(600).unwrap();
+            assert!(sort.try_grow(1).unwrap_err().to_string().contains("needs 1"));
+        }
+        let merge = MemoryConsumer::new("merge").register(&pool);
+        merge.try_grow(400).unwrap();
+        assert!(merge.try_grow(1).is_err());
+        sorts[0].free();
+        merge.try_grow(600).unwrap();
+        assert_eq!(pool.reserved(), 1600);
+        drop((sorts, merge));
+        assert_eq!(pool.reserved(), 0);
+        // A lone operator may have all that operators which spill may have.
+        MemoryConsumer::new("c").with_can_spill(true).register(&pool).try_grow(1200).unwrap();
+    }
+}

@@ -1,0 +1,530 @@
+//! The root of a plan that runs on the cluster. It submits the tasks of all stages when it is first polled. Its
+//! partitions are the outputs of the last stage.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use datafusion::common::config::ConfigOptions;
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::runtime_env::RuntimeEnv;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_expr::Partitioning;
+use datafusion::physical_plan::execution_plan::SchedulingType;
+use datafusion::physical_plan::metrics::MetricsSet;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties};
+use datafusion::prelude::SessionConfig;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+use starling_client::{Cluster, WeakCluster};
+use starling_core::ids::NodeId;
+use starling_macros::task;
+use starling_runtime::command::command_name;
+use starling_runtime::parts::Parts;
+use starling_runtime::task::Future;
+use starling_runtime::value::Buffer;
+use tokio::sync::{OnceCell, watch};
+use tokio::task::JoinHandle;
+
+use super::exchange::{ExchangeRead, ExchangeSourceExec};
+use super::failure::failed;
+use super::metrics::StageMetrics;
+use super::slice::{leaves, slice_leaf};
+use super::stage::{ExchangeInputs, StageCall, stage};
+use crate::codec::file_scan::config_of;
+use crate::files::MeshFiles;
+use crate::functions::node_context;
+use crate::plan::explain::{self, QueryMetrics};
+use crate::plan::labels::{QueryTitle, label_of};
+use crate::plan::node_macros::unchanging;
+use crate::plan::stages::cut;
+use crate::plan::statement::{PlanStages, QueryStage, StageOutputs, Statement};
+use crate::progress::{QueryProgress, StageProgress};
+use crate::read::csv::CsvScanExec;
+use crate::read::json::JsonRows;
+use crate::read::skipped_rows::SkippedRows;
+use crate::write::WriteTask;
+use starling_frame_common::batches::Batches;
+
+/// The largest total size of a plan's copies in the arguments of a stage's tasks. Beyond it the plan is sent once, and
+/// each worker fetches it.
+const PLAN_BYTES_INLINE_MAX: usize = 256 * 1024;
+
+/// The largest plan that is the output of a task, which runs again if its worker is lost. A larger plan has tables in
+/// it and does not fit into a task's arguments: the client scatters it.
+const PLAN_BYTES_HELD_MAX: usize = 12 << 20;
+
+/// The parts of a session that its queries need.
+#[derive(Clone, Debug)]
+pub(crate) struct MeshSession {
+    pub(crate) cluster: WeakCluster,
+    /// The files on the workers' disks.
+    pub(crate) files: MeshFiles,
+    /// The runtime with the session's stores of files.
+    pub(crate) runtime: Arc<RuntimeEnv>,
+    /// Receives the progress of the running query, if somebody watches.
+    pub(crate) progress: Arc<watch::Sender<QueryProgress>>,
+}
+
+/// A plan that runs on the cluster.
+#[derive(Debug)]
+pub(crate) struct MeshExec {
+    session: MeshSession,
+    /// The plan before it was cut into stages.
+    whole: Arc<dyn ExecutionPlan>,
+    statement: Arc<Statement>,
+    stages: Arc<PlanStages>,
+    properties: Arc<PlanProperties>,
+    /// The plan that `EXPLAIN` shows below this node.
+    shown: Arc<dyn ExecutionPlan>,
+    run: Mutex<Arc<MeshRun>>,
+}
+
+/// One execution of the plan.
+#[derive(Debug, Default)]
+struct MeshRun {
+    submitted: OnceCell<SubmittedStages>,
+    /// True for each partition that was executed.
+    taken: Mutex<Vec<bool>>,
+    /// True once the skipped rows were logged.
+    is_skipping_logged: AtomicBool,
+}
+
+struct SubmittedStages {
+    /// The outputs of the last stage. Each is taken when its partition is read.
+    outputs: Vec<Mutex<Option<Future<Parts>>>>,
+    /// The metrics of each stage that was submitted, with its number.
+    metrics: Vec<(u32, Future<StageMetrics>)>,
+    /// The task that reports the progress, if somebody watches.
+    watcher: Option<JoinHandle<()>>,
+}
+
+impl SubmittedStages {
+    /// Waits for the metrics of all stages, and puts them into `all`.
+    async fn collect_metrics(&self, all: &QueryMetrics) -> Result<SkippedRows> {
+        let mut skipped = SkippedRows::default();
+        for (stage, metrics) in &self.metrics {
+            let metrics = metrics.result().await.map_err(failed)?;
+            skipped.add(&metrics);
+            all.set(*stage, metrics);
+        }
+        Ok(skipped)
+    }
+}
+
+impl Drop for SubmittedStages {
+    fn drop(&mut self) {
+        if let Some(watcher) = &self.watcher {
+            watcher.abort();
+        }
+    }
+}
+
+/// Reports the progress of the stages until all tasks are done.
+async fn watch_stages(progress: Arc<watch::Sender<QueryProgress>>, stages: StageOutputs) {
+    let count = |(stage, tasks): (&u32, &Vec<_>)| StageProgress { stage: *stage as usize, tasks: tasks.len(), done: 0 };
+    progress.send_replace(QueryProgress { stages: stages.iter().map(count).collect() });
+    let tasks = stages.into_values().enumerate();
+    let tasks = tasks.flat_map(|(place, tasks)| tasks.into_iter().map(move |task| (place, task)));
+    let mut waiting: FuturesUnordered<_> = tasks
+        .map(|(place, task)| async move {
+            // The query itself reports a failure.
+            let _ = task.wait().await;
+            place
+        })
+        .collect();
+    while let Some(place) = waiting.next().await {
+        progress.send_modify(|progress| {
+            if let Some(stage) = progress.stages.get_mut(place) {
+                stage.done += 1;
+            }
+        });
+    }
+}
+
+impl fmt::Debug for SubmittedStages {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Submitted({} outputs)", self.outputs.len())
+    }
+}
+
+impl MeshExec {
+    /// Cuts and encodes a plan. `statement` has the stages of the statement's plans that run before it.
+    ///
+    /// # Errors
+    /// A node of the plan cannot be sent to workers, or cannot be cut.
+    pub(crate) fn try_new(
+        plan: &Arc<dyn ExecutionPlan>,
+        session: &MeshSession,
+        options: &ConfigOptions,
+        statement: &Arc<Statement>,
+    ) -> Result<MeshExec> {
+        let plan = &session.files.regroup(Arc::clone(plan))?;
+        let context = node_context(SessionConfig::from(options.clone()), Arc::clone(&session.runtime))?;
+        let last = cut(plan, |stage| statement.add(stage, &context))?;
+        let stages = statement.plan(last);
+        if skips_bad_rows(plan) {
+            statement.measure();
+        }
+        let properties = (**plan.properties()).clone();
+        let partitions = plan.output_partitioning().partition_count();
+        let properties = match plan.output_partitioning() {
+            Partitioning::Hash(..) => properties,
+            _ => properties.with_partitioning(Partitioning::UnknownPartitioning(partitions)),
+        };
+        Ok(MeshExec {
+            session: session.clone(),
+            whole: Arc::clone(plan),
+            shown: explain::show(&stages, &statement.metrics)?,
+            statement: Arc::clone(statement),
+            stages: Arc::new(stages),
+            properties: Arc::new(properties.with_scheduling_type(SchedulingType::Cooperative)),
+            run: Mutex::default(),
+        })
+    }
+
+    /// The statement that the plan belongs to.
+    pub(crate) fn statement(&self) -> &Arc<Statement> {
+        &self.statement
+    }
+
+    /// The plan before it was cut into stages.
+    pub(crate) fn whole(&self) -> &Arc<dyn ExecutionPlan> {
+        &self.whole
+    }
+
+    /// Submits all stages, and returns the outputs of the last one. If the plan skips bad rows, the future waits for
+    /// its stages and logs these rows.
+    pub(crate) async fn start(
+        &self,
+        options: &ConfigOptions,
+        query: Option<Arc<QueryTitle>>,
+    ) -> Result<(Vec<Future<Parts>>, BoxFuture<'static, Result<()>>)> {
+        let submitted = Submission { query, ..self.submission(options) }.submit().await?;
+        let outputs = submitted.outputs.iter().filter_map(take).collect();
+        let metrics = Arc::clone(&self.statement.metrics);
+        let logging = async move {
+            let skipped = submitted.collect_metrics(&metrics).await?;
+            if !skipped.is_nothing() {
+                skipped.log();
+            }
+            Ok(())
+        };
+        Ok((outputs, logging.boxed()))
+    }
+
+    fn submission(&self, options: &ConfigOptions) -> Submission {
+        Submission {
+            session: self.session.clone(),
+            statement: Arc::clone(&self.statement),
+            stages: Arc::clone(&self.stages),
+            settings: Arc::new(settings_of(options)),
+            wants_metrics: self.statement.is_measured(),
+            write: None,
+            query: None,
+        }
+    }
+
+    /// The current run, or a new one if this partition was executed in it already.
+    fn run_of(&self, partition: usize) -> Arc<MeshRun> {
+        let mut run = self.run.lock();
+        let is_taken = {
+            let mut taken = run.taken.lock();
+            taken.resize(self.properties.output_partitioning().partition_count(), false);
+            std::mem::replace(&mut taken[partition], true)
+        };
+        if !is_taken {
+            return Arc::clone(&run);
+        }
+        let mut taken = vec![false; self.properties.output_partitioning().partition_count()];
+        taken[partition] = true;
+        let next = Arc::new(MeshRun { taken: Mutex::new(taken), ..MeshRun::default() });
+        let last = std::mem::replace(&mut *run, Arc::clone(&next));
+        drop(run);
+        // Releases the futures of the last run without the lock.
+        drop(last);
+        next
+    }
+}
+
+fn take(output: &Mutex<Option<Future<Parts>>>) -> Option<Future<Parts>> {
+    output.lock().take()
+}
+
+/// The parts of a [`MeshExec`] that submitting needs.
+#[derive(Clone)]
+struct Submission {
+    session: MeshSession,
+    statement: Arc<Statement>,
+    stages: Arc<PlanStages>,
+    settings: Arc<Vec<(String, String)>>,
+    wants_metrics: bool,
+    /// The number of the write's run, if the last stage writes files.
+    write: Option<u64>,
+    /// The beginning of the query, if it is known.
+    query: Option<Arc<QueryTitle>>,
+}
+
+impl Submission {
+    async fn submit(&self) -> Result<SubmittedStages> {
+        let gone = || DataFusionError::Execution("the session's cluster has been shut down".to_owned());
+        let cluster = self.session.cluster.upgrade().ok_or_else(gone)?;
+        let mut kept = self.statement.kept.lock().await;
+        let (mut outputs, missing) = self.stages.begin(&mut kept);
+        let mut metrics = Vec::new();
+        for stage in missing {
+            let tasks = match &stage.stored {
+                Some(stored) => stored.to_vec(),
+                None => self.submit_stage(&cluster, stage, stage.encoded.to_send()?, &outputs).await?,
+            };
+            if self.wants_metrics && stage.stored.is_none() {
+                let parts = stage.parts();
+                let call = gather_metrics::task(tasks.clone(), parts as u32).part(parts, parts + 1, 0);
+                metrics.push((stage.number, cluster.submit(call)));
+            }
+            kept.keep(stage, &tasks);
+            outputs.insert(stage.number, tasks);
+        }
+        drop(kept);
+        let is_watched = self.session.progress.receiver_count() > 0;
+        let watch = || tokio::spawn(watch_stages(Arc::clone(&self.session.progress), outputs.clone()));
+        let watcher = is_watched.then(watch);
+        let last = outputs.pop_last().map(|(_, outputs)| outputs).unwrap_or_default();
+        Ok(SubmittedStages {
+            outputs: last.into_iter().map(|output| Mutex::new(Some(output))).collect(),
+            metrics,
+            watcher,
+        })
+    }
+
+    async fn submit_stage(
+        &self,
+        cluster: &Cluster,
+        stage: &QueryStage,
+        plan: Bytes,
+        outputs: &StageOutputs,
+    ) -> Result<Vec<Future<Parts>>> {
+        let nbytes = plan.len();
+        let plan = Buffer(plan);
+        let (inline, sent) = if nbytes.saturating_mul(stage.tasks) <= PLAN_BYTES_INLINE_MAX {
+            (Some(plan), None)
+        } else if nbytes <= PLAN_BYTES_HELD_MAX {
+            (None, Some(cluster.submit(hold_plan::task(plan))))
+        } else {
+            (None, Some(cluster.scatter(plan).await.map_err(failed)?))
+        };
+        let last = self.stages.last().map_or(0, |last| last.number);
+        let label = label_of(self.query.as_deref(), stage, last);
+        let mut tasks = Vec::with_capacity(stage.tasks);
+        let files = &self.session.files;
+        let mut is_placed = false;
+        leaves(stage.body(), None, &mut |leaf, _| {
+            is_placed |= !matches!(placement(files, leaf), Ok(None));
+            Ok(())
+        })?;
+        for partition in 0..stage.tasks {
+            let StageInputs { exchanges, wholes, parted, part } = self.inputs_of(stage, partition, outputs)?;
+            let call = StageCall {
+                plan: inline.clone(),
+                settings: Arc::clone(&self.settings),
+                partition: partition as u32,
+                tasks: stage.tasks as u32,
+                exchanges,
+                wants_metrics: self.wants_metrics,
+                write: self.write,
+            };
+            let from = usize::from(sent.is_some()) + wholes.len();
+            let has_parted = !parted.is_empty();
+            let call = self::stage::task(call, sent.iter().cloned().collect::<Vec<_>>(), wholes, parted);
+            let mut call = call.label(Arc::clone(&label));
+            if has_parted && let Some((part, of)) = part {
+                call = call.part(part, of, from);
+            }
+            if is_placed {
+                let mut nodes: Option<Vec<NodeId>> = None;
+                leaves(stage.body(), Some(partition), &mut |leaf, partition| {
+                    let leaf =
+                        partition.map_or_else(|| Ok(Arc::clone(leaf)), |partition| slice_leaf(leaf, partition))?;
+                    if let Some(having) = placement(files, &leaf)? {
+                        nodes = Some(match nodes.take() {
+                            None => having,
+                            Some(nodes) => nodes.into_iter().filter(|node| having.contains(node)).collect(),
+                        });
+                    }
+                    Ok(())
+                })?;
+                if let Some(nodes) = nodes {
+                    // A call without nodes would run anywhere.
+                    if nodes.is_empty() {
+                        return Err(DataFusionError::Execution(format!(
+                            "no node has all files that a task of this query reads together: copy them to the same \
+                             nodes with `{} put`",
+                            command_name()
+                        )));
+                    }
+                    call = call.workers(nodes.iter().map(NodeId::hex));
+                }
+            }
+            tasks.push(cluster.submit(call));
+        }
+        Ok(tasks)
+    }
+
+    /// The outputs that a task reads. If it reads one part of an exchange's outputs, only that part is fetched. This
+    /// works for several exchanges only if the task reads the same part of each; of the others it fetches whole
+    /// outputs.
+    fn inputs_of(&self, stage: &QueryStage, partition: usize, outputs: &StageOutputs) -> Result<StageInputs> {
+        let mut inputs = StageInputs::default();
+        let mut parted = Vec::new();
+        leaves(stage.body(), Some(partition), &mut |leaf, partition| {
+            let Some(source) = leaf.downcast_ref::<ExchangeSourceExec>() else { return Ok(()) };
+            let producer = source.exchange;
+            let missing = || DataFusionError::Internal(format!("stage {producer} was not submitted"));
+            let futures = outputs.get(&producer).ok_or_else(missing)?;
+            if inputs.exchanges.iter().chain(&parted).any(|known: &ExchangeInputs| known.exchange == source.exchange) {
+                return Ok(());
+            }
+            let of = self.stages.get(producer).map_or(1, |stage| stage.parts()) + usize::from(self.wants_metrics);
+            let wanted = partition.or_else(|| (leaf.output_partitioning().partition_count() == 1).then_some(0));
+            let part = wanted.filter(|_| source.read.is_parted()).unwrap_or_default();
+            let can_be_parted = source.read.is_parted()
+                && wanted.is_some()
+                && of > 1
+                && inputs.part.is_none_or(|known| known == (part, of));
+            let exchange = source.exchange;
+            // Each partition of the leaf is one output, so a sliced leaf needs only that one.
+            let futures = match (source.read, partition) {
+                (ExchangeRead::Each, Some(partition)) => futures.get(partition..=partition).ok_or_else(missing)?,
+                _ => futures,
+            };
+            let count = futures.len() as u32;
+            let given = ExchangeInputs { exchange, outputs: count, part: part as u32, is_parted: can_be_parted };
+            if can_be_parted {
+                inputs.part = Some((part, of));
+                inputs.parted.extend(futures.iter().cloned());
+                parted.push(given);
+            } else {
+                inputs.wholes.extend(futures.iter().cloned());
+                inputs.exchanges.push(given);
+            }
+            Ok(())
+        })?;
+        inputs.exchanges.append(&mut parted);
+        Ok(inputs)
+    }
+}
+
+#[derive(Default)]
+struct StageInputs {
+    exchanges: Vec<ExchangeInputs>,
+    wholes: Vec<Future<Parts>>,
+    parted: Vec<Future<Parts>>,
+    /// The part that is fetched of each output in `parted`, and the number of their parts.
+    part: Option<(usize, usize)>,
+}
+
+/// The nodes that have all files of a leaf; `None` if any node can read it.
+fn placement(files: &MeshFiles, leaf: &Arc<dyn ExecutionPlan>) -> Result<Option<Vec<NodeId>>> {
+    let Some(scan) = leaf.downcast_ref::<CsvScanExec>() else { return files.placement_of(leaf) };
+    let partitions = 0..scan.properties().partitioning.partition_count();
+    let paths: Vec<String> = partitions.flat_map(|partition| scan.paths(partition)).collect();
+    files.placement_of_all(paths.iter().map(String::as_str))
+}
+
+/// True if a scan of the plan skips bad rows. Their number must be reported.
+fn skips_bad_rows(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    plan.downcast_ref::<CsvScanExec>().is_some_and(CsvScanExec::skips_bad_rows)
+        || config_of(plan).is_some_and(|scan| JsonRows::skips_bad_rows(&*scan.file_source))
+        || plan.children().into_iter().any(skips_bad_rows)
+}
+
+/// Keeps a stage's plan as an output, which the tasks fetch.
+#[task(crate = starling_runtime, json = false, module = "starling_collections::frame::mesh_exec")]
+fn hold_plan(plan: Buffer) -> Buffer {
+    plan
+}
+
+/// Adds up the metrics of a stage's tasks. They are part `part` of the tasks' outputs.
+#[task(crate = starling_runtime, json = false, module = "starling_collections::frame::mesh_exec")]
+fn gather_metrics(outputs: Vec<Arc<Parts>>, part: u32) -> Result<StageMetrics> {
+    let mut all = StageMetrics::default();
+    for output in outputs {
+        let metrics =
+            output.get::<StageMetrics>(part as usize).map_err(|error| DataFusionError::External(Box::new(error)))?;
+        if let Some(metrics) = metrics {
+            all.merge((*metrics).clone());
+        }
+    }
+    Ok(all)
+}
+
+/// The settings that differ from the defaults, as strings. The sessions of tasks get them.
+fn settings_of(options: &ConfigOptions) -> Vec<(String, String)> {
+    let defaults = ConfigOptions::new().entries();
+    let defaults: std::collections::HashMap<_, _> =
+        defaults.into_iter().map(|entry| (entry.key, entry.value)).collect();
+    // Workers do not know the options of other extensions.
+    let ours = options.entries().into_iter().filter(|entry| entry.key.starts_with("datafusion."));
+    let changed = ours.filter(|entry| defaults.get(&entry.key) != Some(&entry.value));
+    changed.filter_map(|entry| Some((entry.key, entry.value?))).collect()
+}
+
+impl MeshRun {
+    /// Submits the stages if that was not done yet, and waits for the batches of a partition.
+    async fn read(&self, submission: Submission, partition: usize) -> Result<Arc<Batches>> {
+        let submitted = self.submitted.get_or_try_init(|| submission.submit()).await?;
+        let output = submitted.outputs.get(partition);
+        let output = output.and_then(take);
+        let output = output.ok_or_else(|| DataFusionError::Internal("a partition was read twice".to_owned()))?;
+        let parts = output.result().await.map_err(failed)?;
+        let skipped = submitted.collect_metrics(&submission.statement.metrics).await?;
+        if !skipped.is_nothing() && !self.is_skipping_logged.swap(true, Ordering::Relaxed) {
+            skipped.log();
+        }
+        let batches = parts.get::<Batches>(0).map_err(|error| DataFusionError::External(Box::new(error)))?;
+        batches.ok_or_else(|| DataFusionError::Internal("an output without its rows".to_owned()))
+    }
+}
+
+impl DisplayAs for MeshExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let tasks: usize = self.stages.own().map(|stage| stage.tasks).sum();
+        write!(f, "MeshExec: stages={}, tasks={tasks}", self.stages.own().count())
+    }
+}
+
+impl ExecutionPlan for MeshExec {
+    fn name(&self) -> &'static str {
+        "MeshExec"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        vec![&self.shown]
+    }
+
+    unchanging!();
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let run = self.run_of(partition);
+        let write = context.session_config().get_extension::<WriteTask>().map(|task| task.write);
+        let query = context.session_config().get_extension::<QueryTitle>();
+        let submission = Submission { write, query, ..self.submission(context.session_config().options()) };
+        let read = async move { run.read(submission, partition).await };
+        let batches = stream::once(read).map_ok(|batches| {
+            stream::iter(Batches::iter_shared(batches).map(|batch| batch.map_err(DataFusionError::from)))
+        });
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches.try_flatten().boxed())))
+    }
+
+    fn metrics(&self) -> Option<MetricsSet> {
+        None
+    }
+}

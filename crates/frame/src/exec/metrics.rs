@@ -1,0 +1,144 @@
+//! Metrics of a stage's operators, which its tasks report for `EXPLAIN ANALYZE`.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::metrics::{Count, Gauge, Metric, MetricValue, MetricsSet, Time};
+use serde::{Deserialize, Serialize};
+
+use crate::read::skipped_rows::is_of_file;
+use starling_frame_common::batches::Batches;
+
+/// The metrics of one task, or the sum of several.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StageMetrics {
+    /// The key is the operator's index in the pre-order of the stage's plan, and the metric's name.
+    operators: BTreeMap<(u32, String), (FigureKind, u64)>,
+    /// The number of tasks that reported.
+    pub(crate) tasks: u64,
+    /// The number of rows and bytes in their outputs.
+    pub(crate) rows: u64,
+    pub(crate) nbytes: u64,
+}
+
+/// The kind of a metric, which tells how it is added and shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum FigureKind {
+    OutputRows,
+    ElapsedCompute,
+    SpillCount,
+    SpilledBytes,
+    SpilledRows,
+    Count,
+    /// The sum of a gauge is its largest value.
+    Gauge,
+    Nanoseconds,
+}
+
+impl StageMetrics {
+    /// The metrics of a plan that has run. `origins` are the indices of its nodes in the stage's plan.
+    pub(crate) fn of(plan: &Arc<dyn ExecutionPlan>, origins: &[u32], outputs: &[Batches]) -> StageMetrics {
+        let mut metrics = StageMetrics {
+            operators: BTreeMap::new(),
+            tasks: 1,
+            rows: outputs.iter().map(Batches::rows).sum(),
+            nbytes: outputs.iter().map(Batches::size).sum(),
+        };
+        metrics.add_node(plan, &mut origins.iter());
+        metrics
+    }
+
+    fn add_node(&mut self, plan: &Arc<dyn ExecutionPlan>, origins: &mut std::slice::Iter<'_, u32>) {
+        let Some(&place) = origins.next() else { return };
+        for metric in plan.metrics().iter().flat_map(MetricsSet::iter) {
+            if let Some((name, kind, value)) = figure(metric.value()) {
+                self.add(place, name, kind, value);
+            }
+        }
+        for child in plan.children() {
+            self.add_node(child, origins);
+        }
+    }
+
+    fn add(&mut self, place: u32, name: String, kind: FigureKind, value: u64) {
+        let sum = &mut self.operators.entry((place, name)).or_insert((kind, 0)).1;
+        *sum = if kind == FigureKind::Gauge { value.max(*sum) } else { value.saturating_add(*sum) };
+    }
+
+    /// Adds the metrics of another task.
+    pub(crate) fn merge(&mut self, other: StageMetrics) {
+        for ((place, name), (kind, value)) in other.operators {
+            self.add(place, name, kind, value);
+        }
+        self.tasks += other.tasks;
+        self.rows += other.rows;
+        self.nbytes += other.nbytes;
+    }
+
+    /// The sum of a metric over all operators.
+    pub(crate) fn total(&self, name: &str) -> u64 {
+        self.operators.iter().filter(|((_, figure), _)| figure == name).map(|(_, (_, value))| value).sum()
+    }
+
+    /// All metrics: the operator's index, the name and the value.
+    pub(crate) fn figures(&self) -> impl Iterator<Item = (u32, &str, u64)> {
+        self.operators.iter().map(|((place, name), (_, value))| (*place, name.as_str(), *value))
+    }
+
+    /// The metrics of the operator with this index.
+    pub(crate) fn operator(&self, place: u32) -> MetricsSet {
+        let mut set = MetricsSet::new();
+        let figures = self.operators.range((place, String::new())..(place + 1, String::new()));
+        for ((_, name), (kind, value)) in figures.filter(|((_, name), _)| !is_of_file(name)) {
+            set.push(Arc::new(Metric::new(value_of(name, *kind, *value), None)));
+        }
+        set
+    }
+}
+
+/// A metric as a number that can be added; `None` for a point in time, and for metrics that are not a number.
+fn figure(value: &MetricValue) -> Option<(String, FigureKind, u64)> {
+    let kind = match value {
+        MetricValue::OutputRows(_) => FigureKind::OutputRows,
+        MetricValue::ElapsedCompute(_) => FigureKind::ElapsedCompute,
+        MetricValue::SpillCount(_) => FigureKind::SpillCount,
+        MetricValue::SpilledBytes(_) => FigureKind::SpilledBytes,
+        MetricValue::SpilledRows(_) => FigureKind::SpilledRows,
+        MetricValue::Count { .. } => FigureKind::Count,
+        MetricValue::Gauge { .. } | MetricValue::CurrentMemoryUsage(_) => FigureKind::Gauge,
+        MetricValue::Time { .. } => FigureKind::Nanoseconds,
+        _ => return None,
+    };
+    Some((value.name().to_owned(), kind, value.as_usize() as u64))
+}
+
+fn value_of(name: &str, kind: FigureKind, value: u64) -> MetricValue {
+    let count = || {
+        let count = Count::new();
+        count.add(value as usize);
+        count
+    };
+    let time = || {
+        let time = Time::new();
+        time.add_duration(Duration::from_nanos(value));
+        time
+    };
+    let name = || Cow::Owned(name.to_owned());
+    match kind {
+        FigureKind::OutputRows => MetricValue::OutputRows(count()),
+        FigureKind::ElapsedCompute => MetricValue::ElapsedCompute(time()),
+        FigureKind::SpillCount => MetricValue::SpillCount(count()),
+        FigureKind::SpilledBytes => MetricValue::SpilledBytes(count()),
+        FigureKind::SpilledRows => MetricValue::SpilledRows(count()),
+        FigureKind::Count => MetricValue::Count { name: name(), count: count() },
+        FigureKind::Nanoseconds => MetricValue::Time { name: name(), time: time() },
+        FigureKind::Gauge => {
+            let gauge = Gauge::new();
+            gauge.set(value as usize);
+            MetricValue::Gauge { name: name(), gauge }
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! Distributed execution. The client submits a task for each partition of each stage (`mesh_exec`), and workers run
+//! these tasks (`stage`) within their memory limits.
+
+pub(crate) mod cancellation;
+pub(crate) mod exchange;
+pub(crate) mod failure;
+pub(crate) mod memory;
+pub(crate) mod memory_pool;
+pub(crate) mod mesh_exec;
+pub(crate) mod metrics;
+pub(crate) mod node;
+pub(crate) mod sink;
+pub(crate) mod slice;
+pub(crate) mod stage;
+pub(crate) mod stored;
+pub(crate) mod value_size;

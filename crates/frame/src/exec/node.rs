@@ -1,0 +1,71 @@
+//! The state that a node's tasks share to run queries: memory, disk and stores of files, and a runtime for each thread.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::runtime_env::RuntimeEnv;
+use starling_client::CurrentNode;
+
+use super::memory::FrameNode;
+
+/// Calls `take` with the shared state of the node on which the current task runs.
+pub(crate) fn with_shared<T>(take: impl FnOnce(&FrameNode) -> Result<T>) -> Result<T> {
+    let node =
+        CurrentNode::get().ok_or_else(|| DataFusionError::Internal("a stage runs outside of a node".to_owned()))?;
+    let shared = node.extension(|| FrameNode::new(node.memory(), node.store()));
+    take(Result::as_ref(&shared).map_err(|error| DataFusionError::Execution(error.to_string()))?)
+}
+
+/// The runtime environment of the current task's node, with its stores of files.
+pub(crate) fn environment() -> Result<Arc<RuntimeEnv>> {
+    with_shared(|shared| Ok(Arc::clone(&shared.runtime)))
+}
+
+thread_local! {
+    /// The runtime of the operators on this thread. It has no thread of its own, so that all work runs on the task's.
+    static RUNTIME: RefCell<Option<tokio::runtime::Runtime>> = const { RefCell::new(None) };
+}
+
+/// Calls `run` with this thread's runtime. No task that `run` has spawned is left afterwards.
+pub(crate) fn with_runtime<T>(run: impl FnOnce(&tokio::runtime::Runtime) -> T) -> Result<T> {
+    let runtime = match RUNTIME.take() {
+        Some(runtime) => runtime,
+        None => tokio::runtime::Builder::new_current_thread().enable_all().build()?,
+    };
+    let outcome = run(&runtime);
+    // Operators that are dropped abort their tasks. These keep all that they hold until the runtime runs again or ends.
+    // This thread may get no more work before that: the end of a write waits for whatever still holds the write.
+    if runtime.metrics().num_alive_tasks() == 0 {
+        RUNTIME.set(Some(runtime));
+    } else {
+        // This drops the tasks at once, and does not wait for reads from a disk.
+        runtime.shutdown_background();
+    }
+    Ok(outcome)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use super::*;
+
+    #[test]
+    fn an_aborted_task_holds_nothing_after_the_call() {
+        let held = Arc::new(());
+        let theirs = Arc::clone(&held);
+        let outcome = with_runtime(|runtime| {
+            runtime.block_on(async {
+                let spawned = tokio::spawn(async move {
+                    pending::<()>().await;
+                    drop(theirs);
+                });
+                tokio::task::yield_now().await;
+                spawned.abort();
+            });
+        });
+        outcome.unwrap();
+        assert_eq!(Arc::strong_count(&held), 1);
+    }
+}

@@ -1,0 +1,189 @@
+//! The task that runs one partition of a stage. It reads outputs of other tasks, and makes one of its own.
+
+use std::sync::Arc;
+
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::TaskContext;
+use datafusion::execution::memory_pool::MemoryLimit;
+use datafusion::physical_plan::repartition::RepartitionExec;
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
+use futures::StreamExt;
+use serde::{Deserialize, Serialize};
+use starling_client::CurrentNode;
+use starling_macros::task;
+use starling_runtime::parts::Parts;
+use starling_runtime::value::{Buffer, Value};
+
+use super::cancellation::{unless_cancelled, watched};
+use super::exchange::TaskInputs;
+use super::memory::{FrameNode, OutputRoom, with_remedy};
+use super::metrics::StageMetrics;
+use super::node::with_shared;
+pub(crate) use super::node::{environment, with_runtime};
+use super::sink::OutputSink;
+use super::slice::{Slice, slice};
+use crate::codec;
+use crate::files;
+use crate::functions::node_context;
+use crate::plan::low_memory::merge_join::{is_exhausted, with_merge_joins};
+use crate::plan::stages::body;
+use crate::read::named_casts::with_named_casts;
+use crate::read::parquet_adapter::with_row_selections;
+use crate::read::parquet_scan::with_filtered_scans;
+use crate::recursion;
+use crate::write::WriteTask;
+
+/// The arguments of a stage's task, apart from its inputs.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct StageCall {
+    /// The stage's plan; `None` if the task's first input is the plan.
+    pub(crate) plan: Option<Buffer>,
+    /// The settings of the query's session that differ from the defaults.
+    pub(crate) settings: Arc<Vec<(String, String)>>,
+    /// The partition of the plan that the task runs.
+    pub(crate) partition: u32,
+    /// The number of tasks in the stage.
+    pub(crate) tasks: u32,
+    /// The exchanges that the inputs belong to: first those with whole outputs, then those with one part of each.
+    pub(crate) exchanges: Vec<ExchangeInputs>,
+    /// If set, the output has one more part with the operators' metrics.
+    pub(crate) wants_metrics: bool,
+    /// The number of the write's run, if the stage writes files.
+    pub(crate) write: Option<u64>,
+}
+
+/// The inputs of a task that come from one exchange.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ExchangeInputs {
+    pub(crate) exchange: u32,
+    /// The number of outputs.
+    pub(crate) outputs: u32,
+    /// The part that the task reads of each output.
+    pub(crate) part: u32,
+    /// If set, the inputs have only that part.
+    pub(crate) is_parted: bool,
+}
+
+impl FrameNode {
+    fn context(&self, call: &StageCall, inputs: TaskInputs, thrift: Thrift) -> Result<Arc<TaskContext>> {
+        let mut config = self.config.clone();
+        for (key, value) in call.settings.iter() {
+            config.options_mut().set(key, value)?;
+        }
+        if let (Thrift::Careful, MemoryLimit::Finite(bytes)) = (thrift, self.runtime.memory_pool.memory_limit()) {
+            config.options_mut().execution.sort_spill_reservation_bytes = bytes / CAREFUL_SORT_SHARE;
+        }
+        let mut config = config.with_extension(Arc::new(inputs));
+        if let Some(write) = call.write {
+            config.set_extension(Arc::new(WriteTask { write, partition: call.partition }));
+        }
+        Ok(Arc::new(node_context(config, Arc::clone(&self.runtime))?))
+    }
+}
+
+/// Runs one partition of a stage.
+///
+/// The version of the task is DataFusion's, followed by two digits for our own encoding of plans and batches. Nodes with
+/// another version must not run stages of the same query: they could hash rows to other partitions, and would misread
+/// plans.
+#[task(crate = starling_runtime, json = false, version = 55_02_00_03, module = "starling_collections::frame::stage")]
+pub(crate) fn stage(
+    call: &StageCall,
+    plan: Vec<Arc<Buffer>>,
+    wholes: Vec<Arc<Parts>>,
+    parted: Vec<Arc<Parts>>,
+) -> Result<Parts> {
+    let plan = plan.first().map(|plan| &**plan).or(call.plan.as_ref());
+    let plan = plan.ok_or_else(|| DataFusionError::Internal("a stage's task has no plan".to_owned()))?;
+    let inputs = inputs_of(call, wholes, parted)?;
+    let run = |thrift| {
+        let context = with_shared(|shared| shared.context(call, inputs.clone(), thrift))?;
+        recursion::task(plan.len(), || run(plan, call, &context, thrift))
+    };
+    let outcome = match run(Thrift::Usual) {
+        Err(error) if is_exhausted(&error) => run(Thrift::Careful),
+        outcome => outcome,
+    };
+    outcome.map_err(|error| match CurrentNode::get() {
+        Some(node) => with_remedy(error, node.memory()),
+        None => error,
+    })
+}
+
+/// The share of the operators' memory that a careful sort keeps free for merging: one of this many.
+const CAREFUL_SORT_SHARE: usize = 6;
+
+/// The way in which a partition runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Thrift {
+    /// As planned, which is fastest.
+    Usual,
+    /// With little memory, after operators ran out of it: joins merge sorted sides, and sorts spill earlier.
+    Careful,
+}
+
+/// Assigns the inputs to their exchanges.
+fn inputs_of(call: &StageCall, wholes: Vec<Arc<Parts>>, parted: Vec<Arc<Parts>>) -> Result<TaskInputs> {
+    let (mut wholes, mut parted) = (wholes.into_iter(), parted.into_iter());
+    let mut exchanges = Vec::with_capacity(call.exchanges.len());
+    for exchange in &call.exchanges {
+        let inputs = if exchange.is_parted { &mut parted } else { &mut wholes };
+        let outputs: Vec<Arc<Parts>> = inputs.take(exchange.outputs as usize).collect();
+        if outputs.len() != exchange.outputs as usize {
+            return Err(DataFusionError::Internal("a stage's task has too few inputs".to_owned()));
+        }
+        exchanges.push((exchange.exchange, exchange.part as usize, outputs));
+    }
+    Ok(TaskInputs { exchanges })
+}
+
+fn run(plan: &Buffer, call: &StageCall, context: &Arc<TaskContext>, thrift: Thrift) -> Result<Parts> {
+    let plan = &codec::decode(plan, context)?;
+    let partitioning = plan.downcast_ref::<RepartitionExec>().map(RepartitionExec::partitioning);
+    let partition = call.partition as usize;
+    let sliced = slice(body(plan), partition)?;
+    let merged = if thrift == Thrift::Careful { with_merge_joins(&sliced)? } else { None };
+    let Slice { plan, origins } = merged.unwrap_or(sliced);
+    if plan.output_partitioning().partition_count() != 1 {
+        return Err(DataFusionError::Internal("a slice has more than one partition".to_owned()));
+    }
+    let batch_size = context.session_config().batch_size();
+    let room = CurrentNode::get().and_then(|node| OutputRoom::of(node.memory(), node.store()));
+    let mut sink = OutputSink::new(&plan.schema(), partitioning, batch_size, partition, call.tasks as usize, room)?;
+    let seen = files::check(&plan, &context.runtime_env())?;
+    let plan = watched(&with_filtered_scans(with_named_casts(with_row_selections(plan)?)?)?)?;
+    with_runtime(|runtime| {
+        runtime.block_on(unless_cancelled(async {
+            let outcome = fill(&mut sink, &plan, context).await;
+            // A file that changed during the run may have caused any other error.
+            seen.again().await.and(outcome)
+        }))
+    })??;
+    let parts = sink.finish()?;
+    let metrics = call.wants_metrics.then(|| StageMetrics::of(&plan, &origins, &parts));
+    Ok(Parts::new(parts.into_iter().map(Value::live).chain(metrics.map(Value::live)).collect()))
+}
+
+async fn fill(sink: &mut OutputSink, plan: &Arc<dyn ExecutionPlan>, context: &Arc<TaskContext>) -> Result<()> {
+    let mut batches = plan.execute(0, Arc::clone(context))?;
+    while let Some(batch) = batches.next().await {
+        sink.push(batch?)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_runtime::task::Linked;
+    use starling_runtime::task::inventory;
+
+    /// If this test fails, adapt the version of the task to the new DataFusion.
+    #[test]
+    fn the_version_of_a_stage_is_that_of_datafusion() {
+        let number =
+            |version: &str| version.split('.').fold(0, |number, part| number * 100 + part.parse::<u32>().unwrap());
+        let stage =
+            inventory::iter::<Linked>().find(|linked| linked.0.name.ends_with("::frame::stage::stage")).unwrap();
+        assert_eq!(stage.0.version / 100, number(datafusion::DATAFUSION_VERSION));
+    }
+}

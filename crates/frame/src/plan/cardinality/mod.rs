@@ -1,0 +1,212 @@
+//! Guesses how many rows a plan has, from the numbers of rows and the least and largest values that files state.
+//!
+//! DataFusion's own guesses know nothing of keys. These assume that a join follows a foreign key: all values of the
+//! side with more of them have their match in the table of the other side. A wrong guess costs time, never an answer.
+
+mod selectivity;
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::{ColumnStatistics, JoinSide, ScalarValue};
+use datafusion::logical_expr::JoinType;
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::{CastExpr, Column};
+use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::joins::HashJoinExec;
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::repartition::RepartitionExec;
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::{ExecutionPlan, StatisticsArgs, StatisticsContext};
+
+use super::key_filters::KeyFilterExec;
+use super::single_partition::SinglePartitionExec;
+use crate::recursion;
+use crate::semantics::OpaqueExec;
+pub(crate) use selectivity::UNKNOWN_SHARE;
+
+/// Below this number of rows in a table, a better plan saves less than it costs.
+pub(crate) const ROWS_MIN: f64 = 10_000.0;
+
+/// A guess of a plan's rows.
+#[derive(Clone, Debug)]
+pub(crate) struct Estimate {
+    /// At least 1.
+    pub(crate) rows: f64,
+    pub(crate) columns: Vec<ColumnEstimate>,
+}
+
+/// A guess of the values in a column. All counts are at least 1.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ColumnEstimate {
+    /// The number of rows in the table that the column comes from.
+    pub(crate) table_rows: f64,
+    /// The most different values that it can have there.
+    domain: f64,
+    /// The number of those that are left.
+    distinct: f64,
+    /// The least and the largest value, if they are known numbers or times.
+    pub(crate) bounds: Option<(f64, f64)>,
+}
+
+impl ColumnEstimate {
+    fn unknown(rows: f64) -> ColumnEstimate {
+        ColumnEstimate { table_rows: rows, domain: rows, distinct: rows, bounds: None }
+    }
+
+    fn of(statistics: &ColumnStatistics, rows: f64) -> ColumnEstimate {
+        let ends = statistics.min_value.get_value().zip(statistics.max_value.get_value());
+        let bounds = ends.and_then(|(least, largest)| number(least).zip(number(largest)));
+        let are_steps = ends.is_some_and(|(least, _)| !least.data_type().is_floating());
+        let domain =
+            bounds.filter(|_| are_steps).map_or(rows, |(least, largest)| (largest - least + 1.0).clamp(1.0, rows));
+        ColumnEstimate { table_rows: rows, domain, distinct: domain, bounds }
+    }
+
+    /// The share of another column's rows that have one of this column's values.
+    pub(crate) fn share_of(&self, other: &ColumnEstimate) -> f64 {
+        /// The range of a key may have gaps. One that is this many times wider has other values, too.
+        const GAPS_MAX: f64 = 8.0;
+        let all = self.domain.min(other.domain);
+        let all = if other.bounds.is_some() { all.max(other.domain / GAPS_MAX) } else { all };
+        (self.distinct / all).min(1.0)
+    }
+}
+
+/// A value on the line of its type, on which neighbouring values of all types but floats are 1 apart.
+fn number(value: &ScalarValue) -> Option<f64> {
+    match value {
+        ScalarValue::Decimal128(units, ..) => units.map(|units| units as f64),
+        ScalarValue::Date32(days) => days.map(f64::from),
+        _ if value.data_type().is_temporal() => number(&value.cast_to(&DataType::Int64).ok()?),
+        _ if value.data_type().is_integer() || value.data_type().is_floating() => {
+            f64::try_from(value.cast_to(&DataType::Float64).ok()?).ok().filter(|number| number.is_finite())
+        }
+        _ => None,
+    }
+}
+
+/// The index of the column that an expression is.
+pub(crate) fn index_of(expr: &Arc<dyn PhysicalExpr>) -> Option<usize> {
+    expr.downcast_ref::<Column>().map(Column::index)
+}
+
+/// The side from which a join takes one of its columns, and the index there. A mark is of no side.
+pub(crate) fn origin_of(join: &HashJoinExec, column: usize) -> (JoinSide, usize) {
+    let column = join.projection.as_ref().map_or(column, |kept| kept[column]);
+    let (lefts, rights) = (join.left().schema().fields().len(), join.right().schema().fields().len());
+    match join.join_type() {
+        JoinType::RightSemi | JoinType::RightAnti | JoinType::RightMark if column < rights => (JoinSide::Right, column),
+        JoinType::RightMark => (JoinSide::None, 0),
+        _ if column < lefts => (JoinSide::Left, column),
+        JoinType::LeftMark => (JoinSide::None, 0),
+        _ => (JoinSide::Right, column - lefts),
+    }
+}
+
+/// The share of all pairs of rows that agree in these pairs of columns.
+pub(crate) fn share_of_pairs(keys: &[(ColumnEstimate, ColumnEstimate)]) -> f64 {
+    let combinations: f64 = keys.iter().map(|(left, right)| left.domain.min(right.domain)).product();
+    // Several columns together have no more values than their table has rows.
+    let rows = |side: fn(&(ColumnEstimate, ColumnEstimate)) -> f64| keys.iter().map(side).fold(1.0, f64::max);
+    1.0 / combinations.min(rows(|key| key.0.table_rows)).min(rows(|key| key.1.table_rows))
+}
+
+impl Estimate {
+    /// `None` if the plan has a table of unknown size, or an operator whose effect is unknown.
+    pub(crate) fn of(plan: &Arc<dyn ExecutionPlan>) -> Option<Estimate> {
+        let estimate = recursion::step(|| Estimate::without_limit(plan))?;
+        let rows = plan.fetch().map_or(estimate.rows, |limit| estimate.rows.min(limit as f64));
+        Some(estimate.with_rows(rows))
+    }
+
+    fn without_limit(plan: &Arc<dyn ExecutionPlan>) -> Option<Estimate> {
+        if let Some(join) = plan.downcast_ref::<HashJoinExec>() {
+            return Some(Estimate::of_join(join, &Estimate::of(join.left())?, &Estimate::of(join.right())?));
+        }
+        let Some(input) = plan.children().pop() else { return Estimate::of_table(plan) };
+        if let Some(filter) = plan.downcast_ref::<FilterExec>() {
+            let input = Estimate::of(input)?;
+            let rows = input.rows * selectivity::of(filter.predicate(), &input.columns);
+            let kept = filter.projection().as_ref().map(|kept| kept.iter().map(|at| input.columns[*at]).collect());
+            return Some(Estimate { rows, columns: kept.unwrap_or(input.columns) });
+        }
+        if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
+            let input = Estimate::of(input)?;
+            let columns = projection.expr().iter().map(|column| input.column(&column.expr)).collect();
+            return Some(Estimate { rows: input.rows, columns });
+        }
+        if let Some(aggregate) = plan.downcast_ref::<AggregateExec>() {
+            let input = Estimate::of(input)?;
+            let mut columns: Vec<_> = aggregate.group_expr().expr().iter().map(|(key, _)| input.column(key)).collect();
+            let rows = columns.iter().map(|key| key.distinct).product::<f64>().min(input.rows);
+            columns.resize(plan.schema().fields().len(), ColumnEstimate::unknown(rows));
+            return Some(Estimate { rows, columns });
+        }
+        let keeps_rows = plan.is::<RepartitionExec>()
+            || plan.is::<CoalescePartitionsExec>()
+            || plan.is::<SinglePartitionExec>()
+            || plan.is::<OpaqueExec>()
+            || plan.is::<SortExec>()
+            // The estimate of its join has the same effect.
+            || plan.is::<KeyFilterExec>();
+        if keeps_rows { Estimate::of(input) } else { None }
+    }
+
+    fn of_table(plan: &Arc<dyn ExecutionPlan>) -> Option<Estimate> {
+        let statistics = StatisticsContext::new().compute(plan.as_ref(), &StatisticsArgs::new()).ok()?;
+        let rows = (*statistics.num_rows.get_value()? as f64).max(1.0);
+        let mut columns: Vec<_> = statistics.column_statistics.iter().map(|of| ColumnEstimate::of(of, rows)).collect();
+        columns.resize(plan.schema().fields().len(), ColumnEstimate::unknown(rows));
+        Some(Estimate { rows, columns })
+    }
+
+    pub(crate) fn of_join(join: &HashJoinExec, left: &Estimate, right: &Estimate) -> Estimate {
+        let keys: Vec<_> = join.on().iter().map(|(own, other)| (left.column(own), right.column(other))).collect();
+        let filtered = if join.filter().is_some() { UNKNOWN_SHARE } else { 1.0 };
+        let pairs = left.rows * right.rows * share_of_pairs(&keys) * filtered;
+        let (mut lefts, mut rights) = (left.columns.clone(), right.columns.clone());
+        let (mut of_left, mut of_right) = (1.0_f64, 1.0_f64);
+        for ((own, other), (left_key, right_key)) in join.on().iter().zip(&keys) {
+            (of_left, of_right) =
+                (of_left.min(right_key.share_of(left_key)), of_right.min(left_key.share_of(right_key)));
+            if matches!(join.join_type(), JoinType::Inner | JoinType::LeftSemi | JoinType::RightSemi) {
+                let common = (left_key.distinct * right_key.share_of(left_key)).clamp(1.0, right_key.distinct);
+                index_of(own).into_iter().for_each(|at| lefts[at].distinct = common);
+                index_of(other).into_iter().for_each(|at| rights[at].distinct = common);
+            }
+        }
+        let rows = match join.join_type() {
+            JoinType::Inner => pairs,
+            JoinType::Left => pairs.max(left.rows),
+            JoinType::Right => pairs.max(right.rows),
+            JoinType::Full => pairs.max(left.rows).max(right.rows),
+            JoinType::LeftSemi => left.rows * of_left,
+            JoinType::RightSemi => right.rows * of_right,
+            JoinType::LeftAnti => left.rows * (1.0 - of_left).max(UNKNOWN_SHARE),
+            JoinType::RightAnti => right.rows * (1.0 - of_right).max(UNKNOWN_SHARE),
+            JoinType::LeftMark => left.rows,
+            JoinType::RightMark => right.rows,
+        };
+        let columns = (0..join.schema().fields().len()).map(|column| match origin_of(join, column) {
+            (JoinSide::Left, at) => lefts[at],
+            (JoinSide::Right, at) => rights[at],
+            (JoinSide::None, _) => ColumnEstimate::unknown(2.0),
+        });
+        Estimate { rows, columns: columns.collect() }.with_rows(rows)
+    }
+
+    /// The values of an expression over these columns.
+    pub(crate) fn column(&self, expr: &Arc<dyn PhysicalExpr>) -> ColumnEstimate {
+        let uncast = expr.downcast_ref::<CastExpr>().map_or(expr, CastExpr::expr);
+        index_of(uncast).and_then(|at| self.columns.get(at).copied()).unwrap_or(ColumnEstimate::unknown(self.rows))
+    }
+
+    fn with_rows(mut self, rows: f64) -> Estimate {
+        self.rows = rows.max(1.0);
+        self.columns.iter_mut().for_each(|column| column.distinct = column.distinct.min(self.rows));
+        self
+    }
+}

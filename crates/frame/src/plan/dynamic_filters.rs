@@ -1,0 +1,222 @@
+//! Removes the filters of a stage that nobody fills, or that nobody reads.
+//!
+//! Joins, sorts for the first rows and some aggregates tell the scans below them which rows they still need. DataFusion
+//! gives their dynamic filters to the scans before the plan is cut. If the operator is then in another stage, its
+//! filter lets all rows pass, and only makes the stage look different from others that compute the same. A join would
+//! still look for the least and the largest key of its rows.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::datasource::memory::DataSourceExec;
+use datafusion::datasource::physical_plan::{FileScanConfigBuilder, FileSource, ParquetSource};
+use datafusion::error::Result;
+use datafusion::logical_expr::Operator;
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::{BinaryExpr, DynamicFilterPhysicalExpr};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::joins::{HashJoinExec, HashJoinExecBuilder};
+
+use crate::recursion;
+
+/// The plan of a stage, whose scans have only the dynamic filters that an operator of the stage fills, and whose joins
+/// fill only those that a scan of the stage reads.
+pub(crate) fn without_idle_filters(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let mut filled = BTreeSet::new();
+    plan.apply(|node| {
+        filled.extend(node.dynamic_expressions_produced().iter().filter_map(|filter| filter.expression_id()));
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    let plan = plan.transform_up(|node| {
+        let changed = match scan_without(&node, &filled)? {
+            Some(scan) => Some(scan),
+            None => join_without(&node)?,
+        };
+        Ok(changed.map_or_else(|| Transformed::no(node), Transformed::yes))
+    });
+    plan.data()
+}
+
+/// The scan without filters that are not in `filled`; `None` if the plan is not a scan that has any.
+fn scan_without(plan: &Arc<dyn ExecutionPlan>, filled: &BTreeSet<u64>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let scan = plan.downcast_ref::<DataSourceExec>();
+    let scan = scan.and_then(|scan| scan.downcast_to_file_source::<ParquetSource>());
+    let Some((config, source)) = scan else { return Ok(None) };
+    let Some(predicate) = source.filter() else { return Ok(None) };
+    let source: Arc<dyn FileSource> = match without(&predicate, filled) {
+        Some(rest) if Arc::ptr_eq(&rest, &predicate) => return Ok(None),
+        Some(rest) => Arc::new(source.with_predicate(rest)),
+        None => match without_predicate(source)? {
+            Some(source) => source,
+            None => return Ok(None),
+        },
+    };
+    let scan = FileScanConfigBuilder::from(config.clone()).with_source(source).build();
+    Ok(Some(DataSourceExec::from_data_source(scan)))
+}
+
+/// The join without its filter; `None` if the plan is not a join with a filter, or if the stage reads it.
+fn join_without(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let Some(join) = plan.downcast_ref::<HashJoinExec>() else { return Ok(None) };
+    let filters = join.dynamic_expressions_produced();
+    let Some(filter) = filters.iter().find_map(|filter| filter.expression_id()) else { return Ok(None) };
+    if reads(join.right(), filter)? {
+        return Ok(None);
+    }
+    let (left, right) = (Arc::clone(join.left()), Arc::clone(join.right()));
+    let plain = HashJoinExecBuilder::new(left, right, join.on().to_vec(), *join.join_type())
+        .with_filter(join.filter().cloned())
+        .with_projection_ref(join.projection.clone())
+        .with_partition_mode(*join.partition_mode())
+        .with_null_equality(join.null_equality())
+        .with_null_aware(join.null_aware)
+        .with_fetch(join.fetch());
+    Ok(Some(plain.build_exec()?))
+}
+
+/// True if an operator of the plan has the dynamic filter with this id.
+fn reads(plan: &Arc<dyn ExecutionPlan>, filter: u64) -> Result<bool> {
+    plan.exists(|node| {
+        let mut is_read = false;
+        node.apply_expressions(&mut |expr| {
+            is_read |= expr.exists(|part| Ok(part.expression_id() == Some(filter)))?;
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        Ok(is_read)
+    })
+}
+
+/// The terms of a predicate that are left; `None` if there are none.
+fn without(expr: &Arc<dyn PhysicalExpr>, filled: &BTreeSet<u64>) -> Option<Arc<dyn PhysicalExpr>> {
+    if expr.is::<DynamicFilterPhysicalExpr>() {
+        let is_filled = expr.expression_id().is_some_and(|id| filled.contains(&id));
+        return is_filled.then(|| Arc::clone(expr));
+    }
+    let Some(both) = expr.downcast_ref::<BinaryExpr>().filter(|both| *both.op() == Operator::And) else {
+        return Some(Arc::clone(expr));
+    };
+    match recursion::step(|| (without(both.left(), filled), without(both.right(), filled))) {
+        (Some(left), Some(right)) if Arc::ptr_eq(&left, both.left()) && Arc::ptr_eq(&right, both.right()) => {
+            Some(Arc::clone(expr))
+        }
+        (Some(left), Some(right)) => Some(Arc::new(BinaryExpr::new(left, Operator::And, right))),
+        (left, right) => left.or(right),
+    }
+}
+
+/// A source without a predicate, with everything else that workers are sent; `None` if it makes row numbers, to which
+/// its projection refers.
+fn without_predicate(source: &ParquetSource) -> Result<Option<Arc<dyn FileSource>>> {
+    let table = source.table_schema();
+    let Some(projection) = source.projection().filter(|_| table.virtual_columns().is_empty()) else { return Ok(None) };
+    let options = source.table_parquet_options();
+    let mut plain = ParquetSource::new(table.clone()).with_table_parquet_options(options.clone());
+    if let Some(nbytes) = options.global.metadata_size_hint {
+        plain = plain.with_metadata_size_hint(nbytes);
+    }
+    plain.try_pushdown_projection(projection)
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::physical_expr::expressions::{col, lit};
+    use datafusion::physical_plan::empty::EmptyExec;
+    use datafusion::prelude::{SessionConfig, SessionContext};
+    use tempfile::TempDir;
+
+    use super::*;
+    use crate::codec::encode;
+
+    /// A session with the table `t` in a Parquet file.
+    async fn session() -> (SessionContext, TempDir) {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("t.parquet");
+        let path = path.to_str().unwrap();
+        let context = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(1));
+        // No column is in order: a sort changes what its scan says of that.
+        let rows = "SELECT value * 37 % 100 AS a, value % 7 AS b FROM range(100)";
+        let written = context.sql(&format!("COPY ({rows}) TO '{path}' STORED AS PARQUET")).await.unwrap();
+        written.collect().await.unwrap();
+        context.register_parquet("t", path, Default::default()).await.unwrap();
+        (context, folder)
+    }
+
+    async fn plan(context: &SessionContext, query: &str) -> Arc<dyn ExecutionPlan> {
+        context.sql(query).await.unwrap().create_physical_plan().await.unwrap()
+    }
+
+    /// The scan of `t` in the plan.
+    fn scan(plan: &Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
+        match plan.children().first() {
+            Some(child) => scan(child),
+            None => Arc::clone(plan),
+        }
+    }
+
+    fn predicate(plan: &Arc<dyn ExecutionPlan>) -> Option<String> {
+        let scan = scan(plan);
+        let (_, source) = scan.downcast_ref::<DataSourceExec>()?.downcast_to_file_source::<ParquetSource>()?;
+        source.filter().map(|filter| filter.to_string())
+    }
+
+    #[tokio::test]
+    async fn a_scan_keeps_the_filter_of_a_sort_in_its_stage() {
+        let (context, _folder) = session().await;
+        let sorted = plan(&context, "SELECT a FROM t ORDER BY b LIMIT 3").await;
+        let kept = without_idle_filters(Arc::clone(&sorted)).unwrap();
+        assert!(predicate(&sorted).is_some() && predicate(&kept) == predicate(&sorted), "{:?}", predicate(&kept));
+    }
+
+    #[tokio::test]
+    async fn a_scan_loses_the_filter_of_a_sort_in_another_stage() {
+        let (context, _folder) = session().await;
+        let below = scan(&plan(&context, "SELECT a FROM t ORDER BY b LIMIT 3").await);
+        assert_eq!(predicate(&without_idle_filters(below).unwrap()), None);
+    }
+
+    #[tokio::test]
+    async fn a_join_loses_a_filter_that_only_another_stage_reads() {
+        let (context, _folder) = session().await;
+        let joined = plan(&context, "SELECT x.a FROM t x JOIN t y ON x.b = y.b").await;
+        let filters = |plan: Arc<dyn ExecutionPlan>| {
+            let mut count = 0;
+            let plan = without_idle_filters(plan).unwrap();
+            plan.apply(|node| {
+                count += node.dynamic_expressions_produced().len();
+                Ok(TreeNodeRecursion::Continue)
+            })
+            .unwrap();
+            count
+        };
+        assert_eq!(filters(Arc::clone(&joined)), 1);
+        let cut = joined.transform_up(|node| {
+            if !node.is::<DataSourceExec>() {
+                return Ok(Transformed::no(node));
+            }
+            Ok(Transformed::yes(Arc::new(EmptyExec::new(node.schema())) as _))
+        });
+        assert_eq!(filters(cut.data().unwrap()), 0);
+    }
+
+    #[tokio::test]
+    async fn a_scan_without_its_only_filter_is_encoded_like_one_that_never_had_any() {
+        let (context, _folder) = session().await;
+        let below = scan(&plan(&context, "SELECT a, b FROM t ORDER BY b LIMIT 3").await);
+        let plain = scan(&plan(&context, "SELECT a, b FROM t").await);
+        let encodings =
+            [without_idle_filters(below).unwrap(), plain].map(|plan| format!("{:?}", encode(&plan).unwrap()));
+        assert_eq!(encodings[0], encodings[1]);
+    }
+
+    #[tokio::test]
+    async fn the_querys_own_conditions_stay() {
+        let (context, _folder) = session().await;
+        let schema = plan(&context, "SELECT * FROM t").await.schema();
+        let filter = Arc::new(DynamicFilterPhysicalExpr::new(vec![col("a", &schema).unwrap()], lit(true)));
+        let own: Arc<dyn PhysicalExpr> =
+            Arc::new(BinaryExpr::new(col("a", &schema).unwrap(), Operator::Gt, lit(5_i64)));
+        let all: Arc<dyn PhysicalExpr> = Arc::new(BinaryExpr::new(Arc::clone(&own), Operator::And, filter));
+        assert!(without(&all, &BTreeSet::new()).is_some_and(|rest| Arc::ptr_eq(&rest, &own)));
+    }
+}

@@ -1,0 +1,156 @@
+//! The plan that `EXPLAIN` shows: each stage stands below the leaf that reads it, with the metrics that its tasks have
+//! reported. It never runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_plan::metrics::{Count, Metric, MetricValue, MetricsSet};
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
+use parking_lot::Mutex;
+
+use super::node_macros::unchanging;
+use super::statement::{PlanStages, QueryStage};
+use crate::exec::exchange::ExchangeSourceExec;
+use crate::exec::metrics::StageMetrics;
+
+/// The metrics of a statement's stages by their numbers, filled as their tasks report.
+#[derive(Debug, Default)]
+pub(crate) struct QueryMetrics {
+    stages: Mutex<BTreeMap<u32, StageMetrics>>,
+}
+
+impl QueryMetrics {
+    pub(crate) fn set(&self, stage: u32, metrics: StageMetrics) {
+        self.stages.lock().insert(stage, metrics);
+    }
+
+    fn of<T>(&self, stage: u32, take: impl FnOnce(&StageMetrics) -> T) -> Option<T> {
+        self.stages.lock().get(&stage).map(take)
+    }
+}
+
+/// Shows the last stage of a plan, with the others below it. A stage is shown once, by the first plan that runs it. Its
+/// other readers name its number.
+pub(crate) fn show(stages: &PlanStages, metrics: &Arc<QueryMetrics>) -> Result<Arc<dyn ExecutionPlan>> {
+    let last = stages.last().ok_or_else(|| DataFusionError::Internal("a plan has no stages".to_owned()))?;
+    let unshown = stages.own().map(|stage| stage.number).collect();
+    Ok(Showing { stages, unshown, metrics }.stage(last))
+}
+
+struct Showing<'a> {
+    stages: &'a PlanStages,
+    unshown: BTreeSet<u32>,
+    metrics: &'a Arc<QueryMetrics>,
+}
+
+impl Showing<'_> {
+    fn stage(&mut self, stage: &Arc<QueryStage>) -> Arc<dyn ExecutionPlan> {
+        let mut children = Vec::new();
+        if self.unshown.remove(&stage.number) {
+            let body = self.node(stage.number, stage.body(), &mut 0);
+            children.push(match Arc::ptr_eq(stage.body(), &stage.plan) {
+                true => body,
+                false => self.shown(&stage.plan, vec![body], ExplainedNode::Splitter),
+            });
+        }
+        self.shown(&stage.plan, children, ExplainedNode::Stage(Arc::clone(stage)))
+    }
+
+    fn node(&mut self, stage: u32, plan: &Arc<dyn ExecutionPlan>, place: &mut u32) -> Arc<dyn ExecutionPlan> {
+        let node = ExplainedNode::Operator { stage, place: *place };
+        *place += 1;
+        let mut children: Vec<_> = plan.children().into_iter().map(|child| self.node(stage, child, place)).collect();
+        let stages = self.stages;
+        if let Some(source) = plan.downcast_ref::<ExchangeSourceExec>()
+            && self.unshown.contains(&source.exchange)
+            && let Some(read) = stages.get(source.exchange)
+        {
+            children.push(self.stage(read));
+        }
+        self.shown(plan, children, node)
+    }
+
+    fn shown(
+        &self,
+        plan: &Arc<dyn ExecutionPlan>,
+        children: Vec<Arc<dyn ExecutionPlan>>,
+        node: ExplainedNode,
+    ) -> Arc<dyn ExecutionPlan> {
+        Arc::new(ShownExec { plan: Arc::clone(plan), children, node, metrics: Arc::clone(self.metrics) })
+    }
+}
+
+/// The kind of a node in the shown plan.
+#[derive(Debug)]
+enum ExplainedNode {
+    Stage(Arc<QueryStage>),
+    Operator {
+        stage: u32,
+        place: u32,
+    },
+    /// The node that splits the outputs of a stage into parts.
+    Splitter,
+}
+
+#[derive(Debug)]
+struct ShownExec {
+    plan: Arc<dyn ExecutionPlan>,
+    children: Vec<Arc<dyn ExecutionPlan>>,
+    node: ExplainedNode,
+    metrics: Arc<QueryMetrics>,
+}
+
+impl DisplayAs for ShownExec {
+    fn fmt_as(&self, format: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ExplainedNode::Stage(stage) = &self.node else { return self.plan.fmt_as(format, f) };
+        write!(f, "StageExec: stage={}, tasks={}, parts={}", stage.number, stage.tasks, stage.parts())?;
+        match stage.readers() {
+            readers if readers.len() > 1 => write!(f, ", readers={readers:?}"),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl ExecutionPlan for ShownExec {
+    fn name(&self) -> &str {
+        match self.node {
+            ExplainedNode::Stage(_) => "StageExec",
+            _ => self.plan.name(),
+        }
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        self.plan.properties()
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        self.children.iter().collect()
+    }
+
+    unchanging!();
+
+    fn execute(&self, _: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        Err(DataFusionError::Internal("a plan that is only shown was run".to_owned()))
+    }
+
+    fn metrics(&self) -> Option<MetricsSet> {
+        match &self.node {
+            ExplainedNode::Splitter => None,
+            ExplainedNode::Operator { stage, place } => self.metrics.of(*stage, |metrics| metrics.operator(*place)),
+            ExplainedNode::Stage(stage) => self.metrics.of(stage.number, |metrics| {
+                let mut set = MetricsSet::new();
+                let figures =
+                    [("output_rows", metrics.rows), ("output_bytes", metrics.nbytes), ("tasks_told", metrics.tasks)];
+                for (name, value) in figures {
+                    let count = Count::new();
+                    count.add(value as usize);
+                    set.push(Arc::new(Metric::new(MetricValue::Count { name: name.into(), count }, None)));
+                }
+                set
+            }),
+        }
+    }
+}

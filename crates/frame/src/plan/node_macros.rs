@@ -1,0 +1,71 @@
+//! Methods that DataFusion requires of all plan nodes, for nodes without expressions. Macros define them inside an
+//! `impl ExecutionPlan`.
+
+/// The methods of a node that no optimizer changes. It does not run the nodes that it shows as children.
+macro_rules! unchanging {
+    () => {
+        fn apply_expressions(
+            &self,
+            _: &mut dyn FnMut(
+                &std::sync::Arc<dyn datafusion::physical_expr::PhysicalExpr>,
+            ) -> datafusion::error::Result<datafusion::common::tree_node::TreeNodeRecursion>,
+        ) -> datafusion::error::Result<datafusion::common::tree_node::TreeNodeRecursion> {
+            Ok(datafusion::common::tree_node::TreeNodeRecursion::Continue)
+        }
+
+        fn replace_children(
+            self: std::sync::Arc<Self>,
+            _: Vec<std::sync::Arc<dyn ExecutionPlan>>,
+            _: datafusion::physical_plan::ReplaceChildrenOptions,
+        ) -> datafusion::error::Result<std::sync::Arc<dyn ExecutionPlan>> {
+            Ok(self)
+        }
+
+        fn with_new_children(
+            self: std::sync::Arc<Self>,
+            _: Vec<std::sync::Arc<dyn ExecutionPlan>>,
+        ) -> datafusion::error::Result<std::sync::Arc<dyn ExecutionPlan>> {
+            Ok(self)
+        }
+    };
+}
+
+/// The methods of a node that runs one other node, its field `input`. Its own method `with_input` makes the same node
+/// with another input.
+macro_rules! one_input {
+    () => {
+        fn children(&self) -> Vec<&std::sync::Arc<dyn ExecutionPlan>> {
+            vec![&self.input]
+        }
+
+        fn apply_expressions(
+            &self,
+            _: &mut dyn FnMut(
+                &std::sync::Arc<dyn datafusion::physical_expr::PhysicalExpr>,
+            ) -> datafusion::error::Result<datafusion::common::tree_node::TreeNodeRecursion>,
+        ) -> datafusion::error::Result<datafusion::common::tree_node::TreeNodeRecursion> {
+            Ok(datafusion::common::tree_node::TreeNodeRecursion::Continue)
+        }
+
+        fn replace_children(
+            self: std::sync::Arc<Self>,
+            mut children: Vec<std::sync::Arc<dyn ExecutionPlan>>,
+            _: datafusion::physical_plan::ReplaceChildrenOptions,
+        ) -> datafusion::error::Result<std::sync::Arc<dyn ExecutionPlan>> {
+            match children.pop() {
+                Some(input) => self.with_input(input),
+                None => datafusion::common::internal_err!("{} needs one input", self.name()),
+            }
+        }
+
+        fn with_new_children(
+            self: std::sync::Arc<Self>,
+            children: Vec<std::sync::Arc<dyn ExecutionPlan>>,
+        ) -> datafusion::error::Result<std::sync::Arc<dyn ExecutionPlan>> {
+            let mode = datafusion::physical_plan::ChildrenPropertiesMode::Recompute;
+            self.replace_children(children, datafusion::physical_plan::ReplaceChildrenOptions::new(mode))
+        }
+    };
+}
+
+pub(crate) use {one_input, unchanging};

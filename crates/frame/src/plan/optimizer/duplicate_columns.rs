@@ -1,0 +1,120 @@
+//! Keeps DataFusion from giving a filter to the wrong one of two columns with the same name.
+//!
+//! On its way down a plan, a filter finds its columns by their names, without their tables. After a join of two tables
+//! that both have `id`, the filter of one would drop rows of the other. So while filters move, a barrier stands above
+//! each operator in which a name may mean two columns.
+//!
+//! One also stands above a volatile column, which a filter below it would compute a second time.
+
+use std::collections::HashSet;
+use std::fmt;
+use std::sync::Arc;
+
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::error::Result;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::logical_expr::JoinType;
+use datafusion::physical_expr_common::physical_expr::is_volatile;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::joins::HashJoinExec;
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
+
+use crate::codec::file_scan::config_of;
+use crate::plan::cardinality::index_of;
+use crate::plan::node_macros::one_input;
+
+/// One of DataFusion's rules that move filters, with barriers.
+#[derive(Debug)]
+pub(super) struct WithBarriers(pub(super) Arc<dyn PhysicalOptimizerRule + Send + Sync>);
+
+impl PhysicalOptimizerRule for WithBarriers {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        let barred = plan.transform_up(|input| {
+            Ok(match has_duplicate_names(&input) || has_volatile_column(&input) {
+                true => Transformed::yes(Arc::new(BarrierExec { input }) as _),
+                false => Transformed::no(input),
+            })
+        });
+        let open = self.0.optimize(barred.data()?, options)?.transform_up(|node| {
+            Ok(match node.downcast_ref::<BarrierExec>() {
+                Some(barrier) => Transformed::yes(Arc::clone(&barrier.input)),
+                None => Transformed::no(node),
+            })
+        });
+        open.data()
+    }
+
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn schema_check(&self) -> bool {
+        self.0.schema_check()
+    }
+}
+
+fn has_volatile_column(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    let projection = plan.downcast_ref::<ProjectionExec>().map(ProjectionExec::projection_expr);
+    let projection = projection.or_else(|| config_of(plan)?.file_source.projection());
+    projection.is_some_and(|projection| projection.expr_iter().any(|expr| is_volatile(&expr)))
+}
+
+fn has_duplicate_names(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    let repeats_a_name = |plan: &Arc<dyn ExecutionPlan>| {
+        let (schema, mut names) = (plan.schema(), HashSet::new());
+        !schema.fields().iter().all(|field| names.insert(field.name()))
+    };
+    repeats_a_name(plan)
+        || plan.children().into_iter().any(repeats_a_name)
+        || plan.downcast_ref::<HashJoinExec>().is_some_and(has_false_key)
+}
+
+/// A semi join gives the filter of a key to the other side's column of that name. True if that is not the other key.
+fn has_false_key(join: &HashJoinExec) -> bool {
+    let sides = [join.left().schema(), join.right().schema()];
+    let (own, other) = match join.join_type() {
+        JoinType::LeftSemi => (0, 1),
+        JoinType::RightSemi => (1, 0),
+        _ => return false,
+    };
+    join.on().iter().map(|(left, right)| [index_of(left), index_of(right)]).any(|key| {
+        let same_name = key[own].and_then(|column| sides[other].index_of(sides[own].field(column).name()).ok());
+        same_name.is_some() && same_name != key[other]
+    })
+}
+
+/// Passes on its input. Like every operator that does not say otherwise, it lets no filter through.
+#[derive(Debug)]
+struct BarrierExec {
+    input: Arc<dyn ExecutionPlan>,
+}
+
+impl BarrierExec {
+    fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(Arc::new(BarrierExec { input }))
+    }
+}
+
+impl DisplayAs for BarrierExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("BarrierExec")
+    }
+}
+
+impl ExecutionPlan for BarrierExec {
+    fn name(&self) -> &'static str {
+        "BarrierExec"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        self.input.properties()
+    }
+
+    one_input!();
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        self.input.execute(partition, context)
+    }
+}

@@ -1,0 +1,300 @@
+//! Inner joins that follow each other, as their inputs and the conditions between these.
+//!
+//! The columns of all inputs are numbered together, and expressions name them by these numbers. A set of inputs is a
+//! number with a bit for each.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{FieldRef, Schema};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::{JoinSide, NullEquality};
+use datafusion::error::{DataFusionError, Result};
+use datafusion::logical_expr::JoinType;
+use datafusion::physical_expr::expressions::{CastExpr, Column};
+use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_expr::{PhysicalExpr, conjunction_opt};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::joins::utils::JoinFilter;
+use datafusion::physical_plan::joins::{HashJoinExec, HashJoinExecBuilder, PartitionMode};
+use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
+
+use crate::plan::cardinality::{
+    ColumnEstimate, Estimate, ROWS_MIN, UNKNOWN_SHARE, index_of, origin_of, share_of_pairs,
+};
+use crate::plan::movable::is_movable;
+use crate::recursion;
+
+/// The most inputs of a graph. Each further one makes the search take three times as long.
+const INPUTS_MAX: usize = 10;
+
+/// The cost of a row in a hash table, as a multiple of that of a row that a join makes.
+const BUILD_COST: f64 = 2.0;
+
+type Plan = Arc<dyn ExecutionPlan>;
+type Expr = Arc<dyn PhysicalExpr>;
+type Inputs = usize;
+
+/// The joins of a plan, taken apart.
+pub(super) struct JoinGraph {
+    whole: Plan,
+    inputs: Vec<Plan>,
+    /// Each column, with the input that has it.
+    columns: Vec<(FieldRef, Inputs)>,
+    /// Pairs of expressions that are equal. Each is over one input.
+    keys: Vec<[Expr; 2]>,
+    /// The other conditions.
+    filters: Vec<Expr>,
+    /// The columns of the whole plan.
+    outputs: Vec<Expr>,
+    /// For each set of several inputs that keys connect, one of the two parts that are best joined last.
+    splits: Vec<Option<Inputs>>,
+}
+
+/// A plan, with the numbers of its columns.
+struct Joined {
+    plan: Plan,
+    columns: Vec<usize>,
+}
+
+impl JoinGraph {
+    /// `None` unless the plan is an inner join of three or more inputs of which enough is known, or a projection of
+    /// one. Then the joins carry only the columns that the projection needs.
+    pub(super) fn of(plan: &Plan) -> Result<Option<JoinGraph>> {
+        let (joins, outputs): (_, Vec<Expr>) = match plan.downcast_ref::<ProjectionExec>() {
+            Some(projection) => (projection.input(), projection.projection_expr().expr_iter().collect()),
+            None if inner_join(plan).is_some() => {
+                let columns = plan.schema();
+                (
+                    plan,
+                    columns
+                        .fields()
+                        .iter()
+                        .enumerate()
+                        .map(|(at, of)| Arc::new(Column::new(of.name(), at)) as _)
+                        .collect(),
+                )
+            }
+            None => return Ok(None),
+        };
+        if !outputs.iter().all(is_movable) {
+            return Ok(None);
+        }
+        let mut graph = JoinGraph {
+            whole: Arc::clone(plan),
+            inputs: Vec::new(),
+            columns: Vec::new(),
+            keys: Vec::new(),
+            filters: Vec::new(),
+            outputs: Vec::new(),
+            splits: Vec::new(),
+        };
+        let Some(columns) = graph.add(joins)?.filter(|_| graph.inputs.len() >= 3) else { return Ok(None) };
+        let outputs = outputs.iter().map(|output| numbered(output, &columns)).collect::<Result<_>>()?;
+        let Some(rows) = graph.rows_of_sets() else { return Ok(None) };
+        let splits = graph.best_splits(&rows);
+        Ok(splits.last().copied().flatten().map(|_| JoinGraph { outputs, splits, ..graph }))
+    }
+
+    /// Takes a plan apart, and returns its columns; `None` if there are too many inputs.
+    fn add(&mut self, plan: &Plan) -> Result<Option<Vec<Expr>>> {
+        if let Some(projection) = plan.downcast_ref::<ProjectionExec>().filter(|projection| is_thin(projection)) {
+            let Some(below) = recursion::step(|| self.add(projection.input()))? else { return Ok(None) };
+            return projection.expr().iter().map(|kept| numbered(&kept.expr, &below)).collect::<Result<_>>().map(Some);
+        }
+        let Some(join) = inner_join(plan) else {
+            if self.inputs.len() == INPUTS_MAX {
+                return Ok(None);
+            }
+            let (first, input) = (self.columns.len(), 1 << self.inputs.len());
+            self.columns.extend(plan.schema().fields().iter().map(|field| (Arc::clone(field), input)));
+            self.inputs.push(Arc::clone(plan));
+            return Ok(Some((first..self.columns.len()).map(|number| self.column(number, number)).collect()));
+        };
+        let Some(left) = recursion::step(|| self.add(join.left()))? else { return Ok(None) };
+        let Some(right) = recursion::step(|| self.add(join.right()))? else { return Ok(None) };
+        let column =
+            |(side, at): (JoinSide, usize)| Arc::clone(if side == JoinSide::Left { &left[at] } else { &right[at] });
+        for (own, other) in join.on() {
+            self.keys.push([numbered(own, &left)?, numbered(other, &right)?]);
+        }
+        if let Some(filter) = join.filter() {
+            let columns: Vec<_> = filter.column_indices().iter().map(|of| column((of.side, of.index))).collect();
+            self.filters.push(numbered(filter.expression(), &columns)?);
+        }
+        Ok(Some((0..plan.schema().fields().len()).map(|at| column(origin_of(join, at))).collect()))
+    }
+
+    /// The column with this number, at an index.
+    fn column(&self, number: usize, index: usize) -> Expr {
+        Arc::new(Column::new(self.columns[number].0.name(), index))
+    }
+
+    /// An expression with numbers, over these columns.
+    fn over(&self, expr: &Expr, columns: &[usize]) -> Result<Expr> {
+        with_columns(expr, |number| Ok(self.column(number, place_of(number, columns)?)))
+    }
+
+    fn inputs_of(&self, expr: &Expr) -> Inputs {
+        collect_columns(expr).iter().fold(0, |inputs, column| inputs | self.columns[column.index()].1)
+    }
+
+    /// The expected rows for each set of inputs; `None` if they are few, or if too little is known.
+    fn rows_of_sets(&self) -> Option<Vec<f64>> {
+        let inputs = self.inputs.iter().map(Estimate::of).collect::<Option<Vec<_>>>()?;
+        let all = Estimate { rows: 1.0, columns: inputs.iter().flat_map(|input| input.columns.clone()).collect() };
+        if all.columns.iter().all(|column| column.table_rows < ROWS_MIN) {
+            return None;
+        }
+        let mut pairs = BTreeMap::<Inputs, Vec<(ColumnEstimate, ColumnEstimate)>>::new();
+        for key in &self.keys {
+            let mut ends = key.each_ref().map(|end| (self.inputs_of(end), all.column(end)));
+            // A key of unknown values may have few of them, so that a join by it alone makes very many rows.
+            if ends.iter().any(|(input, column)| !input.is_power_of_two() || column.bounds.is_none()) {
+                return None;
+            }
+            ends.sort_by_key(|(input, _)| *input);
+            pairs.entry(ends[0].0 | ends[1].0).or_default().push((ends[0].1, ends[1].1));
+        }
+        let factors = inputs.iter().enumerate().map(|(at, input)| (1 << at, input.rows));
+        let factors = factors.chain(pairs.iter().map(|(pair, keys)| (*pair, share_of_pairs(keys))));
+        let factors: Vec<_> =
+            factors.chain(self.filters.iter().map(|of| (self.inputs_of(of), UNKNOWN_SHARE))).collect();
+        let rows = |set: Inputs| factors.iter().filter(|(of, _)| of & !set == 0).map(|(_, by)| by).product::<f64>();
+        Some((0..1 << inputs.len()).map(|set| rows(set).max(1.0)).collect())
+    }
+
+    /// Finds the cheapest joins for each set from those of its parts.
+    fn best_splits(&self, rows: &[f64]) -> Vec<Option<Inputs>> {
+        let pairs: Vec<Inputs> =
+            self.keys.iter().map(|[one, other]| self.inputs_of(one) | self.inputs_of(other)).collect();
+        let (mut costs, mut splits) = (vec![f64::INFINITY; rows.len()], vec![None; rows.len()]);
+        for set in 1..rows.len() {
+            if set.is_power_of_two() {
+                costs[set] = 0.0;
+            }
+            let parts = std::iter::successors(Some(set), |part| Some((part - 1) & set).filter(|part| *part > 0));
+            for (part, rest) in parts.map(|part| (part, set & !part)).filter(|(part, rest)| part < rest) {
+                let cost = costs[part] + costs[rest] + rows[set] + BUILD_COST * rows[part].min(rows[rest]);
+                if cost < costs[set] && pairs.iter().any(|pair| pair & part != 0 && pair & rest != 0) {
+                    (costs[set], splits[set]) = (cost, Some(part));
+                }
+            }
+        }
+        splits
+    }
+
+    /// The joins in their best order. `input` may replace each input by an equal plan, and `join` each join.
+    pub(super) fn joined(
+        &self,
+        input: impl Fn(&Plan) -> Result<Plan>,
+        join: impl Fn(HashJoinExec) -> Result<Plan>,
+    ) -> Result<Plan> {
+        let all = self.join_set(self.splits.len() - 1, &input, &join)?;
+        let schema = self.whole.schema();
+        let outputs = self.outputs.iter().zip(schema.fields());
+        let outputs =
+            outputs.map(|(expr, field)| Ok(ProjectionExpr::new(self.over(expr, &all.columns)?, field.name())));
+        let plan: Plan = Arc::new(ProjectionExec::try_new(outputs.collect::<Result<Vec<_>>>()?, all.plan)?);
+        // A join merges the metadata of its sides, in which the order may matter.
+        Ok(if plan.schema() == schema { plan } else { Arc::clone(&self.whole) })
+    }
+
+    fn join_set(
+        &self,
+        set: Inputs,
+        input: &dyn Fn(&Plan) -> Result<Plan>,
+        join: &dyn Fn(HashJoinExec) -> Result<Plan>,
+    ) -> Result<Joined> {
+        let Some(part) = self.splits[set] else {
+            let columns = (0..self.columns.len()).filter(|number| self.columns[*number].1 == set).collect();
+            return Ok(Joined { plan: input(&self.inputs[set.trailing_zeros() as usize])?, columns });
+        };
+        let rest = set & !part;
+        let (left, right) = (self.join_set(part, input, join)?, self.join_set(rest, input, join)?);
+        let mut on = Vec::new();
+        for [one, other] in self.keys.iter().flat_map(|[one, other]| [[one, other], [other, one]]) {
+            if self.inputs_of(one) & part != 0 && self.inputs_of(other) & rest != 0 {
+                on.push((self.over(one, &left.columns)?, self.over(other, &right.columns)?));
+            }
+        }
+        let both = [&left.columns[..], &right.columns[..]].concat();
+        let needed = self.needed_above(set);
+        let mut kept: Vec<usize> = (0..both.len()).filter(|at| needed.contains(&both[*at])).collect();
+        if kept.is_empty() {
+            kept.push(0);
+        }
+        let columns = kept.iter().map(|at| both[*at]).collect();
+        let filter = self.filter_between(part, rest, &left, &right)?;
+        let built = HashJoinExecBuilder::new(left.plan, right.plan, on, JoinType::Inner)
+            .with_filter(filter)
+            .with_projection(Some(kept))
+            .with_partition_mode(PartitionMode::CollectLeft);
+        Ok(Joined { plan: join(built.build()?)?, columns })
+    }
+
+    /// The columns that the whole plan has, or that conditions name which need more inputs than these.
+    fn needed_above(&self, set: Inputs) -> BTreeSet<usize> {
+        let conditions = self.keys.iter().map(|key| &key[..]).chain(self.filters.chunks(1));
+        let open = conditions.filter(|exprs| exprs.iter().any(|expr| self.inputs_of(expr) & !set != 0));
+        open.flatten().chain(&self.outputs).flat_map(collect_columns).map(|column| column.index()).collect()
+    }
+
+    /// The conditions that a join of these parts can apply, and no join below it has applied.
+    fn filter_between(&self, part: Inputs, rest: Inputs, left: &Joined, right: &Joined) -> Result<Option<JoinFilter>> {
+        let is_applied = |inputs: Inputs, set: Inputs| inputs & !set == 0 && !set.is_power_of_two();
+        let is_due = |inputs| is_applied(inputs, part | rest) && !is_applied(inputs, part) && !is_applied(inputs, rest);
+        let due = self.filters.iter().filter(|filter| is_due(self.inputs_of(filter)));
+        let Some(filter) = conjunction_opt(due.cloned()) else { return Ok(None) };
+        let named: BTreeSet<usize> = collect_columns(&filter).iter().map(Column::index).collect();
+        let places = |side: &Joined| -> Vec<usize> {
+            (0..side.columns.len()).filter(|at| named.contains(&side.columns[*at])).collect()
+        };
+        let (lefts, rights) = (places(left), places(right));
+        let columns = lefts.iter().map(|at| left.columns[*at]).chain(rights.iter().map(|at| right.columns[*at]));
+        let columns: Vec<usize> = columns.collect();
+        let schema = Schema::new(columns.iter().map(|number| Arc::clone(&self.columns[*number].0)).collect::<Vec<_>>());
+        let indices = JoinFilter::build_column_indices(lefts, rights);
+        Ok(Some(JoinFilter::new(self.over(&filter, &columns)?, indices, Arc::new(schema))))
+    }
+}
+
+/// The plan as a join that may change places with others.
+fn inner_join(plan: &Plan) -> Option<&HashJoinExec> {
+    plan.downcast_ref::<HashJoinExec>().filter(|join| {
+        let is_plain = *join.join_type() == JoinType::Inner && join.null_equality() == NullEquality::NullEqualsNothing;
+        let keys = join.on().iter().flat_map(|(left, right)| [left, right]);
+        is_plain && plan.fetch().is_none() && keys.chain(join.filter().map(JoinFilter::expression)).all(is_movable)
+    })
+}
+
+/// True if a projection only chooses columns, or also casts those of a join, as it does for keys of different types.
+fn is_thin(projection: &ProjectionExec) -> bool {
+    let is_cast = |expr: &Expr| expr.downcast_ref::<CastExpr>().is_some_and(|cast| cast.expr().is::<Column>());
+    let mut joins = projection.input();
+    while let Some(below) = joins.downcast_ref::<ProjectionExec>() {
+        joins = below.input();
+    }
+    projection.expr().iter().all(|kept| kept.expr.is::<Column>() || is_cast(&kept.expr) && inner_join(joins).is_some())
+}
+
+/// An expression over the columns of a plan, in which these expressions with numbers take their places.
+fn numbered(expr: &Expr, columns: &[Expr]) -> Result<Expr> {
+    with_columns(expr, |at| Ok(Arc::clone(&columns[at])))
+}
+
+fn place_of(number: usize, columns: &[usize]) -> Result<usize> {
+    let missing = || DataFusionError::Internal("a join lacks a column that is needed above it".to_owned());
+    columns.iter().position(|column| *column == number).ok_or_else(missing)
+}
+
+/// The expression in which each column is replaced by the one for its index.
+fn with_columns(expr: &Expr, column: impl Fn(usize) -> Result<Expr>) -> Result<Expr> {
+    let replaced = Arc::clone(expr).transform_up(|expr| {
+        Ok(match index_of(&expr) {
+            Some(at) => Transformed::yes(column(at)?),
+            None => Transformed::no(expr),
+        })
+    });
+    replaced.data()
+}

@@ -1,0 +1,95 @@
+//! Chooses the order of joins, their sides, and whether the smaller side goes to every task.
+//!
+//! DataFusion joins tables in the order in which a query names them. Here the inner joins that follow each other are
+//! taken apart (`join_graph`), and put together in the order that is expected to make the fewest rows. Other joins keep
+//! their place, and get their smaller side on the left, where the hash table is built.
+//!
+//! DataFusion's choice stays where a table's size is unknown, and where all tables are small.
+
+use std::sync::Arc;
+
+use datafusion::common::config::ConfigOptions;
+use datafusion::error::Result;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
+use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
+
+use super::join_graph::JoinGraph;
+use crate::plan::cardinality::{Estimate, ROWS_MIN};
+use crate::recursion;
+
+/// The number of rows whose hash table a task builds in less time than another stage would take.
+const FEW_ROWS: f64 = 20_000.0;
+
+/// The least share of its rows that a probe side is expected to have left after the scan knows the keys.
+const PROBED_SHARE_MIN: f64 = 0.05;
+
+/// The size in bytes that is assumed for a value of varying length.
+const TEXT_BYTES: usize = 32;
+
+/// The optimizer rule. It comes after DataFusion's choice of sides, and before partitions are arranged.
+#[derive(Debug)]
+pub(super) struct JoinOrder;
+
+impl PhysicalOptimizerRule for JoinOrder {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        if options.optimizer.join_reordering { ordered(&plan, options) } else { Ok(plan) }
+    }
+
+    fn name(&self) -> &str {
+        "join_order"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+fn ordered(plan: &Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+    let below = |input: &Arc<dyn ExecutionPlan>| recursion::step(|| ordered(input, options));
+    if let Some(graph) = JoinGraph::of(plan)? {
+        return graph.joined(below, |join| with_sides(&join, options)?.map_or_else(|| Ok(Arc::new(join) as _), Ok));
+    }
+    let children = plan.children().into_iter().map(below).collect::<Result<Vec<_>>>()?;
+    if children.is_empty() {
+        return Ok(Arc::clone(plan));
+    }
+    let plan = replace_children_if_necessary(Arc::clone(plan), children)?;
+    let chosen = plan.downcast_ref::<HashJoinExec>().map(|join| with_sides(join, options)).transpose()?;
+    Ok(chosen.flatten().unwrap_or(plan))
+}
+
+/// The join with its smaller side on the left, and the mode for that side; `None` if it stays as it is.
+fn with_sides(join: &HashJoinExec, options: &ConfigOptions) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let Some((left, right)) = Estimate::of(join.left()).zip(Estimate::of(join.right())) else { return Ok(None) };
+    let is_small = left.columns.iter().chain(&right.columns).all(|column| column.table_rows < ROWS_MIN);
+    if is_small || join.null_aware {
+        return Ok(None);
+    }
+    let rows = Estimate::of_join(join, &left, &right).rows;
+    if right.rows < left.rows && join.join_type().supports_swap() {
+        return join.swap_inputs(mode(join.right(), right.rows, left.rows, rows, options)).map(Some);
+    }
+    join.builder().with_partition_mode(mode(join.left(), left.rows, right.rows, rows, options)).build_exec().map(Some)
+}
+
+/// Every task gets the whole build side if that is small, and if their hash tables cost less than an exchange of both
+/// sides.
+fn mode(
+    build: &Arc<dyn ExecutionPlan>,
+    built: f64,
+    probed: f64,
+    joined: f64,
+    options: &ConfigOptions,
+) -> PartitionMode {
+    let (optimizer, tasks) = (&options.optimizer, options.execution.target_partitions);
+    let schema = build.schema();
+    let width: usize =
+        schema.fields().iter().map(|field| field.data_type().primitive_width().unwrap_or(TEXT_BYTES)).sum();
+    let is_small = built < optimizer.hash_join_single_partition_threshold_rows as f64
+        && built * (width as f64) < optimizer.hash_join_single_partition_threshold as f64;
+    let exchanged = built + joined.clamp(probed * PROBED_SHARE_MIN, probed);
+    let is_cheaper = built <= FEW_ROWS || built * (tasks as f64 - 1.0) <= 2.0 * exchanged;
+    let is_collected = is_small && is_cheaper || tasks == 1 || !optimizer.repartition_joins;
+    if is_collected { PartitionMode::CollectLeft } else { PartitionMode::Partitioned }
+}

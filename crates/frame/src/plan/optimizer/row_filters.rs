@@ -1,0 +1,197 @@
+//! Chooses the scans of Parquet files that compare each row with the keys of a join.
+//!
+//! A hash join tells the scan of its probe side which keys its build side has. Usually a scan compares these only with
+//! the statistics of row groups. If it compares them with each row, it reads the other columns only of rows that match.
+//! This is faster if few rows match, and slower otherwise. So it is done only for joins whose build side was filtered.
+//!
+//! The join and the filters above the scan stay in the plan, so the answers do not depend on this choice.
+
+use std::sync::Arc;
+
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::datasource::memory::DataSourceExec;
+use datafusion::datasource::physical_plan::{FileScanConfigBuilder, FileSource, ParquetSource};
+use datafusion::error::Result;
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr_common::physical_expr::is_volatile;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::joins::HashJoinExec;
+use datafusion::physical_plan::repartition::RepartitionExec;
+use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
+use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
+
+/// The optimizer rule. It comes after the one that gives the filters of joins to scans.
+#[derive(Debug)]
+pub(super) struct RowFilters;
+
+impl PhysicalOptimizerRule for RowFilters {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        with_row_filters(&plan, &[])
+    }
+
+    fn name(&self) -> &str {
+        "row_filters"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+/// `keys` are the ids of the filters that joins above the plan fill in the same stage, and that drop many rows.
+fn with_row_filters(plan: &Arc<dyn ExecutionPlan>, keys: &[u64]) -> Result<Arc<dyn ExecutionPlan>> {
+    if let Some(scan) = scan_with_row_filter(plan, keys)? {
+        return Ok(scan);
+    }
+    let keys: &[u64] = if begins_stage(plan) { &[] } else { keys };
+    let children: Vec<_> = match plan.downcast_ref::<HashJoinExec>() {
+        Some(join) if is_filtered(join.left()) => {
+            let filters = plan.dynamic_expressions_produced();
+            let own = filters.iter().filter_map(|filter| filter.expression_id());
+            let probed: Vec<u64> = keys.iter().copied().chain(own).collect();
+            vec![with_row_filters(join.left(), keys)?, with_row_filters(join.right(), &probed)?]
+        }
+        _ => plan.children().into_iter().map(|child| with_row_filters(child, keys)).collect::<Result<_>>()?,
+    };
+    if children.is_empty() {
+        return Ok(Arc::clone(plan));
+    }
+    replace_children_if_necessary(Arc::clone(plan), children)
+}
+
+/// True if the inputs of a node belong to other stages. The filters of a join do not reach these.
+fn begins_stage(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    plan.is::<RepartitionExec>() || plan.is::<CoalescePartitionsExec>() || plan.is::<SortPreservingMergeExec>()
+}
+
+fn is_filtered(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    plan.is::<FilterExec>() || plan.children().into_iter().any(is_filtered)
+}
+
+/// The scan that compares each row with its filter; `None` if the plan is not a scan with one of these filters.
+fn scan_with_row_filter(plan: &Arc<dyn ExecutionPlan>, keys: &[u64]) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let scan = plan.downcast_ref::<DataSourceExec>();
+    let scan = scan.and_then(|scan| scan.downcast_to_file_source::<ParquetSource>());
+    let Some((config, source)) = scan else { return Ok(None) };
+    // Row numbers and the like do not exist yet when rows are compared, and a limit counts the rows before that.
+    let is_plain = source.table_schema().virtual_columns().is_empty() && config.limit.is_none();
+    let Some(filter) = source.filter().filter(|_| is_plain) else { return Ok(None) };
+    // The filter above the scan would draw other random numbers, and drop rows a second time.
+    if !has_one_of(&filter, keys)? || is_volatile(&filter) {
+        return Ok(None);
+    }
+    let source = source.clone().with_pushdown_filters(true);
+    let scan = FileScanConfigBuilder::from(config.clone()).with_source(Arc::new(source)).build();
+    Ok(Some(DataSourceExec::from_data_source(scan)))
+}
+
+fn has_one_of(filter: &Arc<dyn PhysicalExpr>, keys: &[u64]) -> Result<bool> {
+    let mut has = false;
+    filter.apply(|expr| {
+        has |= expr.expression_id().is_some_and(|id| keys.contains(&id));
+        Ok(if has { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    })?;
+    Ok(has)
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::common::tree_node::{Transformed, TransformedResult};
+    use datafusion::physical_plan::{Partitioning, collect};
+    use datafusion::prelude::{SessionConfig, SessionContext};
+    use tempfile::TempDir;
+
+    use super::*;
+    use crate::codec::encode;
+
+    const FILTERED: &str = "SELECT sum(sold.price) FROM sold JOIN item ON sold.item = item.id WHERE item.kind = 3";
+    const WHOLE: &str = "SELECT sum(sold.price) FROM sold JOIN item ON sold.item = item.id";
+
+    /// A session with a large table `sold` and a small table `item`, both in Parquet files.
+    async fn session() -> (SessionContext, TempDir) {
+        let folder = tempfile::tempdir().unwrap();
+        let context = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(1));
+        let tables = [
+            ("sold", "SELECT value % 500 AS item, value AS price FROM range(20000)"),
+            ("item", "SELECT value AS id, value % 50 AS kind FROM range(500)"),
+        ];
+        for (name, rows) in tables {
+            let path = folder.path().join(format!("{name}.parquet"));
+            let path = path.to_str().unwrap();
+            let written = context.sql(&format!("COPY ({rows}) TO '{path}' STORED AS PARQUET")).await.unwrap();
+            written.collect().await.unwrap();
+            context.register_parquet(name, path, Default::default()).await.unwrap();
+        }
+        (context, folder)
+    }
+
+    async fn plan(context: &SessionContext, query: &str) -> Arc<dyn ExecutionPlan> {
+        context.sql(query).await.unwrap().create_physical_plan().await.unwrap()
+    }
+
+    fn optimized(plan: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
+        RowFilters.optimize(plan, &ConfigOptions::new()).unwrap()
+    }
+
+    /// The scan's file, and whether the scan compares each row.
+    fn scan_of(plan: &Arc<dyn ExecutionPlan>) -> Option<(String, bool)> {
+        let (config, source) = plan.downcast_ref::<DataSourceExec>()?.downcast_to_file_source::<ParquetSource>()?;
+        let file = config.file_groups.first()?.files().first()?;
+        let name = file.object_meta.location.filename()?.to_owned();
+        Some((name, source.table_parquet_options().global.pushdown_filters))
+    }
+
+    /// The files whose scans compare each row.
+    fn filtered_files(plan: &Arc<dyn ExecutionPlan>) -> Vec<String> {
+        let mut files = Vec::new();
+        plan.apply(|node| {
+            files.extend(scan_of(node).filter(|scan| scan.1).map(|scan| scan.0));
+            Ok(TreeNodeRecursion::Continue)
+        })
+        .unwrap();
+        files
+    }
+
+    #[tokio::test]
+    async fn the_probe_side_of_a_filtered_table_is_compared_row_by_row() {
+        let (context, _folder) = session().await;
+        assert_eq!(filtered_files(&optimized(plan(&context, FILTERED).await)), ["sold.parquet"]);
+    }
+
+    #[tokio::test]
+    async fn the_probe_side_of_a_whole_table_is_not() {
+        let (context, _folder) = session().await;
+        assert!(filtered_files(&optimized(plan(&context, WHOLE).await)).is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_scan_in_another_stage_than_the_join_is_not() {
+        let (context, _folder) = session().await;
+        let exchanged = plan(&context, FILTERED).await.transform_up(|node| {
+            if scan_of(&node).is_none_or(|scan| scan.0 != "sold.parquet") {
+                return Ok(Transformed::no(node));
+            }
+            Ok(Transformed::yes(Arc::new(RepartitionExec::try_new(node, Partitioning::RoundRobinBatch(2))?) as _))
+        });
+        assert!(filtered_files(&optimized(exchanged.data().unwrap())).is_empty());
+    }
+
+    #[tokio::test]
+    async fn workers_get_the_choice() {
+        let (context, _folder) = session().await;
+        let plan = optimized(plan(&context, FILTERED).await);
+        let sent = encode(&plan).unwrap().decode(&context.task_ctx()).unwrap();
+        assert_eq!(filtered_files(&sent), ["sold.parquet"]);
+    }
+
+    #[tokio::test]
+    async fn the_answer_is_the_same() {
+        let (context, _folder) = session().await;
+        let chosen = optimized(plan(&context, FILTERED).await);
+        let answer = collect(chosen, context.task_ctx()).await.unwrap();
+        assert_eq!(answer, collect(plan(&context, FILTERED).await, context.task_ctx()).await.unwrap());
+    }
+}

@@ -1,0 +1,243 @@
+//! The stages of a statement. Its main query and its scalar subqueries are plans of their own, whose stages are
+//! numbered together.
+//!
+//! A stage that computes the same as an earlier one has that one's number, and is submitted once for all its readers:
+//!
+//! ```text
+//!  WITH v AS (SELECT k, sum(x) AS s FROM t GROUP BY k)
+//!  SELECT * FROM v WHERE s = (SELECT max(s) FROM v)
+//!
+//!  subquery    0 scan t, sum by k  ->  1 sum by k, maximum  ->  2 maximum
+//!  main query  0                   ->  3 sum by k, compare
+//! ```
+//!
+//! Two stages compute the same if workers would be sent the same plan, in which exchanges have the numbers of stages,
+//! and if [`is_repeatable`] is true for it. The subqueries run first. They leave the outputs that other plans read here.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::error::Result;
+use datafusion::execution::TaskContext;
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
+use parking_lot::Mutex;
+use starling_runtime::parts::Parts;
+use starling_runtime::task::Future;
+
+use super::dynamic_filters::without_idle_filters;
+use super::explain::QueryMetrics;
+use super::repeatable::is_repeatable;
+use super::stages::{body, tasks_of};
+use crate::codec::round_trip::check;
+use crate::codec::{self, EncodedPlan};
+use crate::exec::exchange::ExchangeSourceExec;
+use crate::exec::stored::StoredExec;
+
+/// The outputs of stages, by the stages' numbers.
+pub(crate) type StageOutputs = BTreeMap<u32, Vec<Future<Parts>>>;
+
+/// A piece of a plan that runs as one task for each partition.
+#[derive(Debug)]
+pub(crate) struct QueryStage {
+    /// The number of the stage in the statement. It reads only stages with lower numbers.
+    pub(crate) number: u32,
+    /// The stage's plan. A `RepartitionExec` at its root tells how each output is split into parts.
+    pub(crate) plan: Arc<dyn ExecutionPlan>,
+    /// The plan as workers are sent it. Empty for a persisted table.
+    pub(crate) encoded: EncodedPlan,
+    /// The number of tasks.
+    pub(crate) tasks: usize,
+    /// The outputs of a persisted table. The plan is then a [`StoredExec`] only.
+    pub(crate) stored: Option<Arc<Vec<Future<Parts>>>>,
+    /// The stages whose outputs it reads.
+    inputs: BTreeSet<u32>,
+    /// The stages that read its outputs.
+    readers: Mutex<BTreeSet<u32>>,
+    /// The number of the statement's plans that read its outputs.
+    plans: AtomicUsize,
+}
+
+impl QueryStage {
+    /// The plan that the tasks run: without the repartition at its root.
+    pub(crate) fn body(&self) -> &Arc<dyn ExecutionPlan> {
+        body(&self.plan)
+    }
+
+    /// The number of parts in each output, without the part for metrics.
+    pub(crate) fn parts(&self) -> usize {
+        match Arc::ptr_eq(self.body(), &self.plan) {
+            true => 1,
+            false => self.plan.output_partitioning().partition_count(),
+        }
+    }
+
+    /// The numbers of the stages that read its outputs.
+    pub(crate) fn readers(&self) -> Vec<u32> {
+        self.readers.lock().iter().copied().collect()
+    }
+
+    fn is_same(&self, encoded: &EncodedPlan, stored: Option<&Arc<Vec<Future<Parts>>>>) -> bool {
+        match (&self.stored, stored) {
+            (None, None) => self.encoded.is_same(encoded),
+            (Some(own), Some(others)) => Arc::ptr_eq(own, others),
+            _ => false,
+        }
+    }
+}
+
+/// The stages of all plans of a statement, and what they share while they run.
+#[derive(Debug, Default)]
+pub(crate) struct Statement {
+    /// The place of a stage is its number.
+    stages: Mutex<Vec<Arc<QueryStage>>>,
+    /// The outputs that other plans of the statement are still to read. A plan holds the lock while it submits its
+    /// stages, so that plans that run at the same time find each other's.
+    pub(crate) kept: tokio::sync::Mutex<KeptOutputs>,
+    /// The metrics of the stages, filled when they are done if the statement is measured.
+    pub(crate) metrics: Arc<QueryMetrics>,
+    is_measured: AtomicBool,
+}
+
+impl Statement {
+    /// Adds a stage and returns its number, which is that of an earlier one if both compute the same.
+    ///
+    /// # Errors
+    /// A node of the plan cannot be sent to workers.
+    pub(crate) fn add(&self, plan: Arc<dyn ExecutionPlan>, context: &TaskContext) -> Result<u32> {
+        let plan = without_idle_filters(plan)?;
+        let stored = plan.downcast_ref::<StoredExec>().map(|stored| Arc::clone(&stored.outputs));
+        let encoded = if stored.is_some() { EncodedPlan::none() } else { codec::encode(&plan)? };
+        if stored.is_none() {
+            // Encodings tell that plans are the same only if they leave nothing out.
+            check(&plan, &encoded, context)?;
+        }
+        let same = self.stages.lock().iter().find(|stage| stage.is_same(&encoded, stored.as_ref())).cloned();
+        if let Some(same) = same
+            && is_repeatable(&plan)?
+        {
+            return Ok(same.number);
+        }
+        let mut inputs = BTreeSet::new();
+        plan.apply(|node| {
+            inputs.extend(node.downcast_ref::<ExchangeSourceExec>().map(|source| source.exchange));
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        let tasks = tasks_of(&plan);
+        let (readers, plans) = (Mutex::default(), AtomicUsize::new(0));
+        let mut stages = self.stages.lock();
+        let number = stages.len() as u32;
+        stages.push(Arc::new(QueryStage { number, plan, encoded, tasks, stored, inputs, readers, plans }));
+        Ok(number)
+    }
+
+    /// The stages of a plan whose rows are the outputs of stage `last`. Called once for each plan that runs.
+    pub(crate) fn plan(&self, last: u32) -> PlanStages {
+        let stages = self.stages.lock();
+        let mut needed = BTreeSet::from([last]);
+        // Those whose outputs the plan reads if other plans have run before it.
+        let mut read = needed.clone();
+        let mut plan = PlanStages::default();
+        for stage in stages.iter().rev().filter(|stage| stage.number <= last) {
+            if !needed.contains(&stage.number) {
+                continue;
+            }
+            needed.extend(&stage.inputs);
+            plan.all.push(Arc::clone(stage));
+            if read.contains(&stage.number) && stage.plans.fetch_add(1, Ordering::Relaxed) == 0 {
+                read.extend(&stage.inputs);
+                plan.own.insert(stage.number);
+            }
+        }
+        plan.all.reverse();
+        for stage in plan.own() {
+            for input in plan.all.iter().filter(|input| stage.inputs.contains(&input.number)) {
+                input.readers.lock().insert(stage.number);
+            }
+        }
+        plan
+    }
+
+    /// Has the tasks of all stages report metrics.
+    pub(crate) fn measure(&self) {
+        self.is_measured.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_measured(&self) -> bool {
+        self.is_measured.load(Ordering::Relaxed)
+    }
+}
+
+/// The stages that one plan of a statement needs.
+#[derive(Debug, Default)]
+pub(crate) struct PlanStages {
+    /// In the order of their numbers. The outputs of the last one are the plan's partitions.
+    all: Vec<Arc<QueryStage>>,
+    /// The numbers of those that no earlier plan runs.
+    own: BTreeSet<u32>,
+}
+
+impl PlanStages {
+    /// The stages that no earlier plan of the statement runs.
+    pub(crate) fn own(&self) -> impl Iterator<Item = &Arc<QueryStage>> {
+        self.all.iter().filter(|stage| self.own.contains(&stage.number))
+    }
+
+    pub(crate) fn last(&self) -> Option<&Arc<QueryStage>> {
+        self.all.last()
+    }
+
+    pub(crate) fn get(&self, number: u32) -> Option<&Arc<QueryStage>> {
+        let place = self.all.binary_search_by_key(&number, |stage| stage.number).ok()?;
+        self.all.get(place)
+    }
+
+    /// Takes what other plans have left of the outputs that this plan reads. Returns them with the stages that are
+    /// still to be submitted, each after those that it reads.
+    pub(crate) fn begin(&self, kept: &mut KeptOutputs) -> (StageOutputs, Vec<&Arc<QueryStage>>) {
+        let (mut outputs, mut missing) = (StageOutputs::new(), Vec::new());
+        let mut read: BTreeSet<u32> = self.last().map(|last| last.number).into_iter().collect();
+        for stage in self.all.iter().rev() {
+            if !read.contains(&stage.number) {
+                continue;
+            }
+            if let Some(given) = kept.take(stage) {
+                outputs.insert(stage.number, given);
+            } else {
+                read.extend(&stage.inputs);
+                missing.push(stage);
+            }
+        }
+        missing.reverse();
+        (outputs, missing)
+    }
+}
+
+/// The outputs that several plans of a statement read, from their submission to their last reader. They are dropped
+/// with the statement, too.
+#[derive(Debug, Default)]
+pub(crate) struct KeptOutputs {
+    /// For each stage its outputs, and the number of plans that are still to read them. An entry without readers stays,
+    /// so that a plan that runs again reads its tables again.
+    stages: BTreeMap<u32, (Vec<Future<Parts>>, usize)>,
+}
+
+impl KeptOutputs {
+    /// Keeps the outputs of a stage that was just submitted, if other plans read them.
+    pub(crate) fn keep(&mut self, stage: &QueryStage, outputs: &[Future<Parts>]) {
+        let others = stage.plans.load(Ordering::Relaxed).saturating_sub(1);
+        if others > 0 {
+            self.stages.entry(stage.number).or_insert_with(|| (outputs.to_vec(), others));
+        }
+    }
+
+    fn take(&mut self, stage: &QueryStage) -> Option<Vec<Future<Parts>>> {
+        let (outputs, readers) = self.stages.get_mut(&stage.number)?;
+        *readers = readers.checked_sub(1)?;
+        Some(if *readers == 0 { std::mem::take(outputs) } else { outputs.clone() })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,154 @@
+//! Runs a physical plan, and decides where its rows go.
+//!
+//! All stages are submitted at once. Only the last operators, which gather their outputs, wait for the destination. The
+//! rest of the plan is dropped by then, so that each input is released as soon as its readers are done.
+
+use std::collections::HashMap;
+use std::io::BufWriter;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use datafusion::arrow::ipc::writer::StreamWriter;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::error::Result;
+use datafusion::execution::SessionState;
+use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
+use datafusion::physical_plan::limit::GlobalLimitExec;
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, execute_stream};
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use starling_client::{Cluster, PartitionLayout, QueryRows, StoredRows};
+use starling_runtime::parts::Parts;
+use starling_runtime::task::Future;
+use starling_runtime::value::Value;
+use starling_runtime::value::shared::SharedWriter;
+
+use super::convert::schema_stream;
+use super::layout::export_partitions;
+use super::request::Destination;
+use super::stability::Stability;
+use super::with_deep_stack;
+use crate::exec::failure::failed;
+use crate::exec::mesh_exec::MeshExec;
+use crate::exec::stored::StoredExec;
+use crate::persist::{store, with_subqueries_run};
+
+/// A result of up to this size goes to an undecided client.
+const SMALL_BYTES_MAX: u64 = 1 << 20;
+/// So does one with a `LIMIT` of up to this many rows, which need not wait for all partitions.
+const SMALL_LIMIT_MAX: usize = 100_000;
+
+/// The result of a query whose stages are done.
+pub(super) struct StoredResult {
+    pub(super) cluster: Cluster,
+    pub(super) state: Box<SessionState>,
+    /// The operators that gather the outputs, if any, above a [`StoredExec`].
+    pub(super) gather: Arc<dyn ExecutionPlan>,
+    pub(super) outputs: Arc<Vec<Future<Parts>>>,
+    /// The size of each output in bytes.
+    pub(super) sizes: Vec<u64>,
+    pub(super) stability: Stability,
+    pub(super) schema: Bytes,
+    /// The column with the partition of each row, if the client has numbered them.
+    pub(super) partition_column: Option<String>,
+}
+
+impl StoredRows for StoredResult {
+    fn schema(&self) -> &[u8] {
+        &self.schema
+    }
+
+    fn fetch(&self) -> BoxFuture<'_, Result<Bytes, String>> {
+        with_deep_stack(collect(Arc::clone(&self.gather), &self.state).boxed()).boxed()
+    }
+
+    fn partitions(&self, layout: PartitionLayout) -> BoxFuture<'_, Result<Vec<Future<Value>>, String>> {
+        with_deep_stack(export_partitions(self, layout).boxed()).boxed()
+    }
+}
+
+pub(super) async fn run_plan(
+    cluster: Cluster,
+    state: Box<SessionState>,
+    plan: Arc<dyn ExecutionPlan>,
+    destination: Destination,
+    partition_column: Option<String>,
+) -> Result<QueryRows> {
+    let plan = with_subqueries_run(plan, &state).await?;
+    let (gather, outputs, stability) = if let Some(placed) = gathered_stages(&plan) {
+        let stability = Stability::of(placed.whole())?;
+        let (outputs, skipped_rows) = placed.start(state.config_options(), state.config().get_extension()).await?;
+        let outputs = Arc::new(outputs);
+        let gather = reading_outputs(plan, &outputs)?;
+        skipped_rows.await?;
+        (gather, outputs, stability)
+    } else if destination == Destination::Workers {
+        let (outputs, plan) = store(plan, &state).await?;
+        let outputs = Arc::new(outputs);
+        (scan_outputs(&plan, &outputs), outputs, Stability::of(&plan)?)
+    } else {
+        return collect(plan, &state).await.map(QueryRows::Fetched);
+    };
+    let has_small_limit = gather.exists(|node| Ok(node.fetch().is_some_and(|rows| rows <= SMALL_LIMIT_MAX)))?;
+    if destination == Destination::Workers || destination == Destination::BySize && !has_small_limit {
+        let sizes = wait_for_sizes(&cluster, &outputs).await?;
+        if destination == Destination::Workers || sizes.iter().sum::<u64>() > SMALL_BYTES_MAX {
+            let schema = schema_stream(&gather.schema())?.0;
+            let result = StoredResult { cluster, state, gather, outputs, sizes, stability, schema, partition_column };
+            return Ok(QueryRows::Stored(Arc::new(result)));
+        }
+    }
+    collect(gather, &state).await.map(QueryRows::Fetched)
+}
+
+/// The stages of a plan that only gathers their outputs. `None` if the client does more, as for `COPY` and `EXPLAIN`.
+fn gathered_stages(plan: &Arc<dyn ExecutionPlan>) -> Option<&MeshExec> {
+    let gathers = plan.is::<SortPreservingMergeExec>()
+        || plan.is::<CoalescePartitionsExec>()
+        || plan.is::<GlobalLimitExec>()
+        || plan.is::<ProjectionExec>();
+    if gathers { gathered_stages(plan.children().pop()?) } else { plan.downcast_ref() }
+}
+
+/// The plan with these outputs in place of its stages.
+fn reading_outputs(plan: Arc<dyn ExecutionPlan>, outputs: &Arc<Vec<Future<Parts>>>) -> Result<Arc<dyn ExecutionPlan>> {
+    let replaced = plan.transform_down(|node| {
+        Ok(if node.is::<MeshExec>() { Transformed::yes(scan_outputs(&node, outputs)) } else { Transformed::no(node) })
+    });
+    replaced.data()
+}
+
+fn scan_outputs(plan: &Arc<dyn ExecutionPlan>, outputs: &Arc<Vec<Future<Parts>>>) -> Arc<dyn ExecutionPlan> {
+    Arc::new(StoredExec::new(plan.schema(), Arc::clone(outputs), plan.output_ordering().cloned()))
+}
+
+/// Waits until all tasks are done, or one has failed.
+pub(super) async fn wait_for_all<T>(tasks: &[Future<T>]) -> Result<()> {
+    let ends: FuturesUnordered<_> = tasks.iter().map(Future::wait).collect();
+    ends.try_collect::<()>().await.map_err(failed)
+}
+
+/// The size of each output in bytes. One that was lost just now is taken for as large as the largest.
+pub(super) async fn wait_for_sizes(cluster: &Cluster, outputs: &[Future<Parts>]) -> Result<Vec<u64>> {
+    wait_for_all(outputs).await?;
+    let held = cluster.who_has(outputs).await.map_err(failed)?;
+    let sizes: HashMap<_, _> = held.into_iter().map(|(task, _, nbytes)| (task, nbytes)).collect();
+    let largest = sizes.values().copied().max().unwrap_or(SMALL_BYTES_MAX + 1);
+    Ok(outputs.iter().map(|output| sizes.get(&output.task()).copied().unwrap_or(largest)).collect())
+}
+
+/// Runs a plan in the client, and returns its rows as an Arrow stream in shared memory.
+async fn collect(plan: Arc<dyn ExecutionPlan>, state: &SessionState) -> Result<Bytes> {
+    let mut batches = execute_stream(plan, state.task_ctx())?;
+    let mut memory = SharedWriter::create()?;
+    let mut writer = StreamWriter::try_new(BufWriter::new(&mut memory), &batches.schema())?;
+    while let Some(batch) = batches.next().await {
+        writer.write(&batch?)?;
+    }
+    writer.finish()?;
+    drop(writer);
+    Ok(memory.finish()?)
+}

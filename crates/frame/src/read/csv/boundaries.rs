@@ -1,0 +1,148 @@
+//! Finds the places where a CSV file can be cut: the exact ends of records. They are computed once for each file, and
+//! kept by the client.
+//!
+//! Tasks of the cluster scan local files, some blocks each. The client scans the objects of a store with several
+//! simultaneous requests, so these are read twice: here, and by the query. If the quotes of a file are inconsistent,
+//! the file is read as one range, with a warning.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use datafusion::execution::TaskContext;
+use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+use starling_client::Cluster;
+
+use super::CsvTableError;
+
+use super::partitioning::{FilePart, FilePlace, RemoteObject, TableFile};
+use super::source;
+use super::table::where_it_is;
+use starling_bag::csv_files::{BlockScan, BlocksScanner, CsvError, scan_task, trusted_ends};
+use starling_files::csv_parse::Marks;
+
+/// The approximate number of bytes that one task scans.
+const TASK_BYTES: u64 = 16 << 20;
+
+/// The largest block. Partitions can be balanced to this size.
+const BLOCK_BYTES_MAX: u64 = 4 << 20;
+
+/// The smallest block.
+const BLOCK_BYTES_MIN: u64 = 1 << 10;
+
+/// The number of blocks in a file, unless they would be too large or too small.
+const BLOCKS: u64 = 256;
+
+/// The number of simultaneous requests to a store.
+const REQUESTS: usize = 8;
+
+/// The places where a file can be cut.
+#[derive(Debug, Default)]
+pub(super) struct Cuts {
+    /// The ends of records, in order. Empty if the file must not be cut.
+    ends: Vec<u64>,
+    /// The reason why the file is not cut, if that is unexpected.
+    pub(super) warning: Option<String>,
+}
+
+impl Cuts {
+    /// The pieces of the file with the index `file` in its table. Its header ends at `data_start`.
+    pub(super) fn pieces(&self, file: usize, data_start: u64, len: u64) -> impl Iterator<Item = FilePart> + Clone + '_ {
+        // A piece that began above the header would read it as a row.
+        let cuts = self.ends.iter().copied().filter(move |end| *end >= data_start);
+        let starts = std::iter::once(0).chain(cuts.clone());
+        let ends = cuts.chain(std::iter::once(len));
+        starts.zip(ends).map(move |(start, end)| FilePart { file, start, end }).filter(|part| part.start < part.end)
+    }
+
+    pub(super) fn of(name: &str, marks: Marks, block_bytes: u64, scans: &[BlockScan]) -> Cuts {
+        match trusted_ends(name, marks, block_bytes, scans) {
+            Ok(ends) => Cuts { ends, warning: None },
+            Err(warning) => {
+                tracing::warn!("{warning}");
+                Cuts { ends: Vec::new(), warning: Some(warning) }
+            }
+        }
+    }
+}
+
+/// The cuts that a client has computed.
+#[derive(Default)]
+pub(super) struct CutsCache(Mutex<HashMap<(FilePlace, Marks, u64), Arc<Cuts>>>);
+
+/// The largest number of files in the cache.
+const FILES_KEPT: usize = 16_384;
+
+impl CutsCache {
+    fn get(&self, key: &(FilePlace, Marks, u64)) -> Option<Arc<Cuts>> {
+        self.0.lock().get(key).cloned()
+    }
+
+    fn put(&self, key: (FilePlace, Marks, u64), cuts: &Arc<Cuts>) {
+        let mut cache = self.0.lock();
+        if cache.len() >= FILES_KEPT {
+            cache.clear();
+        }
+        cache.insert(key, Arc::clone(cuts));
+    }
+}
+
+/// The cuts of `file`, for pieces of at least `bytes_min` bytes.
+pub(super) async fn cuts(
+    cluster: &Cluster,
+    context: &TaskContext,
+    file: &TableFile,
+    bytes_min: u64,
+    reuse: bool,
+) -> Result<Arc<Cuts>, CsvTableError> {
+    let len = file.place.len();
+    let block_bytes = (len / BLOCKS).clamp(bytes_min.clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX / 16), BLOCK_BYTES_MAX);
+    if !file.compression.is_none() || !file.dialect.is_cuttable() || len <= bytes_min.max(block_bytes) {
+        return Ok(Arc::default());
+    }
+    let marks = file.dialect.marks;
+    let cache = cluster.extension(CutsCache::default);
+    let key = (file.place.clone(), marks, block_bytes);
+    if reuse && let Some(cuts) = cache.get(&key) {
+        return Ok(cuts);
+    }
+    let together = (TASK_BYTES / block_bytes).max(1);
+    let firsts = (0..len.div_ceil(block_bytes)).step_by(together as usize);
+    let scans = match &file.place {
+        FilePlace::Local(stamp) => {
+            let tasks: Vec<_> = firsts
+                .map(|first| scan_task::task(stamp.clone(), marks, block_bytes, first, together))
+                .map(|scan| cluster.submit(where_it_is(cluster, scan, stamp)))
+                .collect();
+            cluster.gather(&tasks).await?.concat()
+        }
+        FilePlace::Remote(object) => {
+            let scans = firsts.map(|first| scan_object(context, object, marks, block_bytes, first, together));
+            stream::iter(scans).buffered(REQUESTS).try_concat().await?
+        }
+    };
+    let cuts = Arc::new(Cuts::of(&file.place.name(), marks, block_bytes, &scans));
+    cache.put(key, &cuts);
+    Ok(cuts)
+}
+
+/// Scans `count` blocks of an object, beginning with block `first`.
+async fn scan_object(
+    context: &TaskContext,
+    object: &RemoteObject,
+    marks: Marks,
+    block_bytes: u64,
+    first: u64,
+    count: u64,
+) -> Result<Vec<BlockScan>, CsvTableError> {
+    let refused = |source| CsvTableError::Store { url: format!("{}{}", object.store, object.path), source };
+    let start = first * block_bytes;
+    let end = (start + count * block_bytes).min(object.len);
+    let mut scanner = BlocksScanner::new(marks, block_bytes, start..end);
+    let mut pieces = source::get(context, object, Some(start..end)).await.map_err(refused)?;
+    while let Some(piece) = pieces.try_next().await.map_err(refused)? {
+        scanner.update(&piece);
+    }
+    let changed = || CsvError::Changed { path: format!("{}{}", object.store, object.path) }.into();
+    scanner.finish().ok_or_else(changed)
+}

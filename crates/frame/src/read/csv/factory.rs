@@ -1,0 +1,111 @@
+//! Makes tables for `CREATE EXTERNAL TABLE ... STORED AS CSV`, which are read in parallel.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use datafusion::catalog::{Session, TableProvider, TableProviderFactory};
+use datafusion::common::config::{ConfigFileType, CsvOptions};
+use datafusion::common::{exec_datafusion_err, plan_err};
+use datafusion::datasource::file_format::csv::CsvFormat;
+use datafusion::datasource::provider::DefaultTableFactory;
+use datafusion::error::Result;
+use datafusion::logical_expr::CreateExternalTable;
+use starling_client::{Cluster, WeakCluster};
+
+use super::CsvTableError;
+use super::options::CsvReadOptions;
+use super::table::CsvTable;
+use crate::read::tables::{TableFormat, create_file_table, declared_columns, is_unbounded};
+use starling_bag::csv_files::CsvError;
+use starling_files::FilesError;
+
+/// Makes [`CsvTable`]s for SQL statements. It takes DataFusion's options for CSV, except `null_regex`, and those of
+/// [`CsvReadOptions::set`].
+#[derive(Debug)]
+pub struct CsvTableFactory {
+    /// The client's session owns the factory, so the factory must not keep the client alive.
+    cluster: WeakCluster,
+}
+
+impl CsvTableFactory {
+    /// Makes tables whose files this cluster reads.
+    pub fn new(cluster: &Cluster) -> CsvTableFactory {
+        CsvTableFactory { cluster: cluster.downgrade() }
+    }
+}
+
+#[async_trait]
+impl TableProviderFactory for CsvTableFactory {
+    async fn create(&self, state: &dyn Session, command: &CreateExternalTable) -> Result<Arc<dyn TableProvider>> {
+        if is_unbounded(command) {
+            // The client itself reads such files, which may grow.
+            return DefaultTableFactory::new().create(state, command).await;
+        }
+        let cluster = self.cluster.upgrade();
+        let cluster = cluster.ok_or_else(|| exec_datafusion_err!("the session's client has been shut down"))?;
+        let (mut options, theirs) = options(state, &command.options)?;
+        (options.schema, options.partition_columns) = declared_columns(command)?;
+        let is_declared = options.schema.is_some();
+        let format = Arc::new(CsvFormat::default().with_options(theirs));
+        match CsvTable::opened(&cluster, command.locations.clone(), options).await {
+            Ok(table) => Ok(Arc::new(table.declared(command, format))),
+            // No file exists yet, but rows can be inserted later.
+            Err(CsvTableError::Files(FilesError::Nowhere { .. }) | CsvTableError::File(CsvError::NotFound { .. }))
+                if is_declared =>
+            {
+                create_file_table(state, command, TableFormat::Csv, format).await
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// The options that DataFusion does not have.
+const OURS: [&str; 8] =
+    ["on_bad_row", "nulls", "null_values", "union_by_name", "encoding", "decimal", "thousands", "types"];
+
+/// Parses the options of a statement, for our reader and for DataFusion's writer.
+pub(crate) fn options(state: &dyn Session, given: &HashMap<String, String>) -> Result<(CsvReadOptions, CsvOptions)> {
+    let is_ours = |name: &str| OURS.contains(&name.strip_prefix("format.").unwrap_or(name));
+    let (ours, theirs): (HashMap<String, String>, HashMap<String, String>) =
+        given.clone().into_iter().partition(|(name, _)| is_ours(name));
+    let mut table_options = state.default_table_options();
+    table_options.set_config_format(ConfigFileType::CSV);
+    table_options.alter_with_string_hash_map(&theirs)?;
+    let mut options = CsvReadOptions::of(&table_options.csv, state.config_options().catalog.has_header)?;
+    options.find_delimiter = !theirs.contains_key("format.delimiter") && !theirs.contains_key("delimiter");
+    for (name, value) in &ours {
+        options.set(name, value)?;
+    }
+    let theirs = CsvOptions { has_header: Some(options.has_header), ..table_options.csv };
+    Ok((options, theirs))
+}
+
+impl CsvReadOptions {
+    /// Takes over DataFusion's options. `has_header` is the session's default.
+    ///
+    /// # Errors
+    /// An option is not supported here.
+    pub fn of(theirs: &CsvOptions, has_header: bool) -> Result<CsvReadOptions> {
+        let default = CsvReadOptions::default();
+        if theirs.null_regex.is_some() {
+            return plan_err!("null_regex is not supported; name the strings that are NULL in the option nulls");
+        }
+        if theirs.terminator.is_some_and(|end| !matches!(end, b'\n' | b'\r')) {
+            return plan_err!("the terminator may be a newline or a carriage return: records end with either, or both");
+        }
+        let compression = theirs.compression.is_compressed().then(|| theirs.compression.into());
+        Ok(CsvReadOptions {
+            has_header: theirs.has_header.unwrap_or(has_header),
+            delimiter: theirs.delimiter,
+            quote: theirs.quote,
+            escape: theirs.escape,
+            comment: theirs.comment,
+            schema_infer_max_rec: theirs.schema_infer_max_rec.unwrap_or(default.schema_infer_max_rec),
+            truncated_rows: theirs.truncated_rows.unwrap_or(false),
+            compression,
+            ..default
+        })
+    }
+}

@@ -1,0 +1,174 @@
+//! The files and ranges of a scan, and their distribution to partitions.
+
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::common::ScalarValue;
+use object_store::path::Path;
+use serde::{Deserialize, Serialize};
+
+use super::CsvTableError;
+
+use super::options::{Compression, Format};
+use super::reader::ColumnOrigin;
+use starling_bag::csv_files::FileStamp;
+use starling_files::csv_parse::{Dialect, Encoding};
+
+/// The place of a file.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) enum FilePlace {
+    /// On the disk of the node that reads it.
+    Local(FileStamp),
+    /// In an object store.
+    Remote(RemoteObject),
+}
+
+/// An object in a store, in the state in which it was found.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct RemoteObject {
+    /// The scheme and authority of the store's URL.
+    pub(super) store: String,
+    /// The object's path in the store.
+    pub(super) path: String,
+    pub(super) len: u64,
+    pub(super) modified_ms: i64,
+    pub(super) etag: Option<String>,
+}
+
+impl FilePlace {
+    /// The path or URL that the user knows.
+    pub(super) fn name(&self) -> String {
+        match self {
+            FilePlace::Local(stamp) => stamp.path.clone(),
+            FilePlace::Remote(object) => format!("{}{}", object.store, object.path),
+        }
+    }
+
+    /// DataFusion's name: the path in the file's store.
+    pub(super) fn location(&self) -> String {
+        match self {
+            FilePlace::Local(stamp) => match Path::from_absolute_path(&stamp.path) {
+                Ok(path) => path.to_string(),
+                Err(_) => stamp.path.trim_start_matches('/').to_owned(),
+            },
+            FilePlace::Remote(object) => object.path.clone(),
+        }
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        match self {
+            FilePlace::Local(stamp) => stamp.len,
+            FilePlace::Remote(object) => object.len,
+        }
+    }
+}
+
+/// A file of a table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct TableFile {
+    pub(super) place: FilePlace,
+    pub(super) compression: Compression,
+    /// The syntax of the file.
+    pub(super) dialect: Dialect,
+    /// The offset behind the header, if the file is in UTF-8 and not compressed.
+    pub(super) data_start: u64,
+    /// The number of columns.
+    pub(super) columns: usize,
+    /// The indices of the columns whose numbers have a comma before their decimals.
+    pub(super) commas: Vec<usize>,
+    /// For each column of the table that comes from files its index in this file. `None` if all indices are the same.
+    pub(super) mapping: Option<Vec<Option<usize>>>,
+    /// The values of the columns that come from the path.
+    pub(super) partition_values: Vec<Option<String>>,
+}
+
+impl TableFile {
+    /// True if the bytes of the file are UTF-8 text, so that parts of it can be read.
+    pub(super) fn is_text(&self) -> bool {
+        self.compression.is_none() && self.dialect.encoding == Encoding::Utf8
+    }
+}
+
+/// The bytes `start..end` of a file, which hold whole records. If `start` is 0, the header comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct FilePart {
+    /// The file's index in its table.
+    pub(super) file: usize,
+    pub(super) start: u64,
+    pub(super) end: u64,
+}
+
+impl FilePart {
+    pub(super) fn nbytes(&self) -> u64 {
+        self.end - self.start
+    }
+}
+
+/// The files and columns of a table, which all partitions of a scan share.
+#[derive(Clone, Debug)]
+pub(super) struct TableSpec {
+    pub(super) format: Format,
+    /// The columns of the files, followed by those that come from paths.
+    pub(super) schema: SchemaRef,
+    /// The number of columns that come from files.
+    pub(super) file_columns: usize,
+    pub(super) files: Vec<TableFile>,
+}
+
+impl TableSpec {
+    /// The source in `file` of each of these columns of the table.
+    pub(super) fn origins(&self, file: &TableFile, columns: &[usize]) -> Result<Vec<ColumnOrigin>, CsvTableError> {
+        let origin = |&number: &usize| {
+            let field = self.schema.field(number);
+            if let Some(partition) = number.checked_sub(self.file_columns) {
+                let value = file.partition_values.get(partition).cloned().flatten();
+                return partition_value(&file.place, field.name(), field.data_type(), value)
+                    .map(ColumnOrigin::Constant);
+            }
+            let place = match &file.mapping {
+                None => Some(number),
+                Some(mapping) => mapping.get(number).copied().flatten(),
+            };
+            Ok(place.map_or(ColumnOrigin::Constant(ScalarValue::Null), ColumnOrigin::File))
+        };
+        columns.iter().map(origin).collect()
+    }
+}
+
+/// Converts a value from a path to its column's type.
+pub(super) fn partition_value(
+    place: &FilePlace,
+    column: &str,
+    data_type: &datafusion::arrow::datatypes::DataType,
+    value: Option<String>,
+) -> Result<ScalarValue, CsvTableError> {
+    let Some(value) = value else { return Ok(ScalarValue::Null) };
+    crate::read::hive::parse_value(Some(&value), data_type).map_err(|_| CsvTableError::PartitionValue {
+        path: place.name(),
+        column: column.to_owned(),
+        value,
+        data_type: data_type.clone(),
+    })
+}
+
+/// Distributes pieces to up to `count` partitions, in order and with about the same number of bytes. Adjacent pieces of
+/// a file become one part.
+pub(super) fn deal(pieces: impl IntoIterator<Item = FilePart> + Clone, count: usize) -> Vec<Vec<FilePart>> {
+    let total: u128 = pieces.clone().into_iter().map(|piece| u128::from(piece.nbytes())).sum();
+    let mut partitions: Vec<Vec<FilePart>> = vec![Vec::new(); count.max(1)];
+    let mut before = 0_u128;
+    for piece in pieces {
+        let middle = before + u128::from(piece.nbytes()) / 2;
+        before += u128::from(piece.nbytes());
+        let number = (middle * count as u128).checked_div(total).unwrap_or(0) as usize;
+        let last = partitions.len() - 1;
+        let partition = &mut partitions[number.min(last)];
+        match partition.last_mut() {
+            Some(part) if part.file == piece.file && part.end == piece.start => part.end = piece.end,
+            _ => partition.push(piece),
+        }
+    }
+    partitions.retain(|partition| !partition.is_empty());
+    if partitions.is_empty() {
+        partitions.push(Vec::new());
+    }
+    partitions
+}

@@ -1,0 +1,362 @@
+//! Parses the bytes of a range into Arrow batches.
+//!
+//! The caller fills [`BatchReader::room`] and asks for the next batch. Only the wanted fields go from that buffer into
+//! columns. This module does no input, timing or waiting.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, new_null_array};
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::arrow::error::ArrowError;
+use datafusion::common::ScalarValue;
+use memchr::{memchr_iter, memmem};
+
+use super::columns::{TextColumn, TextColumnError, column, with_local_numbers};
+use super::options::{Format, OnBadRow};
+use super::row_error::{RowFault, RowFaultKind};
+use super::strict::{StrictFields, is_blank_line};
+use starling_files::csv_parse::{
+    Dialect, Form, Marks, NextRecord, RecordBuffer, fields_but_trailing, is_blank, respelled,
+};
+
+/// A batch ends when the strings of a column have this many bytes. The offsets of a column allow far more.
+const TEXT_BYTES_MAX: usize = 64 << 20;
+
+/// An error shows this many bytes of a value.
+const SHOWN_BYTES_MAX: usize = 200;
+
+/// The source of an output column.
+#[derive(Clone, Debug)]
+pub(super) enum ColumnOrigin {
+    /// The column of the file with this index.
+    File(usize),
+    /// A value that all rows of the file share.
+    Constant(ScalarValue),
+}
+
+/// The result of asking for a batch.
+pub(super) enum BatchProgress {
+    Batch(RecordBatch),
+    /// The buffer needs more bytes, or the call `filled(0)` at the end.
+    More,
+    Done,
+}
+
+/// True if a string means NULL, perhaps with spaces around it.
+fn is_named(null_values: &[Vec<u8>], text: &[u8]) -> bool {
+    null_values.iter().any(|null| null == text || null == text.trim_ascii())
+}
+
+/// Tries to append a string that does not fit its column as it is, but does in the usual spelling.
+fn push_respelled(column: &mut dyn TextColumn, text: &[u8], null_values: &[Vec<u8>]) -> bool {
+    let Ok(text) = std::str::from_utf8(text) else { return false };
+    let spelled = respelled(text);
+    if spelled.is_empty() || is_named(null_values, spelled.as_bytes()) {
+        column.push_null();
+        return true;
+    }
+    spelled != text && column.push(spelled.as_bytes()).is_ok()
+}
+
+/// Reads the rows of one range.
+pub(super) struct BatchReader {
+    records: RecordBuffer,
+    null_values: Vec<Vec<u8>>,
+    /// `None` if odd records and values are repaired where possible.
+    strict: Option<Box<StrictFields>>,
+    skip_bad_rows: bool,
+    truncated_rows: bool,
+    /// The number of columns in the file.
+    expected: usize,
+    marks: Marks,
+    schema: SchemaRef,
+    origins: Vec<ColumnOrigin>,
+    /// The columns that come from the file, in the order of `origins` and of the spans of `records`.
+    columns: Vec<Box<dyn TextColumn>>,
+    /// For each of `columns` the index of its output column.
+    outputs: Vec<usize>,
+    /// The offset in the file of each row in the current batch.
+    row_offsets: Vec<u64>,
+    batch_size: usize,
+    /// The number of rows that are still wanted.
+    limit: usize,
+    scratch: Vec<u8>,
+    /// The offset in the file of the text in `records`.
+    offset: u64,
+    /// The number of newlines before that text, if they are counted.
+    lines: Option<u64>,
+    bad_rows: usize,
+}
+
+/// The range to read, and the options for it.
+pub(super) struct BatchReaderConfig<'a> {
+    pub(super) format: &'a Format,
+    pub(super) dialect: &'a Dialect,
+    /// The number of columns in the file.
+    pub(super) columns: usize,
+    /// The schema of the output. `origins` has the source of each column.
+    pub(super) schema: SchemaRef,
+    pub(super) origins: Vec<ColumnOrigin>,
+    pub(super) batch_size: usize,
+    pub(super) limit: usize,
+    /// The offset at which the range begins. At 0 a byte-order mark, titles and the header are skipped.
+    pub(super) offset: u64,
+    /// The indices of the columns whose numbers have a comma before their decimals.
+    pub(super) commas: &'a [usize],
+    /// If set, lines are counted, since the file cannot be read again for an error.
+    pub(super) counts_lines: bool,
+}
+
+impl BatchReader {
+    pub(super) fn new(reading: BatchReaderConfig<'_>, buffer: Vec<u8>) -> Result<BatchReader, ArrowError> {
+        let BatchReaderConfig { format, dialect, schema, origins, batch_size, offset, .. } = reading;
+        // A small limit needs little room.
+        let rows = batch_size.min(reading.limit).min(8192);
+        let (mut columns, mut outputs, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
+        for (number, origin) in origins.iter().enumerate() {
+            if let ColumnOrigin::File(place) = origin {
+                let data_type = schema.field(number).data_type();
+                let has_commas = reading.commas.contains(place);
+                columns.push(with_local_numbers(column(data_type, rows)?, data_type, has_commas, format.thousands));
+                outputs.push(number);
+                wanted.push(*place);
+            }
+        }
+        let types = outputs.iter().map(|output| schema.field(*output).data_type());
+        let strict = format.is_strict.then(|| Box::new(StrictFields::new(&format.null_values, types)));
+        Ok(BatchReader {
+            strict,
+            records: RecordBuffer::new(dialect, format.has_header, &wanted, offset, buffer),
+            null_values: format.null_values.iter().map(|text| text.clone().into_bytes()).collect(),
+            skip_bad_rows: format.on_bad_row == OnBadRow::Skip,
+            truncated_rows: format.truncated_rows,
+            expected: reading.columns,
+            marks: dialect.marks,
+            schema,
+            origins,
+            columns,
+            outputs,
+            row_offsets: Vec::with_capacity(rows),
+            batch_size: batch_size.max(1),
+            limit: reading.limit,
+            scratch: Vec::new(),
+            offset,
+            lines: reading.counts_lines.then_some(0),
+            bad_rows: 0,
+        })
+    }
+
+    /// The buffer for the next bytes.
+    pub(super) fn room(&mut self) -> &mut [u8] {
+        let consumed = self.records.consumed();
+        if let Some(lines) = &mut self.lines {
+            *lines += memchr_iter(b'\n', consumed).count() as u64;
+        }
+        self.offset += consumed.len() as u64;
+        self.records.room()
+    }
+
+    /// Says that `nbytes` bytes were put into the buffer; 0 means that there are no more.
+    pub(super) fn filled(&mut self, nbytes: usize) {
+        self.records.filled(nbytes);
+    }
+
+    /// The number of rows that were skipped since the last call.
+    pub(super) fn take_bad_rows(&mut self) -> usize {
+        std::mem::take(&mut self.bad_rows)
+    }
+
+    /// Returns the buffer for reuse.
+    pub(super) fn into_buffer(mut self) -> Vec<u8> {
+        self.records.take_buffer()
+    }
+
+    /// The next batch, as far as the buffer has the bytes for it.
+    pub(super) fn next(&mut self) -> Result<BatchProgress, RowFault> {
+        match (self.strict.is_some(), self.expected) {
+            (true, _) => self.next_batch::<false, true>(),
+            (false, 1) => self.next_batch::<true, false>(),
+            (false, _) => self.next_batch::<false, false>(),
+        }
+    }
+
+    /// In a file of one column an empty line is a NULL. The constants keep such checks out of the loop of other files.
+    fn next_batch<const IS_ONE_COLUMN: bool, const IS_STRICT: bool>(&mut self) -> Result<BatchProgress, RowFault> {
+        loop {
+            let rows = self.row_offsets.len();
+            if rows >= self.batch_size
+                || rows >= self.limit
+                || self.columns.iter().any(|c| c.nbytes() >= TEXT_BYTES_MAX)
+            {
+                return if rows == 0 { Ok(BatchProgress::Done) } else { Ok(BatchProgress::Batch(self.finish()?)) };
+            }
+            let (bytes, mut fields) = match self.records.advance::<IS_ONE_COLUMN>() {
+                NextRecord::Record { bytes, fields } => (bytes, fields),
+                NextRecord::More => return Ok(BatchProgress::More),
+                NextRecord::Done if rows == 0 => return Ok(BatchProgress::Done),
+                NextRecord::Done => return Ok(BatchProgress::Batch(self.finish()?)),
+                NextRecord::Unclosed(at) => return Err(self.fault(at, RowFaultKind::Unclosed)),
+            };
+            if IS_STRICT && fields == 1 && is_blank_line(&self.records.text()[bytes.clone()]) {
+                continue;
+            }
+            if !IS_STRICT && fields != self.expected {
+                let record = &self.records.text()[bytes.clone()];
+                fields = fields_but_trailing(record, fields, self.expected, self.marks.delimiter);
+                if fields != self.expected && is_blank(record) {
+                    continue;
+                }
+            }
+            let appended = if IS_STRICT { self.append_strictly(fields) } else { self.append(fields) };
+            match appended {
+                Ok(()) => self.row_offsets.push(self.offset + bytes.start as u64),
+                Err(kind) => self.reject_row(bytes, kind)?,
+            }
+        }
+    }
+
+    /// Removes the appended fields of the record at `bytes`. Fails, unless bad rows are skipped.
+    #[cold]
+    fn reject_row(&mut self, bytes: Range<usize>, kind: RowFaultKind) -> Result<(), RowFault> {
+        for column in &mut self.columns {
+            column.truncate(self.row_offsets.len());
+        }
+        if self.skip_bad_rows {
+            self.bad_rows += 1;
+            return Ok(());
+        }
+        let late_quote = [self.marks.delimiter, b' ', self.marks.quote];
+        let has_late_quote = memmem::find(&self.records.text()[bytes.clone()], &late_quote).is_some();
+        let kind = match kind {
+            RowFaultKind::FieldCount { .. } if has_late_quote => RowFaultKind::LateQuote,
+            kind => kind,
+        };
+        Err(self.fault(bytes.start, kind))
+    }
+
+    /// Appends the current record.
+    #[inline(always)]
+    fn append(&mut self, fields: usize) -> Result<(), RowFaultKind> {
+        let short = fields < self.expected;
+        if fields != self.expected && !(short && self.truncated_rows) {
+            return Err(RowFaultKind::FieldCount { expected: self.expected, found: fields });
+        }
+        let (spans, bytes) = self.records.fields();
+        let splitter = self.records.splitter();
+        for (index, (column, span)) in self.columns.iter_mut().zip(spans).enumerate() {
+            if short && matches!(self.origins[self.outputs[index]], ColumnOrigin::File(number) if number >= fields) {
+                column.push_null();
+                continue;
+            }
+            let field = &bytes[span.start..span.end];
+            let pushed = if span.form == Form::Plain {
+                if field.is_empty() || is_named(&self.null_values, field) {
+                    column.push_null();
+                    continue;
+                }
+                column.push(field)
+            } else if self.null_values.is_empty() {
+                column.push_escaped(splitter, field, span.form, &mut self.scratch)
+            } else {
+                self.scratch.clear();
+                splitter.unescape(field, span.form, &mut self.scratch);
+                if is_named(&self.null_values, &self.scratch) {
+                    column.push_null();
+                    continue;
+                }
+                column.push(&self.scratch)
+            };
+            if pushed.is_err() {
+                self.scratch.clear();
+                splitter.unescape(field, span.form, &mut self.scratch);
+                if push_respelled(column.as_mut(), &self.scratch, &self.null_values) {
+                    continue;
+                }
+                self.scratch.truncate(SHOWN_BYTES_MAX);
+                let text = String::from_utf8_lossy(&self.scratch).into_owned();
+                return Err(RowFaultKind::Value { column: self.outputs[index], text });
+            }
+        }
+        Ok(())
+    }
+
+    /// As [`append`](BatchReader::append), without repairs.
+    #[inline(always)]
+    fn append_strictly(&mut self, fields: usize) -> Result<(), RowFaultKind> {
+        let Some(strict) = self.strict.as_mut().filter(|_| fields == self.expected) else {
+            return Err(RowFaultKind::FieldCount { expected: self.expected, found: fields });
+        };
+        let (spans, bytes) = self.records.fields();
+        let splitter = self.records.splitter();
+        for (index, (column, span)) in self.columns.iter_mut().zip(spans).enumerate() {
+            let mut text = &bytes[span.start..span.end];
+            if span.form == Form::Escaped {
+                self.scratch.clear();
+                splitter.unescape(text, span.form, &mut self.scratch);
+                text = &self.scratch;
+            }
+            if span.form == Form::Tailed || strict.push(index, column.as_mut(), text).is_err() {
+                let text = String::from_utf8_lossy(&text[..text.len().min(SHOWN_BYTES_MAX)]).into_owned();
+                return Err(RowFaultKind::Value { column: self.outputs[index], text });
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the batch of the appended rows.
+    fn finish(&mut self) -> Result<RecordBatch, RowFault> {
+        let batch = self.batch().map_err(|(row, kind)| self.fault_of_row(row, kind))?;
+        self.limit -= batch.num_rows().min(self.limit);
+        self.row_offsets.clear();
+        Ok(batch)
+    }
+
+    /// Returns the batch, or a fault and its row.
+    fn batch(&mut self) -> Result<RecordBatch, (usize, RowFaultKind)> {
+        let rows = self.row_offsets.len();
+        let arrow = |error| (0, RowFaultKind::Arrow(error));
+        let mut from_file = self.columns.iter_mut();
+        let mut arrays: Vec<ArrayRef> = Vec::with_capacity(self.origins.len());
+        for (number, origin) in self.origins.iter().enumerate() {
+            let field = self.schema.field(number);
+            let array = match origin {
+                ColumnOrigin::Constant(value) if value.is_null() => new_null_array(field.data_type(), rows),
+                ColumnOrigin::Constant(value) => {
+                    value.to_array_of_size(rows).map_err(|error| arrow(ArrowError::ExternalError(Box::new(error))))?
+                }
+                ColumnOrigin::File(_) => match from_file.next().map(|column| column.finish()) {
+                    Some(Ok(array)) => array,
+                    Some(Err(TextColumnError::NotUtf8(row))) => return Err((row, RowFaultKind::NotUtf8)),
+                    Some(Err(TextColumnError::Arrow(error))) => return Err(arrow(error)),
+                    None => new_null_array(field.data_type(), rows),
+                },
+            };
+            if !field.is_nullable() && array.logical_null_count() > 0 {
+                let row = (0..rows).find(|row| array.is_null(*row)).unwrap_or(0);
+                return Err((row, RowFaultKind::Null { column: number }));
+            }
+            arrays.push(array);
+        }
+        let options = RecordBatchOptions::new().with_row_count(Some(rows));
+        RecordBatch::try_new_with_options(Arc::clone(&self.schema), arrays, &options).map_err(arrow)
+    }
+
+    fn fault_of_row(&self, row: usize, kind: RowFaultKind) -> RowFault {
+        let offset = self.row_offsets.get(row).copied().unwrap_or(self.offset);
+        RowFault { offset, line: self.lines_before(offset), kind }
+    }
+
+    fn fault(&self, index: usize, kind: RowFaultKind) -> RowFault {
+        let offset = self.offset + index as u64;
+        RowFault { offset, line: self.lines_before(offset), kind }
+    }
+
+    /// The number of lines before this offset in the file, if lines are counted. It is exact only while the offset is
+    /// in the buffer.
+    fn lines_before(&self, offset: u64) -> u64 {
+        let text = self.records.text();
+        let in_buffer = usize::try_from(offset.saturating_sub(self.offset)).unwrap_or(usize::MAX).min(text.len());
+        self.lines.unwrap_or(0) + memchr_iter(b'\n', &text[..in_buffer]).count() as u64
+    }
+}

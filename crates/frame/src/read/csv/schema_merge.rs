@@ -1,0 +1,156 @@
+//! Combines the columns of several files. Columns with the same name become one, of the widest type.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+
+use super::CsvTableError;
+
+use super::options::CsvReadOptions;
+use super::table::FoundCsvFile;
+use super::tasks::Sample;
+use super::value_types::InferredType;
+use super::warnings::long_numbers_note;
+
+/// The columns of a table that come from its files.
+pub(super) struct TableColumns {
+    pub(super) schema: SchemaRef,
+    /// For each file the indices of the table's columns in it. `None` if all indices are the same.
+    pub(super) mappings: Vec<Option<Vec<Option<usize>>>>,
+}
+
+impl TableColumns {
+    /// Keeps the columns with these indices.
+    pub(super) fn project(self, kept: &[usize]) -> TableColumns {
+        let fields: Vec<_> = kept.iter().map(|index| Arc::clone(&self.schema.fields()[*index])).collect();
+        let mappings = self.mappings.iter().map(|mapping| {
+            unless_same(
+                kept.iter().map(|index| mapping.as_ref().map_or(Some(*index), |places| places[*index])).collect(),
+            )
+        });
+        let schema = Arc::new(Schema::new_with_metadata(fields, self.schema.metadata().clone()));
+        TableColumns { schema, mappings: mappings.collect() }
+    }
+}
+
+/// The columns of a table of these files. Warnings are added to `notes`.
+pub(super) fn columns(
+    found: &[FoundCsvFile],
+    samples: &[Sample],
+    options: &CsvReadOptions,
+    notes: &mut Vec<String>,
+) -> Result<TableColumns, CsvTableError> {
+    let schema = match &options.schema {
+        Some(schema) if !options.union_by_name || !options.has_header => {
+            return in_order(found, samples, schema, options.has_header);
+        }
+        Some(schema) => Arc::clone(schema),
+        None => Arc::new(inferred(found, samples, options, notes)?),
+    };
+    let mapping = |sample: &Sample| {
+        let place = |field: &Arc<Field>| sample.columns.iter().position(|(name, _)| name == field.name());
+        unless_same(schema.fields().iter().map(place).collect())
+    };
+    Ok(TableColumns { mappings: samples.iter().map(mapping).collect(), schema })
+}
+
+fn unless_same(mapping: Vec<Option<usize>>) -> Option<Vec<Option<usize>>> {
+    let is_same = mapping.iter().enumerate().all(|(number, place)| *place == Some(number));
+    (!is_same).then_some(mapping)
+}
+
+/// Takes the columns of a schema by their position in the first file, whatever their names are.
+fn in_order(
+    found: &[FoundCsvFile],
+    samples: &[Sample],
+    schema: &SchemaRef,
+    has_header: bool,
+) -> Result<TableColumns, CsvTableError> {
+    let expected = schema.fields().len();
+    let first = samples.first().map_or(&[][..], |sample| sample.columns.as_slice());
+    let mut mappings = Vec::with_capacity(samples.len());
+    for (file, sample) in found.iter().zip(samples) {
+        let count = sample.columns.len();
+        // Separators at the end of the header make no columns.
+        let has_more = sample.columns.iter().skip(expected).any(|(name, _)| !name.is_empty());
+        if count < expected || has_more {
+            return Err(CsvTableError::ColumnCount { path: file.place.name(), expected, found: count });
+        }
+        let place = |(name, _): &(String, InferredType)| sample.columns.iter().position(|(other, _)| other == name);
+        let places: Option<Vec<usize>> = first.iter().take(expected).map(place).collect();
+        let places = places.filter(|_| has_header).map(|places| places.into_iter().map(Some).collect());
+        mappings.push(places.and_then(unless_same));
+    }
+    Ok(TableColumns { schema: Arc::clone(schema), mappings })
+}
+
+/// Infers the columns of the files, in the order in which they first appear.
+fn inferred(
+    found: &[FoundCsvFile],
+    samples: &[Sample],
+    options: &CsvReadOptions,
+    notes: &mut Vec<String>,
+) -> Result<Schema, CsvTableError> {
+    let mut table: Vec<(String, InferredType, usize)> = Vec::new();
+    let mut places: HashMap<&str, usize> = HashMap::new();
+    for (number, sample) in samples.iter().enumerate() {
+        let path = || found.get(number).map_or_else(String::new, |file| file.place.name());
+        let is_other = |(name, _): &(String, InferredType)| !places.contains_key(name.as_str());
+        if number > 0 && !options.union_by_name && sample.columns.iter().all(is_other) {
+            return Err(CsvTableError::Columns {
+                path: path(),
+                first: found.first().map_or_else(String::new, |file| file.place.name()),
+                missing: table.into_iter().map(|(name, ..)| name).collect(),
+                added: sample.columns.iter().map(|(name, _)| name.clone()).collect(),
+            });
+        }
+        for (name, kind) in &sample.columns {
+            let Some((_, merged, first)) = places.get(name.as_str()).and_then(|place| table.get_mut(*place)) else {
+                places.insert(name, table.len());
+                table.push((name.clone(), *kind, number));
+                continue;
+            };
+            let both = merged.merge(*kind);
+            let is_given = options.types.iter().any(|(column, _)| column == name);
+            let has_both = *merged != *kind && *merged != InferredType::Null && *kind != InferredType::Null;
+            if both == InferredType::Utf8 && has_both && !is_given {
+                let differ = CsvTableError::Types {
+                    column: name.clone(),
+                    path: path(),
+                    data_type: kind.data_type(),
+                    first: found.get(*first).map_or_else(String::new, |file| file.place.name()),
+                    first_type: merged.data_type(),
+                };
+                notes.push(differ.to_string());
+            }
+            *merged = both;
+        }
+    }
+    // A column without values in the sample may have any values later, so it is text. DataFusion makes it a column of
+    // NULLs, and would lose them.
+    let is_whole = samples.iter().all(|sample| sample.is_whole) && options.schema_infer_max_rec > 0;
+    let data_type = |name: &String, kind: InferredType| {
+        let given = options.types.iter().find(|(column, _)| column == name);
+        match (given, kind) {
+            (Some((_, data_type)), _) => data_type.clone(),
+            (None, InferredType::Null) if !is_whole => DataType::Utf8,
+            (None, kind) => kind.data_type(),
+        }
+    };
+    if let Some((column, _)) = options.types.iter().find(|(column, _)| !places.contains_key(column.as_str())) {
+        let known = table.into_iter().map(|(name, ..)| name).collect();
+        return Err(CsvTableError::NoColumn { column: column.clone(), known });
+    }
+    for (name, kind, first) in &table {
+        if matches!(kind, InferredType::LongNumber | InferredType::RoundedFloat64)
+            && options.types.iter().all(|(column, _)| column != name)
+        {
+            let is_cause = |(other, seen): &(String, InferredType)| other == name && (seen == kind || seen.is_long());
+            let cause = samples.iter().position(|sample| sample.columns.iter().any(is_cause)).unwrap_or(*first);
+            notes.extend(found.get(cause).map(|file| long_numbers_note(name, *kind, &file.place.name())));
+        }
+    }
+    let fields = table.iter().map(|(name, kind, _)| Field::new(name, data_type(name, *kind), true));
+    Ok(Schema::new(fields.collect::<Vec<_>>()))
+}

@@ -1,0 +1,309 @@
+//! Reads the bytes of a scan: local files directly, and objects of a store with one request for each range.
+//!
+//! Local files are read where the stream is polled, which blocks the thread, as DataFusion's own local reads do. Before
+//! and after a range it is checked that the file has not changed since the query was planned.
+
+use std::fs::File;
+use std::io::{self, Read, Take};
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::datasource::object_store::ObjectStoreUrl;
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::TaskContext;
+use datafusion::physical_plan::metrics::{BaselineMetrics, Count, ExecutionPlanMetricsSet, MetricBuilder};
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use memchr::memchr_iter;
+use object_store::path::Path;
+use object_store::{GetOptions, GetRange, ObjectStore};
+
+use super::CsvTableError;
+use super::options::Compression;
+use super::partitioning::{FilePart, FilePlace, RemoteObject, TableFile, TableSpec};
+use super::reader::{BatchProgress, BatchReader, BatchReaderConfig};
+use super::row_error::RowFault;
+use crate::read::decompress;
+use crate::read::utf8::in_utf8;
+use starling_bag::csv_files::{CsvError, FileStamp};
+
+/// One partition of a scan.
+pub(super) struct PartitionScan {
+    pub(super) table: Arc<TableSpec>,
+    pub(super) parts: Vec<FilePart>,
+    /// The indices of the wanted columns in the table.
+    pub(super) columns: Vec<usize>,
+    /// The schema of the wanted columns.
+    pub(super) schema: SchemaRef,
+    pub(super) batch_size: usize,
+    pub(super) limit: usize,
+    pub(super) metrics: ScanMetrics,
+}
+
+/// The metrics of a partition.
+pub(super) struct ScanMetrics {
+    baseline: BaselineMetrics,
+    bytes_scanned: Count,
+    bad_rows_skipped: Count,
+}
+
+impl ScanMetrics {
+    pub(super) fn new(metrics: &ExecutionPlanMetricsSet, partition: usize) -> ScanMetrics {
+        ScanMetrics {
+            baseline: BaselineMetrics::new(metrics, partition),
+            bytes_scanned: MetricBuilder::new(metrics).counter("bytes_scanned", partition),
+            bad_rows_skipped: MetricBuilder::new(metrics).counter("bad_rows_skipped", partition),
+        }
+    }
+}
+
+/// The batches of a partition, in the order of its parts.
+pub(super) fn stream(scan: PartitionScan, context: Arc<TaskContext>) -> BoxStream<'static, Result<RecordBatch>> {
+    let reader = PartitionReader { scan, context, next: 0, open: None, buffer: Vec::new() };
+    let batches = stream::try_unfold(reader, |mut reader| async move {
+        let batch = reader.next().await?;
+        Ok(batch.map(|batch| (batch, reader)))
+    });
+    batches.boxed()
+}
+
+struct PartitionReader {
+    scan: PartitionScan,
+    context: Arc<TaskContext>,
+    /// The index of the next part.
+    next: usize,
+    open: Option<OpenPart>,
+    /// The buffer is reused for all parts, since touching fresh memory costs more than parsing.
+    buffer: Vec<u8>,
+}
+
+/// The part that is being read.
+struct OpenPart {
+    file: usize,
+    rows: BatchReader,
+    input: PartInput,
+}
+
+/// The source of a part's bytes.
+enum PartInput {
+    /// The range of the file, and the same file for checking that it has not changed.
+    Plain(Take<File>, File),
+    /// The decompressed text in UTF-8.
+    Streamed(Compression, Box<dyn Read + Send>, File),
+    Remote(BoxStream<'static, Result<Bytes>>, Bytes),
+}
+
+impl PartitionReader {
+    async fn next(&mut self) -> Result<Option<RecordBatch>> {
+        loop {
+            let Some(open) = &mut self.open else {
+                if self.scan.limit == 0 || !self.open_next().await? {
+                    return Ok(None);
+                }
+                continue;
+            };
+            let metrics = &self.scan.metrics;
+            let timer = metrics.baseline.elapsed_compute().timer();
+            let progress = open.rows.next();
+            metrics.bad_rows_skipped.add(open.rows.take_bad_rows());
+            drop(timer);
+            match progress {
+                Ok(BatchProgress::Batch(batch)) => {
+                    self.scan.limit -= batch.num_rows().min(self.scan.limit);
+                    metrics.baseline.record_output(batch.num_rows());
+                    return Ok(Some(batch));
+                }
+                Ok(BatchProgress::More) => {
+                    let nbytes = open.fill(&self.scan.table).await?;
+                    metrics.bytes_scanned.add(nbytes);
+                }
+                Ok(BatchProgress::Done) => self.close()?,
+                Err(fault) => {
+                    let file = open.file;
+                    return Err(self.error(file, fault).await);
+                }
+            }
+        }
+    }
+
+    /// Opens the next part; false if there is none.
+    async fn open_next(&mut self) -> Result<bool> {
+        let Some(part) = self.scan.parts.get(self.next).copied() else { return Ok(false) };
+        self.next += 1;
+        let table = &self.scan.table;
+        let Some(file) = table.files.get(part.file) else { return Ok(false) };
+        let is_whole = !file.is_text();
+        let input = match &file.place {
+            FilePlace::Local(stamp) => open_local(stamp, file, part)?,
+            FilePlace::Remote(object) => open_remote(&self.context, object, file, part).await?,
+        };
+        let reading = BatchReaderConfig {
+            format: &table.format,
+            dialect: &file.dialect,
+            columns: file.columns,
+            schema: Arc::clone(&self.scan.schema),
+            origins: table.origins(file, &self.scan.columns)?,
+            batch_size: self.scan.batch_size,
+            limit: self.scan.limit,
+            offset: if is_whole { 0 } else { part.start },
+            commas: &file.commas,
+            counts_lines: is_whole,
+        };
+        let rows = BatchReader::new(reading, std::mem::take(&mut self.buffer))?;
+        self.open = Some(OpenPart { file: part.file, rows, input });
+        Ok(true)
+    }
+
+    fn close(&mut self) -> Result<()> {
+        let Some(open) = self.open.take() else { return Ok(()) };
+        if let Some(TableFile { place: FilePlace::Local(stamp), .. }) = self.scan.table.files.get(open.file)
+            && let PartInput::Plain(_, file) | PartInput::Streamed(_, _, file) = &open.input
+        {
+            stamp.check(file).map_err(CsvTableError::from)?;
+        }
+        self.buffer = open.rows.into_buffer();
+        Ok(())
+    }
+
+    /// Converts a fault to an error. If the file has changed, that is the error, since it can cause any fault.
+    async fn error(&mut self, file: usize, fault: RowFault) -> DataFusionError {
+        let Some(file) = self.scan.table.files.get(file) else {
+            return DataFusionError::Internal("a CSV scan has no file with this index".to_owned());
+        };
+        let line = match &file.place {
+            FilePlace::Local(stamp) => match stamp.open(0, 0) {
+                Err(changed) => return CsvTableError::from(changed).into(),
+                Ok(_) if file.is_text() => stamp.line_at(fault.offset),
+                Ok(_) => fault.line + 1,
+            },
+            FilePlace::Remote(object) if file.is_text() => remote_line_at(&self.context, object, fault.offset).await,
+            FilePlace::Remote(_) => fault.line + 1,
+        };
+        let column = |number: usize| {
+            let field = self.scan.schema.field(number);
+            (field.name().clone(), field.data_type().clone())
+        };
+        fault.into_error(file.place.name(), line, column).into()
+    }
+}
+
+impl OpenPart {
+    /// Reads more bytes into the buffer of the rows.
+    async fn fill(&mut self, table: &TableSpec) -> Result<usize> {
+        let nbytes = match &mut self.input {
+            PartInput::Plain(input, _) => read(input, self.rows.room()),
+            PartInput::Streamed(compression, input, _) => match read(input, self.rows.room()) {
+                Err(source) => {
+                    let path = table.files.get(self.file).map_or_else(String::new, |file| file.place.name());
+                    return Err(decompress::failed(compression.file_type(), &path, source));
+                }
+                nbytes => nbytes,
+            },
+            PartInput::Remote(input, piece) => {
+                while piece.is_empty() {
+                    match input.try_next().await? {
+                        Some(next) => *piece = next,
+                        None => break,
+                    }
+                }
+                let room = self.rows.room();
+                let nbytes = piece.len().min(room.len());
+                piece.copy_to_slice(&mut room[..nbytes]);
+                Ok(nbytes)
+            }
+        };
+        let nbytes = nbytes.map_err(|source| {
+            let path = table.files.get(self.file).map_or_else(String::new, |file| file.place.name());
+            CsvTableError::from(CsvError::Io { path, source })
+        })?;
+        self.rows.filled(nbytes);
+        Ok(nbytes)
+    }
+}
+
+fn read(input: &mut impl Read, room: &mut [u8]) -> io::Result<usize> {
+    loop {
+        match input.read(room) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            outcome => return outcome,
+        }
+    }
+}
+
+fn open_local(stamp: &FileStamp, table_file: &TableFile, part: FilePart) -> Result<PartInput> {
+    let input = stamp.open(part.start, part.end).map_err(CsvTableError::from)?;
+    let file = input.get_ref().try_clone().map_err(|source| CsvError::Io { path: stamp.path.clone(), source });
+    let file = file.map_err(CsvTableError::from)?;
+    if table_file.is_text() {
+        return Ok(PartInput::Plain(input, file));
+    }
+    let compression = table_file.compression;
+    let unpacked = decompress::unpack(compression.file_type(), &stamp.path, input)?;
+    Ok(PartInput::Streamed(compression, table_file.dialect.encoding.text(unpacked), file))
+}
+
+async fn open_remote(
+    context: &TaskContext,
+    object: &RemoteObject,
+    file: &TableFile,
+    part: FilePart,
+) -> Result<PartInput> {
+    let range = if file.is_text() { Some(part.start..part.end) } else { None };
+    let bytes = get(context, object, range).await?;
+    let name = format!("{}{}", object.store, object.path);
+    let bytes = decompress::unpack_stream(file.compression.file_type(), name, bytes)?;
+    Ok(PartInput::Remote(in_utf8(file.dialect.encoding.transcoder(), bytes), Bytes::new()))
+}
+
+/// Reads an object. Fails if it has changed.
+pub(super) async fn get(
+    context: &TaskContext,
+    object: &RemoteObject,
+    range: Option<std::ops::Range<u64>>,
+) -> Result<BoxStream<'static, Result<Bytes>>> {
+    let store = store(context, object)?;
+    get_from(store, object, range).await
+}
+
+fn store(context: &TaskContext, object: &RemoteObject) -> Result<Arc<dyn ObjectStore>> {
+    context.runtime_env().object_store(ObjectStoreUrl::parse(&object.store)?)
+}
+
+/// Reads an object from `store`. Fails if it has changed.
+pub(super) async fn get_from(
+    store: Arc<dyn ObjectStore>,
+    object: &RemoteObject,
+    range: Option<std::ops::Range<u64>>,
+) -> Result<BoxStream<'static, Result<Bytes>>> {
+    let name = format!("{}{}", object.store, object.path);
+    let refused = |error: object_store::Error, name: String| -> DataFusionError {
+        match error {
+            object_store::Error::Precondition { .. } => CsvTableError::from(CsvError::Changed { path: name }).into(),
+            error => CsvTableError::Store { url: name, source: error.into() }.into(),
+        }
+    };
+    let path = Path::parse(&object.path).map_err(|error| refused(error.into(), name.clone()))?;
+    let options =
+        GetOptions { range: range.map(GetRange::Bounded), if_match: object.etag.clone(), ..GetOptions::default() };
+    let got = store.get_opts(&path, options).await.map_err(|error| refused(error, name.clone()))?;
+    if got.meta.size != object.len {
+        return Err(CsvTableError::from(CsvError::Changed { path: name }).into());
+    }
+    Ok(got.into_stream().map_err(move |error| refused(error, name.clone())).boxed())
+}
+
+/// The physical line of the byte at `offset`, counted from 1. It reads the object up to there, so call it only for
+/// errors.
+async fn remote_line_at(context: &TaskContext, object: &RemoteObject, offset: u64) -> u64 {
+    let mut lines = 1;
+    if offset > 0
+        && let Ok(mut pieces) = get(context, object, Some(0..offset)).await
+    {
+        while let Ok(Some(piece)) = pieces.try_next().await {
+            lines += memchr_iter(b'\n', &piece).count() as u64;
+        }
+    }
+    lines
+}

@@ -1,0 +1,652 @@
+//! CSV files as a table: finds the files, infers their columns, and plans scans.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use async_trait::async_trait;
+use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::stats::Precision;
+use datafusion::common::{Constraints, GetExt, Statistics, exec_datafusion_err, plan_err};
+use datafusion::datasource::TableType;
+use datafusion::datasource::file_format::FileFormat;
+use datafusion::datasource::listing::ListingTableUrl;
+use datafusion::error::Result;
+use datafusion::execution::TaskContext;
+use datafusion::logical_expr::dml::InsertOp;
+use datafusion::logical_expr::{CreateExternalTable, Expr, TableProviderFilterPushDown};
+use datafusion::physical_plan::ExecutionPlan;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+use starling_client::{Cluster, WeakCluster};
+use starling_core::ids::NodeId;
+use starling_runtime::task::Call;
+
+use starling_frame_common::FrameError;
+
+use super::CsvTableError;
+use super::boundaries::{Cuts, cuts};
+use super::exec::CsvScanExec;
+use super::options::{Compression, CsvReadOptions, Format};
+use super::partitioning::{FilePart, FilePlace, RemoteObject, TableFile, TableSpec, deal, partition_value};
+use super::sample_cache::{CACHED_BYTES_MIN, SampleCache, SampleKey, fingerprint_file};
+use super::schema_merge;
+use super::source;
+use super::strict;
+use super::tasks::{self, Sample};
+use crate::files::together;
+use crate::read::decompress;
+use crate::read::hive::{self, PartitionPath};
+use crate::read::tables::{
+    Declaration, ExactFile, Insertion, as_declared, is_hidden, list, relative_path, string_columns,
+};
+use crate::session::Frames;
+use starling_bag::csv_files::{CsvError, FileStamp};
+use starling_files::MeshFile;
+use starling_files::paths::absolute;
+
+/// The number of files that are looked at at the same time.
+const FILES_AT_ONCE: usize = 64;
+
+/// For up to this many rows a query reads the files from their start, in one partition and without cuts.
+const ROWS_FEW: usize = 10_000;
+
+/// A table of CSV files.
+pub struct CsvTable {
+    /// The client's session owns the table, so the table must not keep the client alive.
+    cluster: WeakCluster,
+    /// The files as they were last found.
+    spec: Mutex<Arc<TableSpec>>,
+    schema: SchemaRef,
+    paths: Vec<String>,
+    /// The options for finding and reading the files, with the inferred columns.
+    options: CsvReadOptions,
+    /// The number of records that are looked at in each file.
+    records: usize,
+    warnings: Mutex<Vec<String>>,
+    /// True if rows may have been inserted since the files were last found.
+    is_written: AtomicBool,
+    declaration: Declaration,
+    /// The format and the columns of inserted rows, if a statement made the table.
+    inserted: Option<(Arc<dyn FileFormat>, SchemaRef)>,
+}
+
+impl fmt::Debug for CsvTable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CsvTable").field("files", &self.spec().files.len()).finish_non_exhaustive()
+    }
+}
+
+impl CsvTable {
+    /// Makes a table of the files at these paths, directories, patterns or URLs. Workers find local files, and look at
+    /// their first records. The places to cut files are found when they are first scanned.
+    ///
+    /// # Errors
+    /// [`FrameError::Csv`] if there are no files, or their columns cannot be combined.
+    pub async fn open(
+        cluster: &Cluster,
+        paths: Vec<String>,
+        options: CsvReadOptions,
+    ) -> Result<Arc<CsvTable>, FrameError> {
+        Ok(Arc::new(CsvTable::opened(cluster, paths, options).await?))
+    }
+
+    pub(super) async fn opened(
+        cluster: &Cluster,
+        paths: Vec<String>,
+        options: CsvReadOptions,
+    ) -> Result<CsvTable, CsvTableError> {
+        // With a schema no types have to be inferred.
+        let records = if options.schema.is_some() { 0 } else { options.schema_infer_max_rec };
+        let (spec, notes) = CsvTable::find(cluster, &paths, &options, records).await?;
+        notes.iter().for_each(|note| tracing::warn!("{note}"));
+        let (columns, partitions) = spec.schema.fields().split_at(spec.file_columns);
+        let columns = Schema::new_with_metadata(columns.to_vec(), spec.schema.metadata().clone());
+        let partitions = partitions.iter().map(|field| (field.name().clone(), field.data_type().clone()));
+        let options = CsvReadOptions {
+            partition_columns: Some(partitions.collect()),
+            // Later files may have their columns in another order.
+            union_by_name: options.union_by_name || options.schema.is_none(),
+            schema: Some(Arc::new(columns)),
+            ..options
+        };
+        Ok(CsvTable { paths, records, warnings: Mutex::new(notes), ..CsvTable::of_spec(cluster, spec, options) })
+    }
+
+    /// A table of exactly these files, with the columns of `schema` by position, and the [strict rules](strict).
+    pub(crate) async fn strict(
+        cluster: &Cluster,
+        files: Vec<ExactFile>,
+        schema: SchemaRef,
+        delimiter: u8,
+        nulls: &[String],
+    ) -> Result<CsvTable, CsvTableError> {
+        let options = CsvReadOptions {
+            delimiter,
+            find_delimiter: false,
+            encoding: Some("utf-8".to_owned()),
+            null_values: nulls.to_vec(),
+            ..CsvReadOptions::default()
+        };
+        let format = Format { is_strict: true, ..Format::of(&options)? };
+        let found: Vec<FoundCsvFile> = files.into_iter().map(FoundCsvFile::of_exact).collect();
+        let headers = sample_all(cluster, &found, &format, &options, 0).await?;
+        let (columns, mut files) = (schema.fields().len(), Vec::with_capacity(found.len()));
+        for (FoundCsvFile { place, .. }, header) in found.into_iter().zip(&headers) {
+            files.push(TableFile {
+                compression: compression(&place, &options),
+                dialect: strict::checked_dialect(place.name(), header, &headers[0], &format, columns)?,
+                place,
+                data_start: header.data_start,
+                columns,
+                commas: Vec::new(),
+                mapping: None,
+                partition_values: Vec::new(),
+            });
+        }
+        Ok(CsvTable::of_spec(cluster, TableSpec { format, schema, file_columns: columns, files }, options))
+    }
+
+    fn of_spec(cluster: &Cluster, spec: TableSpec, options: CsvReadOptions) -> CsvTable {
+        CsvTable {
+            cluster: cluster.downgrade(),
+            schema: Arc::clone(&spec.schema),
+            spec: Mutex::new(Arc::new(spec)),
+            paths: Vec::new(),
+            options,
+            records: 0,
+            warnings: Mutex::default(),
+            is_written: AtomicBool::new(false),
+            declaration: Declaration::default(),
+            inserted: None,
+        }
+    }
+
+    /// The table as this statement declares it.
+    pub(super) fn declared(self, command: &CreateExternalTable, format: Arc<dyn FileFormat>) -> CsvTable {
+        let schema = Arc::new(Schema::new(as_declared(command, self.schema.fields())));
+        CsvTable { declaration: Declaration::of(command), inserted: Some((format, schema)), ..self }
+    }
+
+    /// Finds the present files, and looks at `records` records of each. Returns warnings too.
+    async fn find(
+        cluster: &Cluster,
+        paths: &[String],
+        options: &CsvReadOptions,
+        records: usize,
+    ) -> Result<(TableSpec, Vec<String>), CsvTableError> {
+        let format = Format::of(options)?;
+        let mut found = Vec::new();
+        for path in paths {
+            found.extend(find(cluster, path, options).await?);
+        }
+        let samples = sample_all(cluster, &found, &format, options, records).await?;
+        // Empty files have no rows, and do not show their columns.
+        let first = found.first().map(|file| file.place.name());
+        let (found, samples): (Vec<FoundCsvFile>, Vec<Sample>) =
+            found.into_iter().zip(samples).filter(|(_, sample)| !sample.columns.is_empty()).unzip();
+        if let Some(path) = first.filter(|_| found.is_empty() && (options.schema.is_none() || options.has_header)) {
+            return Err(CsvError::Empty { path }.into());
+        }
+        let is_given = |column: &String| options.types.iter().any(|(name, _)| name == column);
+        let notes = samples.iter().flat_map(|sample| &sample.notes).filter(|(column, _)| !is_given(column));
+        let mut notes: Vec<String> = notes.map(|(_, note)| note.clone()).collect();
+        let columns = schema_merge::columns(&found, &samples, options, &mut notes)?;
+        let mut partition_columns = partition_columns(&found, options)?;
+        let paths: Vec<PartitionPath> = found.iter().map(|file| file.partitions.clone()).collect();
+        let read = hive::resolve_stored(&columns.schema, &mut partition_columns, &paths);
+        let columns = columns.project(&read);
+        let mut fields: Vec<Arc<Field>> = columns.schema.fields().iter().cloned().collect();
+        fields.extend(partition_columns.iter().map(|(name, kind)| Arc::new(Field::new(name, kind.clone(), true))));
+        let files = found
+            .into_iter()
+            .zip(samples)
+            .zip(columns.mappings)
+            .map(|((file, sample), mapping)| {
+                let partition_values = partition_columns
+                    .iter()
+                    .map(|(name, _)| file.partitions.get(name).flatten().map(str::to_owned))
+                    .collect();
+                TableFile {
+                    compression: compression(&file.place, options),
+                    place: file.place,
+                    dialect: sample.dialect,
+                    data_start: sample.data_start,
+                    columns: sample.columns.len(),
+                    commas: sample.commas,
+                    mapping,
+                    partition_values,
+                }
+            })
+            .collect();
+        let spec = TableSpec {
+            format,
+            file_columns: columns.schema.fields().len(),
+            schema: Arc::new(Schema::new_with_metadata(fields, columns.schema.metadata().clone())),
+            files,
+        };
+        for file in &spec.files {
+            for ((name, kind), value) in partition_columns.iter().zip(&file.partition_values) {
+                partition_value(&file.place, name, kind, value.clone())?;
+            }
+        }
+        Ok((spec, notes))
+    }
+
+    fn spec(&self) -> Arc<TableSpec> {
+        Arc::clone(&self.spec.lock())
+    }
+
+    /// The table's files. They are searched again if rows may have been inserted.
+    async fn spec_now(&self, cluster: &Cluster) -> Result<Arc<TableSpec>> {
+        if !self.is_written.load(Ordering::Relaxed) {
+            return Ok(self.spec());
+        }
+        let (found, _) = CsvTable::find(cluster, &self.paths, &self.options, self.records).await?;
+        let spec = Arc::new(TableSpec { schema: Arc::clone(&self.schema), ..found });
+        *self.spec.lock() = Arc::clone(&spec);
+        Ok(spec)
+    }
+
+    /// The location to which inserted rows go.
+    fn url(&self) -> Result<ListingTableUrl> {
+        let [path] = &self.paths[..] else {
+            return plan_err!("rows can be inserted into a table of one directory, and this one has several locations");
+        };
+        if path.contains(['*', '?', '[']) {
+            return plan_err!("rows can be inserted into a table of a directory, and this one is of a pattern: {path}");
+        }
+        let local = path.strip_prefix("file://").unwrap_or(path);
+        let is_file = |place: &FilePlace| match place {
+            FilePlace::Local(stamp) => stamp.path == absolute(local),
+            FilePlace::Remote(_) => place.name() == *path,
+        };
+        match self.spec().files.iter().any(|file| is_file(&file.place)) {
+            true => ListingTableUrl::parse(path),
+            false => ListingTableUrl::parse(format!("{}/", path.trim_end_matches('/'))),
+        }
+    }
+
+    fn partition_fields(&self) -> &[Arc<Field>] {
+        &self.schema.fields()[self.spec().file_columns..]
+    }
+
+    /// The table without the files that the filters exclude by their directories.
+    fn prune(&self, state: &dyn Session, spec: Arc<TableSpec>, filters: &[Expr]) -> Result<Arc<TableSpec>> {
+        if filters.is_empty() {
+            return Ok(spec);
+        }
+        let (mut spec, columns) = (Arc::unwrap_or_clone(spec), self.partition_fields());
+        hive::prune(state, columns, filters, &mut spec.files, |file, column| {
+            hive::parse_value(file.partition_values[column].as_deref(), columns[column].data_type())
+        })?;
+        Ok(Arc::new(spec))
+    }
+
+    /// The extension for new files. It is that of the existing files, by which the table finds them.
+    fn extension(&self) -> String {
+        let extension = match self.options.file_extension.trim_start_matches('.') {
+            "" => "csv",
+            extension => extension,
+        };
+        let compression = self.options.compression.map_or_else(String::new, |compression| compression.get_ext());
+        format!("{extension}{compression}")
+    }
+
+    /// The paths or URLs of the files.
+    pub fn paths(&self) -> Vec<String> {
+        self.spec().files.iter().map(|file| file.place.name()).collect()
+    }
+
+    /// The size of all files in bytes.
+    pub fn nbytes(&self) -> u64 {
+        nbytes(&self.spec())
+    }
+
+    /// Warnings, such as about files that could not be read in parallel.
+    pub fn warnings(&self) -> Vec<String> {
+        self.warnings.lock().clone()
+    }
+
+    async fn plan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<CsvScanExec> {
+        let (context, partitions) = (&state.task_ctx(), state.config().target_partitions());
+        let cluster = self.cluster.upgrade();
+        let cluster = cluster.ok_or_else(|| exec_datafusion_err!("the table's client has been shut down"))?;
+        let spec = self.prune(state, self.spec_now(&cluster).await?, filters)?;
+        let files = &spec.files;
+        let bytes_min = self.options.partition_bytes_min;
+        let whole = Arc::<Cuts>::default();
+        let may_cut = partitions > 1 && state.config_options().optimizer.repartition_file_scans;
+        let cuts = if !may_cut || limit.is_some_and(|rows| rows <= ROWS_FEW) {
+            vec![whole; files.len()]
+        } else {
+            let mut found = Vec::with_capacity(files.len());
+            for file in files {
+                found.push(cuts(&cluster, context, file, bytes_min, self.options.reuse_cuts).boxed());
+            }
+            stream::iter(found).buffered(FILES_AT_ONCE).try_collect().await?
+        };
+        self.warn(&cuts);
+        let pieces = cuts.iter().zip(files).enumerate();
+        let pieces: Vec<FilePart> =
+            pieces.flat_map(|(number, (cuts, file))| cuts.pieces(number, file.data_start, file.place.len())).collect();
+        let most = usize::try_from(nbytes(&spec) / bytes_min.max(1)).unwrap_or(usize::MAX).max(1);
+        let partitions = if limit.is_some_and(|rows| rows <= ROWS_FEW) { 1 } else { partitions.min(most) };
+        let parts = split_by_placement(&cluster, &spec, deal(pieces, partitions));
+        CsvScanExec::new(spec, parts, projection.cloned(), limit)
+    }
+
+    fn warn(&self, cuts: &[Arc<Cuts>]) {
+        let mut warnings = self.warnings.lock();
+        for warning in cuts.iter().filter_map(|cuts| cuts.warning.as_ref()) {
+            if !warnings.contains(warning) {
+                warnings.push(warning.clone());
+            }
+        }
+    }
+}
+
+/// The size of all files in bytes.
+fn nbytes(spec: &TableSpec) -> u64 {
+    spec.files.iter().map(|file| file.place.len()).sum()
+}
+
+/// Splits partitions whose files are on different nodes, so that one node has all files of each.
+fn split_by_placement(cluster: &Cluster, spec: &TableSpec, partitions: Vec<Vec<FilePart>>) -> Vec<Vec<FilePart>> {
+    let frames = Frames::of(cluster);
+    let placement = |part: &FilePart| match &spec.files.get(part.file)?.place {
+        FilePlace::Local(stamp) => frames.files().placement(&stamp.path),
+        FilePlace::Remote(_) => None,
+    };
+    let placements = |part: FilePart| (placement(&part), part);
+    let split = |parts: Vec<FilePart>| match parts.is_empty() {
+        true => vec![parts],
+        false => together(parts.into_iter().map(placements)),
+    };
+    partitions.into_iter().flat_map(split).collect()
+}
+
+#[async_trait]
+impl TableProvider for CsvTable {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    fn constraints(&self) -> Option<&Constraints> {
+        Some(&self.declaration.constraints)
+    }
+
+    fn get_table_definition(&self) -> Option<&str> {
+        self.declaration.definition.as_deref()
+    }
+
+    fn get_column_default(&self, column: &str) -> Option<&Expr> {
+        self.declaration.column_defaults.get(column)
+    }
+
+    async fn insert_into(
+        &self,
+        state: &dyn Session,
+        input: Arc<dyn ExecutionPlan>,
+        op: InsertOp,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let (format, schema) =
+            self.inserted.clone().unwrap_or_else(|| (Arc::new(self.options.format()), self.schema()));
+        let (url, extension, partition_columns) = (self.url()?, self.extension(), self.partition_fields());
+        let insertion = Insertion { url, format: &*format, extension, schema, partition_columns, order: None };
+        let plan = insertion.plan(state, input, op).await?;
+        self.is_written.store(true, Ordering::Relaxed);
+        Ok(plan)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(Arc::new(self.plan(state, projection, filters, limit).await?))
+    }
+
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
+        let support = |filter: &&Expr| match hive::is_partition_filter(self.partition_fields(), filter) {
+            true => TableProviderFilterPushDown::Exact,
+            false => TableProviderFilterPushDown::Unsupported,
+        };
+        Ok(filters.iter().map(support).collect())
+    }
+
+    fn statistics(&self) -> Option<Statistics> {
+        let mut statistics = Statistics::new_unknown(&self.schema);
+        statistics.total_byte_size = Precision::Inexact(usize::try_from(self.nbytes()).unwrap_or(usize::MAX));
+        Some(statistics)
+    }
+}
+
+/// A file of the table, with the columns from its path.
+pub(super) struct FoundCsvFile {
+    pub(super) place: FilePlace,
+    partitions: PartitionPath,
+}
+
+impl FoundCsvFile {
+    fn of_exact(file: ExactFile) -> FoundCsvFile {
+        let place = match &file.on_disk {
+            Some(on_disk) => local_place(on_disk),
+            None => remote_place(&file.url, file.meta),
+        };
+        FoundCsvFile { place, partitions: PartitionPath::parse("") }
+    }
+}
+
+fn local_place(file: &MeshFile) -> FilePlace {
+    let modified = file.modified();
+    let or_older = file.copies.iter().any(|copy| copy.modified != modified);
+    FilePlace::Local(FileStamp { path: file.path.clone(), len: file.size(), modified, or_older })
+}
+
+fn remote_place(url: &ListingTableUrl, object: object_store::ObjectMeta) -> FilePlace {
+    FilePlace::Remote(RemoteObject {
+        store: url.object_store().as_str().to_owned(),
+        path: object.location.as_ref().to_owned(),
+        len: object.size,
+        modified_ms: object.last_modified.timestamp_millis(),
+        etag: object.e_tag,
+    })
+}
+
+async fn find(cluster: &Cluster, path: &str, options: &CsvReadOptions) -> Result<Vec<FoundCsvFile>, CsvTableError> {
+    let local = match path.split_once("://") {
+        Some(("file", path)) => path,
+        Some(_) => return find_objects(cluster, path, options).await,
+        None => path,
+    };
+    let path = absolute(local);
+    let listing = Frames::of(cluster).files().look_up(&path).await?;
+    let is_pattern = path.contains(['*', '?', '[']) && listing.files.iter().all(|file| file.path != path);
+    // The fixed part of a pattern ends at the last separator before the first wildcard.
+    let fixed = if is_pattern { path.find(['*', '?', '[']).unwrap_or(path.len()) } else { path.len() };
+    let is_directory = listing.is_directory && !is_pattern;
+    let root = if is_directory { path.len() } else { path[..fixed].rfind('/').map_or(0, |place| place + 1) };
+    let is_table_file = |file: &&MeshFile| {
+        let within = file.path.get(root..).unwrap_or_default();
+        match is_directory {
+            true => !is_hidden(within, "") && tasks::has_extension(within, &options.file_extension),
+            false => !is_pattern || !is_hidden(within, &path[root..]),
+        }
+    };
+    let found = listing.files.iter().filter(is_table_file).map(|file| FoundCsvFile {
+        place: local_place(file),
+        partitions: PartitionPath::parse(file.path.get(root..).unwrap_or_default()),
+    });
+    let found: Vec<FoundCsvFile> = found.collect();
+    if found.is_empty() {
+        let path = path.trim_end_matches('/');
+        return Err(CsvError::NotFound { pattern: format!("{path}/**/*{}", options.file_extension) }.into());
+    }
+    Ok(found)
+}
+
+/// Restricts a call to the nodes that have the file.
+pub(super) fn where_it_is<R>(cluster: &Cluster, call: Call<R>, file: &FileStamp) -> Call<R> {
+    match Frames::of(cluster).files().placement(&file.path) {
+        Some(nodes) => call.workers(nodes.iter().map(NodeId::hex)),
+        None => call,
+    }
+}
+
+async fn find_objects(
+    cluster: &Cluster,
+    url: &str,
+    options: &CsvReadOptions,
+) -> Result<Vec<FoundCsvFile>, CsvTableError> {
+    let refused = |source| CsvTableError::Store { url: url.to_owned(), source };
+    // In an HTTP URL a `?` begins the query.
+    let wildcards: &[char] = if url.starts_with("http") { &['*', '['] } else { &['*', '[', '?'] };
+    let listed = match url.find(wildcards).and_then(|place| url[..place].rfind('/')) {
+        None => ListingTableUrl::parse(url),
+        Some(slash) => ListingTableUrl::parse(&url[..=slash]).and_then(|base| base.with_glob(&url[slash + 1..])),
+    };
+    let listed = listed.map_err(refused)?;
+    let state = Frames::of(cluster).context().state();
+    let store = state.runtime_env().object_store(&listed).map_err(refused)?;
+    let is_wanted = |name: &str| listed.get_glob().is_some() || tasks::has_extension(name, &options.file_extension);
+    let objects = list(&*store, &listed, None, &is_wanted).await.map_err(refused)?.files;
+    if objects.is_empty() {
+        return Err(CsvError::NotFound { pattern: url.to_owned() }.into());
+    }
+    let found = |object: object_store::ObjectMeta| {
+        let partitions = PartitionPath::parse(relative_path(&listed, &object));
+        FoundCsvFile { place: remote_place(&listed, object), partitions }
+    };
+    Ok(objects.into_iter().map(found).collect())
+}
+
+fn compression(place: &FilePlace, options: &CsvReadOptions) -> Compression {
+    options.compression.map_or_else(|| Compression::of_name(&place.name()), Compression::of)
+}
+
+async fn sample_all(
+    cluster: &Cluster,
+    files: &[FoundCsvFile],
+    format: &Format,
+    options: &CsvReadOptions,
+    records: usize,
+) -> Result<Vec<Sample>, CsvTableError> {
+    let context = Frames::of(cluster).context().task_ctx();
+    let mut samples = Vec::with_capacity(files.len());
+    for file in files {
+        samples.push(sample(cluster, &context, file, format, options, records).boxed());
+    }
+    stream::iter(samples).buffered(FILES_AT_ONCE).try_collect().await
+}
+
+async fn sample(
+    cluster: &Cluster,
+    context: &TaskContext,
+    file: &FoundCsvFile,
+    format: &Format,
+    options: &CsvReadOptions,
+    records: usize,
+) -> Result<Sample, CsvTableError> {
+    let compression = compression(&file.place, options);
+    if file.place.len() == 0 {
+        return Ok(Sample::default());
+    }
+    let cache = cluster.extension(SampleCache::default);
+    let is_cached = options.reuse_cuts && file.place.len() >= CACHED_BYTES_MIN;
+    let fingerprint = match &file.place {
+        FilePlace::Local(stamp) if is_cached => {
+            let task = fingerprint_file::task(stamp.clone());
+            Some(cluster.submit(where_it_is(cluster, task, stamp)).result().await?)
+        }
+        _ => None,
+    };
+    let key = SampleKey { place: file.place.clone(), fingerprint, format: format.clone(), compression, records };
+    if is_cached && let Some(sample) = cache.get(&key) {
+        return Ok(sample);
+    }
+    let sample = match &file.place {
+        FilePlace::Local(stamp) => {
+            let task = tasks::sample_file::task(stamp.clone(), format.clone(), compression, records);
+            cluster.submit(where_it_is(cluster, task, stamp)).result().await?
+        }
+        FilePlace::Remote(object) => sample_object(context, object, compression, format, records).await?,
+    };
+    if is_cached {
+        cache.put(key, &sample);
+    }
+    Ok(sample)
+}
+
+/// Looks at the beginning of an object, and reads more of it until there are enough records.
+async fn sample_object(
+    context: &TaskContext,
+    object: &RemoteObject,
+    compression: Compression,
+    format: &Format,
+    records: usize,
+) -> Result<Sample, CsvTableError> {
+    let name = FilePlace::Remote(object.clone()).name();
+    let refused = |source| CsvTableError::Store { url: name.clone(), source };
+    let pieces = source::get(context, object, None).await.map_err(refused)?;
+    let mut pieces = decompress::unpack_stream(compression.file_type(), name.clone(), pieces).map_err(refused)?;
+    let mut bytes: Vec<u8> = Vec::new();
+    let mut enough = 1 << 20;
+    loop {
+        let mut at_end = true;
+        while let Some(piece) = pieces.try_next().await.map_err(refused)? {
+            bytes.extend_from_slice(&piece);
+            if bytes.len() >= enough {
+                at_end = false;
+                break;
+            }
+        }
+        // The last record may be cut off, so it is left out.
+        let whole = if at_end { bytes.as_slice() } else { whole_lines(&bytes) };
+        let sample = tasks::sample(|| Ok(Box::new(whole)), &name, format, records, 0);
+        match sample {
+            Ok(sample) if at_end || !sample.is_whole => return Ok(sample),
+            Err(error) if at_end => return Err(error),
+            _ => enough = bytes.len() * 2,
+        }
+    }
+}
+
+/// The text up to the last newline, which may have two bytes.
+fn whole_lines(bytes: &[u8]) -> &[u8] {
+    let end = memchr::memrchr(b'\n', bytes).map_or(0, |last| last + 1);
+    let end = if bytes.get(end) == Some(&0) { end + 1 } else { end };
+    bytes.get(..end).unwrap_or_default()
+}
+
+/// The columns that come from the files' paths.
+fn partition_columns(
+    found: &[FoundCsvFile],
+    options: &CsvReadOptions,
+) -> Result<Vec<(String, DataType)>, CsvTableError> {
+    let columns = match (&options.partition_columns, found.first()) {
+        (Some(columns), _) => columns.clone(),
+        (None, Some(first)) => string_columns(first.partitions.keys()),
+        (None, None) => Vec::new(),
+    };
+    for file in found {
+        if columns.iter().any(|(name, _)| file.partitions.get(name).is_none()) {
+            let expected = columns.iter().map(|(name, _)| name.clone()).collect();
+            return Err(CsvTableError::PartitionColumns { path: file.place.name(), expected });
+        }
+    }
+    Ok(columns)
+}

@@ -1,0 +1,329 @@
+//! Tasks that look at local files before a table is scanned.
+
+use std::io::{self, Read};
+
+use csv::ByteRecord;
+use serde::{Deserialize, Serialize};
+use starling_macros::task;
+use starling_runtime::executor::stop_if_cancelled;
+
+use super::CsvTableError;
+
+use super::options::{Compression, Format};
+use super::stray_quotes::{QuoteChecker, QuotedNewlines};
+use super::type_inference::{ColumnSample, Decimals, Numerals};
+use super::value_types::InferredType;
+use super::warnings;
+use crate::read::decompress;
+use starling_bag::csv_files::{BlockScan, CsvError, FileStamp};
+use starling_files::csv_parse::{
+    Dialect, Encoding, Given, LOOK_BYTES, could_be_western, is_blank, numbered, trimmed, unique,
+};
+
+/// True if a file's name has this extension, in any case, perhaps followed by that of a compression.
+pub(super) fn has_extension(name: &str, extension: &str) -> bool {
+    let name = match Compression::of_name(name) {
+        Compression::None => name,
+        _ => name.rsplit_once('.').map_or(name, |(name, _)| name),
+    };
+    let end = name.len().checked_sub(extension.len()).and_then(|start| name.get(start..));
+    end.is_some_and(|end| end.eq_ignore_ascii_case(extension))
+}
+
+/// The result of looking at the first records of a file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Sample {
+    /// The syntax of the file.
+    pub(super) dialect: Dialect,
+    /// The offset of the first record behind the header, or of the line end before it, if the file is in UTF-8.
+    pub(super) data_start: u64,
+    /// The names and types of the columns. If there is no header, the names are numbered.
+    pub(super) columns: Vec<(String, InferredType)>,
+    /// The indices of the columns whose numbers have a comma before their decimals.
+    pub(super) commas: Vec<usize>,
+    /// True if all records were looked at.
+    pub(super) is_whole: bool,
+    /// Warnings about values that are probably meant otherwise, each with its column's name, or an empty name.
+    pub(super) notes: Vec<(String, String)>,
+}
+
+/// Files of up to this size are read whole.
+const WHOLE_BYTES_MAX: u64 = 16 << 20;
+
+/// The number of places that are looked at in a larger file, and the number of bytes at each.
+const PLACES: u64 = 64;
+const PLACE_BYTES: u64 = 64 << 10;
+
+/// Looks at the first `records` records of a file, then at the rest of a small file, or at places all over a large one.
+/// Late values can widen a column of numbers or times, but do not make it text, since a single wrong value would.
+#[task(crate = starling_runtime, json = false, module = "starling_collections::frame::csv::tasks")]
+pub(super) fn sample_file(
+    file: &FileStamp,
+    format: &Format,
+    compression: Compression,
+    records: usize,
+) -> Result<Sample, CsvTableError> {
+    let open = || -> Result<Box<dyn Read + Send>, CsvTableError> {
+        let input = file.open(0, file.len)?;
+        let input = decompress::unpack(compression.file_type(), &file.path, input);
+        input.map_err(|source| CsvTableError::Store { url: file.path.clone(), source })
+    };
+    let late = if records > 0 && file.len <= WHOLE_BYTES_MAX { usize::MAX } else { 0 };
+    let mut sample = sample(open, &file.path, format, records, late)?;
+    let is_text = compression.is_none() && sample.dialect.encoding == Encoding::Utf8;
+    if is_text && records > 0 && file.len > WHOLE_BYTES_MAX && !sample.is_whole {
+        look_all_over(file, format, &mut sample)?;
+    }
+    Ok(sample)
+}
+
+/// Looks at the first `records` records of the text that `open` returns, and at up to `late` records behind them. It
+/// may call `open` twice.
+pub(super) fn sample<'a>(
+    open: impl Fn() -> Result<Box<dyn Read + Send + 'a>, CsvTableError>,
+    path: &str,
+    format: &Format,
+    records: usize,
+    late: usize,
+) -> Result<Sample, CsvTableError> {
+    let mut given = format.given();
+    loop {
+        match sample_records(open()?, path, format, &given, records, late)? {
+            SampleOutcome::Sample(sample) => return Ok(sample),
+            SampleOutcome::NotUtf8 { is_western: true, .. } if given.encoding.is_none() => {
+                given.encoding = Some(Encoding::western());
+            }
+            SampleOutcome::NotUtf8 { line, .. } => return Err(CsvError::NotUtf8 { path: path.to_owned(), line }.into()),
+        }
+    }
+}
+
+enum SampleOutcome {
+    Sample(Sample),
+    /// A record is not UTF-8, although the file began as UTF-8. The flag tells if it could be Windows-1252.
+    NotUtf8 {
+        line: u64,
+        is_western: bool,
+    },
+}
+
+fn sample_records(
+    mut input: Box<dyn Read + Send + '_>,
+    path: &str,
+    format: &Format,
+    given: &Given,
+    records: usize,
+    late: usize,
+) -> Result<SampleOutcome, CsvTableError> {
+    let refused = |source: io::Error| CsvTableError::Arrow { path: path.to_owned(), line: 1, source: source.into() };
+    let mut first = Vec::new();
+    input.by_ref().take(LOOK_BYTES).read_to_end(&mut first).map_err(refused)?;
+    let (dialect, beginning) = Dialect::look(path, &first, (first.len() as u64) < LOOK_BYTES, given)?;
+    let ends_by_two = memchr::memmem::find(&first, b"\r\n").is_some();
+    let mut text = dialect.encoding.text(Box::new(io::Cursor::new(first).chain(input)));
+    let mark = if dialect.encoding == Encoding::Utf8 { dialect.mark } else { 0 };
+    let mut head = Vec::new();
+    text.by_ref().take(mark + dialect.head).read_to_end(&mut head).map_err(refused)?;
+    let lines_above = memchr::memchr_iter(b'\n', &head).count() as u64;
+    // If lines end in two bytes, the reader counts the second one to the next line.
+    let lines_before = lines_above + u64::from(ends_by_two);
+
+    let mut reader = dialect.records(QuoteChecker::new(text, &dialect, lines_above + 1));
+    let malformed = |error: csv::Error| match error.into_kind() {
+        csv::ErrorKind::Io(source) => refused(source),
+        other => refused(io::Error::other(format!("{other:?}"))),
+    };
+    let mut record = ByteRecord::new();
+    let mut has_record = reader.read_byte_record(&mut record).map_err(malformed)?;
+    if !has_record {
+        return Ok(SampleOutcome::Sample(Sample { dialect, ..Sample::default() }));
+    }
+    let mut data_start = 0;
+    let names: Vec<String> = if format.has_header {
+        let names: Result<Vec<String>, _> = record.iter().map(|name| String::from_utf8(name.to_vec())).collect();
+        let Ok(names) = names else {
+            return Ok(SampleOutcome::NotUtf8 {
+                line: lines_above + 1,
+                is_western: record.iter().all(could_be_western),
+            });
+        };
+        data_start = reader.position().byte();
+        has_record = records > 0 && reader.read_byte_record(&mut record).map_err(malformed)?;
+        names
+    } else {
+        numbered(record.len())
+    };
+
+    let numerals = format.numerals(dialect.marks.delimiter);
+    let (mut early, mut seen) = (Vec::new(), vec![ColumnSample::default(); names.len()]);
+    let mut count = 0;
+    let mut has_whole_letters = names.iter().any(|name| !name.is_ascii());
+    // The first line of the empty records at the end, if there are any.
+    let mut nothing_from = None;
+    let mut newlines = QuotedNewlines::Unseen;
+    while has_record && count < records.saturating_add(late) {
+        if count.is_multiple_of(1024) {
+            stop_if_cancelled();
+        }
+        if count == records {
+            early = std::mem::replace(&mut seen, vec![ColumnSample::default(); names.len()]);
+        }
+        let line = record.position().map_or(0, csv::Position::line) + lines_before;
+        if let Err(field) = see(&mut seen, &record, format, numerals, line) {
+            // If other letters are valid UTF-8, the file is in UTF-8 and this letter is broken.
+            let is_western = dialect.encoding == Encoding::Utf8 && !has_whole_letters && could_be_western(field);
+            if count < records || is_western && given.encoding.is_none() {
+                return Ok(SampleOutcome::NotUtf8 { line, is_western });
+            }
+            // A broken later record is an error when it is read.
+            break;
+        }
+        newlines.see(&record, dialect.marks.delimiter, line);
+        has_whole_letters |= !record.as_slice().is_ascii();
+        if !is_blank(record.as_slice()) {
+            nothing_from = None;
+        } else if record.len() > 1 {
+            nothing_from = nothing_from.or(Some(line));
+        }
+        count += 1;
+        has_record = match reader.read_byte_record(&mut record) {
+            Ok(has_record) => has_record,
+            Err(error) if count < records => return Err(malformed(error)),
+            Err(_) => false,
+        };
+    }
+    let is_whole = count < records;
+    let late = if early.is_empty() { Vec::new() } else { std::mem::replace(&mut seen, early) };
+    let mut values = SampledColumns { first: seen, late };
+    values.doubt_points();
+    let kinds = values.kinds();
+    let known = if records == 0 { beginning.commas } else { Vec::new() };
+    let commas = values.commas(numerals.decimals, &known);
+
+    // Separators at the end of the header make no columns.
+    let is_column = |(name, kind): (&String, &InferredType)| {
+        !trimmed(name).is_empty() || *kind != InferredType::Null || records == 0
+    };
+    let last = names.iter().zip(&kinds).rposition(is_column);
+    let are_names_spaced = names.len() > 1 && names.iter().skip(1).all(|name| name.starts_with(' '));
+    let names = unique(names.iter().map(|name| trimmed(name).to_owned()).collect());
+    let beginning = warnings::SampledFile {
+        path,
+        names: &names,
+        seen: &values.first,
+        is_western: dialect.encoding.is_western() && format.encoding.is_none(),
+        has_given_delimiter: given.delimiter.is_some(),
+        are_names_spaced,
+        nothing_from: nothing_from.filter(|_| !has_record),
+        stray_quote: reader.into_inner().find_stray(),
+        newlines,
+    };
+    let notes = beginning.notes();
+    let columns: Vec<(String, InferredType)> =
+        names.into_iter().zip(kinds).take(last.map_or(1, |last| last + 1)).collect();
+    let data_start = mark + dialect.head + data_start;
+    Ok(SampleOutcome::Sample(Sample { dialect, data_start, columns, commas, is_whole, notes }))
+}
+
+/// The values of all columns that were looked at.
+struct SampledColumns {
+    /// The values in the first records.
+    first: Vec<ColumnSample>,
+    /// The values in later records; empty if none were looked at.
+    late: Vec<ColumnSample>,
+}
+
+impl SampledColumns {
+    /// If some columns have a comma before decimals, the point in others may separate thousands.
+    fn doubt_points(&mut self) {
+        if self.first.iter().chain(&self.late).any(ColumnSample::shows_commas) {
+            self.first.iter_mut().chain(&mut self.late).for_each(ColumnSample::doubt_points);
+        }
+    }
+
+    fn kinds(&self) -> Vec<InferredType> {
+        let kind = |(number, seen): (usize, &ColumnSample)| {
+            let kind = seen.kind();
+            self.late.get(number).map_or(kind, |late| kind.widen(late.kind()))
+        };
+        self.first.iter().enumerate().map(kind).collect()
+    }
+
+    /// The indices of the columns whose numbers have a comma before their decimals. `known` are those that the first
+    /// look at the file found.
+    fn commas(&self, decimals: Decimals, known: &[u32]) -> Vec<usize> {
+        let has_commas = |number: &usize| match decimals {
+            Decimals::Comma => true,
+            Decimals::Point => false,
+            Decimals::Found => {
+                let is_seen =
+                    |seen: &Vec<ColumnSample>| seen.get(*number).is_some_and(ColumnSample::has_decimal_commas);
+                is_seen(&self.first) || is_seen(&self.late) || known.iter().any(|column| *column as usize == *number)
+            }
+        };
+        (0..self.first.len()).filter(has_commas).collect()
+    }
+}
+
+/// Adds the values of a record. Fails with the first field that is not UTF-8.
+fn see<'a>(
+    seen: &mut [ColumnSample],
+    record: &'a ByteRecord,
+    format: &Format,
+    numerals: Numerals,
+    line: u64,
+) -> Result<(), &'a [u8]> {
+    if seen.len() > 1 && record.len() == 1 && record.iter().all(is_blank) {
+        return Ok(());
+    }
+    for (seen, field) in seen.iter_mut().zip(record) {
+        let text = std::str::from_utf8(field).map_err(|_| field)?;
+        if !text.is_empty() && !format.null_values.iter().any(|null| null == text || null == text.trim()) {
+            seen.see(text, numerals, line);
+        }
+    }
+    Ok(())
+}
+
+/// Looks at places all over a large file for numbers and times that widen its columns.
+fn look_all_over(file: &FileStamp, format: &Format, sample: &mut Sample) -> Result<(), CsvTableError> {
+    let numerals = format.numerals(sample.dialect.marks.delimiter);
+    let mut record = ByteRecord::new();
+    for place in 1..=PLACES {
+        let start = file.len / (PLACES + 1) * place;
+        let mut bytes = Vec::new();
+        let read = file.open(start, (start + PLACE_BYTES).min(file.len))?.read_to_end(&mut bytes);
+        read.map_err(|source| CsvError::Io { path: file.path.clone(), source })?;
+        // The quotes tell if the place is within a quoted field.
+        let mut scan = BlockScan::default();
+        scan.update(sample.dialect.marks, 0, &bytes);
+        let first = scan.end(scan.stray_if_outside && !scan.stray_if_inside);
+        let text = first.and_then(|first| bytes.get(first as usize..)).unwrap_or_default();
+        let mut reader = sample.dialect.records(text);
+        let mut seen = vec![ColumnSample::default(); sample.columns.len()];
+        let (mut fitting, mut others) = (0, 0);
+        while reader.read_byte_record(&mut record).unwrap_or(false) && reader.position().byte() < text.len() as u64 {
+            if record.len() == seen.len() && see(&mut seen, &record, format, numerals, 0).is_ok() {
+                fitting += 1;
+            } else {
+                others += 1;
+            }
+        }
+        if others * 10 > fitting {
+            continue;
+        }
+        if !sample.commas.is_empty() || seen.iter().any(ColumnSample::shows_commas) {
+            seen.iter_mut().for_each(ColumnSample::doubt_points);
+        }
+        for (number, seen) in seen.iter().enumerate() {
+            let Some((_, kind)) = sample.columns.get_mut(number).filter(|(_, kind)| *kind != InferredType::Null) else {
+                continue;
+            };
+            *kind = kind.widen(seen.kind());
+            if seen.has_decimal_commas() && !sample.commas.contains(&number) {
+                sample.commas.push(number);
+            }
+        }
+    }
+    Ok(())
+}

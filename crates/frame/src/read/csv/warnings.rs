@@ -1,0 +1,161 @@
+//! Warnings about files that are probably meant otherwise, each with advice.
+
+use datafusion::common::utils::quote_identifier;
+
+use super::stray_quotes::QuotedNewlines;
+use super::type_inference::{ColumnSample, Oddity};
+use super::value_types::InferredType;
+use starling_files::csv_parse::{respelled, western_note};
+
+/// The first records of a file, as they are read.
+pub(super) struct SampledFile<'a> {
+    pub(super) path: &'a str,
+    /// The names of the columns. `seen` has their values.
+    pub(super) names: &'a [String],
+    pub(super) seen: &'a [ColumnSample],
+    /// True if the encoding was guessed.
+    pub(super) is_western: bool,
+    /// True if the user gave the separator.
+    pub(super) has_given_delimiter: bool,
+    /// True if each name but the first begins with a space.
+    pub(super) are_names_spaced: bool,
+    /// The line behind which all records are empty.
+    pub(super) nothing_from: Option<u64>,
+    /// The line of the first quote that neither begins nor ends a field.
+    pub(super) stray_quote: Option<u64>,
+    pub(super) newlines: QuotedNewlines,
+}
+
+impl SampledFile<'_> {
+    /// The warnings, each with the name of its column, or an empty name.
+    pub(super) fn notes(&self) -> Vec<(String, String)> {
+        let columns = self.names.iter().zip(self.seen);
+        let of_columns = columns.filter_map(|(name, seen)| Some((name.clone(), self.text_column(name, seen)?)));
+        let of_file = [self.guessed_encoding(), self.single_column(), self.spaces(), self.quotes(), self.empty_end()];
+        of_file.into_iter().flatten().map(|note| (String::new(), note)).chain(of_columns).collect()
+    }
+
+    fn guessed_encoding(&self) -> Option<String> {
+        self.is_western.then(|| western_note(self.path))
+    }
+
+    /// There is only one column, but its name contains another separator than the given one.
+    fn single_column(&self) -> Option<String> {
+        let [name] = self.names else { return None };
+        let separator = name.chars().find(|letter| matches!(letter, ',' | ';' | '\t' | '|'))?;
+        let shown = if separator == '\t' { "tab".to_owned() } else { format!("'{separator}'") };
+        self.has_given_delimiter.then(|| {
+            format!(
+                "{} has one column, {name:?}; if these are several, name their separator: option delimiter={shown}",
+                self.path
+            )
+        })
+    }
+
+    /// Strings begin with the space that follows each separator.
+    fn spaces(&self) -> Option<String> {
+        let path = self.path;
+        let column = |has: fn(&ColumnSample) -> bool| {
+            let mut columns = self.names.iter().zip(self.seen);
+            columns.find(|(_, seen)| has(seen)).map(|(name, _)| name)
+        };
+        if let Some(name) = column(ColumnSample::has_late_quotes) {
+            return Some(format!(
+                "the quotes in column {name} of {path} are text, since a space precedes them; remove the spaces after \
+                 separators from the file"
+            ));
+        }
+        let name = column(ColumnSample::has_spaces).filter(|_| self.are_names_spaced)?;
+        Some(format!(
+            "strings of {path} begin with the space after each separator; remove it in the query, such as ltrim({})",
+            quote_identifier(name)
+        ))
+    }
+
+    /// A quote probably moves text into other fields or rows.
+    fn quotes(&self) -> Option<String> {
+        // Quotes after spaces have a warning of their own.
+        let stray = self.stray_quote.filter(|_| !self.seen.iter().any(ColumnSample::has_late_quotes));
+        let (line, problem) = match (self.newlines, stray) {
+            (QuotedNewlines::JoinRows(line), _) => (line, "a quote joins lines that look like rows into one field"),
+            (_, line) => (line?, "a stray quote, so fields may be shifted or lose their quotes"),
+        };
+        Some(format!(
+            "{}, line {line}: {problem}; if the quote is text, put its field in quotes and write it twice, or name \
+             another character: option quote",
+            self.path
+        ))
+    }
+
+    /// The last rows are empty, as in a sheet that is longer than its table.
+    fn empty_end(&self) -> Option<String> {
+        let (line, name) = self.nothing_from.zip(self.names.first())?;
+        Some(format!(
+            "{} ends in rows of nothing but separators, from line {line} on, which are rows of NULLs; leave them out \
+             with WHERE {} IS NOT NULL",
+            self.path,
+            quote_identifier(name)
+        ))
+    }
+
+    /// A column of strings looks like one of numbers, dates or times.
+    fn text_column(&self, column: &str, seen: &ColumnSample) -> Option<String> {
+        let (text, line, kind) = seen.odd()?;
+        let (what, data_type) = match kind {
+            InferredType::Date32 => ("dates", "date"),
+            InferredType::Timestamp { .. } => ("times", "timestamp"),
+            InferredType::Int64 => ("numbers", "bigint"),
+            _ => ("numbers", "double"),
+        };
+        let name = quote_identifier(column);
+        let remedy = match Oddity::of(&respelled(text)) {
+            Some(Oddity::Separators) => {
+                "set its thousands separator (option thousands) or decimal separator (option decimal)".to_owned()
+            }
+            Some(Oddity::Marker) => {
+                format!("if such strings mean NULL, say so: option nulls={}", seen.markers())
+            }
+            Some(Oddity::Unit(unit)) => {
+                format!("convert it to numbers in the query, such as CAST(replace({name}, '{unit}', '') AS double)")
+            }
+            Some(Oddity::Negative) => "write negative numbers with a leading minus sign".to_owned(),
+            Some(Oddity::Date { has_time: false }) => {
+                let form = date_format(text);
+                format!("convert it to dates in the query, with their format: to_date({name}, '{form}')")
+            }
+            Some(Oddity::Date { has_time: true }) => {
+                let form = date_format(text);
+                let time = if text.matches(':').count() > 1 { "%H:%M:%S" } else { "%H:%M" };
+                format!(
+                    "convert it to timestamps in the query, with their format: to_timestamp({name}, '{form} {time}')"
+                )
+            }
+            None => format!(
+                "if it means NULL, say so: option nulls={}; if its row is not a record, leave that out: options \
+             types={column} {data_type} and on_bad_row=skip",
+                seen.markers()
+            ),
+        };
+        Some(format!(
+            "column {column} is text, not {what}, because of {text:?} in {}, line {line}; {remedy}",
+            self.path
+        ))
+    }
+}
+
+/// The warning about a column whose numbers do not fit a double.
+pub(super) fn long_numbers_note(column: &str, kind: InferredType, path: &str) -> String {
+    let (state, aim) = if kind.is_long() { ("text", "compute with them") } else { ("rounded", "choose") };
+    format!(
+        "column {column} is {state}, since {path} has numbers with more digits than a double keeps; to {aim}, \
+         give it a type: option types={column} decimal(38,9) with as many decimals as it needs, or types={column} double"
+    )
+}
+
+/// The format of dates that are written like `text`, with the day first.
+fn date_format(text: &str) -> String {
+    match text.chars().find(|letter| matches!(letter, '/' | '.' | '-')) {
+        Some(between) => format!("%d{between}%m{between}%Y"),
+        None => "%d %b %Y".to_owned(),
+    }
+}

@@ -1,0 +1,77 @@
+//! Decompresses the files of tables with the decoders of bags. DataFusion's own decoders stop after the first member of
+//! a streamed file, and fail on padding and long windows.
+
+use std::io::{self, BufReader, Read};
+
+use bytes::Bytes;
+use datafusion::common::parsers::CompressionTypeVariant;
+use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
+use datafusion::error::{DataFusionError, Result};
+use futures::StreamExt;
+use futures::stream::BoxStream;
+
+use starling_files::input::{self, Compression, ReadError};
+
+fn compression_of(file_type: FileCompressionType) -> Compression {
+    match file_type.get_variant() {
+        CompressionTypeVariant::GZIP => Compression::Gzip,
+        CompressionTypeVariant::BZIP2 => Compression::Bzip2,
+        CompressionTypeVariant::XZ => Compression::Xz,
+        CompressionTypeVariant::ZSTD => Compression::Zstd,
+        CompressionTypeVariant::UNCOMPRESSED => Compression::None,
+    }
+}
+
+fn refused(error: ReadError) -> DataFusionError {
+    DataFusionError::External(error.into())
+}
+
+/// Decompresses `input`, the file at `path`. Errors are [`ReadError`]s with that path.
+pub(crate) fn unpack(
+    file_type: FileCompressionType,
+    path: &str,
+    input: impl Read + Send + 'static,
+) -> Result<Box<dyn Read + Send>> {
+    let compression = compression_of(file_type);
+    let input = compression.unpack(BufReader::with_capacity(1 << 18, input)).map_err(refused)?;
+    Ok(Box::new(Named { compression, path: path.to_owned(), input }))
+}
+
+struct Named {
+    compression: Compression,
+    path: String,
+    input: Box<dyn Read + Send>,
+}
+
+impl Read for Named {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.input.read(buffer).map_err(|error| match error.kind() {
+            io::ErrorKind::Interrupted => error,
+            _ => io::Error::other(self.compression.io_error(&self.path, error)),
+        })
+    }
+}
+
+/// The error for a file that cannot be decompressed.
+pub(crate) fn failed(file_type: FileCompressionType, path: &str, source: io::Error) -> DataFusionError {
+    refused(compression_of(file_type).io_error(path, source))
+}
+
+/// Decompresses the bytes of the file at `path`.
+pub(crate) fn unpack_stream(
+    file_type: FileCompressionType,
+    path: String,
+    bytes: BoxStream<'static, Result<Bytes>>,
+) -> Result<BoxStream<'static, Result<Bytes>>> {
+    if !file_type.is_compressed() {
+        return Ok(bytes);
+    }
+    let unpacked = input::unpacked(compression_of(file_type), bytes).map_err(refused)?;
+    let named = move |unpacked: Result<Bytes>| {
+        unpacked.map_err(|error| match error {
+            DataFusionError::IoError(source) => failed(file_type, &path, source),
+            other => other,
+        })
+    };
+    Ok(unpacked.map(named).boxed())
+}

@@ -1,0 +1,85 @@
+//! Columns with types that only a given schema has, such as times and maps. Arrow's own JSON reader builds them.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, new_empty_array};
+use datafusion::arrow::datatypes::{DataType, Field};
+use datafusion::arrow::error::ArrowError;
+use datafusion::arrow::json::ReaderBuilder;
+
+use super::mismatch::{JsonColumnError, JsonMisfit, LateMisfits};
+use super::value::JsonValue;
+
+/// Collects the strings of values, which Arrow then reads at once.
+pub(super) struct ArrowColumn {
+    data_type: DataType,
+    /// The strings, each followed by a newline.
+    texts: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+impl ArrowColumn {
+    pub(super) fn new(data_type: &DataType) -> ArrowColumn {
+        ArrowColumn { data_type: data_type.clone(), texts: Vec::new(), ends: Vec::new() }
+    }
+
+    pub(super) fn push(&mut self, written: &str) {
+        self.texts.extend_from_slice(written.as_bytes());
+        self.texts.push(b'\n');
+        self.ends.push(self.texts.len());
+    }
+
+    /// The number of values so far.
+    pub(super) fn rows(&self) -> usize {
+        self.ends.len()
+    }
+
+    pub(super) fn truncate(&mut self, rows: usize) {
+        self.ends.truncate(rows);
+        self.texts.truncate(self.ends.last().copied().unwrap_or_default());
+    }
+
+    fn array(&self, texts: &[u8], rows: usize) -> Result<ArrayRef, ArrowError> {
+        let field = Field::new("value", self.data_type.clone(), true);
+        let reader = ReaderBuilder::new_with_field(field).with_batch_size(rows.max(1)).with_coerce_primitive(true);
+        let mut decoder = reader.build_decoder()?;
+        decoder.decode(texts)?;
+        match decoder.flush()? {
+            Some(batch) => Ok(Arc::clone(batch.column(0))),
+            None => Ok(new_empty_array(&self.data_type)),
+        }
+    }
+
+    pub(super) fn finish(&mut self, late: &mut LateMisfits) -> Result<ArrayRef, JsonColumnError> {
+        let array = match self.array(&self.texts, self.ends.len()) {
+            Ok(array) => Ok(array),
+            Err(error) => self.without_misfits(error, late),
+        };
+        self.texts.clear();
+        self.ends.clear();
+        array
+    }
+
+    /// Reads the values again, one by one, with NULL for those that do not fit. `error` is the error of reading them at
+    /// once.
+    fn without_misfits(&self, error: ArrowError, late: &mut LateMisfits) -> Result<ArrayRef, JsonColumnError> {
+        let mut fitting = ArrowColumn::new(&self.data_type);
+        let (mut start, mut misfits) = (0, 0);
+        for (row, end) in self.ends.iter().enumerate() {
+            let text = String::from_utf8_lossy(self.texts.get(start..*end).unwrap_or_default());
+            start = *end;
+            let value = JsonValue::new(&text);
+            if self.array(text.as_bytes(), 1).is_ok() {
+                fitting.push(value.written());
+                continue;
+            }
+            late.misfit(row, JsonMisfit::of(value, &self.data_type))?;
+            fitting.push("null");
+            misfits += 1;
+        }
+        if misfits == 0 {
+            return Err(JsonColumnError::Arrow(error));
+        }
+        Ok(fitting.array(&fitting.texts, fitting.ends.len())?)
+    }
+}

@@ -1,0 +1,503 @@
+//! Builds Arrow columns from JSON values. A value that does not fit its column's type is an error, and is never changed
+//! to fit.
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use datafusion::arrow::array::builder::NullBufferBuilder;
+use datafusion::arrow::array::{Array, ArrayRef, ListArray, StructArray};
+use datafusion::arrow::buffer::{OffsetBuffer, ScalarBuffer};
+use datafusion::arrow::datatypes::{DataType, FieldRef, Fields};
+use datafusion::arrow::error::ArrowError;
+use serde::{Deserialize, Serialize};
+
+use super::arrow_fallback::ArrowColumn;
+use super::mismatch::{JsonColumnError, JsonMisfit, LateMisfits, MisfitReason};
+use super::non_finite::is_non_finite;
+use super::value::{JsonKind, JsonValue};
+use crate::read::csv::columns::{NoValue, TextColumn, TextColumnError, column as text_column};
+
+/// The source of the columns' types.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum TypeOrigin {
+    /// The values of the files. A value that does not fit was not among those that were looked at.
+    Inferred,
+    /// A schema that the user gave. Strings may hold numbers, and keys without a column are ignored.
+    Given,
+}
+
+/// An Arrow column that is being built.
+pub(super) enum JsonColumn {
+    Scalar(ScalarColumn),
+    List(ListColumn),
+    Object(ObjectColumn),
+    Arrow(ArrowColumn),
+}
+
+impl JsonColumn {
+    pub(super) fn new(data_type: &DataType, typed: TypeOrigin, rows: usize) -> Result<JsonColumn, ArrowError> {
+        use DataType as T;
+        Ok(match data_type {
+            T::List(items) => JsonColumn::List(ListColumn {
+                items: Box::new(JsonColumn::new(items.data_type(), typed, rows)?),
+                field: Arc::clone(items),
+                offsets: vec![0],
+                nulls: NullBufferBuilder::new(rows),
+            }),
+            T::Struct(fields) => {
+                let wanted = (0..fields.len()).collect::<Vec<_>>();
+                JsonColumn::Object(ObjectColumn::new(fields, &wanted, typed, rows)?)
+            }
+            T::Null | T::Boolean | T::Float16 | T::Float32 | T::Float64 | T::Utf8 | T::LargeUtf8 | T::Utf8View => {
+                JsonColumn::Scalar(ScalarColumn::new(data_type, typed, rows)?)
+            }
+            T::Decimal32(..) | T::Decimal64(..) | T::Decimal128(..) | T::Decimal256(..) => {
+                JsonColumn::Scalar(ScalarColumn::new(data_type, typed, rows)?)
+            }
+            other if other.is_integer() => JsonColumn::Scalar(ScalarColumn::new(data_type, typed, rows)?),
+            other => JsonColumn::Arrow(ArrowColumn::new(other)),
+        })
+    }
+
+    pub(super) fn push(&mut self, value: JsonValue<'_>) -> Result<(), JsonMisfit> {
+        if value.kind() == JsonKind::Null {
+            self.push_null();
+            return Ok(());
+        }
+        match self {
+            JsonColumn::Scalar(column) => column.push(value),
+            JsonColumn::List(column) => column.push(value),
+            JsonColumn::Object(column) => column.append(value),
+            JsonColumn::Arrow(column) => {
+                column.push(value.written());
+                Ok(())
+            }
+        }
+    }
+
+    pub(super) fn push_null(&mut self) {
+        match self {
+            JsonColumn::Scalar(column) => {
+                column.texts.push_null();
+                column.rows += 1;
+            }
+            JsonColumn::List(column) => {
+                column.offsets.push(column.offsets.last().copied().unwrap_or_default());
+                column.nulls.append_null();
+            }
+            JsonColumn::Object(column) => {
+                column.columns.iter_mut().for_each(|(_, column)| column.push_null());
+                column.nulls.append_null();
+                column.rows += 1;
+            }
+            JsonColumn::Arrow(column) => column.push("null"),
+        }
+    }
+
+    /// The number of values so far.
+    fn rows(&self) -> usize {
+        match self {
+            JsonColumn::Scalar(column) => column.rows,
+            JsonColumn::List(column) => column.offsets.len() - 1,
+            JsonColumn::Object(column) => column.rows,
+            JsonColumn::Arrow(column) => column.rows(),
+        }
+    }
+
+    /// Removes all values behind the first `rows`.
+    fn truncate(&mut self, rows: usize) {
+        if self.rows() <= rows {
+            return;
+        }
+        match self {
+            JsonColumn::Scalar(column) => {
+                column.texts.truncate(rows);
+                column.rows = rows;
+            }
+            JsonColumn::List(column) => {
+                column.offsets.truncate(rows + 1);
+                column.nulls.truncate(rows);
+                column.items.truncate(column.offsets.last().map_or(0, |end| *end as usize));
+            }
+            JsonColumn::Object(column) => {
+                column.columns.iter_mut().for_each(|(_, column)| column.truncate(rows));
+                column.nulls.truncate(rows);
+                column.rows = rows;
+            }
+            JsonColumn::Arrow(column) => column.truncate(rows),
+        }
+    }
+
+    /// Removes all values behind the first `rows`, and the parts of a value that did not fit.
+    fn take_back(&mut self, rows: usize) {
+        self.truncate(rows);
+        match self {
+            JsonColumn::List(column) => column.items.take_back(column.offsets.last().map_or(0, |end| *end as usize)),
+            JsonColumn::Object(column) => column.columns.iter_mut().for_each(|(_, column)| column.take_back(rows)),
+            JsonColumn::Scalar(_) | JsonColumn::Arrow(_) => {}
+        }
+    }
+
+    /// Returns the array of all values. The column is empty afterwards and can be reused.
+    pub(super) fn finish(&mut self, late: &mut LateMisfits) -> Result<ArrayRef, JsonColumnError> {
+        match self {
+            JsonColumn::Scalar(column) => column.finish(),
+            JsonColumn::List(column) => column.finish(late),
+            JsonColumn::Object(column) => Ok(Arc::new(column.finish(late)?)),
+            JsonColumn::Arrow(column) => column.finish(late),
+        }
+    }
+}
+
+/// A column of simple values, whose strings are parsed as in CSV.
+pub(super) struct ScalarColumn {
+    data_type: DataType,
+    typed: TypeOrigin,
+    texts: Box<dyn TextColumn>,
+    rows: usize,
+}
+
+impl ScalarColumn {
+    fn new(data_type: &DataType, typed: TypeOrigin, rows: usize) -> Result<ScalarColumn, ArrowError> {
+        Ok(ScalarColumn { data_type: data_type.clone(), typed, texts: text_column(data_type, rows)?, rows: 0 })
+    }
+
+    fn push(&mut self, value: JsonValue<'_>) -> Result<(), JsonMisfit> {
+        let pushed = match (value.kind(), &self.data_type) {
+            (JsonKind::Text, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View) => match value.text() {
+                Some(text) => self.texts.push(text.as_bytes()),
+                None => Err(NoValue),
+            },
+            (_, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View) => {
+                self.texts.push(value.written().as_bytes())
+            }
+            (JsonKind::Boolean, DataType::Boolean) => self.texts.push(value.written().as_bytes()),
+            (_, DataType::Boolean | DataType::Null) => Err(NoValue),
+            (JsonKind::Number, data_type) => {
+                let written = whole(value.written(), data_type);
+                // A decimal would round a number with more decimals, and a float a long integer.
+                let is_cut = match data_type {
+                    _ if self.typed == TypeOrigin::Given => false,
+                    DataType::Float64 => is_digits(&written) && !is_exact(&written),
+                    data_type => data_type.is_decimal() && !is_digits(&written),
+                };
+                if is_cut { Err(NoValue) } else { self.texts.push(written.as_bytes()) }
+            }
+            (JsonKind::Text, data_type) if data_type.is_floating() && is_non_finite(value) => {
+                self.texts.push(value.written().trim_matches('"').as_bytes())
+            }
+            (JsonKind::Text, _) if self.typed == TypeOrigin::Given => match value.text() {
+                Some(text) if !text.is_empty() => self.texts.push(text.as_bytes()),
+                _ => Err(NoValue),
+            },
+            _ => Err(NoValue),
+        };
+        pushed.map_err(|NoValue| JsonMisfit::of(value, &self.data_type))?;
+        self.rows += 1;
+        Ok(())
+    }
+
+    fn finish(&mut self) -> Result<ArrayRef, JsonColumnError> {
+        self.rows = 0;
+        self.texts.finish().map_err(|fault| match fault {
+            TextColumnError::Arrow(error) => JsonColumnError::Arrow(error),
+            // All pushed values were valid UTF-8.
+            TextColumnError::NotUtf8(row) => {
+                JsonColumnError::Arrow(ArrowError::JsonError(format!("row {row} is not valid UTF-8")))
+            }
+        })
+    }
+}
+
+/// True if a float can represent this whole number exactly.
+fn is_exact(written: &str) -> bool {
+    written.len() <= 15 || written.parse::<f64>().is_ok_and(|float| written.parse() == Ok(float as i128))
+}
+
+fn is_digits(written: &str) -> bool {
+    written.strip_prefix('-').unwrap_or(written).bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Writes a number such as `1.0` or `1e3` with an integer's digits, if the column is one of integers and nothing is
+/// lost.
+fn whole<'a>(written: &'a str, data_type: &DataType) -> Cow<'a, str> {
+    /// Up to this value floats represent all integers.
+    const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
+    if !data_type.is_integer() || is_digits(written) {
+        return Cow::Borrowed(written);
+    }
+    match written.parse::<f64>() {
+        Ok(number) if number.fract() == 0.0 && number.abs() < EXACT_MAX => Cow::Owned((number as i64).to_string()),
+        _ => Cow::Borrowed(written),
+    }
+}
+
+pub(super) struct ListColumn {
+    items: Box<JsonColumn>,
+    field: FieldRef,
+    offsets: Vec<i32>,
+    nulls: NullBufferBuilder,
+}
+
+impl ListColumn {
+    fn push(&mut self, value: JsonValue<'_>) -> Result<(), JsonMisfit> {
+        let misfit = || JsonMisfit::of(value, &DataType::List(Arc::clone(&self.field)));
+        if value.kind() != JsonKind::List {
+            return Err(misfit());
+        }
+        let mut end = self.offsets.last().copied().unwrap_or_default();
+        for item in value.items() {
+            if item.kind() == JsonKind::Null && !self.field.is_nullable() {
+                return Err(JsonMisfit { column: String::new(), reason: MisfitReason::Null });
+            }
+            self.items.push(item)?;
+            end = end.checked_add(1).ok_or_else(|| JsonMisfit::of(value, &DataType::List(Arc::clone(&self.field))))?;
+        }
+        self.offsets.push(end);
+        self.nulls.append_non_null();
+        Ok(())
+    }
+
+    fn finish(&mut self, late: &mut LateMisfits) -> Result<ArrayRef, JsonColumnError> {
+        let ends = self.offsets.get(1..).unwrap_or_default();
+        // The row of the list that an item belongs to.
+        let row_of = |item: usize| ends.partition_point(|end| *end as usize <= item);
+        let mut late_items = LateMisfits { are_listed: late.are_listed, rows: Vec::new() };
+        let items = self.items.finish(&mut late_items).map_err(|fault| match fault {
+            JsonColumnError::Misfit(item, misfit) => JsonColumnError::Misfit(row_of(item), misfit),
+            fault => fault,
+        })?;
+        late.rows.extend(late_items.rows.into_iter().map(|(item, misfit)| (row_of(item), misfit)));
+        let offsets = OffsetBuffer::new(ScalarBuffer::from(std::mem::replace(&mut self.offsets, vec![0])));
+        Ok(Arc::new(ListArray::try_new(Arc::clone(&self.field), offsets, items, self.nulls.finish())?))
+    }
+}
+
+/// A column of objects, with a column for each wanted key.
+pub(super) struct ObjectColumn {
+    fields: Fields,
+    columns: Vec<(FieldRef, JsonColumn)>,
+    /// All keys in their usual order, each with the index of its column if it is wanted.
+    keys: Vec<(String, Option<usize>)>,
+    places: HashMap<String, usize>,
+    typed: TypeOrigin,
+    nulls: NullBufferBuilder,
+    rows: usize,
+}
+
+impl ObjectColumn {
+    /// Takes objects with these fields. `wanted` are the indices of the fields that get columns.
+    pub(super) fn new(
+        fields: &Fields,
+        wanted: &[usize],
+        typed: TypeOrigin,
+        rows: usize,
+    ) -> Result<ObjectColumn, ArrowError> {
+        let mut keys: Vec<_> = fields.iter().map(|field| (field.name().clone(), None)).collect();
+        let mut columns = Vec::with_capacity(wanted.len());
+        for (place, number) in wanted.iter().enumerate() {
+            let field: &FieldRef = &fields[*number];
+            keys[*number].1 = Some(place);
+            columns.push((Arc::clone(field), JsonColumn::new(field.data_type(), typed, rows)?));
+        }
+        let places = keys.iter().enumerate().map(|(place, (key, _))| (key.clone(), place)).collect();
+        let fields = columns.iter().map(|(field, _)| Arc::clone(field)).collect();
+        Ok(ObjectColumn { fields, columns, keys, places, typed, nulls: NullBufferBuilder::new(rows), rows: 0 })
+    }
+
+    /// Appends a record. If it does not fit, nothing stays of it.
+    pub(super) fn push(&mut self, value: JsonValue<'_>) -> Result<(), JsonMisfit> {
+        let rows = self.rows;
+        self.append(value).inspect_err(|_| self.columns.iter_mut().for_each(|(_, column)| column.take_back(rows)))
+    }
+
+    fn append(&mut self, value: JsonValue<'_>) -> Result<(), JsonMisfit> {
+        if value.kind() != JsonKind::Object {
+            return Err(JsonMisfit::of(value, &DataType::Struct(self.fields.clone())));
+        }
+        for (number, (key, value)) in value.fields().enumerate() {
+            let place = match self.keys.get(number) {
+                Some((usual, _)) if *usual == key => Some(number),
+                _ => self.places.get(&*key).copied(),
+            };
+            let Some(place) = place else {
+                if self.typed == TypeOrigin::Given {
+                    continue;
+                }
+                return Err(JsonMisfit { column: key.into_owned(), reason: MisfitReason::NoColumn });
+            };
+            let Some((_, column)) = self.keys[place].1.map(|column| &mut self.columns[column]) else { continue };
+            // If a key comes twice, its last value counts.
+            column.truncate(self.rows);
+            column.push(value).map_err(|misfit| misfit.below(&key))?;
+        }
+        self.rows += 1;
+        for (_, column) in &mut self.columns {
+            if column.rows() < self.rows {
+                column.push_null();
+            }
+        }
+        self.nulls.append_non_null();
+        Ok(())
+    }
+
+    pub(super) fn finish_columns(&mut self, late: &mut LateMisfits) -> Result<Vec<ArrayRef>, JsonColumnError> {
+        self.rows = 0;
+        self.nulls = NullBufferBuilder::new(0);
+        let arrays = self.arrays(late)?;
+        for (field, array) in self.fields.iter().zip(&arrays) {
+            if !field.is_nullable() && array.null_count() > 0 {
+                for row in (0..array.len()).filter(|row| array.is_null(*row)) {
+                    late.misfit(row, JsonMisfit { column: field.name().clone(), reason: MisfitReason::Null })?;
+                }
+            }
+        }
+        Ok(arrays)
+    }
+
+    fn arrays(&mut self, late: &mut LateMisfits) -> Result<Vec<ArrayRef>, JsonColumnError> {
+        let mut arrays = Vec::with_capacity(self.columns.len());
+        for (field, column) in &mut self.columns {
+            let listed = late.rows.len();
+            let array = column.finish(late).map_err(|fault| match fault {
+                JsonColumnError::Misfit(row, misfit) => JsonColumnError::Misfit(row, misfit.below(field.name())),
+                fault => fault,
+            })?;
+            for (_, misfit) in late.rows.iter_mut().skip(listed) {
+                *misfit = misfit.clone().below(field.name());
+            }
+            arrays.push(array);
+        }
+        Ok(arrays)
+    }
+
+    fn finish(&mut self, late: &mut LateMisfits) -> Result<StructArray, JsonColumnError> {
+        let (rows, nulls) = (std::mem::take(&mut self.rows), self.nulls.finish());
+        if self.columns.is_empty() {
+            return Ok(StructArray::new_empty_fields(rows, nulls));
+        }
+        Ok(StructArray::try_new(self.fields.clone(), self.arrays(late)?, nulls)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::arrow::array::AsArray;
+    use datafusion::arrow::datatypes::{Field, Int64Type, TimeUnit};
+    use datafusion::arrow::util::display::array_value_to_string;
+
+    use super::*;
+
+    /// The strings of a column's values, or the misfit.
+    fn column(data_type: DataType, typed: TypeOrigin, values: &[&str]) -> Result<Vec<String>, String> {
+        let mut column = JsonColumn::new(&data_type, typed, 8).unwrap();
+        for value in values {
+            column.push(JsonValue::new(value)).map_err(|misfit| format!("{misfit:?}"))?;
+        }
+        let array = column.finish(&mut LateMisfits::default()).map_err(|fault| format!("{fault:?}"))?;
+        assert_eq!(array.data_type(), &data_type);
+        Ok((0..array.len()).map(|row| array_value_to_string(&array, row).unwrap()).collect())
+    }
+
+    #[test]
+    fn a_value_that_is_none_of_the_type_is_told() {
+        for typed in [TypeOrigin::Inferred, TypeOrigin::Given] {
+            assert!(column(DataType::Int64, typed, &["1", "2.75"]).unwrap_err().contains("2.75"));
+            assert!(column(DataType::Int8, typed, &["300"]).is_err());
+            assert!(column(DataType::Boolean, typed, &["1"]).is_err());
+            assert!(column(DataType::Null, typed, &["0"]).is_err());
+            assert_eq!(column(DataType::Int64, typed, &["1.0", "1e3", "null"]).unwrap(), ["1", "1000", ""]);
+        }
+        // If the sample had held a string, the column would be one of strings.
+        assert!(column(DataType::Int64, TypeOrigin::Inferred, &["\"007\""]).is_err());
+        assert_eq!(column(DataType::Int64, TypeOrigin::Given, &["\"7\""]).unwrap(), ["7"]);
+        assert!(column(DataType::Float64, TypeOrigin::Inferred, &["0.5", "9007199254740993"]).is_err());
+        assert!(column(DataType::Decimal128(38, 0), TypeOrigin::Inferred, &["12345678901234567890", "2.5"]).is_err());
+        assert_eq!(
+            column(DataType::Decimal128(9, 2), TypeOrigin::Given, &["2.5", "\"1.25\""]).unwrap(),
+            ["2.50", "1.25"]
+        );
+    }
+
+    #[test]
+    fn a_column_of_texts_has_other_values_as_they_are_written() {
+        let written = ["\"a\\n\"", "1.10", "true", "[1, {\"a\": null}]", "\"\""];
+        assert_eq!(
+            column(DataType::Utf8, TypeOrigin::Inferred, &written).unwrap(),
+            ["a\n", "1.10", "true", "[1, {\"a\": null}]", ""]
+        );
+    }
+
+    #[test]
+    fn times_are_read_as_arrow_reads_them_and_the_wrong_one_is_found() {
+        let times = DataType::Timestamp(TimeUnit::Second, None);
+        assert_eq!(
+            column(times.clone(), TypeOrigin::Given, &["\"2024-02-01T10:00:00\"", "null"]).unwrap(),
+            ["2024-02-01T10:00:00", ""]
+        );
+        let error =
+            column(DataType::new_list(times, true), TypeOrigin::Given, &["[\"2024-02-01\"]", "[null, \"soon\"]"]);
+        assert!(error.unwrap_err().starts_with("Misfit(1, "));
+    }
+
+    #[test]
+    fn of_a_record_that_does_not_fit_nothing_stays() {
+        let number = |name: &str| Field::new(name, DataType::Int64, true);
+        let fields = Fields::from(vec![
+            number("a"),
+            Field::new("b", DataType::new_list(DataType::Int64, true), true),
+            Field::new("c", DataType::Struct(vec![number("d"), number("e")].into()), true),
+        ]);
+        let mut rows = ObjectColumn::new(&fields, &[0, 1, 2], TypeOrigin::Inferred, 4).unwrap();
+        let fits = |n: usize| format!(r#"{{"a": {n}, "b": [{n}], "c": {{"d": {n}, "e": {n}}}}}"#);
+        rows.push(JsonValue::new(&fits(1))).unwrap();
+        for wrong in [r#"{"a": 7, "b": [7, 7, "x"]}"#, r#"{"b": [7], "c": {"d": 7, "e": "x"}}"#, r#"{"a": 7, "f": 7}"#]
+        {
+            rows.push(JsonValue::new(wrong)).unwrap_err();
+        }
+        rows.push(JsonValue::new(&fits(2))).unwrap();
+        let columns = rows.finish_columns(&mut LateMisfits::default()).unwrap();
+        let shown = |row| columns.iter().map(|column| array_value_to_string(column, row).unwrap()).collect::<Vec<_>>();
+        assert_eq!(shown(0), ["1", "[1]", "{d: 1, e: 1}"]);
+        assert_eq!(shown(1), ["2", "[2]", "{d: 2, e: 2}"]);
+        assert!(columns.iter().all(|column| column.len() == 2));
+    }
+
+    #[test]
+    fn rows_that_turn_out_late_not_to_fit_can_be_listed() {
+        let times = DataType::Timestamp(TimeUnit::Second, None);
+        let fields = Fields::from(vec![
+            Field::new("at", DataType::new_list(times, true), true),
+            Field::new("n", DataType::Int64, false),
+        ]);
+        let mut rows = ObjectColumn::new(&fields, &[0, 1], TypeOrigin::Given, 4).unwrap();
+        for record in [r#"{"n": 1}"#, r#"{"n": 2, "at": ["2024-02-01", "soon"]}"#, "{}", r#"{"n": 3, "at": []}"#] {
+            rows.push(JsonValue::new(record)).unwrap();
+        }
+        let mut late = LateMisfits { are_listed: true, rows: Vec::new() };
+        let columns = rows.finish_columns(&mut late).unwrap();
+        assert_eq!(columns[0].len(), 4);
+        let listed: Vec<_> = late.rows.iter().map(|(row, misfit)| (*row, misfit.column.as_str())).collect();
+        assert_eq!(listed, [(1, "at"), (2, "n")]);
+        assert!(late.rows[0].1.to_string().starts_with("\"soon\" in column at is not of type Timestamp"), "{late:?}");
+    }
+
+    #[test]
+    fn of_a_key_that_comes_twice_the_last_value_counts_and_missing_ones_are_null() {
+        let fields = Fields::from(vec![
+            Field::new("a", DataType::Int64, true),
+            Field::new("b", DataType::new_list(DataType::Int64, true), true),
+        ]);
+        let mut rows = ObjectColumn::new(&fields, &[1, 0], TypeOrigin::Inferred, 4).unwrap();
+        for record in [r#"{"a": 1, "b": [1, 2], "b": [3], "a": 2}"#, "{}", r#"{"b": null, "a": 3}"#] {
+            rows.push(JsonValue::new(record)).unwrap();
+        }
+        let error = rows.push(JsonValue::new(r#"{"c": 1}"#)).unwrap_err();
+        assert_eq!(error, JsonMisfit { column: "c".into(), reason: MisfitReason::NoColumn });
+        let columns = rows.finish_columns(&mut LateMisfits::default()).unwrap();
+        assert_eq!(columns[1].as_primitive::<Int64Type>().iter().collect::<Vec<_>>(), [Some(2), None, Some(3)]);
+        assert_eq!(array_value_to_string(&columns[0], 0).unwrap(), "[3]");
+        assert_eq!(columns[0].null_count(), 2);
+    }
+}

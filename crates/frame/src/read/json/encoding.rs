@@ -1,0 +1,65 @@
+//! Converts JSON text in UTF-16, which some Windows programs write, to UTF-8.
+
+use bytes::Bytes;
+use datafusion::error::{DataFusionError, Result};
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+
+use crate::read::utf8::in_utf8;
+use starling_files::csv_parse::Encoding;
+
+/// The name of the UTF-16 encoding of a JSON text that begins with these bytes, or `None` for UTF-8. Without a
+/// byte-order mark the first character tells: it is ASCII, so one of its two bytes is zero.
+pub(super) fn utf_16_name(text: &[u8]) -> Option<&'static str> {
+    match text {
+        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => Some("utf-16le"),
+        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => Some("utf-16be"),
+        _ => None,
+    }
+}
+
+/// Converts the pieces of a whole JSON text to UTF-8.
+pub(super) fn json_in_utf8(mut pieces: BoxStream<'static, Result<Bytes>>) -> BoxStream<'static, Result<Bytes>> {
+    let text = async move {
+        let mut first = Bytes::new();
+        while first.len() < 2 {
+            let Some(next) = pieces.try_next().await? else { break };
+            first = if first.is_empty() { next } else { [&first[..], &next[..]].concat().into() };
+        }
+        let encoding = utf_16_name(&first).and_then(Encoding::of_name);
+        let all = stream::iter([Ok(first)]).chain(pieces).boxed();
+        Ok::<_, DataFusionError>(in_utf8(encoding.and_then(|encoding| encoding.transcoder()), all))
+    };
+    stream::once(text).try_flatten().boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn text_in_utf_16_is_the_same_however_its_bytes_come() {
+        let text = "{\"town\": \"Łódź\"}\n{\"town\": \"東京\"}\n";
+        for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+            for mark in ["", "\u{feff}"] {
+                let bytes: Vec<u8> = format!("{mark}{text}").encode_utf16().flat_map(to_bytes).collect();
+                for step in [1, 3, 1000] {
+                    let pieces: Vec<_> = bytes.chunks(step).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
+                    let found = json_in_utf8(stream::iter(pieces).boxed()).map_ok(|piece| piece.to_vec());
+                    let found: Vec<Vec<u8>> = found.try_collect().await.unwrap();
+                    assert_eq!(String::from_utf8(found.concat()).unwrap(), text, "{mark:?} by {step}");
+                }
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn text_in_utf_8_stays_as_it_is() {
+        for text in ["", "7", "{\"town\": \"Łódź\"}\n", "\u{feff}{}"] {
+            let pieces: Vec<_> = text.as_bytes().chunks(1).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
+            let found = json_in_utf8(stream::iter(pieces).boxed()).map_ok(|piece| piece.to_vec());
+            let found: Vec<Vec<u8>> = found.try_collect().await.unwrap();
+            assert_eq!(String::from_utf8(found.concat()).unwrap(), text);
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Infers the columns of JSON files. Small files are read whole, and large ones in samples from all over the file, so
+//! that late records count like early ones. Workers read the files on their disks, in parts. The client reads files in
+//! other stores.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{Schema, SchemaRef};
+use datafusion::catalog::Session;
+use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
+use datafusion::error::Result;
+use datafusion::execution::object_store::ObjectStoreUrl;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use object_store::path::Path;
+use object_store::{ObjectMeta, ObjectStore};
+use serde::{Deserialize, Serialize};
+use starling_core::ids::NodeId;
+use starling_macros::task;
+use starling_runtime::executor::Cancellation;
+
+use super::columns::TypeOrigin;
+use super::error::JsonTableError;
+use super::inferred_type::{JsonShape, KEYS_MAX};
+use super::reader::{File, RecordReader, root_of};
+use super::records::RecordLayout;
+use crate::exec::mesh_exec::MeshSession;
+use crate::exec::stage;
+use crate::read::csv::OnBadRow;
+
+/// The number of bytes that are looked at, of all files together: on workers' disks, and in other stores.
+const LOCAL_BYTES: u64 = 256 << 20;
+const REMOTE_BYTES: u64 = 32 << 20;
+
+/// The bytes that count for one record, if the user asks for more records than usual.
+const RECORD_BYTES: u64 = 1024;
+
+/// The smallest part of a file for one task. Smaller files are not divided by DataFusion either, so their records may
+/// span several lines.
+const PART_BYTES_MIN: u64 = 10 << 20;
+/// The approximate number of parts of large files.
+const PARTS: u64 = 1024;
+/// The smallest number of bytes that are looked at in each part.
+const SAMPLE_BYTES_MIN: u64 = 64 << 10;
+
+/// The number of simultaneous requests to a store.
+const REQUESTS: usize = 8;
+
+/// A part of a file to look at, up to `bytes_max` bytes of text.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Part {
+    location: String,
+    size: u64,
+    start: u64,
+    end: u64,
+    bytes_max: u64,
+    compression: String,
+    layout: RecordLayout,
+    on_bad_row: OnBadRow,
+}
+
+/// The records that were found in a part.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Seen {
+    records: JsonShape,
+    /// True if all records of the part were looked at.
+    is_all: bool,
+}
+
+/// Divides the files into parts to look at. `rows` is the number of records that the user asks for.
+fn parts(
+    files: &[ObjectMeta],
+    compression: FileCompressionType,
+    layout: RecordLayout,
+    on_bad_row: OnBadRow,
+    rows: usize,
+    usual: u64,
+) -> Vec<Part> {
+    let total: u64 = files.iter().map(|file| file.size).sum();
+    let budget = usual.max((rows as u64).saturating_mul(RECORD_BYTES));
+    let is_cut = layout == RecordLayout::Lines && !compression.is_compressed();
+    let step = if is_cut { PART_BYTES_MIN.max(total / PARTS) } else { u64::MAX };
+    let starts = |file: &ObjectMeta| (0..file.size).step_by(usize::try_from(step).unwrap_or(usize::MAX));
+    let count = files.iter().map(|file| starts(file).count() as u64).sum::<u64>().max(1);
+    let is_all = total <= budget && !compression.is_compressed();
+    let bytes_max = if is_all { u64::MAX } else { (budget / count).max(SAMPLE_BYTES_MIN) };
+    let part = |file: &ObjectMeta, start: u64| Part {
+        location: file.location.to_string(),
+        size: file.size,
+        start,
+        end: start.saturating_add(step).min(file.size),
+        bytes_max,
+        compression: compression.get_variant().to_string(),
+        layout,
+        on_bad_row,
+    };
+    files.iter().flat_map(|file| starts(file).map(|start| part(file, start)).collect::<Vec<_>>()).collect()
+}
+
+async fn infer_part(store: Arc<dyn ObjectStore>, root: String, part: &Part) -> Result<Seen> {
+    let file = File {
+        store,
+        root,
+        location: Path::parse(&part.location)?,
+        size: part.size,
+        compression: part.compression.parse()?,
+    };
+    let mut reader = RecordReader::open(file, part.start..part.end, part.layout, part.on_bad_row)?;
+    let mut seen = Seen::default();
+    let mut left = part.bytes_max;
+    let cancellation = Cancellation::current();
+    let see = |record: super::records::JsonRecord<'_>| {
+        seen.records.see(record.value);
+        left = left.saturating_sub(record.value.written().len() as u64);
+        let is_enough = left == 0 || cancellation.is_cancelled() || seen.records.keys() > KEYS_MAX;
+        Ok(if is_enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    };
+    seen.is_all = !reader.read(TypeOrigin::Inferred, see).await?;
+    Ok(seen)
+}
+
+/// Looks at a part of a file on this node's disk.
+#[task(crate = starling_runtime, json = false, module = "starling_collections::frame::json::look")]
+fn look_at(part: &Part) -> Result<Seen, JsonTableError> {
+    let url = ObjectStoreUrl::local_filesystem();
+    let look = || {
+        let store = stage::environment()?.object_store(&url)?;
+        stage::with_runtime(|runtime| runtime.block_on(infer_part(store, root_of(url.as_str()), part)))?
+    };
+    look().map_err(JsonTableError::of_inference)
+}
+
+/// Infers the common columns of all files. Files without any record give a table without columns, whose rows can be
+/// counted.
+pub(super) async fn columns(
+    state: &dyn Session,
+    store: &Arc<dyn ObjectStore>,
+    files: &[ObjectMeta],
+    compression: FileCompressionType,
+    layout: RecordLayout,
+    on_bad_row: OnBadRow,
+    rows: usize,
+) -> Result<SchemaRef> {
+    let local = state.runtime_env().object_store(ObjectStoreUrl::local_filesystem())?;
+    let is_local = std::ptr::addr_eq(Arc::as_ptr(&local), Arc::as_ptr(store));
+    let root = if is_local { "/".to_owned() } else { format!("{store}/") };
+    let session = state.config().get_extension::<MeshSession>().filter(|_| is_local);
+    let cluster = session.as_ref().and_then(|session| session.cluster.upgrade());
+    let seen: Vec<Seen> = match session.zip(cluster) {
+        Some((session, cluster)) => {
+            let calls = parts(files, compression, layout, on_bad_row, rows, LOCAL_BYTES).into_iter().map(|part| {
+                let nodes = session.files.placement(&format!("/{}", part.location));
+                let call = look_at::task(part);
+                match nodes {
+                    Some(nodes) => call.workers(nodes.iter().map(NodeId::hex)),
+                    None => call,
+                }
+            });
+            let futures: Vec<_> = calls.map(|call| cluster.submit(call)).collect();
+            cluster.gather(&futures).await.map_err(JsonTableError::of_task)?
+        }
+        None => {
+            let parts = parts(files, compression, layout, on_bad_row, rows, REMOTE_BYTES);
+            let looks: Vec<_> =
+                parts.iter().map(|part| infer_part(Arc::clone(store), root.clone(), part).boxed()).collect();
+            stream::iter(looks).buffered(REQUESTS).try_collect().await?
+        }
+    };
+    let is_all = seen.iter().all(|seen| seen.is_all);
+    let mut records = JsonShape::default();
+    seen.into_iter().for_each(|seen| records.widen(seen.records));
+    if records == JsonShape::Nothing {
+        tracing::warn!("there is no record in {}, so the table has no columns: give a schema", shown(&root, files));
+    }
+    if records.keys() > KEYS_MAX {
+        return Err(JsonTableError::Keys { path: shown(&root, files), limit: KEYS_MAX }.into());
+    }
+    Ok(Arc::new(Schema::new(records.fields(is_all))))
+}
+
+/// Names the first file and the number of others, for messages. DataFusion does not pass on files with 0 bytes.
+fn shown(root: &str, files: &[ObjectMeta]) -> String {
+    match files {
+        [] => "the table's files".to_owned(),
+        [file] => format!("{root}{}", file.location),
+        [file, others @ ..] => format!("{root}{} and {} more", file.location, others.len()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn files(sizes: &[u64]) -> Vec<ObjectMeta> {
+        let file = |(number, size): (usize, &u64)| ObjectMeta {
+            location: Path::from(format!("{number}.jsonl")),
+            last_modified: Default::default(),
+            size: *size,
+            e_tag: None,
+            version: None,
+        };
+        sizes.iter().enumerate().map(file).collect()
+    }
+
+    #[test]
+    fn small_files_are_looked_at_whole_and_large_ones_all_over() {
+        let seen = |sizes: &[u64], compression, rows| {
+            parts(&files(sizes), compression, RecordLayout::Lines, OnBadRow::Fail, rows, LOCAL_BYTES)
+        };
+        let plain = |sizes: &[u64], rows| seen(sizes, FileCompressionType::UNCOMPRESSED, rows);
+        let whole = plain(&[1, LOCAL_BYTES - 1], 1000);
+        assert!(whole.iter().all(|part| part.bytes_max == u64::MAX));
+        assert!(whole.iter().skip(1).map(|part| part.end - part.start).sum::<u64>() == LOCAL_BYTES - 1);
+        let large = plain(&[10 << 40, 5], 1000);
+        assert!(large.len() <= PARTS as usize + 2, "{}", large.len());
+        assert_eq!((large[0].start, large[large.len() - 2].end), (0, 10 << 40));
+        let looked: u64 = large.iter().map(|part| part.bytes_max).sum();
+        assert!(looked <= LOCAL_BYTES, "{looked}");
+        // A larger `rows` reads more.
+        assert!(plain(&[10 << 40], usize::MAX).iter().all(|part| part.bytes_max == u64::MAX));
+        let packed = seen(&[1 << 40], FileCompressionType::GZIP, 1000);
+        assert_eq!((packed.len(), packed[0].bytes_max), (1, LOCAL_BYTES));
+    }
+}

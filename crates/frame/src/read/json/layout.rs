@@ -1,0 +1,96 @@
+//! Finds the layout of records in files by their beginnings. Only files with one record per line can be read in parts.
+
+use std::sync::Arc;
+
+use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
+use datafusion::error::{DataFusionError, Result};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use object_store::{ObjectMeta, ObjectStore};
+use serde::de::IgnoredAny;
+
+use super::encoding::utf_16_name;
+use super::records::RecordLayout;
+use crate::read::decompress::unpack_stream;
+use starling_bag::csv_files::BYTE_ORDER_MARK;
+
+/// The number of files that are looked at. If another file has a different layout, its read fails.
+const FILES_MAX: usize = 16;
+const FILES_AT_ONCE: usize = 8;
+
+/// The number of bytes that are read of a file. Most lines are shorter, and so are the compressed blocks of all
+/// formats.
+const PLAIN_BYTES: u64 = 64 << 10;
+const PACKED_BYTES: u64 = 8 << 20;
+
+/// The common layout of the files, or [`RecordLayout::Either`] if they differ.
+pub(super) async fn layout_of(
+    store: &Arc<dyn ObjectStore>,
+    files: &[ObjectMeta],
+    compression: FileCompressionType,
+) -> Result<RecordLayout> {
+    let files = files.iter().filter(|file| file.size > 0).take(FILES_MAX);
+    let looks: Vec<_> = files.map(|file| detect_layout(Arc::clone(store), file.clone(), compression).boxed()).collect();
+    let found: Vec<Option<RecordLayout>> = stream::iter(looks).buffered(FILES_AT_ONCE).try_collect().await?;
+    let mut found = found.into_iter().flatten();
+    let first = found.next().unwrap_or(RecordLayout::Lines);
+    Ok(if found.all(|layout| layout == first) { first } else { RecordLayout::Either })
+}
+
+async fn detect_layout(
+    store: Arc<dyn ObjectStore>,
+    file: ObjectMeta,
+    compression: FileCompressionType,
+) -> Result<Option<RecordLayout>> {
+    let nbytes = if compression.is_compressed() { PACKED_BYTES } else { PLAIN_BYTES };
+    let beginning = 0..file.size.min(nbytes);
+    let bytes = store.get_ranges(&file.location, std::slice::from_ref(&beginning)).await?;
+    let bytes = stream::iter(bytes.into_iter().map(Ok::<_, DataFusionError>)).boxed();
+    let mut pieces = unpack_stream(compression, file.location.to_string(), bytes)?;
+    let mut text = Vec::new();
+    // An error here may come from the cut-off end. A broken file is an error when it is read.
+    while let Ok(Some(piece)) = pieces.try_next().await {
+        text.extend_from_slice(&piece);
+    }
+    Ok(of_text(&text))
+}
+
+/// The layout of a file that begins with this text; `None` for an empty one.
+fn of_text(text: &[u8]) -> Option<RecordLayout> {
+    if utf_16_name(text).is_some() {
+        // Only whole files are converted to UTF-8.
+        return Some(RecordLayout::Either);
+    }
+    let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text).trim_ascii_start();
+    if *text.first()? == b'[' {
+        return Some(RecordLayout::Array);
+    }
+    let line = memchr::memchr(b'\n', text).and_then(|end| text.get(..end));
+    let mut values = serde_json::Deserializer::from_slice(line.unwrap_or_default()).into_iter::<IgnoredAny>();
+    let goes_on = matches!(values.next(), Some(Err(error)) if error.is_eof());
+    Some(if goes_on { RecordLayout::Either } else { RecordLayout::Lines })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_beginning_tells_how_records_stand() {
+        let layouts = [
+            ("{\"n\": 1}\n{\"n\": 2}", Some(RecordLayout::Lines)),
+            ("\u{feff}\n {\"n\": 1}\n", Some(RecordLayout::Lines)),
+            ("{\"n\": ", Some(RecordLayout::Lines)),
+            ("{\"n\" 1}\n{\"n\": 2}\n", Some(RecordLayout::Lines)),
+            ("\u{feff} [\n{\"n\": 1}]", Some(RecordLayout::Array)),
+            ("[]", Some(RecordLayout::Array)),
+            ("{\n  \"n\": 1\n}\n{", Some(RecordLayout::Either)),
+            ("{\0\"\0", Some(RecordLayout::Either)),
+            ("\0[\0\n", Some(RecordLayout::Either)),
+            (" \n", None),
+            ("", None),
+        ];
+        for (text, layout) in layouts {
+            assert_eq!(of_text(text.as_bytes()), layout, "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Reads the records of a file, or of the lines that begin in a range of it.
+
+use std::fmt;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
+use datafusion::error::{DataFusionError, Result};
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use memchr::memchr_iter;
+use object_store::path::Path;
+use object_store::{GetOptions, GetRange, ObjectStore};
+
+use super::columns::TypeOrigin;
+use super::encoding::json_in_utf8;
+use super::error::JsonTableError;
+use super::mismatch::JsonMisfit;
+use super::records::{JsonRecord, RecordLayout, RecordSplitter, ResumeAt};
+use crate::read::csv::OnBadRow;
+use crate::read::decompress::unpack_stream;
+
+/// The first number of bytes that are read behind a range to find the end of its last line. Each further read doubles
+/// it.
+const TAIL_BYTES: u64 = 64 << 10;
+
+/// The advice for a broken record.
+const SKIP: &str =
+    "; or leave such records out (--on-bad-row skip, OPTIONS (on_bad_row skip) in CREATE EXTERNAL TABLE)";
+
+/// A JSON file in a store.
+#[derive(Clone, Debug)]
+pub(super) struct File {
+    pub(super) store: Arc<dyn ObjectStore>,
+    /// The beginning of the file's path or URL, before its location in the store.
+    pub(super) root: String,
+    pub(super) location: Path,
+    pub(super) size: u64,
+    pub(super) compression: FileCompressionType,
+}
+
+/// The beginning of paths or URLs of files in the store with this URL.
+pub(super) fn root_of(store: &str) -> String {
+    if store.starts_with("file:") { "/".to_owned() } else { store.to_owned() }
+}
+
+impl File {
+    pub(super) fn path(&self) -> String {
+        format!("{}{}", self.root, self.location)
+    }
+
+    fn bytes(&self, range: Range<u64>) -> BoxStream<'static, Result<Bytes>> {
+        let (store, location) = (Arc::clone(&self.store), self.location.clone());
+        let options = GetOptions { range: Some(GetRange::Bounded(range)), ..GetOptions::default() };
+        let got = async move {
+            let got = store.get_opts(&location, options).await?;
+            Ok::<_, DataFusionError>(got.into_stream().map_err(DataFusionError::from))
+        };
+        stream::once(got).try_flatten().boxed()
+    }
+
+    /// Reads the text of a range, and then the text behind it for as long as the caller polls. The text of a whole file
+    /// is converted to UTF-8 if it is in UTF-16.
+    fn text(&self, range: Range<u64>) -> Result<BoxStream<'static, Result<Bytes>>> {
+        if range.is_empty() {
+            return Ok(stream::empty().boxed());
+        }
+        if self.compression.is_compressed() {
+            return Ok(json_in_utf8(unpack_stream(self.compression, self.path(), self.bytes(0..self.size))?));
+        }
+        if range == (0..self.size) {
+            return Ok(json_in_utf8(self.bytes(range)));
+        }
+        let file = self.clone();
+        let mut tail = range.end..range.end;
+        let tails = std::iter::from_fn(move || {
+            let nbytes = TAIL_BYTES.max(2 * (tail.end - tail.start));
+            tail = tail.end..(tail.end + nbytes).min(file.size);
+            (!tail.is_empty()).then(|| file.bytes(tail.clone()))
+        });
+        Ok(self.bytes(range).chain(stream::iter(tails).flatten()).boxed())
+    }
+
+    /// The physical line, counted from 1, that follows `lines` lines of the text that begins at byte `offset`. It reads
+    /// the file up to `offset`, so call it only for errors.
+    async fn line(&self, offset: u64, lines: u64) -> u64 {
+        let mut before = 0;
+        if offset > 0 {
+            let mut pieces = self.bytes(0..offset);
+            while let Some(Ok(piece)) = pieces.next().await {
+                before += memchr_iter(b'\n', &piece).count() as u64;
+            }
+        }
+        before + lines + 1
+    }
+}
+
+/// The records that were skipped, since they are broken or do not fit.
+#[derive(Debug, Default)]
+pub(super) struct SkippedRecords {
+    pub(super) records: usize,
+    /// The place of the first one, and the error in it.
+    pub(super) first: Option<String>,
+}
+
+/// Reads the records of a file, or of a part of it.
+pub(super) struct RecordReader {
+    file: File,
+    text: BoxStream<'static, Result<Bytes>>,
+    records: RecordSplitter,
+    /// The offset in the file at which the text begins.
+    offset: u64,
+    /// Lines that begin at this offset or later belong to the next part.
+    end: u64,
+    on_bad_row: OnBadRow,
+    skipped: SkippedRecords,
+}
+
+impl RecordReader {
+    /// Opens the lines that begin in `range`. Compressed files are always read whole.
+    pub(super) fn open(
+        file: File,
+        range: Range<u64>,
+        layout: RecordLayout,
+        on_bad_row: OnBadRow,
+    ) -> Result<RecordReader> {
+        let (range, end) = match file.compression.is_compressed() {
+            true => (0..file.size, u64::MAX),
+            // Text that was converted from UTF-16 can be longer than its file.
+            false if range.end >= file.size => (range.start..file.size, u64::MAX),
+            false => (range.start..range.end, range.end),
+        };
+        let offset = range.start.saturating_sub(1);
+        let text = if range.is_empty() { stream::empty().boxed() } else { file.text(offset..range.end)? };
+        let records = RecordSplitter::new(layout, range.start);
+        Ok(RecordReader { text, records, offset, end, file, on_bad_row, skipped: SkippedRecords::default() })
+    }
+
+    /// The offset in the file at which the text begins.
+    pub(super) fn start(&self) -> u64 {
+        self.offset
+    }
+
+    /// The records that were skipped so far.
+    pub(super) fn skipped(&self) -> &SkippedRecords {
+        &self.skipped
+    }
+
+    /// Counts a skipped record, which follows `lines` lines of the text. In a part of a file it is named by its byte
+    /// offset, since its line number would cost another read.
+    pub(super) fn skip(&mut self, lines: u64, line_start: u64, problem: impl fmt::Display) {
+        self.skipped.records += 1;
+        let offset = self.offset;
+        self.skipped.first.get_or_insert_with(|| match offset {
+            0 => format!("line {}: {problem}", lines + 1),
+            _ => format!("the line at byte {line_start}: {problem}"),
+        });
+    }
+
+    /// Calls `take` with each record until it breaks. Returns false if there are no more records.
+    pub(super) async fn read(
+        &mut self,
+        typed: TypeOrigin,
+        mut take: impl FnMut(JsonRecord<'_>) -> Result<ControlFlow<()>, JsonMisfit>,
+    ) -> Result<bool> {
+        let skips = self.on_bad_row == OnBadRow::Skip;
+        loop {
+            let (lines, line_start, misfit) = match self.records.next() {
+                Ok(Some(record)) if record.line_start >= self.end => {
+                    self.records.close();
+                    return Ok(false);
+                }
+                Ok(Some(record)) => match (record.lines, record.line_start, take(record)) {
+                    (_, _, Ok(ControlFlow::Continue(()))) => continue,
+                    (_, _, Ok(ControlFlow::Break(()))) => return Ok(true),
+                    (lines, line_start, Err(misfit)) => (lines, line_start, misfit),
+                },
+                Ok(None) => {
+                    if self.records.is_at_end() {
+                        return Ok(false);
+                    }
+                    match self.text.try_next().await? {
+                        Some(bytes) => self.records.fill(&bytes),
+                        None => self.records.end(),
+                    }
+                    continue;
+                }
+                Err(broken) if skips && broken.resume != ResumeAt::Never && broken.line_start >= self.end => {
+                    self.records.close();
+                    return Ok(false);
+                }
+                Err(broken) => {
+                    let can_be_passed = self.records.pass_broken(&broken);
+                    if skips && can_be_passed {
+                        self.skip(broken.lines, broken.line_start, broken.message);
+                        continue;
+                    }
+                    let line = self.file.line(self.offset, broken.lines).await;
+                    let remedy = if can_be_passed { SKIP } else { "" };
+                    let message = format!("{}{remedy}", broken.message);
+                    return Err(JsonTableError::Broken { path: self.file.path(), line, message }.into());
+                }
+            };
+            if !skips {
+                return Err(self.misfit(lines, misfit, typed).await.into());
+            }
+            self.skip(lines, line_start, misfit);
+        }
+    }
+
+    /// Makes an error of a misfit in the record that follows `lines` lines of the text.
+    pub(super) fn misfit(
+        &self,
+        lines: u64,
+        misfit: JsonMisfit,
+        typed: TypeOrigin,
+    ) -> impl Future<Output = JsonTableError> + Send {
+        let (file, offset) = (&self.file, self.offset);
+        async move { JsonTableError::of(misfit, file.path(), file.line(offset, lines).await, typed) }
+    }
+}

@@ -1,0 +1,519 @@
+//! Splits JSON text into records: consecutive objects, on separate lines or not, or the items of an array.
+
+use std::ops::Range;
+
+use memchr::{memchr_iter, memrchr};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+
+use super::encoding::utf_16_name;
+use super::repair::{RepairedEnd, repair_record};
+use super::value::JsonValue;
+use starling_bag::csv_files::BYTE_ORDER_MARK;
+use starling_files::input::{ItemEnd, ItemScan};
+
+/// The layout of the records in a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum RecordLayout {
+    /// Objects that follow each other.
+    Lines,
+    /// The items of an array.
+    Array,
+    /// Unknown: the beginning of the file tells.
+    Either,
+}
+
+/// A record, and its place in the file.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct JsonRecord<'a> {
+    pub(super) value: JsonValue<'a>,
+    /// The number of lines before it in the text that was read.
+    pub(super) lines: u64,
+    /// The offset in the file of the line on which the record begins.
+    pub(super) line_start: u64,
+}
+
+/// Text that is not a record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct BrokenRecord {
+    /// The number of lines before it in the text that was read.
+    pub(super) lines: u64,
+    /// The offset in the file of the line on which the text begins.
+    pub(super) line_start: u64,
+    pub(super) message: String,
+    pub(super) resume: ResumeAt,
+}
+
+/// The text with which reading can resume behind a broken record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ResumeAt {
+    /// The broken text itself, of unknown length, comes next.
+    BrokenText,
+    /// The broken text was read, and the next text follows.
+    NextText,
+    /// Reading cannot resume, since the next record cannot be found.
+    Never,
+}
+
+/// Splits bytes into records.
+pub(super) struct RecordSplitter {
+    layout: RecordLayout,
+    buffer: Vec<u8>,
+    /// The last record with the missing escapes added, if it needed any.
+    repaired: Vec<u8>,
+    /// The index in the buffer up to which it was read.
+    at: usize,
+    /// The offset of the buffer's first byte in the file.
+    offset: u64,
+    /// The offset in the file of the current line.
+    line_start: u64,
+    /// A record that did not end in the buffer is tried again when this many bytes of it are there.
+    enough: usize,
+    /// The number of newlines that were read.
+    lines: u64,
+    /// If set, the rest of the current line is skipped.
+    skips_line: bool,
+    /// Set behind a broken object: the next record begins a line in this column or before it.
+    deepest: Option<u64>,
+    /// The broken item of an array that is being skipped, and its error.
+    broken_item: Option<(ItemScan, BrokenRecord)>,
+    /// True between the brackets of the array.
+    is_in_array: bool,
+    /// True behind the array, where only whitespace may follow.
+    is_closed: bool,
+    /// True if there are no more bytes.
+    at_end: bool,
+}
+
+impl RecordSplitter {
+    /// Splits the lines that begin at byte `start` or later. The text must begin one byte earlier, which tells if a
+    /// line begins at `start`.
+    pub(super) fn new(layout: RecordLayout, start: u64) -> RecordSplitter {
+        let offset = start.saturating_sub(1);
+        RecordSplitter {
+            layout,
+            buffer: Vec::new(),
+            repaired: Vec::new(),
+            at: 0,
+            offset,
+            line_start: offset,
+            enough: 0,
+            lines: 0,
+            skips_line: start > 0,
+            deepest: None,
+            broken_item: None,
+            is_in_array: false,
+            is_closed: false,
+            at_end: false,
+        }
+    }
+
+    /// Adds the next bytes of the text.
+    pub(super) fn fill(&mut self, bytes: &[u8]) {
+        self.buffer.drain(..self.at);
+        self.offset += self.at as u64;
+        self.at = 0;
+        self.buffer.extend_from_slice(bytes);
+    }
+
+    /// Says that there are no more bytes.
+    pub(super) fn end(&mut self) {
+        self.at_end = true;
+    }
+
+    /// Ends the reading, and ignores the rest.
+    pub(super) fn close(&mut self) {
+        self.at = self.buffer.len();
+        self.at_end = true;
+        self.layout = RecordLayout::Lines;
+    }
+
+    /// True if there are no more bytes.
+    pub(super) fn is_at_end(&self) -> bool {
+        self.at_end
+    }
+
+    /// The next record; `None` if it needs more bytes, or there are no more records.
+    pub(super) fn next(&mut self) -> Result<Option<JsonRecord<'_>>, BrokenRecord> {
+        if !self.find_record()? {
+            return Ok(None);
+        }
+        let start = self.at;
+        let (lines, line_start) = (self.lines, self.line_start);
+        if self.buffer.len() - start < self.enough && !self.at_end {
+            return Ok(None);
+        }
+        let broken =
+            |lines: u64, message: String| BrokenRecord { lines, line_start, message, resume: ResumeAt::BrokenText };
+        let bytes = &self.buffer[start..];
+        if utf_16_name(bytes).is_some() {
+            let message = "the text is in UTF-16, which is read only in whole files: convert the file to UTF-8";
+            return Err(broken(lines, message.to_owned()));
+        }
+        if bytes.first() != Some(&b'{') {
+            let is_array = bytes.first() == Some(&b'[');
+            let what = if is_array { "an array, not objects one after the other" } else { "no object" };
+            return Err(broken(lines, format!("Not valid JSON records: there is {what}")));
+        }
+        let mut values = serde_json::Deserializer::from_slice(bytes).into_iter::<IgnoredAny>();
+        let mut is_repaired = false;
+        let length = match values.next() {
+            None => return Ok(None),
+            Some(Ok(_)) => values.byte_offset(),
+            Some(Err(error)) if !self.at_end && (error.is_eof() || is_last(bytes, &error)) => {
+                self.enough = 2 * bytes.len();
+                return Ok(None);
+            }
+            Some(Err(error)) => match repair_record(bytes, &error, &mut self.repaired) {
+                RepairedEnd::At(length) => {
+                    is_repaired = true;
+                    length
+                }
+                RepairedEnd::Incomplete if !self.at_end => {
+                    self.enough = 2 * bytes.len();
+                    return Ok(None);
+                }
+                RepairedEnd::Incomplete | RepairedEnd::Never => {
+                    let (line, column) = (error.line() as u64, error.column());
+                    let text = error.to_string();
+                    let text = text.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&text);
+                    let message = format!("Not valid JSON: {text} (character {column})");
+                    return Err(broken(lines + line.saturating_sub(1), message));
+                }
+            },
+        };
+        let range = start..start + length;
+        self.pass(range.clone());
+        self.enough = 0;
+        match std::str::from_utf8(if is_repaired { &self.repaired } else { &self.buffer[range] }) {
+            Ok(text) => Ok(Some(JsonRecord { value: JsonValue::new(text), lines, line_start })),
+            Err(_) => {
+                let message = "the text is not UTF-8; convert the file".to_owned();
+                Err(BrokenRecord { lines, line_start, message, resume: ResumeAt::NextText })
+            }
+        }
+    }
+
+    /// Moves to the beginning of the next record; false if there is none in the buffer.
+    fn find_record(&mut self) -> Result<bool, BrokenRecord> {
+        if self.skips_line && !self.skip_line() {
+            return Ok(false);
+        }
+        if !self.pass_item()? {
+            return Ok(false);
+        }
+        if self.offset == 0 && self.at == 0 {
+            // The file may begin with a byte-order mark.
+            let has_room = self.buffer.len() >= BYTE_ORDER_MARK.len() || self.at_end;
+            if !has_room && BYTE_ORDER_MARK.starts_with(&self.buffer) {
+                return Ok(false);
+            }
+            if self.buffer.starts_with(BYTE_ORDER_MARK) {
+                self.at = BYTE_ORDER_MARK.len();
+            }
+        }
+        loop {
+            let rest = &self.buffer[self.at..];
+            let space = rest.iter().position(|byte| !byte.is_ascii_whitespace()).unwrap_or(rest.len());
+            let next = rest.get(space).copied();
+            self.pass(self.at..self.at + space);
+            let Some(next) = next else {
+                if self.at_end && self.is_in_array && !self.is_closed {
+                    return Err(self.no_array("Not valid JSON: the array is not closed".to_owned()));
+                }
+                return Ok(false);
+            };
+            let is_first = !self.is_in_array && !self.is_closed;
+            match (self.layout, next) {
+                (RecordLayout::Either, _) => {
+                    self.layout = if next == b'[' { RecordLayout::Array } else { RecordLayout::Lines };
+                    continue;
+                }
+                (RecordLayout::Lines, _) if self.is_within_broken(next) => {
+                    if !self.skip_line() {
+                        return Ok(false);
+                    }
+                    continue;
+                }
+                (RecordLayout::Lines, _) => {
+                    self.deepest = None;
+                    return Ok(true);
+                }
+                (RecordLayout::Array, b'[') if is_first => self.is_in_array = true,
+                (RecordLayout::Array, b',') if self.is_in_array => {}
+                (RecordLayout::Array, b']') if self.is_in_array => (self.is_in_array, self.is_closed) = (false, true),
+                (RecordLayout::Array, _) if self.is_in_array => return Ok(true),
+                (RecordLayout::Array, _) => {
+                    return Err(self.no_array(format!("Not valid JSON: {:?} outside of the array", char::from(next))));
+                }
+            }
+            self.at += 1;
+        }
+    }
+
+    /// The error of a broken array, behind which no record can be found.
+    fn no_array(&self, message: String) -> BrokenRecord {
+        BrokenRecord { lines: self.lines, line_start: self.line_start, message, resume: ResumeAt::Never }
+    }
+
+    /// Moves behind a broken record: to the next line that may begin a record, or to the array's next item. False if no
+    /// record can follow.
+    pub(super) fn pass_broken(&mut self, broken: &BrokenRecord) -> bool {
+        self.enough = 0;
+        match (self.layout, broken.resume) {
+            (_, ResumeAt::Never) => return false,
+            (RecordLayout::Lines, _) => {
+                // An object can span several lines. Nested objects on them are not records.
+                self.deepest = (self.buffer.get(self.at) == Some(&b'{')).then(|| self.column());
+                self.skips_line = true;
+            }
+            (_, ResumeAt::BrokenText) => self.broken_item = Some((ItemScan::default(), broken.clone())),
+            (_, ResumeAt::NextText) => {}
+        }
+        true
+    }
+
+    /// Moves to the end of the broken item that is being skipped, if there is one; false if that is not in the buffer.
+    ///
+    /// # Errors
+    /// The end of the item cannot be found.
+    fn pass_item(&mut self) -> Result<bool, BrokenRecord> {
+        let Some((scan, broken)) = &mut self.broken_item else { return Ok(true) };
+        let why = match scan.end(&self.buffer[self.at..]) {
+            ItemEnd::At(end) => {
+                self.broken_item = None;
+                self.pass(self.at..self.at + end);
+                return Ok(true);
+            }
+            ItemEnd::ToCome if !self.at_end => {
+                self.pass(self.at..self.buffer.len());
+                return Ok(false);
+            }
+            ItemEnd::ToCome => "the file ends in it",
+            ItemEnd::Lost(why) => why,
+        };
+        let message = format!("{}; the array's next item cannot be found, since {why}", broken.message);
+        Err(BrokenRecord { message, resume: ResumeAt::Never, ..broken.clone() })
+    }
+
+    /// The number of bytes of the current line that were read.
+    fn column(&self) -> u64 {
+        (self.offset + self.at as u64).saturating_sub(self.line_start)
+    }
+
+    fn is_within_broken(&self, next: u8) -> bool {
+        self.deepest.is_some_and(|deepest| next != b'{' || self.column() > deepest)
+    }
+
+    /// Moves to the next line; false if it does not begin in the buffer.
+    fn skip_line(&mut self) -> bool {
+        let newline = memchr::memchr(b'\n', &self.buffer[self.at..]);
+        let end = newline.map_or(self.buffer.len(), |newline| self.at + newline + 1);
+        self.pass(self.at..end);
+        self.skips_line = newline.is_none();
+        newline.is_some()
+    }
+
+    /// Moves behind these bytes, and counts their lines.
+    fn pass(&mut self, range: Range<usize>) {
+        self.at = range.end;
+        let bytes = &self.buffer[range.clone()];
+        if let Some(newline) = memrchr(b'\n', bytes) {
+            self.lines += memchr_iter(b'\n', bytes).count() as u64;
+            self.line_start = self.offset + (range.start + newline) as u64 + 1;
+        }
+    }
+}
+
+/// True if the error is at the end of the bytes. A number that is cut off there looks invalid.
+fn is_last(bytes: &[u8], error: &serde_json::Error) -> bool {
+    let lines_before = error.line().saturating_sub(1);
+    let line_start = match lines_before.checked_sub(1) {
+        None => 0,
+        Some(last) => memchr_iter(b'\n', bytes).nth(last).map_or(0, |newline| newline + 1),
+    };
+    line_start + error.column() >= bytes.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::read::json::value::JsonKind;
+
+    /// The records of a text that arrives in pieces of `step` bytes, each with its line, counted from 0.
+    fn records(layout: RecordLayout, text: &str, step: usize) -> Result<Vec<(u64, String)>, BrokenRecord> {
+        let mut records = RecordSplitter::new(layout, 0);
+        let mut found = Vec::new();
+        for piece in text.as_bytes().chunks(step.max(1)).map(Some).chain([None]) {
+            match piece {
+                Some(piece) => records.fill(piece),
+                None => records.end(),
+            }
+            while let Some(record) = records.next()? {
+                assert_eq!(record.value.kind(), JsonKind::Object);
+                found.push((record.lines, record.value.written().to_owned()));
+            }
+        }
+        Ok(found)
+    }
+
+    #[test]
+    fn records_are_the_same_however_their_bytes_come() {
+        let expected = [(0, r#"{"a":"}\n"}"#), (2, "{\"a\": {\n}}"), (3, "{\"n\": [-1.5e-3, true]}"), (5, "{}")];
+        let expected: Vec<_> = expected.map(|(line, text)| (line, text.to_owned())).to_vec();
+        let lines = "\u{feff}{\"a\":\"}\\n\"}\n\n{\"a\": {\n}} {\"n\": [-1.5e-3, true]}\r\n\n{}";
+        let array = "\u{feff}[{\"a\":\"}\\n\"}\n,\n{\"a\": {\n}}, {\"n\": [-1.5e-3, true]}\r\n,\n{}]\n";
+        for step in [1, 2, 3, 7, 1000] {
+            for layout in [RecordLayout::Lines, RecordLayout::Either] {
+                assert_eq!(records(layout, lines, step).unwrap(), expected, "{step}");
+            }
+            for layout in [RecordLayout::Array, RecordLayout::Either] {
+                assert_eq!(records(layout, array, step).unwrap(), expected, "{step}");
+            }
+            assert!(records(RecordLayout::Either, " \n", step).unwrap().is_empty());
+            assert!(records(RecordLayout::Either, "[]", step).unwrap().is_empty());
+        }
+    }
+
+    #[test]
+    fn tabs_in_texts_need_no_escape() {
+        let text = "{\"a\\\"\": \"x\ty\", \"b\": [\"\t}\"]}\n{}\n";
+        for step in [1, 3, 1000] {
+            let found = records(RecordLayout::Lines, text, step).unwrap();
+            let expected = r#"{"a\"": "x\u0009y", "b": ["\u0009}"]}"#;
+            assert_eq!(found, [(0, expected.to_owned()), (1, "{}".to_owned())], "{step}");
+        }
+    }
+
+    #[test]
+    fn a_broken_record_is_told_with_its_line() {
+        let wrong = [
+            (RecordLayout::Lines, "{}\n{\"a\": 1,}\n{}", 1),
+            (RecordLayout::Lines, "{}\n\n{\"a\": \n 1 2}\n", 3),
+            (RecordLayout::Lines, "{}\n[1]\n", 1),
+            (RecordLayout::Lines, "{}\n{\"a\": 1", 1),
+            (RecordLayout::Array, "[{},\n{}", 1),
+            (RecordLayout::Array, "[{}]\n{}", 1),
+            (RecordLayout::Lines, "7", 0),
+            (RecordLayout::Lines, "{}\n{\"a\": \"open\t}\n{\"a\": \"\"}", 1),
+            (RecordLayout::Lines, "{\"a\": \"\t\" 7}\n{}", 0),
+        ];
+        for (layout, text, line) in wrong {
+            for step in [1, 1000] {
+                assert_eq!(records(layout, text, step).unwrap_err().lines, line, "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_part_of_a_file_in_utf_16_is_told() {
+        let text: Vec<u8> = "{}\n{\"n\": 1}\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for start in [0, 1] {
+            let mut records = RecordSplitter::new(RecordLayout::Lines, start);
+            records.fill(&text);
+            let error = records.next().unwrap_err();
+            assert!(error.message.starts_with("the text is in UTF-16"), "{error:?}");
+        }
+    }
+
+    /// The records of a text that arrives in pieces, the errors of the skipped ones, and the error that ended the
+    /// reading, if any.
+    fn passing(layout: RecordLayout, text: &str, step: usize) -> (Vec<String>, Vec<String>, Option<BrokenRecord>) {
+        let mut records = RecordSplitter::new(layout, 0);
+        let (mut found, mut passed) = (Vec::new(), Vec::new());
+        for piece in text.as_bytes().chunks(step).map(Some).chain([None]) {
+            match piece {
+                Some(piece) => records.fill(piece),
+                None => records.end(),
+            }
+            loop {
+                let next = records.next().map(|next| next.map(|record| record.value.written().to_owned()));
+                match next {
+                    Ok(Some(record)) => found.push(record.replace(['\n', ' '], "")),
+                    Ok(None) => break,
+                    Err(broken) if records.pass_broken(&broken) => {
+                        passed.push(format!("{}: {}", broken.lines, broken.message));
+                    }
+                    Err(broken) => return (found, passed, Some(broken)),
+                }
+            }
+        }
+        (found, passed, None)
+    }
+
+    #[test]
+    fn of_an_array_only_the_broken_items_are_passed() {
+        let arrays = [
+            ("[{\"n\": 1}, {bro ken}, {\"n\": 3}]", 1),
+            ("[\n{\"n\": 1},\n{\"n\": 2,},\n{\"n\" 2, \"a\": [{\"n\": 0}]},\n7,\n{\"n\": 3}\n]\n", 3),
+            ("[{\"n\": 1}, {\"n\": \"],{}\\\"\" 2}, {\"n\": 3}, {\"n\": }]", 2),
+        ];
+        for (text, count) in arrays {
+            for step in [1, 3, 1000] {
+                let (found, passed, end) = passing(RecordLayout::Either, text, step);
+                assert_eq!(
+                    (found, end),
+                    (vec!["{\"n\":1}".to_owned(), "{\"n\":3}".to_owned()], None),
+                    "{text} by {step}"
+                );
+                assert_eq!(passed.len(), count, "{passed:?}");
+            }
+        }
+        let (_, passed, _) = passing(RecordLayout::Array, "[{},\n{\n1 2}\n, {}]", 2);
+        assert_eq!(passed, ["2: Not valid JSON: key must be a string (character 1)"]);
+    }
+
+    #[test]
+    fn an_item_that_does_not_show_where_it_ends_is_told() {
+        let arrays = [
+            ("[{\"n\": 1},\n{\"n\": 2, {\"n\": 3}]\n", "its brackets do not match"),
+            ("[{\"n\": 1},\n{\"n\": \"2},\n{\"n\": 3}]", "a string in it is not closed"),
+            ("[{\"n\": 1},\n{\"n\": 2", "the file ends in it"),
+        ];
+        for (text, why) in arrays {
+            for step in [1, 1000] {
+                let (found, passed, end) = passing(RecordLayout::Array, text, step);
+                assert_eq!((found.len(), passed.len()), (1, 1), "{text} by {step}");
+                let end = end.unwrap();
+                assert_eq!(end.lines, 1, "{text} by {step}");
+                assert!(end.message.starts_with("Not valid JSON: "), "{end:?}");
+                assert!(
+                    end.message.ends_with(&format!("the array's next item cannot be found, since {why}")),
+                    "{end:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn behind_a_broken_record_the_next_one_is_found() {
+        let broken = [
+            ("{\"n\": 1}\n{\"n\": 2,}\n{\"n\": 3}\n", 1),
+            ("{\"n\": 1}\n--\n\n[]\n{\"n\": 3}\n{\"n\": \"2", 3),
+            ("{\"n\": 1}\n{\"n\": 2, \"open\n{\"n\": 3}", 1),
+            ("{\n  \"n\": 1\n}\n{\n  \"n\": 2,,\n  \"a\": [\n    {\"n\": 0}\n  ]\n}\n{\n  \"n\": 3\n}\n", 1),
+            ("  {\"n\": 1}\n  {\"n\" 2}\n  {\"n\": 3}\n", 1),
+        ];
+        for (text, count) in broken {
+            for step in [1, 3, 1000] {
+                let (found, passed, end) = passing(RecordLayout::Lines, text, step);
+                assert_eq!(
+                    (found, end),
+                    (vec!["{\"n\":1}".to_owned(), "{\"n\":3}".to_owned()], None),
+                    "{text} by {step}"
+                );
+                assert_eq!(passed.len(), count, "{passed:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_text_that_begins_within_a_line_is_read_from_the_next_one_on() {
+        let mut records = RecordSplitter::new(RecordLayout::Lines, 5);
+        records.fill(b"{}\n{\"b\": 1}\n{}\n");
+        let second = records.next().unwrap().unwrap();
+        assert_eq!((second.value.written(), second.line_start, second.lines), ("{\"b\": 1}", 7, 1));
+        assert_eq!(records.next().unwrap().unwrap().line_start, 16);
+        assert!(records.next().unwrap().is_none());
+    }
+}

@@ -1,0 +1,270 @@
+//! Reads JSON files as a source of DataFusion: parts of files that begin and end on lines, and only the wanted columns.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{BooleanArray, RecordBatch, RecordBatchOptions};
+use datafusion::arrow::compute::filter;
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
+use datafusion::datasource::listing::PartitionedFile;
+use datafusion::datasource::physical_plan::{FileOpenFuture, FileOpener, FileScanConfig, FileSource, JsonSource};
+use datafusion::datasource::projection::{ProjectionOpener, SplitProjection};
+use datafusion::datasource::table_schema::TableSchema;
+use datafusion::error::Result;
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::projection::ProjectionExprs;
+use datafusion::physical_plan::apply_expression_roots;
+use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
+use futures::{StreamExt, stream};
+use object_store::ObjectStore;
+use serde::{Deserialize, Serialize};
+
+use super::columns::{ObjectColumn, TypeOrigin};
+use super::mismatch::{JsonColumnError, LateMisfits};
+use super::reader::{File, RecordReader, SkippedRecords, root_of};
+use super::records::{JsonRecord, RecordLayout};
+use crate::read::csv::OnBadRow;
+use crate::read::skipped_rows::SkipCounter;
+
+/// A batch ends when its records have this many bytes, even with fewer rows.
+const BATCH_BYTES_MAX: usize = 64 << 20;
+
+/// The options for reading JSON files, apart from those that DataFusion has for all files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JsonScanOptions {
+    pub(super) layout: RecordLayout,
+    pub(super) typed: TypeOrigin,
+    pub(super) on_bad_row: OnBadRow,
+}
+
+/// The source of the rows of JSON files.
+#[derive(Clone)]
+pub(crate) struct JsonRows {
+    schema: TableSchema,
+    options: JsonScanOptions,
+    batch_size: usize,
+    projection: SplitProjection,
+    metrics: ExecutionPlanMetricsSet,
+}
+
+impl JsonRows {
+    pub(super) fn new(schema: TableSchema, options: JsonScanOptions) -> JsonRows {
+        let projection = SplitProjection::unprojected(&schema);
+        JsonRows { schema, options, batch_size: 8192, projection, metrics: ExecutionPlanMetricsSet::new() }
+    }
+
+    /// The options of a source of JSON; `None` for other formats. DataFusion's own source does not show its options, so
+    /// the layout is found from the files.
+    pub(crate) fn options_of(source: &dyn FileSource) -> Option<JsonScanOptions> {
+        match source.downcast_ref::<JsonRows>() {
+            Some(rows) => Some(rows.options),
+            None if source.is::<JsonSource>() => Some(JsonScanOptions {
+                layout: RecordLayout::Either,
+                typed: TypeOrigin::Given,
+                on_bad_row: OnBadRow::Fail,
+            }),
+            None => None,
+        }
+    }
+
+    /// True for a source of JSON that skips bad rows.
+    pub(crate) fn skips_bad_rows(source: &dyn FileSource) -> bool {
+        JsonRows::options_of(source).is_some_and(|options| options.on_bad_row == OnBadRow::Skip)
+    }
+
+    /// The same source with other options.
+    pub(crate) fn of(source: &dyn FileSource, options: JsonScanOptions) -> JsonRows {
+        let mut rows = JsonRows::new(source.table_schema().clone(), options);
+        if let Some(projection) = source.projection() {
+            rows.project(projection);
+        }
+        rows
+    }
+
+    /// DataFusion's own source for the same rows, which has an encoding.
+    pub(crate) fn plain(source: &dyn FileSource) -> Result<Arc<dyn FileSource>> {
+        let plain: Arc<dyn FileSource> = Arc::new(JsonSource::new(source.table_schema().clone()));
+        let projected = source.projection().map(|projection| plain.try_pushdown_projection(projection)).transpose()?;
+        Ok(projected.flatten().unwrap_or(plain))
+    }
+
+    fn project(&mut self, projection: &ProjectionExprs) {
+        self.projection = SplitProjection::new(self.schema.file_schema(), projection);
+    }
+}
+
+impl FileSource for JsonRows {
+    fn create_file_opener(
+        &self,
+        store: Arc<dyn ObjectStore>,
+        config: &FileScanConfig,
+        partition: usize,
+    ) -> Result<Arc<dyn FileOpener>> {
+        let schema = Arc::clone(self.schema.file_schema());
+        let opener = Opener {
+            store,
+            compression: config.file_compression_type,
+            projected: Arc::new(schema.project(&self.projection.file_indices)?),
+            wanted: self.projection.file_indices.clone(),
+            // Records may repeat the partition columns, which are not unknown keys.
+            schema: Arc::clone(self.schema.table_schema()),
+            options: self.options,
+            batch_size: self.batch_size.max(1),
+            root: root_of(config.object_store_url.as_str()),
+            skip_counter: SkipCounter::new(&self.metrics, partition),
+        };
+        ProjectionOpener::try_new(self.projection.clone(), Arc::new(opener), &schema)
+    }
+
+    fn table_schema(&self) -> &TableSchema {
+        &self.schema
+    }
+
+    fn with_batch_size(&self, batch_size: usize) -> Arc<dyn FileSource> {
+        Arc::new(JsonRows { batch_size, ..self.clone() })
+    }
+
+    fn try_pushdown_projection(&self, projection: &ProjectionExprs) -> Result<Option<Arc<dyn FileSource>>> {
+        let mut projected = self.clone();
+        projected.project(&self.projection.source.try_merge(projection)?);
+        Ok(Some(Arc::new(projected)))
+    }
+
+    fn projection(&self) -> Option<&ProjectionExprs> {
+        Some(&self.projection.source)
+    }
+
+    fn metrics(&self) -> &ExecutionPlanMetricsSet {
+        &self.metrics
+    }
+
+    fn file_type(&self) -> &str {
+        "json"
+    }
+
+    fn supports_repartitioning(&self) -> bool {
+        self.options.layout == RecordLayout::Lines
+    }
+
+    fn apply_expressions(
+        &self,
+        look: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        apply_expression_roots(self.projection.source.iter(), look)
+    }
+}
+
+/// Opens the files of a scan.
+struct Opener {
+    store: Arc<dyn ObjectStore>,
+    compression: FileCompressionType,
+    /// The schema of the wanted columns.
+    projected: SchemaRef,
+    wanted: Vec<usize>,
+    /// The schema of all columns.
+    schema: SchemaRef,
+    options: JsonScanOptions,
+    batch_size: usize,
+    /// The beginning of the files' paths or URLs, before their locations in the store.
+    root: String,
+    skip_counter: SkipCounter,
+}
+
+impl FileOpener for Opener {
+    fn open(&self, file: PartitionedFile) -> Result<FileOpenFuture> {
+        let size = file.object_meta.size;
+        let range = file.range.as_ref().map_or(0..size, |range| {
+            u64::try_from(range.start).unwrap_or_default()..u64::try_from(range.end).unwrap_or_default()
+        });
+        let file = File {
+            store: Arc::clone(&self.store),
+            root: self.root.clone(),
+            location: file.object_meta.location,
+            size,
+            compression: self.compression,
+        };
+        let rows = JsonBatchReader {
+            path: file.path(),
+            reader: RecordReader::open(file, range, self.options.layout, self.options.on_bad_row)?,
+            columns: ObjectColumn::new(self.schema.fields(), &self.wanted, self.options.typed, self.batch_size)?,
+            schema: Arc::clone(&self.projected),
+            batch_size: self.batch_size,
+            options: self.options,
+            skip_counter: self.skip_counter.clone(),
+        };
+        let batches = stream::try_unfold(rows, |mut rows| async move {
+            let batch = rows.next().await?;
+            Ok(batch.map(|batch| (batch, rows)))
+        });
+        Ok(Box::pin(async move { Ok(batches.boxed()) }))
+    }
+}
+
+/// Reads the rows of a file, or of a part of it, as batches.
+struct JsonBatchReader {
+    path: String,
+    reader: RecordReader,
+    columns: ObjectColumn,
+    schema: SchemaRef,
+    batch_size: usize,
+    options: JsonScanOptions,
+    skip_counter: SkipCounter,
+}
+
+impl JsonBatchReader {
+    async fn next(&mut self) -> Result<Option<RecordBatch>> {
+        let JsonScanOptions { typed, on_bad_row, .. } = self.options;
+        let JsonBatchReader { reader, columns, batch_size, .. } = self;
+        // For each row the number of lines before it, and the offset of its line, for errors.
+        let mut places = Vec::with_capacity(*batch_size);
+        let mut nbytes = 0;
+        let take = |record: JsonRecord<'_>| {
+            columns.push(record.value)?;
+            places.push((record.lines, record.line_start));
+            nbytes += record.value.written().len();
+            let is_full = places.len() >= *batch_size || nbytes >= BATCH_BYTES_MAX;
+            Ok(if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        };
+        reader.read(typed, take).await?;
+        if places.is_empty() {
+            return Ok(None);
+        }
+        let place_of = |row: usize| places.get(row).copied().unwrap_or_default();
+        let mut late = LateMisfits { are_listed: on_bad_row == OnBadRow::Skip, rows: Vec::new() };
+        let mut columns = match columns.finish_columns(&mut late) {
+            Ok(columns) => columns,
+            Err(JsonColumnError::Arrow(error)) => return Err(error.into()),
+            Err(JsonColumnError::Misfit(row, misfit)) => {
+                return Err(reader.misfit(place_of(row).0, misfit, typed).await.into());
+            }
+        };
+        let mut rows = places.len();
+        if !late.rows.is_empty() {
+            let mut fits = vec![true; rows];
+            for (row, misfit) in late.rows {
+                // A row is counted once, even if it does not fit in several columns.
+                if fits.get_mut(row).is_some_and(std::mem::take) {
+                    let (lines, line_start) = place_of(row);
+                    reader.skip(lines, line_start, misfit);
+                }
+            }
+            rows = fits.iter().filter(|fits| **fits).count();
+            let fits = BooleanArray::from(fits);
+            columns = columns.iter().map(|column| filter(column, &fits)).collect::<Result<_, _>>()?;
+        }
+        let options = RecordBatchOptions::new().with_row_count(Some(rows));
+        Ok(Some(RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options)?))
+    }
+}
+
+impl Drop for JsonBatchReader {
+    /// Reports the skipped rows, also if the query stopped early.
+    fn drop(&mut self) {
+        let SkippedRecords { records, first } = self.reader.skipped();
+        if let Some(first) = first {
+            self.skip_counter.add(&self.path, self.reader.start(), *records, first);
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Names the column in errors of casts from a Parquet file's types to the table's types.
+//!
+//! DataFusion makes these casts. Its error has the value that does not fit, but not its column.
+
+use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, RecordBatch};
+use datafusion::arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
+use datafusion::arrow::error::ArrowError;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::datasource::memory::DataSourceExec;
+use datafusion::datasource::physical_plan::FileScanConfigBuilder;
+use datafusion::error::{DataFusionError, Result};
+use datafusion::logical_expr::{ColumnarValue, Volatility, create_udf};
+use datafusion::physical_expr::expressions::{CastExpr, Column, DynamicFilterPhysicalExpr, Literal};
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use datafusion::physical_expr_adapter::{
+    DefaultPhysicalExprAdapterFactory, PhysicalExprAdapter, PhysicalExprAdapterFactory,
+};
+use datafusion::physical_plan::ExecutionPlan;
+
+use crate::codec::file_scan::config_of;
+
+/// Makes errors of casts in a plan's Parquet scans name the column.
+pub(crate) fn with_named_casts(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let named = plan.transform_down(|node| {
+        let scan = config_of(&node).filter(|scan| scan.file_source.file_type() == "parquet");
+        let Some(scan) = scan.filter(|scan| scan.expr_adapter_factory.is_none()).cloned() else {
+            return Ok(Transformed::no(node));
+        };
+        let scan = FileScanConfigBuilder::from(scan).with_expr_adapter(Some(Arc::new(NamedCasts))).build();
+        Ok(Transformed::yes(DataSourceExec::from_data_source(scan)))
+    });
+    named.data()
+}
+
+/// A cast of `input` to `field` by a function of our own. It cannot be sent to workers.
+pub(crate) fn map_array(
+    name: &str,
+    input: Arc<dyn PhysicalExpr>,
+    field: FieldRef,
+    function: impl Fn(&ArrayRef) -> Result<ArrayRef> + Send + Sync + 'static,
+) -> Arc<dyn PhysicalExpr> {
+    let call = move |args: &[ColumnarValue]| Ok(function(&ColumnarValue::values_to_arrays(args)?[0])?.into());
+    let function = create_udf(name, Vec::new(), field.data_type().clone(), Volatility::Immutable, Arc::new(call));
+    Arc::new(ScalarFunctionExpr::new(name, Arc::new(function), vec![input], field, Arc::default()))
+}
+
+/// Wraps DataFusion's casts for a file in [`NamedCast`]s.
+#[derive(Debug)]
+pub(crate) struct NamedCasts;
+
+impl PhysicalExprAdapterFactory for NamedCasts {
+    fn create(&self, table: SchemaRef, file: SchemaRef) -> Result<Arc<dyn PhysicalExprAdapter>> {
+        let casts = DefaultPhysicalExprAdapterFactory.create(table, Arc::clone(&file))?;
+        Ok(Arc::new(NamedCastsOf { casts, file }))
+    }
+}
+
+#[derive(Debug)]
+struct NamedCastsOf {
+    casts: Arc<dyn PhysicalExprAdapter>,
+    file: SchemaRef,
+}
+
+impl PhysicalExprAdapter for NamedCastsOf {
+    fn rewrite(&self, expression: Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
+        let cast = self.casts.rewrite(expression)?;
+        // Filters are left as they are: DataFusion compares them with the statistics of the file's row groups, and has
+        // to know their casts.
+        let is_filter = cast.data_type(&self.file).is_ok_and(|data_type| data_type == DataType::Boolean);
+        if is_filter && !may_truncate_times(&cast, &self.file)? {
+            return Ok(cast);
+        }
+        cast.transform_up(named).data()
+    }
+}
+
+/// True if the filter casts a timestamp to a finer unit, and may compare it with a time that the file's unit cannot
+/// hold. If DataFusion knew that cast, it would truncate the time instead.
+fn may_truncate_times(filter: &Arc<dyn PhysicalExpr>, file: &Schema) -> Result<bool> {
+    filter.exists(|part| {
+        let Some(cast) = part.downcast_ref::<CastExpr>() else { return Ok(false) };
+        let (stored, wanted) = (cast.expr().data_type(file)?, cast.cast_type());
+        if !matches!((&stored, wanted), (DataType::Timestamp(from, _), DataType::Timestamp(to, _)) if from < to) {
+            return Ok(false);
+        }
+        filter.exists(|other| {
+            let time = other.downcast_ref::<Literal>().map(Literal::value).filter(|time| time.data_type() == *wanted);
+            let is_lost = time.is_some_and(|time| {
+                !time.cast_to(&stored).and_then(|coarse| coarse.cast_to(wanted)).is_ok_and(|back| back == *time)
+            });
+            Ok(is_lost || other.is::<DynamicFilterPhysicalExpr>())
+        })
+    })
+}
+
+fn named(expression: Arc<dyn PhysicalExpr>) -> Result<Transformed<Arc<dyn PhysicalExpr>>> {
+    let cast = expression.downcast_ref::<CastExpr>();
+    let column = cast.and_then(|cast| cast.expr().downcast_ref::<Column>()).map(|column| column.name().to_owned());
+    Ok(match column {
+        Some(column) => Transformed::yes(Arc::new(NamedCast { column, cast: expression })),
+        None => Transformed::no(expression),
+    })
+}
+
+/// A cast of a column, whose error names the column.
+#[derive(Debug)]
+struct NamedCast {
+    column: String,
+    cast: Arc<dyn PhysicalExpr>,
+}
+
+impl NamedCast {
+    fn named(&self, error: DataFusionError) -> DataFusionError {
+        let said = |text: String| format!("{text} in column {}", self.column);
+        let (source, backtrace) = match error {
+            DataFusionError::ArrowError(source, backtrace) => (*source, backtrace),
+            other => return other.context(format!("column {}", self.column)),
+        };
+        let source = match source {
+            ArrowError::CastError(text) => ArrowError::CastError(said(text)),
+            ArrowError::ParseError(text) => ArrowError::ParseError(said(text)),
+            ArrowError::InvalidArgumentError(text) => ArrowError::InvalidArgumentError(said(text)),
+            other => other,
+        };
+        DataFusionError::ArrowError(Box::new(source), backtrace)
+    }
+}
+
+impl PartialEq for NamedCast {
+    fn eq(&self, other: &NamedCast) -> bool {
+        self.column == other.column && self.cast.eq(&other.cast)
+    }
+}
+
+impl Eq for NamedCast {}
+
+impl Hash for NamedCast {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.column.hash(state);
+        self.cast.hash(state);
+    }
+}
+
+impl fmt::Display for NamedCast {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.cast, f)
+    }
+}
+
+impl PhysicalExpr for NamedCast {
+    fn return_field(&self, input: &Schema) -> Result<FieldRef> {
+        self.cast.return_field(input)
+    }
+
+    fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
+        self.cast.evaluate(batch).map_err(|error| self.named(error))
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn PhysicalExpr>> {
+        vec![&self.cast]
+    }
+
+    fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn PhysicalExpr>>) -> Result<Arc<dyn PhysicalExpr>> {
+        let none = || DataFusionError::Internal("a cast without its expression".to_owned());
+        let cast = children.pop().ok_or_else(none)?;
+        Ok(Arc::new(NamedCast { column: self.column.clone(), cast }))
+    }
+
+    fn fmt_sql(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.cast.fmt_sql(f)
+    }
+}

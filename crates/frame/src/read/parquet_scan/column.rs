@@ -1,0 +1,253 @@
+//! Reads one column of a row group, a window of rows at a time. Pages that no window needs are not decompressed.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use datafusion::arrow::array::{Array, ArrayRef, NullBufferBuilder, UInt32Array, new_empty_array};
+use datafusion::arrow::buffer::{BooleanBuffer, NullBuffer};
+use datafusion::arrow::compute::{concat, take};
+use datafusion::arrow::datatypes::DataType;
+use datafusion::error::Result;
+use datafusion::parquet::basic::Encoding;
+use datafusion::parquet::column::page::{Page, PageReader};
+
+use super::plain::{PlainValues, Stored, converted};
+use super::rle::RleDecoder;
+use super::unsupported_error;
+
+/// The cells of a column in a window.
+pub(super) struct Cells {
+    /// Values as the file stores them, without NULLs.
+    values: ArrayRef,
+    /// For each row the index of its value, or NULL; `None` if each row has the value with its own index.
+    indices: Option<UInt32Array>,
+    /// True if the values are the dictionary of the row group.
+    is_dictionary_encoded: bool,
+    data_type: DataType,
+}
+
+impl Cells {
+    /// The values of these rows of the window, or of all.
+    pub(super) fn of(&self, rows: Option<&UInt32Array>) -> Result<ArrayRef> {
+        let values = match (&self.indices, rows) {
+            (None, None) => Arc::clone(&self.values),
+            (Some(indices), None) | (None, Some(indices)) => take(&self.values, indices, None)?,
+            (Some(indices), Some(rows)) => take(&self.values, &take(indices, rows, None)?, None)?,
+        };
+        Ok(converted(values, &self.data_type))
+    }
+
+    /// The key of each row and the size of the dictionary, if all rows have keys. Each key is less than that size.
+    pub(super) fn keys(&self) -> Option<(&UInt32Array, usize)> {
+        self.indices.as_ref().filter(|_| self.is_dictionary_encoded).map(|keys| (keys, self.values.len()))
+    }
+
+    /// The values that the [`keys`](Cells::keys) stand for.
+    pub(super) fn dictionary(&self) -> ArrayRef {
+        converted(Arc::clone(&self.values), &self.data_type)
+    }
+}
+
+/// Reads windows of rows, each behind the one before.
+pub(super) struct ColumnReader {
+    pages: Box<dyn PageReader>,
+    stored: Stored,
+    data_type: DataType,
+    /// True if the pages have definition levels.
+    is_optional: bool,
+    dictionary: Option<ArrayRef>,
+    /// The page of the row `at`, if it was begun.
+    page: Option<DataPage>,
+    at: usize,
+}
+
+/// The rows of a page that were not read yet.
+struct DataPage {
+    rows: usize,
+    /// 1 for each row with a value, and 0 for NULL.
+    definition_levels: Option<RleDecoder>,
+    values: PageValues,
+}
+
+enum PageValues {
+    Keys(RleDecoder),
+    Plain(PlainValues),
+}
+
+impl ColumnReader {
+    pub(super) fn new(pages: Box<dyn PageReader>, stored: Stored, data_type: DataType, is_optional: bool) -> Self {
+        ColumnReader { pages, stored, data_type, is_optional, dictionary: None, page: None, at: 0 }
+    }
+
+    pub(super) fn read(&mut self, rows: Range<usize>) -> Result<Cells> {
+        self.skip_to(rows.start)?;
+        let mut nulls = NullBufferBuilder::new(rows.len());
+        let (mut keys, mut plain) = (Vec::new(), Vec::new());
+        while self.at < rows.end {
+            let mut page = self.page()?;
+            let count = page.rows.min(rows.end - self.at);
+            let present = page.pass(count, &mut nulls)?;
+            match &mut page.values {
+                PageValues::Keys(_) if !plain.is_empty() => {
+                    return Err(unsupported_error("dictionary indices after plain values"));
+                }
+                PageValues::Keys(runs) => {
+                    let before = keys.len();
+                    keys.reserve_exact(rows.len() - before);
+                    keys.resize(before + present, 0);
+                    runs.read(&mut keys[before..])?;
+                }
+                PageValues::Plain(values) => plain.push(values.read(&self.stored, present)?),
+            }
+            self.go_on(page, count);
+        }
+        self.cells(keys, plain, nulls.finish())
+    }
+
+    /// The cells of rows whose first values are keys, and whose others are plain.
+    fn cells(&self, keys: Vec<u32>, mut plain: Vec<ArrayRef>, nulls: Option<NullBuffer>) -> Result<Cells> {
+        let data_type = self.data_type.clone();
+        let dictionary = self.dictionary.clone().unwrap_or_else(|| new_empty_array(&data_type));
+        let size = u32::try_from(dictionary.len()).unwrap_or(u32::MAX);
+        // This has no branch, and so compares several keys at once.
+        if keys.iter().fold(false, |is_beyond, key| is_beyond | (*key >= size)) {
+            return Err(unsupported_error("an index that the dictionary does not have"));
+        }
+        if plain.is_empty() {
+            return Ok(Cells {
+                values: dictionary,
+                indices: Some(insert_nulls(keys, nulls)),
+                is_dictionary_encoded: true,
+                data_type,
+            });
+        }
+        if !keys.is_empty() {
+            plain.insert(0, take(&dictionary, &UInt32Array::from(keys), None)?);
+        }
+        let values = concat(&plain.iter().map(AsRef::as_ref).collect::<Vec<_>>())?;
+        let indices = nulls.map(|nulls| insert_nulls((0..values.len() as u32).collect(), Some(nulls)));
+        Ok(Cells { values, indices, is_dictionary_encoded: false, data_type })
+    }
+
+    fn skip_to(&mut self, row: usize) -> Result<()> {
+        while self.at < row {
+            if self.page.is_none()
+                && let Some(rows) = self.pages.peek_next_page()?.and_then(|page| page.num_rows.or(page.num_levels))
+                && rows <= row - self.at
+            {
+                self.pages.skip_next_page()?;
+                self.at += rows;
+                continue;
+            }
+            let Some(mut page) = self.next_page()? else { continue };
+            let count = page.rows.min(row - self.at);
+            if count < page.rows {
+                let present = page.pass(count, &mut NullBufferBuilder::new(count))?;
+                match &mut page.values {
+                    PageValues::Keys(runs) => runs.skip(present)?,
+                    PageValues::Plain(values) => values.skip(&self.stored, present)?,
+                }
+                self.page = Some(page);
+            }
+            self.at += count;
+        }
+        Ok(())
+    }
+
+    /// Keeps a page of which `count` rows were read, if it has more.
+    fn go_on(&mut self, page: DataPage, count: usize) {
+        self.at += count;
+        self.page = Some(page).filter(|page| page.rows > 0);
+    }
+
+    fn page(&mut self) -> Result<DataPage> {
+        loop {
+            if let Some(page) = self.next_page()? {
+                return Ok(page);
+            }
+        }
+    }
+
+    /// Takes the page that was begun, or the next one. `None` if that is the dictionary.
+    fn next_page(&mut self) -> Result<Option<DataPage>> {
+        if let Some(page) = self.page.take() {
+            return Ok(Some(page));
+        }
+        match self.pages.get_next_page()?.ok_or_else(|| unsupported_error("a column with too few rows"))? {
+            Page::DictionaryPage {
+                buf, num_values, encoding: Encoding::PLAIN | Encoding::PLAIN_DICTIONARY, ..
+            } if self.dictionary.is_none() => {
+                self.dictionary = Some(PlainValues::new(buf).read(&self.stored, num_values as usize)?);
+                Ok(None)
+            }
+            Page::DataPage { buf, num_values, encoding, .. } if !self.is_optional => {
+                DataPage::new(num_values, None, buf, encoding).map(Some)
+            }
+            Page::DataPage { mut buf, num_values, encoding, def_level_encoding: Encoding::RLE, .. } => {
+                let length = split(&mut buf, 4)?.first_chunk().map_or(0, |length| u32::from_le_bytes(*length));
+                let levels = split(&mut buf, length)?;
+                DataPage::new(num_values, Some(levels), buf, encoding).map(Some)
+            }
+            Page::DataPageV2 { mut buf, num_values, encoding, def_levels_byte_len, rep_levels_byte_len, .. } => {
+                split(&mut buf, rep_levels_byte_len)?;
+                let levels = split(&mut buf, def_levels_byte_len)?;
+                DataPage::new(num_values, self.is_optional.then_some(levels), buf, encoding).map(Some)
+            }
+            _ => Err(unsupported_error("a page of another kind")),
+        }
+    }
+}
+
+impl DataPage {
+    fn new(rows: u32, definition_levels: Option<Bytes>, mut bytes: Bytes, encoding: Encoding) -> Result<DataPage> {
+        let values = match encoding {
+            Encoding::PLAIN => PageValues::Plain(PlainValues::new(bytes)),
+            Encoding::PLAIN_DICTIONARY | Encoding::RLE_DICTIONARY => {
+                let width = split(&mut bytes, 1)?[0];
+                PageValues::Keys(RleDecoder::new(bytes, width)?)
+            }
+            other => return Err(unsupported_error(format_args!("the encoding {other}"))),
+        };
+        Ok(DataPage {
+            rows: rows as usize,
+            definition_levels: definition_levels.map(|levels| RleDecoder::new(levels, 1)).transpose()?,
+            values,
+        })
+    }
+
+    /// Passes the definition levels of `count` rows, and returns the number of those that have a value.
+    fn pass(&mut self, count: usize, nulls: &mut NullBufferBuilder) -> Result<usize> {
+        self.rows -= count;
+        if let Some(runs) = self.definition_levels.as_mut().filter(|_| count > 0)
+            && !runs.skip_run_of(1, count)?
+        {
+            let mut levels = vec![0; count];
+            runs.read(&mut levels)?;
+            if levels.iter().fold(0, |all, level| all | level) > 1 {
+                return Err(unsupported_error("a definition level of more than one bit"));
+            }
+            let validity = NullBuffer::new(BooleanBuffer::collect_bool(count, |row| levels[row] == 1));
+            nulls.append_buffer(&validity);
+            return Ok(count - validity.null_count());
+        }
+        nulls.append_n_non_nulls(count);
+        Ok(count)
+    }
+}
+
+/// Takes the first bytes.
+fn split(bytes: &mut Bytes, count: u32) -> Result<Bytes> {
+    let count = count as usize;
+    if count <= bytes.len() { Ok(bytes.split_to(count)) } else { Err(unsupported_error("a truncated page")) }
+}
+
+/// Gives the rows that are not NULL these numbers, one after the other.
+fn insert_nulls(numbers: Vec<u32>, nulls: Option<NullBuffer>) -> UInt32Array {
+    let Some(nulls) = nulls else { return numbers.into() };
+    let mut spread = vec![0; nulls.len()];
+    for (row, number) in nulls.valid_indices().zip(numbers) {
+        spread[row] = number;
+    }
+    UInt32Array::new(spread.into(), Some(nulls))
+}

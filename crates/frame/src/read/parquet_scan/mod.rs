@@ -1,0 +1,179 @@
+//! Reads Parquet files of a worker's disk together with the filters above their scan.
+//!
+//! DataFusion decodes all rows of all columns, and then drops most of them. The filtered scan asks one condition after the
+//! other, each about the rows that are left, and decodes the other columns for those that remain. A condition on a
+//! column with a dictionary is asked once for each value of the dictionary.
+//!
+//! ```text
+//!  KeyFilterExec*  ->  FilterExec?  ->  DataSourceExec        the operators that one FilteredScanExec stands for
+//!
+//!  scan -> file -> condition -> column -> runs, plain         who calls whom
+//! ```
+//!
+//! The filtered scan knows flat columns in the usual encodings, and reports no errors of its own. At anything else, a damaged
+//! page and an expression that fails included, DataFusion's operators read the rest of that file.
+
+mod column;
+mod file;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
+mod plain;
+mod predicate;
+mod rle;
+mod scan;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::datasource::memory::DataSourceExec;
+use datafusion::datasource::physical_plan::{FileScanConfig, FileSource, ParquetSource};
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::object_store::ObjectStoreUrl;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_expr::expressions::DynamicFilterPhysicalExpr;
+use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricsSet};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
+use futures::{TryStreamExt, stream};
+
+use crate::plan::key_filters::KeyFilterExec;
+use crate::plan::movable::is_movable;
+use crate::plan::node_macros::unchanging;
+use scan::ScanRun;
+
+/// The metric of a scan that counts the files of which DataFusion has read the rest.
+const HANDED_OVER: &str = "files_handed_over";
+
+/// The plan of a task in which filtered scans do the work of the scans that they can stand for.
+pub(crate) fn with_filtered_scans(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let replaced = plan.transform_down(|node| {
+        Ok(match FilteredScan::of(&node)? {
+            Some(spec) => {
+                let exec = FilteredScanExec { spec: Arc::new(spec), top: node };
+                Transformed::new(Arc::new(exec) as _, true, TreeNodeRecursion::Jump)
+            }
+            None => Transformed::no(node),
+        })
+    });
+    replaced.data()
+}
+
+/// The reason why DataFusion reads the rest of a file.
+fn unsupported_error(what: impl fmt::Display) -> DataFusionError {
+    DataFusionError::NotImplemented(format!("the filtered scan does not read {what}"))
+}
+
+/// What a scan and the filters above it compute. All expressions are over the table's columns.
+#[derive(Debug)]
+struct FilteredScan {
+    config: FileScanConfig,
+    source: ParquetSource,
+    filter: Option<Arc<dyn ExecutionPlan>>,
+    outputs: Vec<Arc<dyn PhysicalExpr>>,
+    /// The terms that hold for every row of the output.
+    terms: Vec<Arc<dyn PhysicalExpr>>,
+    /// The filters that joins, sorts and aggregates of the task fill while it runs.
+    dynamic: Vec<Arc<dyn PhysicalExpr>>,
+    /// Columns, each with the plan of the keys that it has to be among.
+    keyed: Vec<(Arc<dyn PhysicalExpr>, Arc<dyn ExecutionPlan>)>,
+    metrics: ExecutionPlanMetricsSet,
+}
+
+impl FilteredScan {
+    /// `None` if the plan is not a scan with filters, or one that is left to DataFusion.
+    fn of(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<FilteredScan>> {
+        let (mut below, mut key_filters) = (plan, Vec::new());
+        while let Some(filter) = below.downcast_ref::<KeyFilterExec>() {
+            key_filters.push(filter);
+            below = filter.input();
+        }
+        let filter = below.downcast_ref::<FilterExec>();
+        let scan = filter.map_or(below, FilterExec::input).downcast_ref::<DataSourceExec>();
+        let Some((config, source)) = scan.and_then(|scan| scan.downcast_to_file_source::<ParquetSource>()) else {
+            return Ok(None);
+        };
+        // Of other stores DataFusion fetches many pages with one request, and under a limit only the first ones.
+        let is_local = config.object_store_url == ObjectStoreUrl::local_filesystem();
+        let is_whole = config.limit.is_none() && below.fetch().is_none();
+        let Some(projection) = source.projection().filter(|_| is_local && is_whole) else { return Ok(None) };
+
+        let mut outputs: Vec<_> = projection.expr_iter().collect();
+        let mut terms = Vec::new();
+        if let Some(filter) = filter {
+            terms.extend(split_conjunction(&projection.unproject_expr(filter.predicate())?).into_iter().cloned());
+            if let Some(kept) = filter.projection() {
+                outputs = kept.iter().map(|index| Arc::clone(&outputs[*index])).collect();
+            }
+        }
+        let keyed = key_filters.iter().map(|filter| (Arc::clone(&outputs[filter.column()]), Arc::clone(filter.keys())));
+        let keyed: Vec<_> = keyed.collect();
+        if keyed.iter().any(|(key, _)| !key.children().is_empty() || collect_columns(key).is_empty()) {
+            return Ok(None);
+        }
+        let (predicate, mut dynamic) = (source.filter(), Vec::new());
+        for term in predicate.iter().flat_map(split_conjunction) {
+            if term.is::<DynamicFilterPhysicalExpr>() {
+                dynamic.push(Arc::clone(term));
+            } else if source.table_parquet_options().global.pushdown_filters && !terms.contains(term) {
+                // With this option the scan alone may have to apply the term.
+                terms.push(Arc::clone(term));
+            }
+        }
+        let stored = config.file_schema().fields().len();
+        let is_plain = |expr| is_movable(expr) && collect_columns(expr).iter().all(|column| column.index() < stored);
+        if !outputs.iter().chain(&terms).chain(&predicate).all(is_plain) {
+            return Ok(None);
+        }
+        let (config, source, filter) = (config.clone(), source.clone(), filter.map(|_| Arc::clone(below)));
+        let metrics = ExecutionPlanMetricsSet::new();
+        Ok(Some(FilteredScan { config, source, filter, outputs, terms, dynamic, keyed, metrics }))
+    }
+}
+
+/// Runs a filtered scan. It has the name and the children of the topmost operator that it stands for, so that the metrics of a
+/// task keep their places.
+#[derive(Debug)]
+struct FilteredScanExec {
+    spec: Arc<FilteredScan>,
+    top: Arc<dyn ExecutionPlan>,
+}
+
+impl DisplayAs for FilteredScanExec {
+    fn fmt_as(&self, format: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.top.fmt_as(format, f)
+    }
+}
+
+impl ExecutionPlan for FilteredScanExec {
+    fn name(&self) -> &str {
+        self.top.name()
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        self.top.properties()
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        self.top.children()
+    }
+
+    unchanging!();
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let begun = ScanRun::begin(Arc::clone(&self.spec), self.schema(), partition, context);
+        let batches = stream::once(begun).map_ok(|scan| {
+            stream::try_unfold(scan, |mut scan| async { Ok(scan.next().await?.map(|batch| (batch, scan))) })
+        });
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches.try_flatten())))
+    }
+
+    fn metrics(&self) -> Option<MetricsSet> {
+        if self.top.is::<DataSourceExec>() { self.top.metrics() } else { Some(self.spec.metrics.clone_inner()) }
+    }
+}

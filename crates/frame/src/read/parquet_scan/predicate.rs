@@ -1,0 +1,182 @@
+//! The conditions that a scan's rows must meet. Each one looks only at the rows that those before it have kept.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use datafusion::arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
+use datafusion::arrow::buffer::{BooleanBuffer, Buffer};
+use datafusion::arrow::datatypes::Schema;
+use datafusion::common::cast::as_boolean_array;
+use datafusion::error::Result;
+use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
+use datafusion::physical_expr::{PhysicalExpr, conjunction};
+
+use super::file::{FilteredFile, SomeColumns};
+use crate::plan::key_filters::KeySet;
+
+/// A hint that keeps more than this share of a window's rows rests for [`RESTING_WINDOWS`] windows.
+const USELESS_SHARE: f64 = 0.8;
+const RESTING_WINDOWS: u32 = 15;
+
+/// A question that each row is asked.
+pub(super) struct Condition {
+    columns: SomeColumns,
+    question: Question,
+    /// True if an operator above the scan drops the same rows, so that the scan may keep them.
+    is_hint: bool,
+    /// The number of windows in which a hint is not asked.
+    resting: u32,
+    /// The answers for the values of the row group's dictionary, a bit for each, once they were asked for.
+    answers: Option<Buffer>,
+    /// The time that the condition has taken, and the number of rows that it has dropped.
+    spent: Duration,
+    dropped: usize,
+}
+
+enum Question {
+    /// An expression over the condition's columns.
+    Holds(Arc<dyn PhysicalExpr>),
+    /// The value of its one column is in the set.
+    IsIn(Arc<KeySet>),
+}
+
+/// The columns of `all` that expressions name.
+pub(super) fn columns_of<'a>(
+    exprs: impl IntoIterator<Item = &'a Arc<dyn PhysicalExpr>>,
+    all: &Schema,
+) -> Result<SomeColumns> {
+    let named = exprs.into_iter().flat_map(collect_columns).map(|column| all.index_of(column.name()));
+    let indices: Vec<usize> = named.collect::<Result<BTreeSet<_>, _>>()?.into_iter().collect();
+    Ok(SomeColumns { schema: Arc::new(all.project(&indices)?), indices })
+}
+
+impl Condition {
+    /// The conditions that all terms hold. Terms about the same columns become one.
+    pub(super) fn all(terms: &[Arc<dyn PhysicalExpr>], used: &Schema) -> Result<Vec<Condition>> {
+        let mut grouped = BTreeMap::<_, Vec<_>>::new();
+        for term in terms {
+            grouped.entry(columns_of([term], used)?.indices).or_default().push(Arc::clone(term));
+        }
+        grouped.into_values().map(|terms| Condition::of(conjunction(terms), used, false)).collect()
+    }
+
+    pub(super) fn of(expr: Arc<dyn PhysicalExpr>, used: &Schema, is_hint: bool) -> Result<Condition> {
+        let columns = columns_of([&expr], used)?;
+        let question = Question::Holds(reassign_expr_columns(expr, &columns.schema)?);
+        Ok(Condition::new(columns, question, is_hint))
+    }
+
+    /// The hint that the value of a column is one of the keys.
+    pub(super) fn is_in(column: &Arc<dyn PhysicalExpr>, keys: Arc<KeySet>, used: &Schema) -> Result<Condition> {
+        Ok(Condition::new(columns_of([column], used)?, Question::IsIn(keys), true))
+    }
+
+    fn new(columns: SomeColumns, question: Question, is_hint: bool) -> Condition {
+        Condition { columns, question, is_hint, resting: 0, answers: None, spent: Duration::ZERO, dropped: 0 }
+    }
+
+    /// The nanoseconds that it has taken to drop a row. Cheap conditions are asked first.
+    pub(super) fn cost(&self) -> f64 {
+        self.spent.as_nanos() as f64 / (self.dropped + 1) as f64
+    }
+
+    /// Forgets the dictionary.
+    pub(super) fn begin_group(&mut self) {
+        self.answers = None;
+    }
+
+    /// Drops the rows that do not meet the condition. `rows` is `None` as long as all `window` rows are left.
+    pub(super) fn apply(
+        &mut self,
+        file: &mut FilteredFile,
+        window: usize,
+        rows: &mut Option<UInt32Array>,
+    ) -> Result<()> {
+        if self.resting > 0 {
+            self.resting -= 1;
+            return Ok(());
+        }
+        // Most columns are read anyway, so that time does not count.
+        for index in &self.columns.indices {
+            file.cells(*index)?;
+        }
+        let (started, before) = (Instant::now(), rows.as_ref().map_or(window, UInt32Array::len));
+        let kept = match self.by_dictionary(file, window, rows.as_ref())? {
+            Some(kept) => kept,
+            None => {
+                let answers = self.ask(&file.batch(&self.columns, rows.as_ref())?)?;
+                match rows {
+                    Some(rows) => answers.set_indices().map(|at| rows.value(at)).collect(),
+                    None => answers.set_indices_u32().collect(),
+                }
+            }
+        };
+        self.spent += started.elapsed();
+        self.dropped += before - kept.len();
+        if self.is_hint && kept.len() as f64 > USELESS_SHARE * before as f64 {
+            self.resting = RESTING_WINDOWS;
+        }
+        if kept.len() < before {
+            *rows = Some(kept.into());
+        }
+        Ok(())
+    }
+
+    /// The rows that meet the condition, by its answers for the dictionary; `None` if it is cheaper to ask each row.
+    fn by_dictionary(
+        &mut self,
+        file: &mut FilteredFile,
+        window: usize,
+        rows: Option<&UInt32Array>,
+    ) -> Result<Option<Vec<u32>>> {
+        let [index] = self.columns.indices[..] else { return Ok(None) };
+        let expected = file.group_rows() / window * rows.map_or(window, UInt32Array::len);
+        let cells = file.cells(index)?;
+        let Some((keys, size)) = cells.keys() else { return Ok(None) };
+        if self.answers.is_none() && size <= expected / 2 {
+            self.answers = Some(self.ask_values(cells.dictionary())?.sliced());
+        }
+        let Some(answers) = self.answers.as_deref() else { return Ok(None) };
+        let numbers: &[u32] = keys.values();
+        let answer = |row: u32| {
+            let key = numbers[row as usize] as usize;
+            answers[key / 8] >> (key % 8) & 1 == 1
+        };
+        let Some(nulls) = keys.nulls() else { return Ok(Some(kept(window, rows, answer))) };
+        let for_null = self.ask_values(new_null_array(self.columns.schema.field(0).data_type(), 1))?.value(0);
+        Ok(Some(kept(window, rows, |row| if nulls.is_valid(row as usize) { answer(row) } else { for_null })))
+    }
+
+    fn ask_values(&self, values: ArrayRef) -> Result<BooleanBuffer> {
+        self.ask(&RecordBatch::try_new(Arc::clone(&self.columns.schema), vec![values])?)
+    }
+
+    /// The answer for each row. NULL counts as no.
+    fn ask(&self, batch: &RecordBatch) -> Result<BooleanBuffer> {
+        match &self.question {
+            Question::IsIn(keys) => keys.has_each(batch.column(0)),
+            Question::Holds(expr) => {
+                let answers = expr.evaluate(batch)?.into_array(batch.num_rows())?;
+                let answers = as_boolean_array(&answers)?;
+                Ok(answers.nulls().map_or_else(|| answers.values().clone(), |nulls| answers.values() & nulls.inner()))
+            }
+        }
+    }
+}
+
+/// Those of the rows that pass.
+fn kept(window: usize, rows: Option<&UInt32Array>, passes: impl Fn(u32) -> bool) -> Vec<u32> {
+    let (mut kept, mut count) = (vec![0; rows.map_or(window, UInt32Array::len)], 0);
+    // Each row is written, since the CPU could not foresee a branch.
+    let look = |row| {
+        kept[count] = row;
+        count += usize::from(passes(row));
+    };
+    match rows {
+        Some(rows) => rows.values().iter().copied().for_each(look),
+        None => (0..window as u32).for_each(look),
+    }
+    kept.truncate(count);
+    kept
+}

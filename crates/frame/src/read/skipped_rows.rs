@@ -1,0 +1,124 @@
+//! Reports rows that scans skip, from the tasks that count them to the client, which logs them.
+//!
+//! A task's scan reports them as metrics, which are numbers with names. The name of a file's metric holds its path and
+//! the error in the first skipped row.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use datafusion::physical_plan::metrics::{Count, ExecutionPlanMetricsSet, MetricBuilder};
+use starling_client::CurrentNode;
+
+use crate::exec::metrics::StageMetrics;
+
+/// The metric of a scan that counts its skipped rows.
+const ROWS: &str = "bad_rows_skipped";
+
+/// The beginning of the names of metrics for single files.
+const OF_FILE: &str = "bad_rows_skipped\0";
+
+/// The largest number of files that a partition of a scan reports, and that the client logs.
+const FILES_MAX: usize = 8;
+
+/// The largest length of an error text in a metric's name.
+const CAUSE_BYTES_MAX: usize = 500;
+
+/// Counts the rows that a partition of a scan skips.
+#[derive(Clone, Debug)]
+pub(crate) struct SkipCounter {
+    metrics: ExecutionPlanMetricsSet,
+    partition: usize,
+    rows: Count,
+    /// The number of file parts that were reported.
+    parts: Arc<AtomicUsize>,
+}
+
+impl SkipCounter {
+    pub(crate) fn new(metrics: &ExecutionPlanMetricsSet, partition: usize) -> SkipCounter {
+        let rows = MetricBuilder::new(metrics).counter(ROWS, partition);
+        SkipCounter { metrics: metrics.clone(), partition, rows, parts: Arc::default() }
+    }
+
+    /// Adds the skipped rows of the part of a file that begins at byte `start`. `first` is the error in the first of
+    /// them.
+    pub(crate) fn add(&self, path: &str, start: u64, rows: usize, first: &str) {
+        self.rows.add(rows);
+        let first = first.get(..first.floor_char_boundary(CAUSE_BYTES_MAX)).unwrap_or_default();
+        if self.parts.fetch_add(1, Ordering::Relaxed) < FILES_MAX {
+            // Names sort by the start, so the client sees the first part of a file first.
+            let name = format!("{OF_FILE}{path}\0{start:020}\0{first}");
+            MetricBuilder::new(&self.metrics).counter(name, self.partition).add(rows);
+        }
+        if CurrentNode::get().is_some() {
+            // The client logs it too, perhaps in the same process. The target tells the worker's line from the
+            // client's.
+            tracing::warn!(target: "starling_worker", "{}", message_of(path, rows as u64, first));
+        } else {
+            tracing::warn!("{}", message_of(path, rows as u64, first));
+        }
+    }
+}
+
+fn message_of(path: &str, rows: u64, first: &str) -> String {
+    format!("records left out of {path}: {rows}; the first is in {first}")
+}
+
+/// True for the metric of a single file, which `EXPLAIN ANALYZE` does not show.
+pub(crate) fn is_of_file(name: &str) -> bool {
+    name.starts_with(OF_FILE)
+}
+
+/// The path in the name of a file's metric, and the error in the first skipped row.
+fn file_of(name: &str) -> Option<(&str, &str)> {
+    let (path, rest) = name.strip_prefix(OF_FILE)?.split_once('\0')?;
+    let (_, first) = rest.split_once('\0')?;
+    Some((path, first))
+}
+
+/// The rows that the scans of a query have skipped.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct SkippedRows {
+    rows: u64,
+    /// The number of these rows that are reported for single files.
+    named: u64,
+    /// For each file the number of its skipped rows, and the error in the first.
+    files: BTreeMap<String, (u64, String)>,
+}
+
+impl SkippedRows {
+    /// Adds the metrics of a stage.
+    pub(crate) fn add(&mut self, stage: &StageMetrics) {
+        self.rows += stage.total(ROWS);
+        let mut scans: BTreeMap<(u32, &str), (u64, &str)> = BTreeMap::new();
+        for (place, name, rows) in stage.figures() {
+            let Some((path, first)) = file_of(name) else { continue };
+            self.named += rows;
+            scans.entry((place, path)).or_insert((0, first)).0 += rows;
+        }
+        for ((_, path), (rows, first)) in scans {
+            // Several scans of one file skip the same rows.
+            let known = self.files.entry(path.to_owned()).or_default();
+            if rows > known.0 {
+                *known = (rows, first.to_owned());
+            }
+        }
+    }
+
+    /// True if no row was skipped.
+    pub(crate) fn is_nothing(&self) -> bool {
+        self.rows == 0
+    }
+
+    /// Logs a warning for each file.
+    pub(crate) fn log(&self) {
+        for (path, (rows, first)) in self.files.iter().take(FILES_MAX) {
+            tracing::warn!("{}", message_of(path, *rows, first));
+        }
+        let further: u64 = self.files.values().skip(FILES_MAX).map(|(rows, _)| rows).sum();
+        let others = self.rows.saturating_sub(self.named) + further;
+        if others > 0 {
+            tracing::warn!(rows = others, "bad rows were left out");
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Finds the files of a [`TableSource`], and their format.
+
+use std::sync::Arc;
+
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::datasource::file_format::arrow::ArrowFormat;
+use datafusion::datasource::file_format::avro::AvroFormat;
+use datafusion::datasource::file_format::parquet::{ParquetFormat, ParquetFormatFactory};
+use datafusion::datasource::file_format::{FileFormat, FileFormatFactory};
+use datafusion::datasource::listing::ListingTableUrl;
+use object_store::{ObjectMeta, ObjectStore};
+
+use super::error::{is_nowhere, other_files, some_of, unknown_format};
+use super::file_kind::{FileKind, without_compression};
+use super::listing::{FileNames, Listed, list};
+use super::locations::{is_here, is_local_glob, shown, urls_of};
+use super::options::{Settings, explained, unknown};
+use super::schema_inference::TableFiles;
+use super::{TableError, TableFormat, TableOptions, TableSource, lake};
+use crate::read::csv::{self, CsvReadOptions, OnBadRow};
+use crate::read::hive::{self, PartitionColumns};
+use crate::read::json::JsonTables;
+
+/// The files of a [`TableSource`], with their format.
+pub(super) struct ResolvedSource {
+    files: TableFiles,
+    kind: FileKind,
+    /// The extension that all files have, in any case; empty if there is none.
+    extension: String,
+    partitions: PartitionColumns,
+    /// The locations for the CSV reader, whose own globs match no directories.
+    pub(super) csv_locations: Vec<String>,
+}
+
+impl ResolvedSource {
+    pub(super) async fn find(state: &dyn Session, source: &TableSource) -> Result<ResolvedSource, TableError> {
+        let urls: Vec<Vec<ListingTableUrl>> =
+            source.locations.iter().map(|location| urls_of(location)).collect::<Result<_, _>>()?;
+        let mut files = TableFiles::new(state, urls.iter().flatten())?;
+        let (mut kind, mut is_uniform) = (None::<FileKind>, true);
+        // A file that is named by itself is read wherever it lies.
+        let (mut searched, mut csv_locations) = (Vec::new(), Vec::new());
+        for (location, urls) in source.locations.iter().zip(urls) {
+            let is_glob = is_local_glob(location);
+            match is_glob && urls.iter().any(|url| url.is_collection() && url.get_glob().is_none()) {
+                true => csv_locations.extend(urls.iter().map(|url| shown(url, url.prefix()))),
+                false => csv_locations.push(location.clone()),
+            }
+            for url in urls {
+                let listed = list_some(&*files.store, &url, location, source.format).await?;
+                for file in &listed.files {
+                    let path = || if is_glob { shown(&url, &file.location) } else { location.clone() };
+                    let of_file = kind_of(file.location.filename().unwrap_or_default(), source.format);
+                    let of_file = of_file.ok_or_else(|| unknown_format(path()))?;
+                    check(&url, file, location, &of_file, kind.as_ref())?;
+                    is_uniform &= kind.is_none_or(|kind| kind.extension.eq_ignore_ascii_case(&of_file.extension));
+                    kind = Some(of_file);
+                }
+                if is_glob || !listed.is_file {
+                    searched.push(url.clone());
+                }
+                let by_name = kind.as_ref().filter(|_| source.format.is_none());
+                files.add(
+                    url,
+                    by_name.map_or(FileNames::All, |kind| FileNames::Extension(kind.format, kind.compression)),
+                    listed,
+                )?;
+            }
+        }
+        let kind = kind.ok_or(TableError::NoLocation)?;
+        if kind.format == TableFormat::Parquet {
+            lake::refuse_enclosing(&*files.store, &searched).await?;
+        }
+        let keys = files.partition_keys()?.into_iter();
+        let partitions = keys.map(|key| (key.clone(), hive::infer_type(&key, &files.paths))).collect();
+        let extension = if is_uniform { kind.extension.clone() } else { String::new() };
+        Ok(ResolvedSource { files, kind, extension, partitions, csv_locations })
+    }
+
+    /// DataFusion's format for the files; `None` for CSV, which has its own reader.
+    pub(super) fn format(
+        &self,
+        state: &dyn Session,
+        source: &TableSource,
+    ) -> Result<Option<Arc<dyn FileFormat>>, TableError> {
+        let TableOptions { infer_rows, on_bad_row, .. } = source.options;
+        let (format, settings) = (self.kind.format, &source.settings);
+        let can_skip = matches!(format, TableFormat::Csv | TableFormat::Tsv | TableFormat::Json);
+        if on_bad_row == OnBadRow::Skip && !can_skip {
+            return Err(TableError::NoSkipping { format });
+        }
+        Ok(Some(match format {
+            TableFormat::Csv | TableFormat::Tsv => return Ok(None),
+            TableFormat::Json => {
+                let mut given = Settings::from([
+                    ("format.schema_infer_max_rec".to_owned(), infer_rows.to_string()),
+                    ("format.compression".to_owned(), self.kind.compression.get_variant().to_string()),
+                ]);
+                if on_bad_row == OnBadRow::Skip {
+                    given.insert("format.on_bad_row".to_owned(), "skip".to_owned());
+                }
+                given.extend(settings.clone());
+                let tables = JsonTables::of_options(state, &given).map_err(|error| explained(error, format))?;
+                Arc::new(tables.with_extension(&self.extension))
+            }
+            TableFormat::Parquet if settings.is_empty() => Arc::new(ParquetFormat::default()),
+            TableFormat::Parquet => {
+                ParquetFormatFactory::new().create(state, settings).map_err(|error| explained(error, format))?
+            }
+            TableFormat::Avro | TableFormat::Arrow if !settings.is_empty() => {
+                let name = settings.keys().min().map_or("", String::as_str);
+                return Err(unknown(name, format));
+            }
+            TableFormat::Avro => Arc::new(AvroFormat),
+            TableFormat::Arrow => Arc::new(ArrowFormat),
+        }))
+    }
+
+    /// Makes the table for the format that [`ResolvedSource::format`] gave.
+    pub(super) async fn into_table(
+        self,
+        state: &dyn Session,
+        format: Arc<dyn FileFormat>,
+        source: &TableSource,
+    ) -> Result<Arc<dyn TableProvider>, TableError> {
+        let schema = source.options.schema.clone();
+        Ok(Arc::new(self.files.into_table(state, self.kind.format, format, schema, self.partitions).await?))
+    }
+
+    /// The options for the CSV reader. Only options that the user gave are set; the reader infers the others.
+    pub(super) fn csv_options(&self, state: &dyn Session, source: &TableSource) -> Result<CsvReadOptions, TableError> {
+        let TableOptions { has_header, delimiter, quote, schema, infer_rows, on_bad_row } = source.options.clone();
+        let default = TableOptions::default();
+        let mut given = Settings::new();
+        let mut set = |name: &str, value: String| {
+            given.insert(format!("format.{name}"), value);
+        };
+        if let Some(delimiter) = delimiter.or((self.kind.format == TableFormat::Tsv).then_some(b'\t')) {
+            set("delimiter", written(delimiter));
+        }
+        if !has_header || !state.config_options().catalog.has_header {
+            set("has_header", has_header.to_string());
+        }
+        if quote != default.quote {
+            set("quote", written(quote));
+        }
+        if infer_rows != default.infer_rows {
+            set("schema_infer_max_rec", infer_rows.to_string());
+        }
+        if on_bad_row == OnBadRow::Skip {
+            set("on_bad_row", "skip".to_owned());
+        }
+        given.extend(source.settings.clone());
+        let (options, _) = csv::options_of(state, &given).map_err(|error| explained(error, self.kind.format))?;
+        Ok(CsvReadOptions {
+            schema,
+            compression: options.compression.or(Some(self.kind.compression)),
+            file_extension: without_compression(&self.extension).0.to_owned(),
+            partition_columns: Some(self.partitions.clone()),
+            ..options
+        })
+    }
+}
+
+/// Writes a byte as an option's value. A digit would be read as a number, so it is written as its code.
+fn written(byte: u8) -> String {
+    if byte.is_ascii() && !byte.is_ascii_digit() { char::from(byte).to_string() } else { byte.to_string() }
+}
+
+/// Fails if a file cannot be read, or has another format than the files before it.
+fn check(
+    url: &ListingTableUrl,
+    file: &ObjectMeta,
+    location: &str,
+    kind: &FileKind,
+    before: Option<&FileKind>,
+) -> Result<(), TableError> {
+    if kind.compression.is_compressed() && !kind.format.may_be_compressed() {
+        return Err(TableError::Compressed { path: shown(url, &file.location), format: kind.format });
+    }
+    let is_other = |before: &&FileKind| before.format != kind.format || before.compression != kind.compression;
+    match before.filter(is_other) {
+        Some(before) => Err(TableError::Mixed {
+            location: location.to_owned(),
+            first: before.extension.trim_start_matches('.').to_owned(),
+            second: kind.extension.trim_start_matches('.').to_owned(),
+        }),
+        None => Ok(()),
+    }
+}
+
+fn kind_of(name: &str, format: Option<TableFormat>) -> Option<FileKind> {
+    format.map(|format| FileKind::as_format(name, format)).or_else(|| FileKind::of(name))
+}
+
+/// The files at a URL, at least one.
+async fn list_some(
+    store: &dyn ObjectStore,
+    url: &ListingTableUrl,
+    location: &str,
+    format: Option<TableFormat>,
+) -> Result<Listed, TableError> {
+    let listed = match list(store, url, None, &|name| kind_of(name, format).is_some()).await {
+        Err(error) if is_nowhere(&error) => Listed::default(),
+        listed => listed?,
+    };
+    let location = location.to_owned();
+    match (listed.files.is_empty(), listed.skipped.is_empty()) {
+        (true, true) if is_here(url) => Err(TableError::OnlyHere { location }),
+        (true, true) => Err(TableError::NoFiles { location }),
+        (true, false) => Err(other_files(location, &listed.skipped)),
+        (false, true) => Ok(listed),
+        (false, false) => {
+            let files = some_of(&listed.skipped);
+            tracing::warn!("{location} has files without a known extension, which are skipped: {files}");
+            Ok(listed)
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Plans the scan of a snapshot's files.
+//!
+//! ```text
+//!  anti join, for each kind of key  <-  scan of the files of keys       only with Iceberg's equality deletes
+//!    union                                                              only if the partitioning has changed
+//!      scan of the data files with the same partition columns
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, Field, Schema};
+use datafusion::catalog::Session;
+use datafusion::common::stats::Precision;
+use datafusion::common::{JoinType, NullEquality, ScalarValue, Statistics};
+use datafusion::datasource::file_format::FileFormat;
+use datafusion::datasource::listing::PartitionedFile;
+use datafusion::datasource::physical_plan::{FileGroup, FileScanConfigBuilder};
+use datafusion::datasource::table_schema::TableSchema;
+use datafusion::error::Result;
+use datafusion::logical_expr::Operator;
+use datafusion::physical_expr::expressions::{binary, col};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::joins::utils::JoinFilter;
+use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
+use datafusion::physical_plan::union::UnionExec;
+use datafusion_datasource::compute_all_files_statistics;
+use object_store::ObjectMeta;
+use starling_lake::{DataFile, SnapshotFiles};
+
+use super::LakeTable;
+use crate::read::parquet_adapter::{self, LakeFile};
+use crate::read::tables::statistics::with_statistics;
+
+/// The columns for [`DataFile::sequence_number`] and [`DataFile::partition`], which only the anti joins see.
+const SEQUENCE: &str = "__sequence_number";
+const PARTITION: &str = "__partition";
+
+impl LakeTable {
+    /// Scans at least one data file. The plan may have more columns than the wanted ones.
+    pub(super) async fn plan_scan(
+        &self,
+        state: &dyn Session,
+        files: SnapshotFiles,
+        wanted: &[&str],
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        if files.equality_deletes.is_empty() {
+            return self.scan_files(state, files.data, wanted).await;
+        }
+        let mut read = [wanted, &[SEQUENCE, PARTITION]].concat();
+        for deletes in &files.equality_deletes {
+            read.extend(self.names_of(&deletes.columns));
+        }
+        read.sort_unstable();
+        read.dedup();
+        let mut rows = self.scan_files(state, files.data, &read).await?;
+        for deletes in files.equality_deletes {
+            let mut key = self.names_of(&deletes.columns);
+            key.extend((!deletes.is_global).then_some(PARTITION));
+            let keys = self.scan_files(state, deletes.files, &[&key[..], &[SEQUENCE]].concat()).await?;
+            rows = without_keys(rows, keys, &key)?;
+        }
+        Ok(rows)
+    }
+
+    fn names_of(&self, columns: &[usize]) -> Vec<&str> {
+        columns.iter().map(|index| self.schema.field(*index).name().as_str()).collect()
+    }
+
+    /// Scans at least one file.
+    async fn scan_files(
+        &self,
+        state: &dyn Session,
+        files: Vec<DataFile>,
+        names: &[&str],
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let mut layouts: BTreeMap<Vec<usize>, Vec<DataFile>> = BTreeMap::new();
+        for file in files {
+            layouts.entry(file.constants.keys().copied().collect()).or_default().push(file);
+        }
+        let has_hidden = names.contains(&SEQUENCE);
+        let mut scans = Vec::with_capacity(layouts.len());
+        for (constants, files) in layouts {
+            let schema = self.layout_schema(&constants, has_hidden)?;
+            let all = Arc::clone(schema.table_schema());
+            let files = files.into_iter().map(|file| self.partitioned_file(file, &schema, has_hidden));
+            let groups =
+                FileGroup::new(files.collect::<Result<_>>()?).split_files(state.config().target_partitions().max(1));
+            let projection = names.iter().map(|name| all.index_of(name)).collect::<Result<_, _>>()?;
+            let (groups, statistics) = compute_all_files_statistics(groups, all, true, false)?;
+            let scan = FileScanConfigBuilder::new(self.url.object_store(), self.parquet.file_source(schema))
+                .with_file_groups(groups)
+                .with_statistics(statistics)
+                .with_projection_indices(Some(projection))?;
+            scans.push(parquet_adapter::with_readers(self.parquet.create_physical_plan(state, scan.build()).await?)?);
+        }
+        UnionExec::try_new(scans)
+    }
+
+    /// The schema of files that have these columns as partition values.
+    fn layout_schema(&self, constants: &[usize], has_hidden: bool) -> Result<TableSchema> {
+        let stored: Vec<usize> = (0..self.schema.fields().len()).filter(|index| !constants.contains(index)).collect();
+        let mut partitions: Vec<Field> = constants.iter().map(|index| self.schema.field(*index).clone()).collect();
+        if has_hidden {
+            partitions.extend([SEQUENCE, PARTITION].map(|name| Field::new(name, DataType::Int64, false)));
+        }
+        Ok(TableSchema::builder(Arc::new(self.schema.project(&stored)?)).with_table_partition_cols(partitions).build())
+    }
+
+    fn partitioned_file(&self, file: DataFile, schema: &TableSchema, has_hidden: bool) -> Result<PartitionedFile> {
+        let values = file.constants.values().zip(schema.table_partition_cols());
+        let values = values.map(|(value, field)| ScalarValue::try_from_array(value, 0)?.cast_to(field.data_type()));
+        let mut values = values.collect::<Result<Vec<_>>>()?;
+        if has_hidden {
+            values.extend([file.sequence_number, file.partition].map(ScalarValue::from));
+        }
+        let statistics = Statistics {
+            num_rows: file.rows.map_or(Precision::Absent, |rows| Precision::Exact(rows as usize)),
+            total_byte_size: Precision::Inexact(file.size as usize),
+            ..Statistics::new_unknown(schema.file_schema())
+        };
+        // Footers are cached by this time, which no log has.
+        let last_modified = file.modified.map_or(chrono::DateTime::UNIX_EPOCH, Into::into);
+        let meta = ObjectMeta { location: file.path, size: file.size, last_modified, e_tag: None, version: None };
+        let extension = LakeFile { mapping: Arc::clone(&self.mapping), deleted: file.deleted };
+        let file = PartitionedFile::from(meta).with_partition_values(values).with_extension(extension);
+        Ok(with_statistics(file, Arc::new(statistics)))
+    }
+}
+
+/// Drops the rows that a later key deletes.
+fn without_keys(
+    rows: Arc<dyn ExecutionPlan>,
+    keys: Arc<dyn ExecutionPlan>,
+    names: &[&str],
+) -> Result<Arc<dyn ExecutionPlan>> {
+    let (left, right) = (keys.schema(), rows.schema());
+    let on = names.iter().map(|name| Ok((col(name, &left)?, col(name, &right)?))).collect::<Result<_>>()?;
+    let pair =
+        Schema::new(["deleted_until", "written_at"].map(|name| Field::new(name, DataType::Int64, false)).to_vec());
+    let applies = binary(col("deleted_until", &pair)?, Operator::GtEq, col("written_at", &pair)?, &pair)?;
+    let sides = JoinFilter::build_column_indices(vec![left.index_of(SEQUENCE)?], vec![right.index_of(SEQUENCE)?]);
+    let filter = Some(JoinFilter::new(applies, sides, Arc::new(pair)));
+    let (kind, nulls) = (JoinType::RightAnti, NullEquality::NullEqualsNull);
+    Ok(Arc::new(HashJoinExec::try_new(keys, rows, on, filter, &kind, None, PartitionMode::Auto, nulls, false)?))
+}

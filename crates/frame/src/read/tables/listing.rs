@@ -1,0 +1,163 @@
+//! Which files belong to a location: one rule for disks and stores, for all formats, and for every way to make a table.
+//!
+//! A directory has the files in and below it. A glob has the files that it matches, and those below the directories that
+//! it matches. Hidden names count at no depth, unless a glob spells out their first character.
+
+use std::collections::BTreeSet;
+
+use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
+use datafusion::datasource::listing::ListingTableUrl;
+use datafusion::error::Result;
+use futures::TryStreamExt;
+use glob::{MatchOptions, Pattern};
+use object_store::path::Path;
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
+use starling_lake::LakeFormat;
+
+use super::lake::part_of_lake;
+use super::{FileKind, TableFormat};
+
+/// The files at a location, sorted by path.
+#[derive(Default)]
+pub(crate) struct Listed {
+    pub(crate) files: Vec<ObjectMeta>,
+    /// The names of the files that were not wanted.
+    pub(crate) skipped: Vec<String>,
+    /// True if the location is the only file.
+    pub(crate) is_file: bool,
+}
+
+/// The names of a table's files in its directories.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum FileNames {
+    All,
+    /// Those with an extension of the format and its compression.
+    Extension(TableFormat, FileCompressionType),
+    /// Those too that Hive, Trino and Hadoop write without an extension: `000000_0`, `part-00000`.
+    ExtensionOrPart(TableFormat, FileCompressionType),
+}
+
+impl FileNames {
+    pub(super) fn matches(self, name: &str) -> bool {
+        match self {
+            FileNames::All => true,
+            FileNames::ExtensionOrPart(..) if !name.contains('.') => {
+                name.starts_with("part-") || name.starts_with(|first: char| first.is_ascii_digit())
+            }
+            FileNames::Extension(format, compression) | FileNames::ExtensionOrPart(format, compression) => {
+                FileKind::of(name).is_some_and(|kind| kind.format == format && kind.compression == compression)
+            }
+        }
+    }
+}
+
+/// Lists a location, or only its subdirectory `within`. `is_wanted` chooses by name, unless the location is a file.
+///
+/// # Errors
+/// The store fails, or Parquet files belong to a table with a log.
+pub(crate) async fn list(
+    store: &dyn ObjectStore,
+    url: &ListingTableUrl,
+    within: Option<&Path>,
+    is_wanted: &(dyn Fn(&str) -> bool + Sync),
+) -> Result<Listed> {
+    if !url.is_collection() {
+        match store.head(url.prefix()).await {
+            Ok(file) => return Ok(Listed { files: vec![file], skipped: Vec::new(), is_file: true }),
+            Err(object_store::Error::NotFound { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let prefix = Path::from_iter(url.prefix().parts().chain(within.iter().flat_map(|within| within.parts())));
+    let mut all: Vec<ObjectMeta> = store.list(Some(&prefix)).try_collect().await?;
+    all.sort_by(|one, other| one.location.cmp(&other.location));
+    let lakes: BTreeSet<_> = all.iter().filter_map(|file| LakeFormat::of_log_file(&file.location)).collect();
+    let mut listed = Listed::default();
+    for file in all {
+        let (path, name) = (relative_path(url, &file), file.location.filename().unwrap_or_default());
+        let format = FileKind::of(name).map(|kind| kind.format);
+        // Tools stand in for the directories of a store with empty objects.
+        let is_marker = path.is_empty() || file.size == 0 && format.is_none() && url.scheme() != "file";
+        let glob = url.get_glob().as_ref();
+        if is_marker
+            || is_hidden(path, glob.map_or("", Pattern::as_str))
+            || !glob.is_none_or(|glob| matches(glob, path))
+        {
+            continue;
+        }
+        if !is_wanted(name) {
+            listed.skipped.push(name.to_owned());
+            continue;
+        }
+        if format == Some(TableFormat::Parquet)
+            && let Some((lake, folder)) = lakes.iter().find(|(_, folder)| file.location.prefix_matches(folder))
+        {
+            return Err(part_of_lake(url, *lake, folder));
+        }
+        listed.files.push(file);
+    }
+    Ok(listed)
+}
+
+/// The path of a file below its location; empty if the location is the file.
+pub(crate) fn relative_path<'a>(url: &ListingTableUrl, file: &'a ObjectMeta) -> &'a str {
+    file.location.as_ref().strip_prefix(url.prefix().as_ref()).unwrap_or_default().trim_start_matches('/')
+}
+
+/// True if a relative path has a part such as `.part.csv` or `_temporary`, which `glob` does not ask for. `_year=2024` is a
+/// partition.
+pub(crate) fn is_hidden(path: &str, glob: &str) -> bool {
+    let hides = |name: &&str| name.starts_with('.') || name.starts_with('_') && !name.contains('=');
+    let is_asked_for = |name: &str| {
+        let mut parts = glob.split('/').filter(hides);
+        parts.any(|part| Pattern::new(part).is_ok_and(|part| part.matches(name)))
+    };
+    path.split('/').filter(hides).any(|name| !is_asked_for(name))
+}
+
+/// True if a glob matches a relative path or one of its directories. The glob may leave out partition directories.
+fn matches(glob: &Pattern, path: &str) -> bool {
+    let options = MatchOptions { require_literal_separator: true, ..MatchOptions::new() };
+    let matches_prefix = |path: &str| {
+        let mut ends = path.match_indices('/').map(|(end, _)| end).chain([path.len()]);
+        ends.any(|end| glob.matches_with(&path[..end], options))
+    };
+    let plain = path.split_inclusive('/').filter(|part| !(part.ends_with('/') && part.contains('=')));
+    matches_prefix(path) || matches_prefix(&plain.collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::memory::InMemory;
+
+    use super::*;
+    use crate::read::tables::locations::url_of;
+
+    #[tokio::test]
+    async fn a_location_in_a_store_has_the_same_files_however_it_is_spelled() {
+        let store = InMemory::new();
+        for path in ["a.csv", "2026/b.csv", "_k=1/c.csv", "2026/_temporary/0/d.csv", "2026/.e.csv", "_f.csv"] {
+            store.put(&Path::from(format!("events/{path}")), "x".into()).await.unwrap();
+        }
+        store.put(&Path::from("events/2026"), "".into()).await.unwrap();
+        store.put(&Path::from("events-old/g.csv"), "x".into()).await.unwrap();
+        let cases = [
+            ("events", "bca"),
+            ("events/", "bca"),
+            ("events/*", "bca"),
+            ("events/**/*.csv", "bca"),
+            ("events/*.csv", "ca"),
+            ("events/20*", "b"),
+            ("events/20*/*.csv", "b"),
+            ("events/*/_temp*", "d"),
+            ("events/2026/_temporary", "d"),
+            ("events/_f.csv", "_"),
+        ];
+        for (location, expected) in cases {
+            let url = url_of(&format!("s3://b/{location}")).unwrap();
+            let files = list(&store, &url, None, &|_| true).await.unwrap().files;
+            let initials: String = files.iter().map(|file| &file.location.filename().unwrap()[..1]).collect();
+            assert_eq!(initials, expected, "{location}");
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Infers the columns of listed files, and makes a [`FileTable`] of them.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
+use datafusion::arrow::error::ArrowError;
+use datafusion::catalog::Session;
+use datafusion::datasource::file_format::FileFormat;
+use datafusion::datasource::listing::ListingTableUrl;
+use datafusion::datasource::table_schema::TableSchema;
+use datafusion::error::Result;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use object_store::{ObjectMeta, ObjectStore};
+
+use super::file_table::{Declaration, FileTable};
+use super::listing::{FileNames, Listed, relative_path};
+use super::locations::{as_directory, shown};
+use super::{TableError, TableFormat, parquet_types, schema_merge};
+use crate::read::hive::{self, PartitionColumns, PartitionPath};
+
+/// The number of files that are looked at at the same time.
+pub(super) const FILES_AT_ONCE: usize = 32;
+
+/// The files that a table has when it is made.
+pub(super) struct TableFiles {
+    pub(super) store: Arc<dyn ObjectStore>,
+    pub(super) locations: Vec<(ListingTableUrl, FileNames)>,
+    pub(super) files: Vec<ObjectMeta>,
+    /// For each file its partition directories.
+    pub(super) paths: Vec<PartitionPath>,
+    /// For each file its path below its location.
+    relative_paths: Vec<String>,
+}
+
+impl TableFiles {
+    /// No files yet, in the store of these URLs.
+    pub(super) fn new<'a>(
+        state: &dyn Session,
+        mut urls: impl Iterator<Item = &'a ListingTableUrl>,
+    ) -> Result<TableFiles, TableError> {
+        let first = urls.next().ok_or(TableError::NoLocation)?;
+        if let Some(other) = urls.find(|url| url.object_store() != first.object_store()) {
+            return Err(TableError::Stores { first: first.to_string(), second: other.to_string() });
+        }
+        let store = state.runtime_env().object_store(first)?;
+        Ok(TableFiles {
+            store,
+            locations: Vec::new(),
+            files: Vec::new(),
+            paths: Vec::new(),
+            relative_paths: Vec::new(),
+        })
+    }
+
+    pub(super) fn add(&mut self, url: ListingTableUrl, names: FileNames, listed: Listed) -> Result<()> {
+        let url = if listed.is_file || listed.files.is_empty() { url } else { as_directory(url)? };
+        for file in listed.files {
+            self.paths.push(PartitionPath::parse(relative_path(&url, &file)));
+            self.relative_paths.push(relative_path(&url, &file).to_owned());
+            self.files.push(file);
+        }
+        self.locations.push((url, names));
+        Ok(())
+    }
+
+    /// The path or URL of a file.
+    pub(super) fn shown(&self, file: &ObjectMeta) -> String {
+        shown(&self.locations[0].0, &file.location)
+    }
+
+    /// The keys of the partition directories, which must be the same for all files.
+    pub(super) fn partition_keys(&self) -> Result<Vec<String>, TableError> {
+        let expected = self.paths.first().map(PartitionPath::keys).unwrap_or_default();
+        match self.files.iter().zip(&self.paths).find(|(_, path)| path.keys() != expected) {
+            Some((file, path)) => Err(TableError::Partitions { path: self.shown(file), found: path.keys(), expected }),
+            None => Ok(expected),
+        }
+    }
+
+    /// Makes the table. Without `given` the columns in the files are inferred.
+    pub(super) async fn into_table(
+        self,
+        state: &dyn Session,
+        kind: TableFormat,
+        format: Arc<dyn FileFormat>,
+        given: Option<SchemaRef>,
+        mut partitions: PartitionColumns,
+    ) -> Result<FileTable, TableError> {
+        // An empty file has no columns, and would be an error in some formats. JSON gets all files, so that its warning
+        // can name them if all are empty.
+        let files: Vec<_> =
+            self.files.iter().filter(|file| file.size > 0 || kind == TableFormat::Json).cloned().collect();
+        let format = parquet_types::with_int96_unit(state, &*self.store, &files, format).await;
+        let stored = match given {
+            Some(schema) => schema,
+            None => self.infer_schema(state, kind, &*format, &files).await?,
+        };
+        if kind == TableFormat::Arrow {
+            // Its reader goes by position, and cannot leave out a column.
+            partitions.retain(|(name, _)| stored.fields().find(name).is_none());
+        }
+        let read = hive::resolve_stored(&stored, &mut partitions, &self.paths);
+        let read = Arc::new(stored.project(&read).map_err(|error| TableError::Read(error.into()))?);
+        let has_canonical_paths = self.are_canonical(&partitions);
+        let partitions: Vec<Field> = partitions.into_iter().map(|(name, kind)| Field::new(name, kind, true)).collect();
+        let schema = TableSchema::builder(read).with_table_partition_cols(partitions).build();
+        Ok(FileTable {
+            locations: self.locations,
+            exact_files: None,
+            format,
+            schema,
+            has_canonical_paths,
+            declaration: Declaration::default(),
+        })
+    }
+
+    /// True if there are files, and their paths begin with the partition directories as their values print.
+    fn are_canonical(&self, partitions: &PartitionColumns) -> bool {
+        let is_canonical = |(path, relative): (&PartitionPath, &String)| {
+            partitions.iter().zip(relative.split('/')).all(|((name, data_type), directory)| {
+                let value = hive::parse_value(path.get(name).flatten(), data_type);
+                let text = directory.strip_prefix(name).and_then(|rest| rest.strip_prefix('='));
+                value.ok().zip(text).is_some_and(|(value, text)| value.is_null() || value.to_string() == text)
+            })
+        };
+        !self.files.is_empty() && self.paths.iter().zip(&self.relative_paths).all(is_canonical)
+    }
+
+    /// The columns of all files together.
+    async fn infer_schema(
+        &self,
+        state: &dyn Session,
+        kind: TableFormat,
+        format: &dyn FileFormat,
+        files: &[ObjectMeta],
+    ) -> Result<SchemaRef, TableError> {
+        // JSON values of all types can share a column.
+        if kind == TableFormat::Json {
+            return Ok(format.infer_schema(state, &self.store, files).await?);
+        }
+        let reads = stream::iter(files).map(|file| self.schema_of(state, kind, format, file).boxed());
+        let mut schemas = reads.buffered(FILES_AT_ONCE).boxed();
+        let mut merged = schemas.try_next().await?.map_or_else(Schema::empty, Arc::unwrap_or_clone);
+        for file in files.iter().skip(1) {
+            let Some(schema) = schemas.try_next().await?.filter(|schema| **schema != merged) else { continue };
+            merged = merge_schemas(kind, merged, &schema).map_err(|problem| TableError::Schemas {
+                path: self.shown(file),
+                first: self.shown(&files[0]),
+                problem: problem.into(),
+            })?;
+        }
+        Ok(Arc::new(if kind == TableFormat::Parquet && files.len() > 1 {
+            schema_merge::with_wide_keys(merged)
+        } else {
+            merged
+        }))
+    }
+
+    async fn schema_of(
+        &self,
+        state: &dyn Session,
+        kind: TableFormat,
+        format: &dyn FileFormat,
+        file: &ObjectMeta,
+    ) -> Result<SchemaRef> {
+        let schema = format.infer_schema(state, &self.store, std::slice::from_ref(file)).await?;
+        match kind {
+            TableFormat::Parquet => parquet_types::with_whole_intervals(state, &*self.store, file, schema).await,
+            _ => Ok(schema),
+        }
+    }
+}
+
+fn merge_schemas(kind: TableFormat, before: Schema, file: &Schema) -> Result<Schema, ArrowError> {
+    let mut pairs = before.fields().iter().zip(file.fields());
+    match kind {
+        // Only this reader converts a file's types to the table's.
+        TableFormat::Parquet => schema_merge::merged(&before, file),
+        TableFormat::Arrow if pairs.any(|(one, other)| one.name() != other.name()) => {
+            Err(ArrowError::SchemaError("Arrow files must have the same columns in the same order".to_owned()))
+        }
+        _ => Schema::try_merge([before.clone(), file.clone()]),
+    }
+}

@@ -1,0 +1,81 @@
+//! Checks the columns that a statement declares for files with columns of their own. They are found by name, but those
+//! of Arrow files by position.
+
+use datafusion::arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
+use datafusion::catalog::Session;
+use datafusion::common::TableReference;
+use datafusion::datasource::file_format::FileFormat;
+
+use crate::read::tables::TableFormat;
+use crate::read::tables::schema_inference::TableFiles;
+
+/// The number of files that are compared.
+const FILES_MAX: usize = 8;
+
+/// A declared column that an Arrow file has in another position, or with another type.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "column {column} is declared as {declared}, but {path} holds {found}, in this order, and Arrow files are read without conversion: leave the \
+     columns out of the statement, and cast in queries"
+)]
+pub(super) struct NotAsDeclared {
+    column: String,
+    declared: DataType,
+    path: String,
+    found: String,
+}
+
+/// Compares the declared columns with those of existing files. A column that no file has is NULL, which is logged.
+pub(super) async fn check(
+    state: &dyn Session,
+    table: &TableReference,
+    declared: &Schema,
+    kind: TableFormat,
+    format: &dyn FileFormat,
+    files: &TableFiles,
+) -> Result<(), NotAsDeclared> {
+    let mut found = Vec::new();
+    for file in files.files.iter().take(FILES_MAX) {
+        // A broken file is an error when it is read.
+        if file.size > 0
+            && let Ok(schema) = format.infer_schema(state, &files.store, std::slice::from_ref(file)).await
+        {
+            found.push((files.shown(file), schema));
+        }
+    }
+    let Some((path, first)) = found.first() else { return Ok(()) };
+    let declared: Vec<&FieldRef> = declared.fields().iter().collect();
+    if kind == TableFormat::Arrow {
+        return found.iter().try_for_each(|(path, schema)| compare(&declared, path, schema));
+    }
+    for field in declared {
+        if found.iter().all(|(_, schema)| schema.fields().find(field.name()).is_none()) {
+            let names: Vec<&str> = first.fields().iter().map(|field| field.name().as_str()).collect();
+            tracing::warn!(
+                "{table} has a column {}, which is NULL since the files lack it: {path} has {}; names with capitals need double quotes",
+                field.name(),
+                names.join(", ")
+            );
+        }
+    }
+    Ok(())
+}
+
+fn compare(declared: &[&FieldRef], path: &str, schema: &SchemaRef) -> Result<(), NotAsDeclared> {
+    let is_read = |place: usize, field: &FieldRef| {
+        // A different name in the same position does not matter.
+        let is_elsewhere = schema.fields().find(field.name()).is_some_and(|(at, _)| at != place);
+        let theirs = schema.fields().get(place).map(|theirs| theirs.data_type());
+        !is_elsewhere && theirs.is_some_and(|theirs| theirs.equals_datatype(field.data_type()))
+    };
+    let other = declared.iter().enumerate().find(|(place, field)| !is_read(*place, field));
+    let Some((_, field)) = other else { return Ok(()) };
+    let found: Vec<String> =
+        schema.fields().iter().map(|field| format!("{} {}", field.name(), field.data_type())).collect();
+    Err(NotAsDeclared {
+        column: field.name().clone(),
+        declared: field.data_type().clone(),
+        path: path.to_owned(),
+        found: found.join(", "),
+    })
+}

@@ -1,0 +1,203 @@
+//! `CREATE EXTERNAL TABLE`, with the same options and files as programs and the command line.
+
+mod declared;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use datafusion::arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
+use datafusion::catalog::{Session, TableProvider, TableProviderFactory};
+use datafusion::common::{plan_datafusion_err, plan_err};
+use datafusion::datasource::file_format::FileFormat;
+use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
+use datafusion::datasource::physical_plan::wrap_partition_type_in_dict;
+use datafusion::datasource::table_schema::TableSchema;
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::CreateExternalTable;
+use starling_lake::LakeFormat;
+
+use super::error::{into_query_error, is_nowhere, some_of};
+use super::file_table::Declaration;
+use super::lake::{self, LakeTable};
+use super::listing::{FileNames, Listed, list};
+use super::locations::url_of;
+use super::options::{explained, known_as};
+use super::schema_inference::TableFiles;
+use super::{TableError, TableFormat};
+use crate::read::hive::PartitionColumns;
+
+/// Makes the tables of statements. CSV, and files that grow while they are read, are left to another factory.
+#[derive(Debug)]
+pub(crate) struct StatementTables {
+    others: Arc<dyn TableProviderFactory>,
+}
+
+impl StatementTables {
+    /// Takes over the statements of a session, also `STORED AS DELTA` and `STORED AS ICEBERG`.
+    pub(crate) fn install(state: &mut SessionState) {
+        let factories = state.table_factories_mut();
+        for factory in factories.values_mut() {
+            *factory = Arc::new(StatementTables { others: Arc::clone(factory) });
+        }
+        factories.insert("DELTA".to_owned(), Arc::new(LakeTables(LakeFormat::Delta)));
+        factories.insert("ICEBERG".to_owned(), Arc::new(LakeTables(LakeFormat::Iceberg)));
+    }
+}
+
+#[async_trait]
+impl TableProviderFactory for StatementTables {
+    async fn create(&self, state: &dyn Session, command: &CreateExternalTable) -> Result<Arc<dyn TableProvider>> {
+        let mut seen = HashSet::new();
+        if let Some(location) = command.locations.iter().find(|location| !seen.insert(*location)) {
+            return plan_err!("Duplicate location {location}: name it once");
+        }
+        let mut command = command.clone();
+        let options = std::mem::take(&mut command.options);
+        command.options = options.into_iter().map(|(name, value)| (known_as(name), value)).collect();
+        let Some(kind) = TableFormat::of_extension(&command.file_type) else {
+            return self.others.create(state, &command).await;
+        };
+        let explain = |error| into_query_error(explained(error, kind));
+        if kind == TableFormat::Parquet
+            && let Some(format) = lake::detect(state, &command.locations, &command.options).await
+        {
+            return LakeTables(format).create(state, &command).await;
+        }
+        let session = state.as_any().downcast_ref::<SessionState>();
+        match session.and_then(|session| session.get_file_format_factory(kind.name())) {
+            Some(factory) if kind != TableFormat::Csv && !is_unbounded(&command) => {
+                create_file_table(state, &command, kind, factory.create(state, &command.options).map_err(explain)?)
+                    .await
+            }
+            _ => self.others.create(state, &command).await.map_err(explain),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct LakeTables(LakeFormat);
+
+#[async_trait]
+impl TableProviderFactory for LakeTables {
+    async fn create(&self, state: &dyn Session, command: &CreateExternalTable) -> Result<Arc<dyn TableProvider>> {
+        let [location] = &command.locations[..] else { return plan_err!("{} tables have one location", self.0) };
+        let declared = Some(command.schema.inner()).filter(|schema| !schema.fields().is_empty());
+        let table = LakeTable::open(state, self.0, location, &command.options).await?;
+        table.into_provider(declared, command.definition.clone())
+    }
+}
+
+pub(crate) fn is_unbounded(command: &CreateExternalTable) -> bool {
+    let says_so =
+        |(key, value): (&String, &String)| key.eq_ignore_ascii_case("unbounded") && value.eq_ignore_ascii_case("true");
+    command.unbounded || command.options.iter().any(says_so)
+}
+
+/// The columns in the files and the partition columns, as far as the statement declares them.
+pub(crate) fn declared_columns(command: &CreateExternalTable) -> Result<(Option<SchemaRef>, Option<PartitionColumns>)> {
+    let (all, named) = (command.schema.as_arrow(), &command.table_partition_cols);
+    if all.fields().is_empty() {
+        return Ok((None, (!named.is_empty()).then(|| string_columns(named.clone()))));
+    }
+    let stored: Vec<FieldRef> = all.fields().iter().filter(|field| !named.contains(field.name())).cloned().collect();
+    let partitions = named.iter().map(|name| Ok((name.clone(), all.field_with_name(name)?.data_type().clone())));
+    Ok((Some(Arc::new(Schema::new(stored))), Some(partitions.collect::<Result<_>>()?)))
+}
+
+/// Replaces columns by their declarations, in which a partition column may be NOT NULL.
+pub(crate) fn as_declared(command: &CreateExternalTable, columns: &[FieldRef]) -> Vec<FieldRef> {
+    let declared =
+        |column: &FieldRef| Arc::clone(command.schema.fields().find(column.name()).map_or(column, |(_, field)| field));
+    columns.iter().map(declared).collect()
+}
+
+/// Partition columns without a declared type are strings, as in DataFusion.
+pub(crate) fn string_columns(names: Vec<String>) -> PartitionColumns {
+    names.into_iter().map(|name| (name, wrap_partition_type_in_dict(DataType::Utf8))).collect()
+}
+
+/// Makes the table of a statement. With declared columns it need not have files yet.
+pub(crate) async fn create_file_table(
+    state: &dyn Session,
+    command: &CreateExternalTable,
+    kind: TableFormat,
+    format: Arc<dyn FileFormat>,
+) -> Result<Arc<dyn TableProvider>> {
+    let (stored, partitions) = declared_columns(command)?;
+    let compression = format.compression_type().unwrap_or(FileCompressionType::UNCOMPRESSED);
+    let found = find_files(state, command, kind, compression).await.map_err(into_query_error)?;
+    let keys = || found.partition_keys().map_err(into_query_error);
+    let partitions = match partitions {
+        Some(partitions) => partitions,
+        None if state.config_options().execution.listing_table_factory_infer_partitions => string_columns(keys()?),
+        None => Vec::new(),
+    };
+    if let Some(path) = found.paths.first()
+        && let Some((name, _)) = partitions.iter().find(|(name, _)| path.get(name).is_none())
+    {
+        return plan_err!("{name} is not among the partition columns: {:?}", keys()?);
+    }
+    if let Some(stored) = &stored
+        && matches!(kind, TableFormat::Parquet | TableFormat::Avro | TableFormat::Arrow)
+    {
+        let checked = declared::check(state, &command.name, stored, kind, &*format, &found).await;
+        checked.map_err(|error| DataFusionError::External(Box::new(error)))?;
+    }
+    let mut table = found.into_table(state, kind, format, stored, partitions).await.map_err(into_query_error)?;
+    let mut sorted = command.order_exprs.iter().flatten().flat_map(|sort| sort.expr.column_refs());
+    if let Some(column) = sorted.find(|column| table.schema().fields().find(&column.name).is_none()) {
+        return plan_err!("Column {column} is not in schema");
+    }
+    let partitions = as_declared(command, table.partition_columns());
+    table.schema =
+        TableSchema::builder(Arc::clone(table.schema.file_schema())).with_table_partition_cols(partitions).build();
+    table.declaration = Declaration::of(command);
+    Ok(Arc::new(table))
+}
+
+async fn find_files(
+    state: &dyn Session,
+    command: &CreateExternalTable,
+    kind: TableFormat,
+    compression: FileCompressionType,
+) -> Result<TableFiles, TableError> {
+    let is_declared = !command.schema.fields().is_empty();
+    let urls = command.locations.iter().map(|location| url_of(location)).collect::<Result<Vec<_>, _>>()?;
+    let mut found = TableFiles::new(state, urls.iter())?;
+    for (location, url) in command.locations.iter().zip(urls) {
+        let mut names = FileNames::ExtensionOrPart(kind, compression);
+        if is_declared || url.get_glob().is_some() {
+            names = FileNames::All;
+        }
+        let mut listed = match list(&*found.store, &url, None, &|name| names.matches(name)).await {
+            Err(error) if is_declared && is_nowhere(&error) => Listed::default(),
+            listed => listed?,
+        };
+        if listed.files.is_empty() && !listed.skipped.is_empty() {
+            // The statement says the format, and no name does.
+            names = FileNames::All;
+            listed = list(&*found.store, &url, None, &|_| true).await?;
+        }
+        if !listed.skipped.is_empty() {
+            tracing::warn!(
+                "{location} has files with other extensions, which are skipped: {}",
+                some_of(&listed.skipped)
+            );
+        }
+        let is_file = listed.is_file || listed.files.is_empty() && !url.is_collection();
+        if is_file && !command.table_partition_cols.is_empty() {
+            let what = "a partitioned table cannot be backed by a single file";
+            return Err(plan_datafusion_err!("{what}: name a directory, with a / at its end").into());
+        }
+        if listed.files.is_empty() && !is_declared {
+            return Err(plan_datafusion_err!("No files found at {url}: add some, or declare the columns").into());
+        }
+        if kind == TableFormat::Parquet && !is_file {
+            lake::refuse_enclosing(&*found.store, std::slice::from_ref(&url)).await?;
+        }
+        found.add(url, names, listed)?;
+    }
+    Ok(found)
+}

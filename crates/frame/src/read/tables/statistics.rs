@@ -1,0 +1,153 @@
+//! The statistics of a table's files. The optimizer answers `count`, `min` and `max` from exact ones, so these must be
+//! true.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::catalog::Session;
+use datafusion::common::stats::Precision;
+use datafusion::common::{ColumnStatistics, Statistics};
+use datafusion::datasource::file_format::parquet::ParquetFormat;
+use datafusion::datasource::file_format::{FileFormat, FileMeta};
+use datafusion::datasource::listing::PartitionedFile;
+use datafusion::error::Result;
+use datafusion::execution::cache::cache_manager::{CachedFileMetadata, SchemaFingerprint, TableScopedPath};
+use datafusion::physical_expr::LexOrdering;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use object_store::{ObjectMeta, ObjectStore};
+
+use crate::plan::cardinality::index_of;
+
+/// Reads the statistics of files, through the session's cache.
+pub(super) struct StatisticsReader<'a> {
+    state: &'a dyn Session,
+    store: &'a Arc<dyn ObjectStore>,
+    format: &'a dyn FileFormat,
+    /// The table's columns, without the partition columns.
+    schema: &'a SchemaRef,
+    fingerprint: Arc<SchemaFingerprint>,
+}
+
+impl<'a> StatisticsReader<'a> {
+    pub(super) fn new(
+        state: &'a dyn Session,
+        store: &'a Arc<dyn ObjectStore>,
+        format: &'a dyn FileFormat,
+        schema: &'a SchemaRef,
+    ) -> StatisticsReader<'a> {
+        StatisticsReader { state, store, format, schema, fingerprint: Arc::new(SchemaFingerprint::from_schema(schema)) }
+    }
+
+    /// The files with their statistics. With a `limit` only the first ones, which have more rows than that.
+    pub(super) async fn read_all(
+        &self,
+        files: Vec<PartitionedFile>,
+        limit: Option<usize>,
+    ) -> Result<Vec<PartitionedFile>> {
+        let at_once = self.state.config_options().execution.meta_fetch_concurrency.get();
+        let mut reads = stream::iter(files).map(|file| self.read(file).boxed()).buffered(at_once).boxed();
+        let (mut files, mut rows) = (Vec::new(), 0);
+        while limit.is_none_or(|limit| rows <= limit)
+            && let Some(file) = reads.try_next().await?
+        {
+            if let Some(Precision::Exact(count)) = file.statistics.as_ref().map(|statistics| statistics.num_rows) {
+                rows += count;
+            }
+            files.push(file);
+        }
+        Ok(files)
+    }
+
+    async fn read(&self, file: PartitionedFile) -> Result<PartitionedFile> {
+        if !self.state.config().collect_statistics() {
+            return Ok(with_statistics(file, Arc::new(Statistics::new_unknown(self.schema))));
+        }
+        let (cache, meta) = (self.state.runtime_env().cache_manager.get_file_statistic_cache(), &file.object_meta);
+        // The entries of DataFusion's own tables may have bounds of the wrong type.
+        let key =
+            TableScopedPath { table: Some(datafusion::common::TableReference::bare("")), path: meta.location.clone() };
+        let entry = match cache.as_ref().and_then(|cache| cache.get(&key)) {
+            Some(entry) if entry.is_valid_for(meta, &self.fingerprint) => entry,
+            _ => {
+                let FileMeta { statistics, ordering, .. } = self.infer(meta).await?;
+                let entry = CachedFileMetadata::new(
+                    meta.clone(),
+                    Arc::clone(&self.fingerprint),
+                    Arc::new(statistics),
+                    ordering,
+                );
+                if let Some(cache) = cache {
+                    cache.put(&key, entry.clone());
+                }
+                entry
+            }
+        };
+        Ok(with_statistics(file, entry.statistics).with_ordering(entry.ordering))
+    }
+
+    /// Leaves out the columns that have another type in the file: their bounds would be compared as the table's type.
+    async fn infer(&self, file: &ObjectMeta) -> Result<FileMeta> {
+        let mut meta =
+            self.format.infer_stats_and_ordering(self.state, self.store, Arc::clone(self.schema), file).await?;
+        if !self.format.is::<ParquetFormat>() {
+            return Ok(meta);
+        }
+        let stored = self.format.infer_schema(self.state, self.store, std::slice::from_ref(file)).await?;
+        for (index, (field, column)) in
+            self.schema.fields().iter().zip(&mut meta.statistics.column_statistics).enumerate()
+        {
+            // The optimizer would keep this count through a cast that merges values.
+            column.distinct_count = column.distinct_count.to_inexact();
+            let in_place = stored.fields().get(index).filter(|stored| stored.name() == field.name());
+            let stored = in_place.or_else(|| Some(stored.fields().find(field.name())?.1));
+            if stored.is_none_or(|stored| stored.data_type() != field.data_type()) {
+                *column = ColumnStatistics::new_unknown().with_byte_size(column.byte_size);
+                meta.ordering = None;
+            }
+        }
+        Ok(meta)
+    }
+}
+
+/// Gives a file the statistics of its own columns, and those of its partition values. DataFusion takes it that none of
+/// these is NULL.
+pub(super) fn with_statistics(file: PartitionedFile, statistics: Arc<Statistics>) -> PartitionedFile {
+    let (stored, rows) = (statistics.column_statistics.len(), statistics.num_rows);
+    let mut file = file.with_statistics(statistics);
+    for (index, value) in file.partition_values.iter().enumerate() {
+        // The value of a file without rows is not among the table's.
+        let is_bound = !value.is_null() && matches!(rows, Precision::Exact(1..));
+        if let Some(statistics) = file.statistics.as_mut().filter(|_| !is_bound) {
+            let nulls = if value.is_null() { rows } else { Precision::Exact(0) };
+            Arc::make_mut(statistics).column_statistics[stored + index] =
+                ColumnStatistics::new_unknown().with_null_count(nulls);
+        }
+    }
+    file
+}
+
+/// The longest order that all files say they have.
+pub(super) fn common_ordering(files: &[PartitionedFile]) -> Option<LexOrdering> {
+    let mut common = files.first()?.ordering.as_ref()?.to_vec();
+    for file in files {
+        let equal = file.ordering.as_ref()?.iter().zip(&common).take_while(|(own, common)| own == common).count();
+        common.truncate(equal);
+    }
+    LexOrdering::new(common)
+}
+
+/// The keys of an order that still hold when these files are read one after another. DataFusion tells that from their
+/// bounds, which leave out NULL and NaN.
+pub(super) fn ordering_across_files(ordering: LexOrdering, files: &[PartitionedFile]) -> Option<LexOrdering> {
+    let has_unbounded_values = |file: &PartitionedFile, column: usize| {
+        let column = file.statistics.as_ref().and_then(|statistics| statistics.column_statistics.get(column));
+        column.is_some_and(|column| {
+            let least = column.min_value.get_value();
+            least.is_some_and(|least| least.data_type().is_floating() || column.null_count != Precision::Exact(0))
+        })
+    };
+    LexOrdering::new(ordering.into_iter().take_while(|key| {
+        let column = index_of(&key.expr).filter(|_| files.len() > 1);
+        column.is_none_or(|column| !files.iter().any(|file| has_unbounded_values(file, column)))
+    }))
+}

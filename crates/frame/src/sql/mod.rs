@@ -1,0 +1,74 @@
+//! The one way from the text of a statement to its frame, for programs, `node sql` and Python.
+//!
+//! ```text
+//!  parse -> flatten long chains (chains) -> check limits (deep, cte_copies) -> bind parameters -> logical plan
+//! ```
+
+pub(crate) mod chains;
+mod cte_expansion;
+pub(crate) mod parameters;
+pub(crate) mod syntax_tree;
+
+use datafusion::error::Result;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::prelude::DataFrame;
+use datafusion::sql::parser::Statement;
+
+use self::parameters::Parameters;
+use crate::plan::labels::titled;
+use crate::read::tables::WorkingDirectory;
+use crate::session::Frames;
+use crate::write::formulas;
+use crate::{recursion, semantics, settings};
+
+/// The frame of a statement. Statements such as `CREATE VIEW` take effect at once.
+pub(crate) async fn plan_text(frames: &Frames, sql: &str) -> Result<DataFrame> {
+    plan_text_in(frames, Box::new(frames.context().state()), sql, None).await
+}
+
+/// As [`plan_text`], with parameters and the tables of `state`.
+pub(crate) async fn plan_text_in(
+    frames: &Frames,
+    state: Box<SessionState>,
+    sql: &str,
+    parameters: Option<&Parameters>,
+) -> Result<DataFrame> {
+    let levels_max = recursion::levels_max();
+    let dialect = state.config_options().sql_parser.dialect;
+    let planning = Box::pin(async {
+        let mut statement = state.sql_to_statement(sql, &dialect)?;
+        let is_flattened = chains::flatten(&mut statement)?;
+        recursion::check_statement(&mut statement, levels_max)?;
+        cte_expansion::check_statement(&mut statement)?;
+        let plan = match plan_statement(&state, statement, parameters).await {
+            // In `SELECT a + b + c ... GROUP BY a + b` only the original has the key as a subexpression.
+            Err(error) if is_flattened => {
+                let mut original = state.sql_to_statement(sql, &dialect)?;
+                recursion::check_statement(&mut original, levels_max).map_err(|_| error)?;
+                plan_statement(&state, original, parameters).await?
+            }
+            planned => planned?,
+        };
+        recursion::check_plan(&plan, levels_max)?;
+        let plan = if is_flattened { chains::merge_unions(plan)? } else { plan };
+        frames.context().execute_logical_plan(settings::reset_as_set(plan)).await
+    });
+    Ok(titled(recursion::statement_text(sql, &dialect, planning).await?, sql))
+}
+
+/// The logical plan of a statement that is shallow enough for recursion.
+async fn plan_statement(
+    state: &SessionState,
+    mut statement: Statement,
+    parameters: Option<&Parameters>,
+) -> Result<LogicalPlan> {
+    if let Some(directory) = state.config().get_extension::<WorkingDirectory>() {
+        directory.resolve_statement(&mut statement);
+    }
+    // This comes after all other rewrites, so that none of them can turn a value into text or a name.
+    if let Some(parameters) = parameters {
+        parameters.bind(&mut statement)?;
+    }
+    formulas::apply_copy_option(semantics::plan_statement(state, statement).await?)
+}

@@ -1,0 +1,217 @@
+//! The client's side of writing files. It waits until the files of all partitions are complete, gives them their names,
+//! and returns the number of rows. If anything fails before that, or the query is dropped, it removes the files.
+
+use std::fmt;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{Array, AsArray, RecordBatch, UInt64Array};
+use datafusion::arrow::datatypes::UInt64Type;
+use datafusion::common::config::ConfigOptions;
+use datafusion::datasource::sink::DataSinkExec;
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties};
+use futures::future::try_join_all;
+use futures::{TryStreamExt, stream};
+use starling_client::{Cluster, WeakCluster};
+use starling_runtime::task::ClientError;
+
+use super::{Target, WriteFilesExec, WriteTask, remove};
+use crate::exec::mesh_exec::{MeshExec, MeshSession};
+use crate::plan::node_macros::one_input;
+use crate::plan::statement::Statement;
+use starling_files::drafts::{ByNode, WriteCleanup, WriteError, publish_all, random};
+
+/// The number of attempts, if files are lost with their nodes before they have their names. Each attempt computes
+/// everything again.
+const TRIES: usize = 3;
+
+/// The root of a plan that writes files on the cluster. It returns one row with the number of written rows, as
+/// [`DataSinkExec`] does.
+#[derive(Debug)]
+pub(crate) struct WriteExec {
+    /// A [`MeshExec`], each of whose partitions writes a file.
+    input: Arc<dyn ExecutionPlan>,
+    target: Target,
+    cluster: WeakCluster,
+    properties: Arc<PlanProperties>,
+}
+
+impl WriteExec {
+    /// `None` if the plan writes no files, or only the client can write them.
+    ///
+    /// # Errors
+    /// A node of the plan cannot be sent to workers, or cannot be cut.
+    pub(crate) fn try_new(
+        plan: &Arc<dyn ExecutionPlan>,
+        session: &MeshSession,
+        options: &ConfigOptions,
+        statement: &Arc<Statement>,
+    ) -> Result<Option<WriteExec>> {
+        let Some(sink) = plan.downcast_ref::<DataSinkExec>() else { return Ok(None) };
+        let Some(target) = Target::of(sink.sink()).filter(|target| target.is_workers(&session.files)) else {
+            return Ok(None);
+        };
+        let input = match sink.input().downcast_ref::<CoalescePartitionsExec>() {
+            Some(coalesce) if coalesce.fetch().is_none() && !target.is_file() => Arc::clone(coalesce.input()),
+            _ => Arc::clone(sink.input()),
+        };
+        let Some(files) = WriteFilesExec::try_new(sink, input)? else { return Ok(None) };
+        let target = files.target().clone();
+        let files: Arc<dyn ExecutionPlan> = Arc::new(files);
+        if target.is_file() && files.output_partitioning().partition_count() != 1 {
+            return Err(DataFusionError::Internal(
+                "a single file cannot be written from several partitions".to_owned(),
+            ));
+        }
+        Ok(Some(WriteExec {
+            input: Arc::new(MeshExec::try_new(&files, session, options, statement)?),
+            target,
+            cluster: session.cluster.clone(),
+            properties: Arc::clone(plan.properties()),
+        }))
+    }
+
+    fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(Arc::new(WriteExec {
+            input,
+            target: self.target.clone(),
+            cluster: self.cluster.clone(),
+            properties: Arc::clone(&self.properties),
+        }))
+    }
+}
+
+impl DisplayAs for WriteExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "WriteExec: {}", self.target)
+    }
+}
+
+impl ExecutionPlan for WriteExec {
+    fn name(&self) -> &'static str {
+        "WriteExec"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    one_input!();
+
+    fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let gone = || DataFusionError::Execution("the session's cluster has been shut down".to_owned());
+        let cluster = self.cluster.upgrade().ok_or_else(gone)?;
+        let run = WriteRun { input: Arc::clone(&self.input), target: self.target.clone(), cluster };
+        let schema = self.schema();
+        let row = async move {
+            let rows = run.write(&context).await?;
+            Ok(RecordBatch::try_new(schema, vec![Arc::new(UInt64Array::from(vec![rows]))])?)
+        };
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), stream::once(row))))
+    }
+}
+
+/// The parts of a [`WriteExec`] that its execution needs.
+struct WriteRun {
+    input: Arc<dyn ExecutionPlan>,
+    target: Target,
+    cluster: Cluster,
+}
+
+/// The row that a task returns for a file.
+struct WrittenFile {
+    rows: u64,
+    /// The path of the file, if it has no final name yet.
+    path: Option<String>,
+    node: String,
+    /// Its partition directory with a slash at the end, or nothing.
+    directory: String,
+}
+
+fn failed(error: ClientError) -> DataFusionError {
+    DataFusionError::External(Box::new(error))
+}
+
+impl WriteRun {
+    async fn write(&self, context: &Arc<TaskContext>) -> Result<u64> {
+        let mut tries = 1;
+        loop {
+            let write = random();
+            let ending = self.ending(write)?;
+            let outcome = self.write_once(write, context).await;
+            ending.end(matches!(outcome, Ok((_, 0)))).await;
+            match outcome? {
+                (rows, 0) => return Ok(rows),
+                (_, lost) if tries == TRIES => return Err(super::external(WriteError::Lost { files: lost })),
+                (_, lost) => tracing::warn!(lost, "files were lost with their nodes: everything is written again"),
+            }
+            tries += 1;
+        }
+    }
+
+    /// The cleanup for this run of the write.
+    fn ending(&self, write: u64) -> Result<WriteCleanup> {
+        if !self.target.is_local() {
+            let undo = (!self.target.is_file()).then(|| remove::task(write, self.target.clone()));
+            return Ok(WriteCleanup::new(&self.cluster, write, None, undo));
+        }
+        Ok(WriteCleanup::new(&self.cluster, write, Some(self.target.directory_path()?), None))
+    }
+
+    /// Writes all files once. Returns the number of rows, and of files that were lost before they had their names.
+    async fn write_once(&self, write: u64, context: &Arc<TaskContext>) -> Result<(u64, usize)> {
+        let context = of_write(context, write);
+        let partitions = 0..self.input.output_partitioning().partition_count();
+        let outputs = partitions.map(|partition| self.input.execute(partition, Arc::clone(&context)));
+        let outputs = outputs.collect::<Result<Vec<_>>>()?;
+        let read = outputs.into_iter().map(|output| async { written(output.try_collect().await?) });
+        let files = try_join_all(read).await?;
+
+        let mut moves: ByNode<(String, String)> = ByNode::new();
+        for (partition, files) in files.iter().enumerate() {
+            for file in files {
+                let Some(path) = &file.path else { continue };
+                let name = self.target.path_of(&(file.directory.clone() + &self.target.name(write, partition)))?;
+                moves.entry(file.node.clone()).or_default().push((path.clone(), name));
+            }
+        }
+        let lost = publish_all(&self.cluster, moves, !self.target.is_file()).await.map_err(failed)?;
+        Ok((files.iter().flatten().map(|file| file.rows).sum(), lost))
+    }
+}
+
+/// A copy of the context that tells tasks the run of the write.
+fn of_write(context: &TaskContext, write: u64) -> Arc<TaskContext> {
+    let config = context.session_config().clone().with_extension(Arc::new(WriteTask { write, partition: 0 }));
+    Arc::new(TaskContext::new(
+        context.task_id(),
+        context.session_id(),
+        config,
+        context.scalar_functions().clone(),
+        context.higher_order_functions().clone(),
+        context.aggregate_functions().clone(),
+        context.window_functions().clone(),
+        context.runtime_env(),
+    ))
+}
+
+fn written(batches: Vec<RecordBatch>) -> Result<Vec<WrittenFile>> {
+    let wrong = || DataFusionError::Internal("a task that writes files must return a row for each".to_owned());
+    let mut files = Vec::new();
+    for batch in &batches {
+        let [rows, path, node, directory] = batch.columns() else { return Err(wrong()) };
+        let rows = rows.as_primitive_opt::<UInt64Type>().ok_or_else(wrong)?;
+        let strings = [path, node, directory].map(|column| column.as_string_opt::<i32>());
+        let [Some(path), Some(node), Some(directory)] = strings else { return Err(wrong()) };
+        files.extend((0..batch.num_rows()).map(|row| WrittenFile {
+            rows: rows.value(row),
+            path: path.is_valid(row).then(|| path.value(row).to_owned()),
+            node: node.value(row).to_owned(),
+            directory: directory.value(row).to_owned(),
+        }));
+    }
+    Ok(files)
+}

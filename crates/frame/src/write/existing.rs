@@ -1,0 +1,439 @@
+//! Protects files that exist where `COPY ... TO` a directory or `DataFrame::write_*` is to write: whoever reads the
+//! directory would read them with the new ones. They are looked for before anything is computed. Files that are to be
+//! replaced are removed once the new ones are complete.
+//!
+//! A single file is always replaced, and `INSERT INTO` adds to the existing files.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use datafusion::catalog::Session;
+use datafusion::common::plan_err;
+use datafusion::datasource::listing::ListingTableUrl;
+use datafusion::datasource::physical_plan::FileSinkConfig;
+use datafusion::datasource::sink::DataSinkExec;
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::object_store::ObjectStoreUrl;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::logical_expr::dml::CopyTo;
+use datafusion::logical_expr::{Analyze, Explain, LogicalPlan};
+use datafusion::physical_plan::analyze::AnalyzeExec;
+use datafusion::physical_plan::scalar_subquery::ScalarSubqueryExec;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, replace_children_if_necessary,
+};
+use datafusion::prelude::DataFrame;
+use futures::{StreamExt, TryStreamExt, stream};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt};
+use starling_client::{Cluster, WeakCluster};
+use starling_lake::LakeFormat;
+use starling_macros::task;
+
+use super::with_config;
+use crate::exec::mesh_exec::MeshSession;
+use crate::exec::node;
+use crate::plan::node_macros::one_input;
+use crate::read::tables::{FileKind, TableFormat, is_hidden, lake_around};
+use starling_files::drafts::{ByNode, remove_all};
+use starling_files::{self, FilesError};
+
+/// The name of the option of `COPY`.
+const OPTION: &str = "existing_files";
+
+/// The treatment of existing files in the directory that a frame is written to, if they would be read with the new
+/// ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ExistingFiles {
+    /// The write fails, and the existing files stay.
+    #[default]
+    Refuse,
+    /// The new files replace those that earlier writes left.
+    Replace,
+    /// The new files are added to the existing ones.
+    Append,
+}
+
+impl FromStr for ExistingFiles {
+    type Err = DataFusionError;
+
+    fn from_str(text: &str) -> Result<ExistingFiles> {
+        match text.trim().to_ascii_lowercase().as_str() {
+            "refuse" => Ok(ExistingFiles::Refuse),
+            "replace" => Ok(ExistingFiles::Replace),
+            "append" => Ok(ExistingFiles::Append),
+            _ => plan_err!("{OPTION} is {text}; it may be refuse, replace or append"),
+        }
+    }
+}
+
+/// Options for writing a frame to files.
+pub trait WriteExt {
+    /// Sets the treatment of files that an earlier `write_parquet`, `write_csv` or `write_json` left in the same
+    /// directory. By default the write fails.
+    ///
+    /// ```no_run
+    /// # use starling_frame::{ExistingFiles, FrameError, Frames, WriteExt};
+    /// # use datafusion::dataframe::DataFrameWriteOptions;
+    /// # async fn run(frames: Frames) -> Result<(), FrameError> {
+    /// let totals = frames.sql("SELECT * FROM totals").await?;
+    /// totals.existing_files(ExistingFiles::Replace).write_parquet("out/", DataFrameWriteOptions::new(), None).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    fn existing_files(self, existing: ExistingFiles) -> Self;
+}
+
+impl WriteExt for DataFrame {
+    fn existing_files(self, existing: ExistingFiles) -> DataFrame {
+        let (mut state, plan) = self.into_parts();
+        state.config_mut().set_extension(Arc::new(existing));
+        DataFrame::new(state, plan)
+    }
+}
+
+/// The reason why a write is refused.
+#[derive(Debug, thiserror::Error)]
+enum PlaceError {
+    #[error(
+        "{place} holds {format} files already ({count}, such as {first}), and a query of it would read them with \
+         the new ones. Replace them: OPTIONS ({OPTION} replace) in COPY, existing_files(ExistingFiles::Replace) \
+         before write_{format}; or write to another directory; or add to them with INSERT INTO"
+    )]
+    Occupied { place: String, count: usize, format: TableFormat, first: String },
+    #[error(
+        "{path} would be read with the new files, and it was written by something else, so that it is not replaced: move it away, or write \
+         to another directory"
+    )]
+    Foreign { path: String },
+    #[error("{place} belongs to a table of {format}, which is read-only: write to another directory")]
+    Lake { place: String, format: LakeFormat },
+}
+
+/// Finds the existing files for a `COPY` that is about to run. Returns its plan without our option, and the files to
+/// replace; `None` for other plans.
+pub(crate) async fn check_target(
+    plan: &LogicalPlan,
+    session: &dyn Session,
+) -> Result<Option<(LogicalPlan, Option<ReplacedFiles>)>> {
+    Ok(match plan {
+        LogicalPlan::Copy(copy) => {
+            let (copy, existing) = without_option(copy)?;
+            let old = files_to_replace(&copy, existing, session).await?;
+            Some((LogicalPlan::Copy(copy), old))
+        }
+        LogicalPlan::Analyze(analyze) => Box::pin(check_target(&analyze.input, session)).await?.map(|(input, old)| {
+            let analyze = Analyze { input: Arc::new(input), ..analyze.clone() };
+            (LogicalPlan::Analyze(analyze), old)
+        }),
+        _ => None,
+    })
+}
+
+/// The plan of an `EXPLAIN COPY` without our option; `None` for other plans.
+pub(crate) fn explained(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
+    let LogicalPlan::Explain(explain) = plan else { return Ok(None) };
+    let LogicalPlan::Copy(copy) = &*explain.plan else { return Ok(None) };
+    let copy = Arc::new(LogicalPlan::Copy(without_option(copy)?.0));
+    Ok(Some(LogicalPlan::Explain(Explain { plan: copy, ..explain.clone() })))
+}
+
+fn without_option(copy: &CopyTo) -> Result<(CopyTo, Option<ExistingFiles>)> {
+    let mut copy = copy.clone();
+    let existing = copy.options.remove(&format!("format.{OPTION}"));
+    Ok((copy, existing.map(|text| text.parse()).transpose()?))
+}
+
+/// The existing files that are removed once the new ones are complete.
+#[derive(Clone, Debug)]
+pub(crate) struct ReplacedFiles {
+    cluster: WeakCluster,
+    /// Files on the disks of nodes.
+    files: ByNode<String>,
+    /// Objects in the store.
+    objects: Vec<Path>,
+    store: TargetStore,
+}
+
+/// The access to the store that the files are in.
+#[derive(Clone, Debug)]
+enum TargetStore {
+    /// The client's own access.
+    Client(Arc<dyn ObjectStore>),
+    /// The access of workers to the store at this URL. The client may have none.
+    Workers(String),
+}
+
+impl TargetStore {
+    async fn list(&self, cluster: &Cluster, prefix: &Path) -> Result<Vec<Path>> {
+        match self {
+            TargetStore::Client(store) => below(store, prefix).await,
+            TargetStore::Workers(url) => {
+                let listed = cluster.submit(objects_below::task(url.clone(), prefix.to_string())).result().await;
+                let listed = listed.map_err(|error| DataFusionError::External(Box::new(error)))?;
+                listed.iter().map(|path| Ok(Path::parse(path)?)).collect()
+            }
+        }
+    }
+
+    async fn remove(&self, cluster: &Cluster, objects: &[Path]) -> Result<()> {
+        match self {
+            TargetStore::Client(store) => remove_from(store, objects).await,
+            TargetStore::Workers(url) => {
+                let paths: Vec<String> = objects.iter().map(Path::to_string).collect();
+                let removed = cluster.submit(remove_objects::task(url.clone(), paths)).result().await;
+                removed.map_err(|error| DataFusionError::External(Box::new(error)))
+            }
+        }
+    }
+}
+
+async fn below(store: &Arc<dyn ObjectStore>, prefix: &Path) -> Result<Vec<Path>> {
+    let objects: Vec<_> = store.list(Some(prefix)).try_collect().await?;
+    Ok(objects.into_iter().map(|object| object.location).collect())
+}
+
+async fn remove_from(store: &Arc<dyn ObjectStore>, objects: &[Path]) -> Result<()> {
+    for path in objects {
+        match store.delete(path).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
+
+#[task(crate = starling_runtime, json = false, module = "starling_collections::frame::existing")]
+fn objects_below(store: String, prefix: String) -> Result<Vec<String>> {
+    let store = node::environment()?.object_store(ObjectStoreUrl::parse(store)?)?;
+    let prefix = Path::parse(prefix)?;
+    let found = node::with_runtime(|runtime| runtime.block_on(below(&store, &prefix)))??;
+    Ok(found.iter().map(Path::to_string).collect())
+}
+
+#[task(crate = starling_runtime, json = false, module = "starling_collections::frame::existing")]
+fn remove_objects(store: String, paths: Vec<String>) -> Result<()> {
+    let store = node::environment()?.object_store(ObjectStoreUrl::parse(store)?)?;
+    let paths = paths.iter().map(|path| Ok(Path::parse(path)?)).collect::<Result<Vec<_>>>()?;
+    node::with_runtime(|runtime| runtime.block_on(remove_from(&store, &paths)))?
+}
+
+async fn files_to_replace(
+    copy: &CopyTo,
+    existing: Option<ExistingFiles>,
+    session: &dyn Session,
+) -> Result<Option<ReplacedFiles>> {
+    let from_session = || session.config().get_extension::<ExistingFiles>().map(|existing| *existing);
+    let existing = existing.or_else(from_session).unwrap_or_default();
+    let url = ListingTableUrl::parse(&copy.output_url)?;
+    let is_file = match copy.options.get("single_file_output").map(|value| value.trim()) {
+        Some(value) => value == "true",
+        None => !url.is_collection() && url.file_extension().is_some(),
+    };
+    let extension = copy.file_type.get_ext();
+    let (Some(format), false) = (TableFormat::of_extension(&extension), is_file) else { return Ok(None) };
+    let Some(session_of) = session.config().get_extension::<MeshSession>() else { return Ok(None) };
+    let in_lake = |format| external(PlaceError::Lake { place: copy.output_url.clone(), format });
+    // The client may have no access to other stores. There the listing below shows a log.
+    if url.scheme() == "file"
+        && let Some(format) = lake_around(&session_of.files, &url).await
+    {
+        return Err(in_lake(format));
+    }
+    if existing == ExistingFiles::Append {
+        return Ok(None);
+    }
+
+    let cluster = session_of.cluster.upgrade();
+    let cluster = cluster.ok_or_else(|| DataFusionError::External(Box::new(FilesError::Closed)))?;
+
+    // The client writes Arrow's files, and to stores of its own. Tasks write the others.
+    let is_clients = format == TableFormat::Arrow || session_of.files.is_registered(url.get_url());
+    let is_local = url.scheme() == "file";
+    let store = match url.scheme() {
+        "file" => TargetStore::Client(Arc::new(LocalFileSystem::new())),
+        // Web servers cannot list files.
+        "http" | "https" => return Ok(None),
+        scheme if starling_files::stores::is_writable(scheme) && !is_clients => {
+            TargetStore::Workers(url.object_store().as_str().to_owned())
+        }
+        _ => TargetStore::Client(session.runtime_env().object_store(&url)?),
+    };
+    let mut old =
+        ReplacedFiles { cluster: session_of.cluster.clone(), files: ByNode::new(), objects: Vec::new(), store };
+    let is_in_the_way = |path: &Path| {
+        let below = path.as_ref().strip_prefix(url.prefix().as_ref()).unwrap_or_default();
+        !is_hidden(below, "") && path.filename().and_then(FileKind::of).is_some_and(|kind| kind.format() == format)
+    };
+    if !is_local || is_clients {
+        let listed = old.store.list(&cluster, url.prefix()).await?;
+        if let Some((format, _)) = listed.iter().find_map(LakeFormat::of_log_file) {
+            return Err(in_lake(format));
+        }
+        old.objects = listed.into_iter().filter(is_in_the_way).collect();
+    }
+    if is_local {
+        let directory = LocalFileSystem::new().path_to_filesystem(url.prefix())?;
+        old.files = on_nodes(&cluster, &directory.display().to_string(), is_in_the_way).await?;
+    }
+
+    let root = if is_local { "/".to_owned() } else { url.object_store().to_string() };
+    let objects = old.objects.iter().map(|path| format!("{root}{path}"));
+    let mut paths: Vec<String> = old.files.values().flatten().cloned().chain(objects).collect();
+    paths.sort_unstable();
+    paths.dedup();
+    let Some(first) = paths.first() else { return Ok(None) };
+    if existing == ExistingFiles::Refuse {
+        let place = copy.output_url.clone();
+        return Err(external(PlaceError::Occupied { place, count: paths.len(), format, first: first.clone() }));
+    }
+    match paths.iter().find(|path| !is_written(path.rsplit('/').next().unwrap_or_default())) {
+        Some(path) => Err(external(PlaceError::Foreign { path: path.clone() })),
+        None => Ok(Some(old)),
+    }
+}
+
+fn external(error: PlaceError) -> DataFusionError {
+    DataFusionError::External(Box::new(error))
+}
+
+/// The existing files on the disks of nodes.
+async fn on_nodes(cluster: &Cluster, directory: &str, is_in_the_way: impl Fn(&Path) -> bool) -> Result<ByNode<String>> {
+    let listing = starling_files::list(cluster, directory).await;
+    let listing = listing.map_err(|error| DataFusionError::External(Box::new(error)))?;
+    let mut found = ByNode::new();
+    for file in &listing.files {
+        if listing.is_directory && is_in_the_way(&Path::from_absolute_path(&file.path)?) {
+            for node in file.nodes() {
+                found.entry(node.hex()).or_insert_with(Vec::new).push(file.path.clone());
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Marks the names of files that the client writes, before their extension, since DataFusion chooses the names.
+const MARK: &str = "part";
+
+/// True if a write to a directory gives such names: `part-00003-5f0c...9a.parquet` by a task,
+/// `1wXb...Qe_3.part.parquet` by the client. Arrow files of the client have no mark.
+fn is_written(name: &str) -> bool {
+    let (stem, extensions) = name.split_once('.').unwrap_or((name, ""));
+    let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    if let Some((number, write)) = stem.strip_prefix("part-").and_then(|rest| rest.split_once('-')) {
+        return is_digits(number) && write.len() == 16 && write.bytes().all(|byte| byte.is_ascii_hexdigit());
+    }
+    let (write, number) = stem.split_once('_').unwrap_or((stem, "0"));
+    let is_marked = extensions.starts_with(&format!("{MARK}.")) || extensions == "arrow" && stem.contains('_');
+    is_marked && write.len() == 16 && write.bytes().all(|byte| byte.is_ascii_alphanumeric()) && is_digits(number)
+}
+
+/// Marks the names of the files, if the client writes them.
+fn marked(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    if plan.is::<ScalarSubqueryExec>() {
+        // This node stands above the write, and holds the subqueries of its query.
+        let children = plan.children().into_iter().map(|child| marked(Arc::clone(child)));
+        return replace_children_if_necessary(Arc::clone(&plan), children.collect::<Result<_>>()?);
+    }
+    let Some(sink) = plan.downcast_ref::<DataSinkExec>() else { return Ok(plan) };
+    let mark = |config: &mut FileSinkConfig| config.file_extension = format!("{MARK}.{}", config.file_extension);
+    match with_config(sink.sink(), mark) {
+        Ok(marked) => Ok(Arc::new(DataSinkExec::new(Arc::clone(sink.input()), marked, sink.sort_order().clone()))),
+        Err(_) => Ok(plan),
+    }
+}
+
+impl ReplacedFiles {
+    async fn remove(self) -> Result<()> {
+        let cluster = self.cluster.upgrade();
+        let cluster = cluster.ok_or_else(|| DataFusionError::External(Box::new(FilesError::Closed)))?;
+        if !self.files.is_empty() {
+            remove_all(&cluster, self.files).await.map_err(|error| DataFusionError::External(Box::new(error)))?;
+        }
+        if !self.objects.is_empty() {
+            self.store.remove(&cluster, &self.objects).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The plan of a `COPY` that removes `old` once its new files are complete.
+pub(crate) fn replacing(plan: Arc<dyn ExecutionPlan>, old: Option<ReplacedFiles>) -> Result<Arc<dyn ExecutionPlan>> {
+    if plan.is::<AnalyzeExec>() {
+        let children = plan.children().into_iter().map(|child| replacing(Arc::clone(child), old.clone()));
+        return replace_children_if_necessary(Arc::clone(&plan), children.collect::<Result<_>>()?);
+    }
+    let input = marked(plan)?;
+    Ok(match old {
+        Some(old) => Arc::new(ReplaceExec { input, old }),
+        None => input,
+    })
+}
+
+/// Writes files, and then removes those that they replace.
+#[derive(Debug)]
+struct ReplaceExec {
+    input: Arc<dyn ExecutionPlan>,
+    old: ReplacedFiles,
+}
+
+impl ReplaceExec {
+    fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(Arc::new(ReplaceExec { input, old: self.old.clone() }))
+    }
+}
+
+impl DisplayAs for ReplaceExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let files: BTreeSet<&String> = self.old.files.values().flatten().collect();
+        write!(f, "ReplaceExec: files={}", files.len() + self.old.objects.len())
+    }
+}
+
+impl ExecutionPlan for ReplaceExec {
+    fn name(&self) -> &'static str {
+        "ReplaceExec"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        self.input.properties()
+    }
+
+    one_input!();
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let written = self.input.execute(partition, context)?;
+        let old = self.old.clone();
+        // The rows with the number of written rows come only after the removal.
+        let batches = async move {
+            let batches: Vec<_> = written.try_collect().await?;
+            old.remove().await?;
+            Ok::<_, DataFusionError>(stream::iter(batches).map(Ok))
+        };
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), stream::once(batches).try_flatten())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_of_writes_are_known_by_their_names() {
+        let written =
+            ["part-00003-0123456789abcdef.csv.gz", "aB3dE6gH9jK2mN5p_12.part.parquet", "aB3dE6gH9jK2mN5p_0.arrow"];
+        for name in written {
+            assert!(is_written(name), "{name}");
+        }
+        for name in
+            ["all.parquet", "part-3.csv", "part-00003-of-00008.csv", "customeraccounts.csv", "CustomerAccounts_1.json"]
+        {
+            assert!(!is_written(name), "{name}");
+        }
+    }
+}

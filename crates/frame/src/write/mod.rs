@@ -1,0 +1,438 @@
+//! Writes files for `COPY ... TO`, `INSERT INTO` and `DataFrame::write_*`. Each partition becomes one file, or one in each
+//! partition directory, written by the task that computes it. A write that fails leaves no files.
+//!
+//! On a node's disk the files are hidden until all are complete, and [`starling_files::drafts`] then gives all of them
+//! their names, or none. In an object store a file appears only when it is complete, so tasks write it under its name,
+//! and a failure deletes it. Nodes without a common disk each keep the files of a directory that they wrote.
+//!
+//! [`WriteFilesExec`] is the tasks' side, a node of a stage's plan. The client's side is in [`crate::write::exec`].
+
+pub(crate) mod exec;
+pub(crate) mod existing;
+pub(crate) mod formulas;
+pub(crate) mod partitioned;
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use datafusion::arrow::array::{RecordBatch, StringArray, UInt64Array};
+use datafusion::arrow::compute::concat_batches;
+use datafusion::arrow::csv::WriterBuilder;
+use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::common::file_options::csv_writer::CsvWriterOptions;
+use datafusion::datasource::file_format::csv::CsvSink;
+use datafusion::datasource::file_format::json::JsonSink;
+use datafusion::datasource::file_format::parquet::ParquetSink;
+use datafusion::datasource::listing::ListingTableUrl;
+use datafusion::datasource::physical_plan::{FileGroup, FileOutputMode, FileSink, FileSinkConfig};
+use datafusion::datasource::sink::{DataSink, DataSinkExec};
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::object_store::ObjectStoreUrl;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::logical_expr::dml::InsertOp;
+use datafusion::physical_expr::EquivalenceProperties;
+use datafusion::physical_plan::empty::EmptyExec;
+use datafusion::physical_plan::execution_plan::execute_input_stream;
+use datafusion::physical_plan::metrics::MetricsSet;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties};
+use futures::{StreamExt, TryStreamExt, stream};
+use object_store::ObjectStoreExt;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path as ObjectPath;
+use serde::{Deserialize, Serialize};
+use starling_client::CurrentNode;
+use starling_macros::task;
+use url::Url;
+
+use self::partitioned::DirectoryStreams;
+use crate::exec::node;
+use crate::files::MeshFiles;
+use crate::plan::node_macros::one_input;
+use crate::read::json::{JsonRowsSink, as_json_sink};
+use crate::read::parquet_adapter::with_writable_intervals;
+use starling_files::drafts::{Draft, RunningWrite, WriteError, Writes, draft_name, is_of};
+
+pub(crate) fn external(error: WriteError) -> DataFusionError {
+    DataFusionError::External(Box::new(error))
+}
+
+/// The write that a task takes part in. The task's session holds it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WriteTask {
+    /// The number of the write's run.
+    pub(crate) write: u64,
+    /// The partition that the task writes. In the client's session it has no meaning.
+    pub(crate) partition: u32,
+}
+
+/// The place that files are written to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Target {
+    /// The store's URL.
+    store: String,
+    /// The directory's path in the store.
+    directory: String,
+    /// The URL of the directory, or of the only file.
+    url: String,
+    /// The name of the only file; `None` if the files go to a directory.
+    file: Option<String>,
+    /// The extension of the files, without a dot.
+    extension: String,
+}
+
+impl Target {
+    /// `None` if the sink writes no files, or if its files cannot be written one for each partition.
+    pub(crate) fn of(sink: &dyn DataSink) -> Option<Target> {
+        let config = config_of(sink)?;
+        let [url] = &config.table_paths[..] else { return None };
+        if config.insert_op != InsertOp::Append || url.get_glob().is_some() {
+            return None;
+        }
+        let mut parts: Vec<String> = url.prefix().parts().map(|part| part.as_ref().to_owned()).collect();
+        let is_file = config.table_partition_cols.is_empty() && config.file_output_mode.single_file_output(url);
+        let file = is_file.then(|| parts.pop()).flatten();
+        Some(Target {
+            store: config.object_store_url.as_str().to_owned(),
+            directory: parts.join("/"),
+            url: url.get_url().to_string(),
+            file,
+            extension: config.file_extension.clone(),
+        })
+    }
+
+    /// True if all rows go into one file.
+    pub(crate) fn is_file(&self) -> bool {
+        self.file.is_some()
+    }
+
+    /// True for a path on the nodes' disks.
+    pub(crate) fn is_local(&self) -> bool {
+        self.store.starts_with("file:")
+    }
+
+    /// The name of a partition's file. Names sort by partition.
+    pub(crate) fn name(&self, write: u64, partition: usize) -> String {
+        match &self.file {
+            Some(file) => file.clone(),
+            None => format!("part-{partition:05}-{write:016x}.{}", self.extension),
+        }
+    }
+
+    /// True if workers can open the store themselves. Other stores exist only in the client's session.
+    pub(crate) fn is_workers(&self, files: &MeshFiles) -> bool {
+        if Url::parse(&self.store).is_ok_and(|url| files.is_registered(&url)) {
+            return false;
+        }
+        let scheme = self.store.split("://").next().unwrap_or_default();
+        self.is_local() || starling_files::stores::is_writable(scheme) || ["http", "https"].contains(&scheme)
+    }
+
+    /// The path on the disk of the file with this name.
+    pub(crate) fn path_of(&self, name: &str) -> Result<String> {
+        utf8(self.directory()?.join(name))
+    }
+
+    /// The directory's path on the disk.
+    pub(crate) fn directory_path(&self) -> Result<String> {
+        utf8(self.directory()?)
+    }
+
+    fn directory(&self) -> Result<PathBuf> {
+        let directory = ObjectPath::parse(&self.directory)?;
+        Ok(LocalFileSystem::new().path_to_filesystem(&directory)?)
+    }
+
+    /// The URL of the file with this path in the directory.
+    fn url_of(&self, name: &str) -> Result<ListingTableUrl> {
+        let malformed = || DataFusionError::Plan(format!("files cannot be written to the URL {}", self.url));
+        let mut url = Url::parse(&self.url).map_err(|_| malformed())?;
+        {
+            let mut segments = url.path_segments_mut().map_err(|()| malformed())?;
+            segments.pop_if_empty();
+            if self.is_file() {
+                segments.pop();
+            }
+            segments.extend(name.split('/'));
+        }
+        ListingTableUrl::try_new(url, None)
+    }
+}
+
+fn utf8(path: PathBuf) -> Result<String> {
+    path.into_os_string().into_string().map_err(|path| {
+        let path = PathBuf::from(path).display().to_string();
+        DataFusionError::Execution(format!("the path {path} is not UTF-8: write to another directory"))
+    })
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.url)
+    }
+}
+
+pub(crate) fn config_of(sink: &dyn DataSink) -> Option<&FileSinkConfig> {
+    if let Some(sink) = sink.downcast_ref::<ParquetSink>() {
+        return Some(sink.config());
+    }
+    if let Some(sink) = sink.downcast_ref::<CsvSink>() {
+        return Some(sink.config());
+    }
+    as_json_sink(sink).map(FileSink::config)
+}
+
+/// A copy of the sink with a changed configuration.
+pub(crate) fn with_config(sink: &dyn DataSink, change: impl FnOnce(&mut FileSinkConfig)) -> Result<Arc<dyn DataSink>> {
+    let not_ours = || DataFusionError::Internal("the sink does not write files".to_owned());
+    let mut config = config_of(sink).ok_or_else(not_ours)?.clone();
+    change(&mut config);
+    Ok(if let Some(sink) = sink.downcast_ref::<ParquetSink>() {
+        Arc::new(ParquetSink::new(config, sink.parquet_options().clone()))
+    } else if let Some(sink) = sink.downcast_ref::<CsvSink>() {
+        Arc::new(CsvSink::new(config, with_formats(sink.writer_options())))
+    } else if let Some(sink) = as_json_sink(sink) {
+        Arc::new(JsonRowsSink(JsonSink::new(config, sink.writer_options().clone())))
+    } else {
+        return Err(not_ours());
+    })
+}
+
+/// Replaces empty formats of dates and times by the defaults. DataFusion encodes a missing format as an empty one, with
+/// which every date would be written as an empty text.
+fn with_formats(options: &CsvWriterOptions) -> CsvWriterOptions {
+    let said = &options.writer_options;
+    let mut builder = WriterBuilder::new()
+        .with_header(said.header())
+        .with_delimiter(said.delimiter())
+        .with_quote(said.quote())
+        .with_escape(said.escape())
+        .with_double_quote(said.double_quote())
+        .with_null(said.null().to_owned())
+        .with_ignore_leading_whitespace(said.ignore_leading_whitespace())
+        .with_ignore_trailing_whitespace(said.ignore_trailing_whitespace())
+        .with_quote_style(said.quote_style())
+        .with_line_terminator(said.line_terminator().clone());
+    let format = |format: Option<&str>| format.filter(|format| !format.is_empty()).map(str::to_owned);
+    if let Some(format) = format(said.date_format()) {
+        builder = builder.with_date_format(format);
+    }
+    if let Some(format) = format(said.datetime_format()) {
+        builder = builder.with_datetime_format(format);
+    }
+    if let Some(format) = format(said.time_format()) {
+        builder = builder.with_time_format(format);
+    }
+    if let Some(format) = format(said.timestamp_format()) {
+        builder = builder.with_timestamp_format(format);
+    }
+    if let Some(format) = format(said.timestamp_tz_format()) {
+        builder = builder.with_timestamp_tz_format(format);
+    }
+    CsvWriterOptions { writer_options: builder, ..options.clone() }
+}
+
+/// Writes the files of each partition. It returns a row for each file: the number of written rows, the file's path if it
+/// has no final name yet, the node, and the partition directory.
+#[derive(Debug)]
+pub(crate) struct WriteFilesExec {
+    input: Arc<dyn ExecutionPlan>,
+    /// A [`DataSinkExec`] without rows, which holds the sink.
+    sink: Arc<dyn ExecutionPlan>,
+    target: Target,
+    properties: Arc<PlanProperties>,
+    /// The sink of this task's first file, for its metrics.
+    ran: Arc<OnceLock<Arc<dyn DataSink>>>,
+}
+
+fn written_schema() -> SchemaRef {
+    Arc::new(Schema::new(vec![
+        Field::new("count", DataType::UInt64, false),
+        Field::new("path", DataType::Utf8, true),
+        Field::new("node", DataType::Utf8, false),
+        Field::new("directory", DataType::Utf8, false),
+    ]))
+}
+
+impl WriteFilesExec {
+    /// `None` if the sink writes no files.
+    pub(crate) fn try_new(sink: &DataSinkExec, input: Arc<dyn ExecutionPlan>) -> Result<Option<WriteFilesExec>> {
+        if config_of(sink.sink()).is_none() {
+            return Ok(None);
+        }
+        // The tasks do not need the list of existing files.
+        let bare = with_config(sink.sink(), |config| config.file_group = FileGroup::default())?;
+        let nothing = Arc::new(EmptyExec::new(sink.input().schema()));
+        WriteFilesExec::of(Arc::new(DataSinkExec::new(nothing, bare, None)), input)
+    }
+
+    /// Makes the node from a [`DataSinkExec`] without rows. `None` as in [`try_new`](WriteFilesExec::try_new).
+    pub(crate) fn of(sink: Arc<dyn ExecutionPlan>, input: Arc<dyn ExecutionPlan>) -> Result<Option<WriteFilesExec>> {
+        let target = sink.downcast_ref::<DataSinkExec>().and_then(|sink| Target::of(sink.sink()));
+        let Some(target) = target else { return Ok(None) };
+        let properties = PlanProperties::new(
+            EquivalenceProperties::new(written_schema()),
+            datafusion::physical_expr::Partitioning::UnknownPartitioning(input.output_partitioning().partition_count()),
+            input.pipeline_behavior(),
+            input.boundedness(),
+        );
+        Ok(Some(WriteFilesExec { input, sink, target, properties: Arc::new(properties), ran: Arc::default() }))
+    }
+
+    pub(crate) fn target(&self) -> &Target {
+        &self.target
+    }
+
+    /// The [`DataSinkExec`] without rows that holds the sink.
+    pub(crate) fn sink_plan(&self) -> &Arc<dyn ExecutionPlan> {
+        &self.sink
+    }
+
+    fn sink(&self) -> Result<&dyn DataSink> {
+        let not_one = || DataFusionError::Internal("a write of files without its sink".to_owned());
+        self.sink.downcast_ref::<DataSinkExec>().map(DataSinkExec::sink).ok_or_else(not_one)
+    }
+
+    fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+        let not_one = || DataFusionError::Internal("a write of files without its sink".to_owned());
+        Ok(Arc::new(WriteFilesExec::of(Arc::clone(&self.sink), input)?.ok_or_else(not_one)?))
+    }
+}
+
+impl DisplayAs for WriteFilesExec {
+    fn fmt_as(&self, format: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let files = if self.target.is_file() { "one" } else { "one a partition" };
+        write!(f, "WriteFilesExec: files={files}, sink=")?;
+        self.sink().map_err(|_| fmt::Error)?.fmt_as(format, f)
+    }
+}
+
+impl ExecutionPlan for WriteFilesExec {
+    fn name(&self) -> &'static str {
+        "WriteFilesExec"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn maintains_input_order(&self) -> Vec<bool> {
+        vec![true]
+    }
+
+    fn benefits_from_input_partitioning(&self) -> Vec<bool> {
+        vec![false]
+    }
+
+    one_input!();
+
+    /// Runs only in a stage's task, whose plan has one partition.
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let outside = || DataFusionError::Internal("only a stage's task can write files".to_owned());
+        let task = context.session_config().get_extension::<WriteTask>().ok_or_else(outside)?;
+        let node = CurrentNode::get().ok_or_else(outside)?;
+        let files = TaskFiles {
+            sink: with_config(self.sink()?, |_| {})?,
+            target: self.target.clone(),
+            task: *task,
+            running: Arc::new(Writes::of(&node).begin(task.write).map_err(external)?),
+            node: node.node().hex(),
+            context: Arc::clone(&context),
+            ran: Arc::clone(&self.ran),
+        };
+        // The adapted stream fails for NULLs in columns that may not have them.
+        let input = execute_input_stream(Arc::clone(&self.input), Arc::clone(files.sink.schema()), partition, context)?;
+        Ok(Box::pin(RecordBatchStreamAdapter::new(written_schema(), stream::once(files.write_all(input)))))
+    }
+
+    fn metrics(&self) -> Option<MetricsSet> {
+        self.ran.get()?.metrics()
+    }
+}
+
+/// Writes the files of one task.
+struct TaskFiles {
+    sink: Arc<dyn DataSink>,
+    target: Target,
+    task: WriteTask,
+    running: Arc<RunningWrite>,
+    node: String,
+    context: Arc<TaskContext>,
+    ran: Arc<OnceLock<Arc<dyn DataSink>>>,
+}
+
+impl TaskFiles {
+    async fn write_all(self, input: SendableRecordBatchStream) -> Result<RecordBatch> {
+        let Some(config) = config_of(&*self.sink).filter(|config| !config.table_partition_cols.is_empty()) else {
+            return self.write_file("", Arc::clone(self.sink.schema()), input).await;
+        };
+        let (directories, mut written) = (DirectoryStreams::new(input, config, Arc::clone(&self.context))?, Vec::new());
+        while let Some((directory, rows)) = directories.next().await? {
+            written.push(self.write_file(&directory, rows.schema(), rows).await?);
+        }
+        Ok(concat_batches(&written_schema(), &written)?)
+    }
+
+    /// Returns the file's row. Drafts stay in the top directory, so that a failed write makes no others.
+    async fn write_file(
+        &self,
+        directory: &str,
+        schema: SchemaRef,
+        rows: SendableRecordBatchStream,
+    ) -> Result<RecordBatch> {
+        let (name, draft) = if self.target.is_local() {
+            let name = draft_name(self.task.write);
+            let draft = Draft::new(self.target.path_of(&name)?);
+            (name, Some(draft))
+        } else {
+            (directory.to_owned() + &self.target.name(self.task.write, self.task.partition as usize), None)
+        };
+        let (schema, rows) =
+            if self.sink.is::<ParquetSink>() { with_writable_intervals(schema, rows) } else { (schema, rows) };
+        let file = self.target.url_of(&name)?;
+        let sink = with_config(&*self.sink, |config| {
+            config.table_paths = vec![file];
+            config.table_partition_cols.clear();
+            config.output_schema = schema;
+            config.file_output_mode = FileOutputMode::SingleFile;
+        })?;
+        self.ran.get_or_init(|| Arc::clone(&sink));
+        let running = Arc::clone(&self.running);
+        let rows = RecordBatchStreamAdapter::new(
+            rows.schema(),
+            rows.map(move |batch| if running.is_over() { Err(external(WriteError::Over)) } else { batch }),
+        );
+        let count = sink.write_all(Box::pin(rows), &self.context).await?;
+        Ok(RecordBatch::try_new(
+            written_schema(),
+            vec![
+                Arc::new(UInt64Array::from(vec![count])),
+                Arc::new(StringArray::from(vec![draft.map(Draft::keep)])),
+                Arc::new(StringArray::from(vec![self.node.as_str()])),
+                Arc::new(StringArray::from(vec![directory])),
+            ],
+        )?)
+    }
+}
+
+/// Deletes the files of a failed write from an object store.
+#[task(crate = starling_runtime, json = false, module = "starling_collections::frame::write")]
+pub(crate) fn remove(write: u64, target: Target) -> Result<()> {
+    let store = node::environment()?.object_store(&ObjectStoreUrl::parse(&target.store)?)?;
+    let directory = ObjectPath::parse(&target.directory)?;
+    node::with_runtime(|runtime| {
+        runtime.block_on(async {
+            let files: Vec<_> = store.list(Some(&directory)).try_collect().await?;
+            for file in files {
+                if file.location.filename().is_some_and(|name| is_of(name, write, false)) {
+                    store.delete(&file.location).await?;
+                }
+            }
+            Ok(())
+        })
+    })?
+}
+
+#[cfg(test)]
+mod tests;
