@@ -1,17 +1,17 @@
-//! Maps from the indices of one axis to those of another array, as `take`, `pad` and `roll` make them.
+//! Index maps along one axis, which represent `take`, `pad` and `roll`.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// The indices of an array's elements along one axis of another array.
+/// Maps each output index along one axis to an input index.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum AxisMap {
-    /// Each element is at its own index.
+    /// The identity.
     Same,
-    /// Runs of indices, one behind the other, which fill the axis.
+    /// Consecutive runs of indices that cover the axis.
     Runs(Arc<[AxisRun]>),
-    /// The index of each element.
+    /// One input index per element.
     List(Arc<[usize]>),
 }
 
@@ -20,6 +20,6 @@ pub(crate) enum AxisMap {
 pub(crate) struct AxisRun {
     /// The number of elements.
     pub(crate) len: usize,
-    /// The index of the first one, and the step to each further one (-1, 0 or 1); `None` if the elements are filled.
+    /// The first input index and the step (-1, 0 or 1); `None` if the run has the fill value.
     pub(crate) from: Option<(usize, isize)>,
 }

@@ -1,4 +1,4 @@
-//! The values that tasks of arrays exchange.
+//! Blocks, the values that array tasks exchange, and their conversion to and from ndarray.
 
 use std::any::Any;
 use std::fmt;
@@ -10,9 +10,9 @@ use starling_kernels::{Chunk, DType, Dims, Element, KernelError};
 use starling_runtime::size;
 use starling_runtime::value::Buffer;
 
-/// The elements of one block, of a type that is known at run time. Its encoding is that of [`Block`].
+/// One block whose dtype is known at run time. It has the same encoding as [`Block`].
 ///
-/// The elements travel beside the message, without a copy. Of a view only its own elements are sent.
+/// The elements are sent out of band, without a copy. For a view, only its own elements are sent.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AnyBlock(pub Chunk);
 
@@ -35,7 +35,7 @@ impl<'de> Deserialize<'de> for AnyBlock {
 /// The elements of one block, for the closures of [`map_blocks`](crate::Array::map_blocks) and for tasks of your own.
 /// Cloning shares the elements.
 pub struct Block<T> {
-    /// Elements of type `T` that lie one after the other.
+    /// A contiguous chunk of dtype `T`.
     chunk: Chunk,
     element: PhantomData<fn() -> T>,
 }
@@ -90,7 +90,7 @@ impl<T> fmt::Debug for Block<T> {
     }
 }
 
-/// Takes over the elements. They are copied only if they do not lie in the order of their indices.
+/// Takes ownership of the elements. Copies them only if they are not in C order.
 impl<T: Element, D: Dimension> From<ndarray::Array<T, D>> for Block<T> {
     fn from(array: ndarray::Array<T, D>) -> Block<T> {
         let chunk = chunk_of_array(array)
@@ -113,8 +113,7 @@ impl<'de, T: Element> Deserialize<'de> for Block<T> {
     }
 }
 
-/// The elements of an ndarray. Copies them only if it borrows them, or if they do not lie in the order of their
-/// indices.
+/// Converts an ndarray to a chunk. Copies only if the array is borrowed or not in C order.
 pub(crate) fn chunk_of_array<T: Element, S: Data<Elem = T>, D: Dimension>(
     array: ArrayBase<S, D>,
 ) -> Result<Chunk, KernelError> {
@@ -129,13 +128,13 @@ fn elements<S: Data<Elem = T>, D: Dimension, T: Clone>(array: ArrayBase<S, D>) -
     }
     let count = array.len();
     let (mut elements, start) = array.into_owned().into_raw_vec_and_offset();
-    // The memory may have more elements if the array was cut.
+    // The buffer of a sliced array may hold additional elements.
     elements.drain(..start.unwrap_or_default());
     elements.truncate(count);
     elements
 }
 
-/// The elements as another type. If it is the same one, they are not touched.
+/// Converts the elements, or returns the vector untouched if `A` and `B` are the same type.
 pub(crate) fn converted<A: 'static, B: 'static>(elements: Vec<A>, convert: fn(A) -> B) -> Vec<B> {
     let mut elements = Some(elements);
     if let Some(same) = (&mut elements as &mut dyn Any).downcast_mut::<Option<Vec<B>>>() {

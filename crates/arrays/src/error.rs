@@ -1,4 +1,4 @@
-//! Errors of arrays.
+//! The error types of this crate.
 
 use std::fmt;
 use std::panic::Location;
@@ -12,17 +12,17 @@ use starling_kernels::{DType, Dims, KernelError};
 use starling_runtime::task::ClientError;
 use starling_runtime::value::CodecError;
 
-/// The reason why an array cannot be computed. Nothing was changed. If a node was lost, computing the array again may
-/// help; every other error comes again.
+/// The reason why an array cannot be computed. No state was changed. Retrying may help if a node was lost; all other
+/// errors are deterministic.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ArrayError {
-    /// The expression is wrong. Nothing was computed.
+    /// The expression is invalid. Nothing was computed.
     #[error("{problem} (built at {place})")]
     Built {
         /// The mistake.
         #[source]
         problem: Arc<BuildError>,
-        /// The line of the program.
+        /// The source location of the call.
         place: Place,
     },
     /// A task failed, or the client cannot reach the cluster.
@@ -39,7 +39,7 @@ pub enum ArrayError {
         /// The problem, and what to do.
         reason: String,
     },
-    /// There is no Zarr array at a path or URL. One that is there and cannot be read is an [`ArrayError::File`].
+    /// There is no Zarr array at a path or URL. An array that exists but cannot be read is an [`ArrayError::File`].
     #[error("{path}: there is no Zarr array: correct the path, and make sure that every worker has the array under it")]
     Missing {
         /// The path or URL.
@@ -52,25 +52,25 @@ pub enum ArrayError {
     #[cfg(feature = "frame-common")]
     #[error(transparent)]
     Frame(Arc<FrameError>),
-    /// The elements do not allow an operation that this process was to do itself.
+    /// A kernel failed in this process.
     #[error(transparent)]
     Kernel(#[from] KernelError),
-    /// The data do not allow the computation.
+    /// The data is invalid for this computation.
     #[error("{0}")]
     Data(String),
 }
 
-/// A mistake in an expression.
+/// An error in an expression, detected when it is built.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum BuildError {
-    /// The shapes of two arrays do not fit each other.
+    /// The shapes of two arrays cannot be broadcast together.
     #[error("shapes {left:?} and {right:?} do not broadcast: axis {axis} has {here}, the other {there}")]
     Broadcast {
         /// The shape of the left array.
         left: Dims,
         /// The shape of the right array.
         right: Dims,
-        /// The first axis that does not fit, counted in the left array.
+        /// The first incompatible axis, numbered as in the left array.
         axis: isize,
         /// The length of the axis on the left.
         here: usize,
@@ -85,7 +85,7 @@ pub enum BuildError {
         /// The shape of the array.
         shape: Dims,
     },
-    /// A shape or blocks do not fit the array.
+    /// A shape or block grid is invalid for the array.
     #[error("{0}")]
     Shape(String),
     /// An operation does not exist for the type.
@@ -114,12 +114,12 @@ fn axes_of(shape: &[usize]) -> String {
     }
 }
 
-/// A line of the program.
+/// The source location (file and line) of a call in the user's program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place(&'static Location<'static>);
 
 impl Place {
-    /// The line of the caller.
+    /// The caller's location.
     #[track_caller]
     pub(crate) fn here() -> Place {
         Place(Location::caller())
@@ -133,7 +133,7 @@ impl fmt::Display for Place {
 }
 
 impl ArrayError {
-    /// An error of the line that called the caller.
+    /// A build error at the caller's location.
     #[track_caller]
     pub(crate) fn built(problem: impl Into<BuildError>) -> ArrayError {
         ArrayError::Built { problem: Arc::new(problem.into()), place: Place::here() }

@@ -1,5 +1,4 @@
-//! The cost of computing an array: its steps, with their tasks, bytes and operations. These are the steps that a
-//! computation runs. Nothing is submitted.
+//! `explain`: the physical plan of an array, with task counts, byte estimates and operations. Nothing is submitted.
 
 use std::fmt;
 
@@ -11,7 +10,7 @@ use crate::handle::AnyArray;
 use crate::run::{Merging, Plan, PlanConfig, Step, plan};
 use crate::stage::{Stage, StageOutput, TaskBytes};
 
-/// The steps that compute an array. Its text has a line for each, and warnings for tasks that need more memory than the
+/// The steps that compute an array. It displays one line per step, with a warning if tasks need more memory than the
 /// workers have.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Explanation {
@@ -36,14 +35,14 @@ pub struct ExplainedStep {
     pub moved: u64,
     /// The bytes of their outputs.
     pub kept: u64,
-    /// The bytes that a task has in memory at the same time; 0 if that is not known.
+    /// The peak memory of a task in bytes; 0 if it is unknown.
     pub task_bytes: u64,
     /// The operations.
     pub operations: String,
 }
 
 impl AnyArray {
-    /// Explains how the array would be computed. Asks nobody and submits nothing.
+    /// Explains how the array would be computed, without contacting the cluster.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, ArrayError};

@@ -1,4 +1,4 @@
-//! The blocks into which an array is cut.
+//! The block grid of an array, which Dask calls its `chunks`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use starling_kernels::Dims;
 
-/// A run of indices along an axis.
+/// A contiguous range of indices along an axis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Span {
     /// The first index.
@@ -16,17 +16,17 @@ pub struct Span {
     pub len: usize,
 }
 
-/// The cuts between blocks along one axis. An axis without elements has one empty block.
+/// The block boundaries along one axis. An empty axis has one empty block.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Cuts {
-    /// Blocks of the same length, the last one perhaps shorter. However many they are, they take no memory.
+    /// Blocks of equal length, except that the last may be shorter. This takes constant memory.
     Regular {
         /// The length of the axis.
         len: usize,
         /// The length of a block, at least 1.
         block: usize,
     },
-    /// The start of each block, and behind them the length of the axis.
+    /// The start of each block, followed by the length of the axis.
     Irregular(Arc<[usize]>),
 }
 
@@ -104,7 +104,7 @@ impl Cuts {
         }
     }
 
-    /// The numbers of the blocks that have some of these indices.
+    /// The numbers of the blocks that overlap a span.
     pub fn overlapping(&self, span: Span) -> Range<usize> {
         if span.len == 0 {
             let first = self.block_of(span.start).min(self.count() - 1);
@@ -122,15 +122,14 @@ impl Cuts {
     }
 }
 
-/// The blocks of an array: the cuts of each axis. Blocks are numbered in the order of their indices, the last axis
-/// fastest.
+/// The block grid of an array: the block boundaries along each axis. Blocks are numbered in C order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Grid {
-    /// The cuts of each axis.
+    /// The block boundaries along each axis.
     pub axes: SmallVec<[Cuts; 4]>,
 }
 
-/// A box of indices: a run along each axis.
+/// A rectangular region: one span per axis.
 pub type Spans = SmallVec<[Span; 4]>;
 
 impl Grid {

@@ -1,4 +1,4 @@
-//! The handles that programs hold: an array of known element type, and one whose type is known at run time.
+//! The public array handles: the typed `Array<T>` and the dynamically typed `AnyArray`.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -13,12 +13,12 @@ use crate::node::views::check_axes;
 use crate::node::{Node, NodeKind};
 use crate::sizes::Blocks;
 
-/// An array whose element type is known at run time. It has all that [`Array`] is made of. Cloning costs nothing.
+/// An array whose element type is known at run time. [`Array`] is a typed wrapper around it. Cloning is cheap.
 #[derive(Clone)]
 pub struct AnyArray {
     cluster: Cluster,
     node: Arc<Node>,
-    /// The first mistake in the expression. The node is then that of an input.
+    /// The first error in the expression. If it is set, `node` is that of an input.
     problem: Option<ArrayError>,
 }
 
@@ -27,13 +27,12 @@ impl AnyArray {
         AnyArray { cluster: cluster.clone(), node: Arc::new(Node { dtype, grid, kind }), problem: None }
     }
 
-    /// An array without axes, which has a single element.
+    /// A zero-dimensional array.
     pub(crate) fn scalar(cluster: &Cluster, value: Scalar) -> AnyArray {
         AnyArray::new(cluster, value.dtype(), Grid::default(), NodeKind::Full(value))
     }
 
-    /// A new array whose elements come from `kind`. A shape, blocks or parameters that do not fit are a mistake of the
-    /// caller's line.
+    /// Creates a leaf array. An invalid shape, grid or parameter is recorded as an error at the caller's location.
     #[track_caller]
     pub(crate) fn made(
         cluster: &Cluster,
@@ -45,7 +44,7 @@ impl AnyArray {
         let blocks = blocks.into();
         AnyArray::scalar(cluster, Scalar::new(false).cast(dtype)).then(&[], |_, _| {
             check_axes(shape.len())?;
-            // Indices are counted with a sign.
+            // Indices are signed.
             let elements = shape.iter().filter(|len| **len > 0).try_fold(1_usize, |count, len| count.checked_mul(*len));
             if elements.is_none_or(|count| isize::try_from(count).is_err()) {
                 return Err(BuildError::Shape(format!("an array of shape {shape:?} has too many elements")));
@@ -89,10 +88,10 @@ impl AnyArray {
         self.node.nbytes()
     }
 
-    /// Reports the first mistake in the expression, which every method that computes also does.
+    /// Returns the first error in the expression. Every method that computes also does this.
     ///
     /// # Errors
-    /// The mistake, with the line of the program that made it.
+    /// The error, with the source location of the call that caused it.
     pub fn check(&self) -> Result<(), ArrayError> {
         self.problem.clone().map_or(Ok(()), Err)
     }
@@ -110,8 +109,8 @@ impl AnyArray {
         std::ptr::eq(self.cluster.mesh(), other.cluster.mesh())
     }
 
-    /// The array that `build` makes of this one and `others`, or the first mistake of all of these. All must belong to
-    /// the same cluster. The place of a new mistake is the line of the caller.
+    /// Derives a new array from this one and `others`, or propagates the first error among them. All must belong to the
+    /// same cluster. An error from `build` is recorded at the caller's location.
     #[track_caller]
     pub(crate) fn then(
         &self,
@@ -135,10 +134,10 @@ impl AnyArray {
         result
     }
 
-    /// The array as one of known type.
+    /// Converts to a typed array.
     ///
     /// # Errors
-    /// The first mistake in the expression, or the type if it is another one.
+    /// The first error in the expression, or a dtype mismatch.
     #[track_caller]
     pub fn typed<T: Element>(&self) -> Result<Array<T>, ArrayError> {
         self.check()?;
@@ -155,11 +154,11 @@ impl fmt::Debug for AnyArray {
     }
 }
 
-/// An array of `T`, cut into blocks that a cluster computes. Cloning costs nothing. Each clone computes the elements
-/// again, unless [`persist`](Array::persist) keeps them.
+/// An array of `T`, divided into blocks that a cluster computes. Cloning is cheap. Each clone recomputes the elements,
+/// unless the array is [persisted](Array::persist).
 ///
-/// Methods that give an array only describe it. A mistake in the expression, such as shapes that do not fit, is told by
-/// [`check`](AnyArray::check) and by each method that computes, with the line of the program that made it.
+/// Methods that return an array are lazy. An error in the expression, such as incompatible shapes, is deferred:
+/// [`check`](AnyArray::check) and every method that computes report it, with its source location.
 pub struct Array<T> {
     untyped: AnyArray,
     element: PhantomData<fn() -> T>,

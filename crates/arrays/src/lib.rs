@@ -1,9 +1,9 @@
-//! Arrays: n-dimensional arrays in blocks, spread over a cluster, as Dask's arrays are.
+//! Distributed n-dimensional arrays, divided into blocks like `dask.array`.
 //!
 //! An [`Array`] is lazy: its methods only describe a computation. A method that computes, such as `compute`, submits the
 //! tasks and waits for them.
 //!
-//! Chains of elementwise operations, and the reduction at their end, are fused: a task reads each block once, a few
+//! Chains of elementwise operations, and a reduction that follows them, are fused: a task reads each block once, a few
 //! hundred elements at a time.
 //!
 //! # Layers

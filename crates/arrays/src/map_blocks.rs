@@ -1,8 +1,8 @@
-//! Closures on whole blocks, for what no method does.
+//! `map_blocks` and `map_overlap`: user closures over blocks.
 //!
-//! A closure gets the elements as an ndarray view and gives an ndarray. Its task first does the operations that make the
-//! block, as far as they are not held for others, and has the whole block in memory before the closure begins. The result
-//! is always held, so operations on it belong to other tasks.
+//! A closure takes and returns a block. Its task first runs the fused operations that produce the input block, which is
+//! fully in memory before the closure starts. The result is always materialized, so later operations run in other
+//! tasks.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ impl<U: Element, E: Into<Box<dyn Error + Send + Sync>> + 'static> BlockResult fo
     type Element = U;
 }
 
-/// A closure in the form that tasks get, and its name.
+/// A serialized closure, and its name.
 struct BlockFunction {
     reference: Result<FnRef, CodecError>,
     name: String,
@@ -50,26 +50,24 @@ impl BlockFunction {
         BlockFunction { reference: function.reference(), name: function.name().to_owned() }
     }
 
-    /// The results of the closure in these blocks. It gets each block with `overlap` indices more at both ends of each
-    /// axis.
+    /// Builds the node that applies the closure to each block, extended by `overlap` on both sides of each axis.
     fn on<R: BlockResult>(self, inputs: Vec<Arc<Node>>, grid: Grid, overlap: Dims) -> Result<Node, BuildError> {
         let kind = NodeKind::Blocks { inputs, function: self.reference?, name: self.name, overlap, trims: true };
         Ok(Node { dtype: R::Element::DTYPE, grid, kind })
     }
 }
 
-/// No indices around a block.
+/// An overlap of 0 along every axis.
 fn no_overlap(grid: &Grid) -> Dims {
     Dims::from_elem(0, grid.axes.len())
 }
 
 /// Closures on blocks.
 impl<T: Element> Array<T> {
-    /// The results of a closure on each block, which have the shape of that block. The elements may have another type.
+    /// Applies a closure to each block. It must preserve the block's shape, but may change the element type.
     ///
-    /// A closure sees one block at a time, so its result depends on the [blocks](crate::AnyArray::grid) of the array,
-    /// unless it treats each element by itself. [`rechunk`](Array::rechunk) brings into one block what belongs
-    /// together.
+    /// The closure sees one block at a time, so unless it is elementwise, the result depends on the array's
+    /// [blocks](crate::AnyArray::grid). Use [`rechunk`](Array::rechunk) to put related elements into one block.
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
@@ -102,8 +100,8 @@ impl<T: Element> Array<T> {
         )
     }
 
-    /// The results of a closure on each block, in blocks of other shapes: block `n` of `grid` is the result for block
-    /// `n` of the array, counted with the last axis fastest.
+    /// Applies a closure that changes the shape of each block: block `n` of `grid` is the result for block `n` of the
+    /// array, in C order.
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
@@ -137,10 +135,10 @@ impl<T: Element> Array<T> {
         }))
     }
 
-    /// The results of a closure on the blocks of two arrays at the same index. `other` is repeated to the shape of this
-    /// array, and brought into its blocks. The results have their shape.
+    /// Applies a closure to the corresponding blocks of two arrays. `other` is broadcast and rechunked to match this
+    /// array. The closure must preserve the block's shape.
     ///
-    /// A closure that must know where its block lies gets an array of indices as `other`.
+    /// If the closure needs the position of its block, pass an array of indices as `other`.
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }
@@ -168,12 +166,11 @@ impl<T: Element> Array<T> {
         }))
     }
 
-    /// The results of a closure on each block together with the elements around it: `depth` indices at both ends of
-    /// each axis, from the neighbouring blocks or, beyond the edges of the array, as `mode` says. With `None` the
-    /// blocks at the edges get fewer elements.
+    /// Applies a closure to each block extended by a halo of `depth` elements on both sides of each axis. The halo
+    /// comes from the adjacent blocks, and from padding by `mode` at the edges of the array. With `None`, edges are not
+    /// padded.
     ///
-    /// The result has the shape of what the closure gets, and the elements around the block are cut off. Or it has the
-    /// shape of the block itself.
+    /// The closure returns either the extended shape, from which the halo is trimmed, or the shape of the block itself.
     ///
     /// ```no_run
     /// # macro_rules! task { ($($t:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($t)*) } }

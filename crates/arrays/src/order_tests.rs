@@ -1,4 +1,4 @@
-//! The modules of this crate import each other in one direction only: in the order of the table in `lib.rs`.
+//! Checks the layering: each module imports only modules that precede it in the table in `lib.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,7 +12,7 @@ fn order() -> Vec<&'static str> {
     rows.flat_map(|row| row.split('`').skip(1).step_by(2)).collect()
 }
 
-/// The source files below a folder, without those of tests, which may import everything.
+/// The source files under a directory, except tests, which may import anything.
 fn source_files(folder: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let paths = paths.filter(|path| path.file_stem().is_some_and(|stem| stem != "tests"));
@@ -20,7 +20,7 @@ fn source_files(folder: &Path) -> Vec<PathBuf> {
     files.filter(|file| file.extension().is_some_and(|extension| extension == "rs")).collect()
 }
 
-/// The words and punctuation of a file, without its lines of comments and the tests at its end.
+/// The tokens of a file, without comment lines and the trailing test module.
 fn tokenize(text: &str) -> Vec<&str> {
     let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
     let is_word = |letter: char| letter.is_alphanumeric() || letter == '_';
@@ -36,7 +36,7 @@ fn tokenize(text: &str) -> Vec<&str> {
     tokens
 }
 
-/// Takes a path from the front of `tokens`, and returns all paths that its braces stand for, each behind `path`.
+/// Consumes a path from `tokens`, and returns its brace expansions, each prefixed with `path`.
 fn parse_paths<'a>(tokens: &mut &[&'a str], mut path: Vec<&'a str>) -> Vec<Vec<&'a str>> {
     while let [segment, "::", rest @ ..] = *tokens {
         path.push(segment);
@@ -62,7 +62,7 @@ fn parse_paths<'a>(tokens: &mut &[&'a str], mut path: Vec<&'a str>) -> Vec<Vec<&
     }
 }
 
-/// The module or crate behind each name that `lib.rs` re-exports.
+/// The module or crate that defines each name that `lib.rs` re-exports.
 fn reexports() -> BTreeMap<&'static str, &'static str> {
     let tokens = tokenize(LIB);
     let starts = (1..tokens.len()).filter(|at| tokens[at - 1] == "use");
@@ -74,7 +74,7 @@ fn reexports() -> BTreeMap<&'static str, &'static str> {
     paths.map(ends).collect()
 }
 
-/// The names in the crate's root through which the code of a module imports something. `*` stands for all of them.
+/// The top-level names through which a module imports anything. `*` stands for all of them.
 fn imported_names<'a>(module: &[&'a str], text: &'a str) -> BTreeSet<&'a str> {
     let tokens = tokenize(text);
     let is_start = |at: &usize| {

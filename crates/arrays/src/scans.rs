@@ -1,5 +1,5 @@
-//! Running sums, products and extremes along an axis. All blocks are worked on at the same time: each first gives its
-//! total, and then continues from the totals of the blocks before it.
+//! Cumulative sums, products, minima and maxima along an axis, as a parallel prefix scan: each block is first reduced
+//! to its total, then scanned starting from the combined totals of the preceding blocks.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::sorting::blocks::{FAN_IN, joined, lanes};
 use crate::typed_methods::known;
 use crate::types::{Float, Number, Real};
 
-/// Running results along an axis, in the shape of the array: each element is that of all elements up to it.
+/// Cumulative operations along an axis. The result has the shape of the array.
 impl AnyArray {
     /// The running sum along `axis`. Sums of integers and booleans are `int64` or `uint64`, and exact.
     ///
@@ -96,10 +96,10 @@ known! { Float:
     nancumprod(axis: isize) gives T;
 }
 
-/// The reduction of all elements up to each one along `axis`.
+/// An inclusive scan along `axis`.
 struct Running {
     axis: usize,
-    /// A sum, a product or an extreme.
+    /// A sum, product, minimum or maximum.
     reduction: Reduction,
 }
 
@@ -109,7 +109,7 @@ impl Algorithm for Running {
     }
 
     fn tasks(&self, inputs: &[&Grid]) -> usize {
-        // For each block but the last of a lane: the total, and the total of all up to it.
+        // Two tasks for each block but the last of a lane: its total, and the prefix total.
         let totals = |grid: &Grid| 2 * (grid.count() - grid.count() / grid.axes[self.axis].count());
         inputs.iter().map(|grid| grid.count() + totals(grid)).sum()
     }
@@ -132,7 +132,7 @@ impl Algorithm for Running {
 }
 
 impl Running {
-    /// For each block the total of all blocks before it along the axis; `None` if there are none.
+    /// The carry of each block: the total of all preceding blocks along the axis, or `None` if there are none.
     fn before(&self, cluster: &Cluster, input: &Held) -> Vec<Option<Future<AnyBlock>>> {
         let cuts = &input.grid.axes[self.axis];
         let total = |blocks: Vec<Future<AnyBlock>>| cluster.submit(total::task(blocks, self.axis, self.reduction));
@@ -151,8 +151,7 @@ impl Running {
     }
 }
 
-/// For each total, the total of all up to it. Groups of totals are summed first, so that the last one does not wait for
-/// a chain of all others.
+/// The inclusive prefix totals. Groups of totals are combined first, which avoids one long dependency chain.
 fn running<T>(totals: &[Future<T>], sum: &dyn Fn(Vec<Future<T>>) -> Future<T>) -> Vec<Future<T>> {
     let groups = if totals.len() > FAN_IN {
         let groups: Vec<_> = totals.chunks_exact(FAN_IN).map(|group| sum(group.to_vec())).collect();
@@ -173,7 +172,7 @@ fn running<T>(totals: &[Future<T>], sum: &dyn Fn(Vec<Future<T>>) -> Future<T>) -
     all
 }
 
-/// The total of blocks that lie one behind the other along the axis, which gets the length 1.
+/// Reduces consecutive blocks along the axis, which gets the length 1.
 #[task(crate = starling_runtime, json = false)]
 fn total(blocks: &[Arc<AnyBlock>], axis: usize, reduction: &Reduction) -> Result<AnyBlock, KernelError> {
     let chunks: Vec<&Chunk> = blocks.iter().map(|block| &block.0).collect();
@@ -187,7 +186,7 @@ fn total(blocks: &[Arc<AnyBlock>], axis: usize, reduction: &Reduction) -> Result
     reduction.finish(all.dtype(), total).map(AnyBlock)
 }
 
-/// The running reduction of a block, from the total of the blocks before it on, if there are any.
+/// Scans a block, starting from its carry if there is one.
 #[task(crate = starling_runtime, json = false)]
 fn continued(
     block: &AnyBlock,

@@ -1,18 +1,18 @@
-//! Sizes of blocks. This module decides how an array is cut where nobody has said it, and it keeps blocks from growing
-//! where an operation joins them.
+//! Automatic chunking: chooses the default blocks of an array, and limits the block size when an operation merges
+//! blocks.
 
 use starling_kernels::{DType, Dims};
 
 use crate::error::BuildError;
 use crate::grid::{Cuts, Grid, Span};
 
-/// The size of a block in bytes where nobody has said another one. It is that of 2048 by 2048 `f64`.
+/// The default block size in bytes: 2048 by 2048 `f64`.
 const BLOCK_NBYTES: usize = 32 << 20;
 
 /// An array that would have more blocks than this gets larger ones.
 const BLOCKS_MAX: usize = 100_000;
 
-/// The blocks into which an array is to be cut. A list of lengths, one for each axis, stands for blocks of that shape.
+/// The blocks of an array, like Dask's `chunks` argument. A list with one length per axis converts to that block shape.
 ///
 /// ```no_run
 /// use starling_arrays::{Array, Blocks};
@@ -30,7 +30,7 @@ pub enum Blocks {
     Auto,
     /// Blocks of this shape. The last one of each axis may be shorter; 0 stands for the whole axis.
     Of(Dims),
-    /// One block along each of these axes; negative numbers count from the last axis. Other axes are cut more finely if
+    /// One block along each of these axes; negative numbers count from the last axis. Other axes are split further if
     /// blocks would grow.
     Whole(Vec<isize>),
     /// These blocks.
@@ -38,7 +38,7 @@ pub enum Blocks {
 }
 
 impl Blocks {
-    /// The blocks of an array that has none yet.
+    /// Resolves the grid for a new array.
     ///
     /// # Errors
     /// If they do not fit the shape.
@@ -59,7 +59,7 @@ impl Blocks {
         }
     }
 
-    /// The blocks of an array that is now cut in another way.
+    /// Resolves the grid for rechunking an array whose current grid is `now`.
     ///
     /// # Errors
     /// If they do not fit the shape.
@@ -105,14 +105,12 @@ impl From<&Grid> for Blocks {
     }
 }
 
-/// The blocks of an array of which nobody has said any: about 32 MiB each, or more if there would be too many, with
-/// sides of similar length.
+/// The default blocks: roughly square and about 32 MiB each, or larger if there would be too many.
 pub(crate) fn auto_grid(shape: &[usize], dtype: DType) -> Grid {
     auto_grid_over(shape, dtype, &Grid { axes: shape.iter().map(|len| Cuts::regular(*len, 1)).collect() })
 }
 
-/// The blocks of an array that is stored in `storage`: as [`auto_grid`]'s, but each is made of whole stored blocks, so
-/// that no two tasks read the same one.
+/// As [`auto_grid`], but aligned to the stored chunks `storage`, so that no two tasks read the same chunk.
 pub(crate) fn auto_grid_over(shape: &[usize], dtype: DType, storage: &Grid) -> Grid {
     let mut elements = auto_len(dtype);
     loop {
@@ -126,18 +124,18 @@ pub(crate) fn auto_grid_over(shape: &[usize], dtype: DType, storage: &Grid) -> G
     }
 }
 
-/// The number of elements in a block where nobody has said another one.
+/// The number of elements in a default block.
 pub(crate) fn auto_len(dtype: DType) -> usize {
     BLOCK_NBYTES / dtype.nbytes()
 }
 
-/// The largest number of elements in a block of a result that repeats or adds elements: twice that of the input's
-/// blocks, or the usual one if that is more.
+/// The block size limit, in elements, for a result that repeats or adds elements: twice the input's largest block, or
+/// the default size if that is larger.
 pub(crate) fn grown_len(input: &Grid, dtype: DType) -> usize {
     input.largest().saturating_mul(2).max(auto_len(dtype))
 }
 
-/// Blocks that have each of `axes` whole, and are no larger than those of `grid` unless these axes by themselves are.
+/// A grid with one block along each of `axes`. Blocks are no larger than in `grid`, unless these axes alone are.
 pub(crate) fn whole_grid(grid: &Grid, axes: &[usize]) -> Grid {
     let mut wide = grid.clone();
     for axis in axes {
@@ -146,8 +144,8 @@ pub(crate) fn whole_grid(grid: &Grid, axes: &[usize]) -> Grid {
     bounded(wide, axes, grid.largest())
 }
 
-/// Cuts blocks into equal parts until none has more than `elements`. The axes in `kept` stay as they are, so that
-/// blocks may be left that are larger.
+/// Splits blocks evenly until none has more than `elements`. The axes in `kept` are not split, so larger blocks may
+/// remain.
 pub(crate) fn bounded(grid: Grid, kept: &[usize], elements: usize) -> Grid {
     let elements = elements.max(1);
     let mut sides: Dims = grid.axes.iter().map(|cuts| cuts.longest().max(1)).collect();
@@ -158,7 +156,7 @@ pub(crate) fn bounded(grid: Grid, kept: &[usize], elements: usize) -> Grid {
         else {
             break;
         };
-        // The longest side is halved as long as that is too little, so that sides stay of similar length.
+        // At most halve the longest side per iteration, so that blocks stay roughly square.
         let enough = (sides[axis] as u128 * elements as u128 / volume as u128) as usize;
         sides[axis] = enough.max(sides[axis] / 2).max(1);
     }
@@ -170,8 +168,8 @@ fn volume(sides: &[usize]) -> usize {
     sides.iter().fold(1, |volume: usize, side| volume.saturating_mul(*side))
 }
 
-/// The sides of blocks that have about `elements` and are made of whole stored blocks. Sides are as similar as axes and
-/// stored blocks allow, and blocks of one axis as equal.
+/// A block shape of about `elements` that is a multiple of the stored chunks: as square as possible, and dividing each
+/// axis as evenly as possible.
 fn fitted(shape: &[usize], storage: &Grid, elements: usize) -> Dims {
     let units: Dims = storage.axes.iter().map(|cuts| cuts.longest().max(1)).collect();
     let sides = |side: usize| -> Dims {
@@ -192,7 +190,7 @@ fn fitted(shape: &[usize], storage: &Grid, elements: usize) -> Dims {
             *side -= *side % unit;
         }
     }
-    // Whole stored blocks may leave room for some more.
+    // Rounding down to stored chunks may leave capacity for more of them.
     let grown = |block: &Dims, axis: usize| (block[axis] + units[axis]).min(shape[axis]);
     let next = |block: &Dims| {
         let others = |axis: usize| volume(block) / block[axis];
@@ -210,7 +208,7 @@ fn fitted(shape: &[usize], storage: &Grid, elements: usize) -> Dims {
     block
 }
 
-/// Joins neighbouring blocks as long as they have no more than `most` indices together.
+/// Merges adjacent blocks up to a length of `most`.
 fn joined(cuts: &Cuts, most: usize) -> Cuts {
     if let Cuts::Regular { len, block } = cuts {
         return Cuts::regular(*len, (most / block).max(1) * block);
@@ -226,7 +224,7 @@ fn joined(cuts: &Cuts, most: usize) -> Cuts {
     Cuts::of_lengths(lengths)
 }
 
-/// Cuts each block that has more than `most` indices into parts of similar length. All present cuts stay.
+/// Splits each block longer than `most` into similar parts. Existing boundaries are kept.
 pub(crate) fn divided(cuts: &Cuts, most: usize) -> Cuts {
     let longest = cuts.longest();
     if longest <= most {
@@ -235,7 +233,7 @@ pub(crate) fn divided(cuts: &Cuts, most: usize) -> Cuts {
     let part = |len: usize| len.div_ceil(len.div_ceil(most).max(1)).max(1);
     if let Cuts::Regular { len, .. } = cuts {
         let most = part(longest);
-        // Parts that fill a block make regular cuts, which take no memory.
+        // Prefer a length that divides the block, so that the chunks stay regular and take constant memory.
         let fills = |part: &usize| longest.is_multiple_of(*part);
         let even = if cuts.count() == 1 { Some(most) } else { (most.div_ceil(2)..=most).rev().find(fills) };
         if let Some(even) = even {
@@ -285,7 +283,7 @@ mod tests {
         let shape = [9000, 9000];
         let stored = Grid::regular(&shape, &[1000, 1000]);
         assert_eq!(auto_grid_over(&shape, DType::Float64, &stored), Grid::regular(&shape, &[2000, 2000]));
-        // Stored blocks that are larger than blocks should be are taken one by one.
+        // Oversized stored chunks become one block each.
         let stored = Grid::regular(&shape, &[0, 4500]);
         assert_eq!(auto_grid_over(&shape, DType::Float64, &stored), stored);
         let irregular = Grid { axes: [Cuts::of_lengths([3_000_000, 1_000_000, 2_000_000])].into_iter().collect() };

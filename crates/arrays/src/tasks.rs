@@ -1,4 +1,5 @@
-//! The tasks of which stages consist. The attribute `#[task]` cannot express their failures and outputs.
+//! The task definitions that execute stages. They are written by hand, since `#[task]` cannot express their failures
+//! and outputs.
 //!
 //! | task | inputs | output |
 //! |---|---|---|
@@ -7,8 +8,8 @@
 //! | `finish` | partial results | a block |
 //! | `split` | a block | pieces for the tasks that need some of it |
 //!
-//! Futures of all these have the type of a block, so that the client can treat them alike. Only `stage` and `finish`
-//! give one in the end, and each task checks what it gets.
+//! All their futures are typed as blocks, so that the client can treat them alike. Only `stage` and `finish` actually
+//! return blocks, and each task checks its inputs.
 
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ use crate::block::AnyBlock;
 use crate::source::BlockKey;
 use crate::stage::{Partials, Stage, locate_error, merge_partials, without_axes};
 
-/// A stage travels in the arguments of each task if it has at most this many bytes.
+/// A stage of at most this many bytes is passed inline in each task's arguments.
 const OWN_BYTES_MAX: usize = 4 << 10;
 
 /// The same, for the arguments of all tasks together.
@@ -35,14 +36,14 @@ const OWN_BYTES_TOTAL: usize = 16 << 20;
 /// A stage as an argument of its tasks.
 #[derive(Clone)]
 pub(crate) enum SharedStage {
-    /// A small one, which each task's arguments contain.
+    /// A small stage, passed inline.
     Own(Arc<Stage>),
     /// The future of a large one, or of one with very many tasks. Workers fetch it once.
     Sent(Future<Stage>),
 }
 
 impl SharedStage {
-    /// Makes a stage an argument of so many tasks.
+    /// Prepares a stage as an argument for this many tasks.
     ///
     /// # Errors
     /// If it cannot be encoded.
@@ -56,7 +57,7 @@ impl SharedStage {
         Ok(SharedStage::Sent(cluster.submit(shared::task(&**stage).replicas(copies))))
     }
 
-    /// The number of inputs that the stage takes up among those of a task.
+    /// The number of task inputs that the stage itself occupies.
     fn inputs(&self) -> usize {
         usize::from(matches!(self, SharedStage::Sent(_)))
     }
@@ -77,8 +78,8 @@ fn shared(stage: Stage) -> Stage {
     stage
 }
 
-/// Runs a task of a stage. `whole` and `split` are the inputs that [`Stage::needs`] names; of the split ones, the task
-/// takes the part that is its own.
+/// The call for one task of a stage. `whole` and `split` are the inputs that [`Stage::needs`] lists; the task fetches
+/// only its own part of each split input.
 pub(crate) fn stage_call(
     task: usize,
     stage: &Stage,
@@ -97,14 +98,14 @@ pub(crate) fn merge_call(reductions: &[Reduction], partials: Vec<Future<AnyBlock
     Call::new(&MERGE).arg::<Vec<Reduction>>(reductions).arg::<Vec<Arc<AnyBlock>>>(partials)
 }
 
-/// A reduction whose result is wanted, and the type of the elements that are reduced.
+/// The arguments for finalizing one reduction. `dtype` is the type of its input.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Ending {
     /// The position of the reduction among those that were computed together.
     pub(crate) number: usize,
     pub(crate) reduction: Reduction,
     pub(crate) dtype: DType,
-    /// True for each axis that the result does not have. Empty if it has all, the reduced ones with the length 1.
+    /// True for each axis to drop from the result. Empty to keep the reduced axes with length 1.
     pub(crate) dropped: Vec<bool>,
 }
 
@@ -113,7 +114,7 @@ pub(crate) fn finish_call(ending: Ending, partials: Vec<Future<AnyBlock>>) -> Ca
     Call::new(&FINISH).arg::<Ending>(ending).arg::<Vec<Arc<AnyBlock>>>(partials)
 }
 
-/// A held block, and the positions of the first and last task that need some of it.
+/// The arguments for splitting an input block: its key, and the positions of the first and last task that need it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Splitting {
     pub(crate) key: BlockKey,
@@ -121,7 +122,7 @@ pub(crate) struct Splitting {
     pub(crate) last: Dims,
 }
 
-/// Cuts a held block into the pieces that the tasks of a stage need.
+/// The call that splits an input block into pieces for the tasks of a stage.
 pub(crate) fn split_call(splitting: Splitting, shared: &SharedStage, block: Future<AnyBlock>) -> Call<AnyBlock> {
     Call::new(&SPLIT).arg::<Splitting>(splitting).arg::<Stage>(shared).arg::<AnyBlock>(block)
 }

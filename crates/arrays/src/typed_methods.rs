@@ -1,7 +1,6 @@
-//! Macros that forward the methods of an array of any type to one whose element type is known.
+//! Macros that generate the typed methods of `Array<T>` by forwarding to `AnyArray`.
 
-/// Gives [`Array<T>`](crate::Array) those methods of [`AnyArray`](crate::AnyArray) that keep the element
-/// type.
+/// Forwards methods of [`AnyArray`](crate::AnyArray) that preserve the element type to [`Array<T>`](crate::Array).
 macro_rules! typed {
     ($($name:ident($($argument:ident: $type:ty),*);)*) => {
         impl<T: starling_kernels::Element> crate::handle::Array<T> {
@@ -21,8 +20,7 @@ macro_rules! typed {
 
 pub(crate) use typed;
 
-/// Gives [`Array<T>`](crate::Array) those methods of [`AnyArray`](crate::AnyArray) whose results have an
-/// element type that follows from `T`.
+/// Forwards methods of [`AnyArray`](crate::AnyArray) whose result type depends on `T` to [`Array<T>`](crate::Array).
 macro_rules! known {
     ($bound:ident: $($name:ident($($argument:ident: $type:ty),*) gives $result:ty;)*) => {
         impl<T: $bound> crate::handle::Array<T> {

@@ -1,5 +1,5 @@
-//! The element types that methods exist for. Nothing is converted silently: both sides of an operation have one type,
-//! and [`astype`](crate::Array::astype) changes it.
+//! Marker traits for the element types that methods accept. There is no implicit type promotion: both operands have the
+//! same type, and [`astype`](crate::Array::astype) converts.
 
 use starling_kernels::{Complex32, Complex64, Element};
 
@@ -19,10 +19,10 @@ pub trait Real: Number {}
 /// An integer.
 pub trait Integer: Real + Bits {}
 
-/// A type whose values can be combined bit by bit: an integer or `bool`.
+/// A type with bitwise operations: an integer or `bool`.
 pub trait Bits: Element {}
 
-/// A number that may have been rounded: `f32`, `f64` or a complex number.
+/// NumPy's `inexact`: `f32`, `f64` or a complex number.
 pub trait Inexact: Number {}
 
 /// A floating-point number: `f32` or `f64`.
@@ -70,8 +70,8 @@ complex! {
     Complex64 has parts of f64;
 }
 
-/// This is one implementation for both types, so that the compiler finds the types of results also for numbers such as
-/// `1.5`, of which it does not know yet whether they are `f32` or `f64`.
+/// One blanket implementation for both types lets the compiler infer result types for literals such as `1.5`, before it
+/// knows whether they are `f32` or `f64`.
 impl<T: Float> Number for T {
     type Sum = T;
     type Mean = T;

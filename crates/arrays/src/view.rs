@@ -1,5 +1,5 @@
-//! Views: arrays whose elements lie in another array, at indices that follow from their own by one step for each axis.
-//! Slices, transposed and broadcast arrays are views, and so are views of views.
+//! Strided views, which map each axis to an axis of a base array by a start and a step. Slices, transposes and
+//! broadcasts are views, and views compose.
 
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -7,27 +7,27 @@ use starling_kernels::{Chunk, Dims, KernelError};
 
 use crate::grid::{Span, Spans};
 
-/// The indices along one axis of the array behind a view.
+/// How a view indexes one axis of its base array.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct ViewAxis {
-    /// The axis of the view whose indices count here; `None` if the index is always `start`.
+    /// The view axis that drives this index; `None` if the index is always `start`.
     pub(crate) axis: Option<u8>,
-    /// The index that belongs to index 0 of that axis.
+    /// The base index for view index 0.
     pub(crate) start: usize,
-    /// The step for each further index; 0 if the view repeats one index.
+    /// The step per view index; 0 for a broadcast.
     pub(crate) step: isize,
 }
 
-/// The indices of a view in the array behind it.
+/// An affine map from the indices of a view to those of its base array.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct View {
     /// The shape of the view.
     pub(crate) shape: Dims,
-    /// One entry for each axis of the array behind.
+    /// One entry per axis of the base array.
     pub(crate) axes: SmallVec<[ViewAxis; 4]>,
 }
 
-/// Some indices along one axis of the array behind: `start`, `start + step` and so on.
+/// A strided range of indices along one axis: `start`, `start + step` and so on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Steps {
     /// The first index.
@@ -39,7 +39,7 @@ pub(crate) struct Steps {
 }
 
 impl Steps {
-    /// The run that has all of the indices.
+    /// The smallest span that contains all the indices.
     pub(crate) fn span(self) -> Span {
         let last = self.start.wrapping_add_signed(self.step * self.len.saturating_sub(1) as isize);
         let (start, end) = (self.start.min(last), self.start.max(last) + 1);
@@ -48,18 +48,18 @@ impl Steps {
 }
 
 impl View {
-    /// The whole array.
+    /// The identity view.
     pub(crate) fn whole(shape: &[usize]) -> View {
         let axes = (0..shape.len()).map(|axis| ViewAxis { axis: Some(axis as u8), start: 0, step: 1 });
         View { shape: shape.into(), axes: axes.collect() }
     }
 
-    /// True if the view has each element at its own index.
+    /// True if this is the identity view of an array of shape `base`.
     pub(crate) fn is_whole(&self, behind: &[usize]) -> bool {
         *self == View::whole(behind)
     }
 
-    /// The array repeated to a larger shape; `None` if the shapes do not fit.
+    /// The broadcast from `from` to `to`; `None` if the shapes are incompatible.
     pub(crate) fn broadcast(from: &[usize], to: &[usize]) -> Option<View> {
         let added = to.len().checked_sub(from.len())?;
         let axes = from.iter().enumerate().map(|(axis, len)| {
@@ -72,7 +72,7 @@ impl View {
         Some(View { shape: to.into(), axes: axes.collect::<Option<_>>()? })
     }
 
-    /// The elements `start`, `start + step` and so on of an axis, `len` of them. The caller has checked that they exist.
+    /// Slices an axis: `len` elements at `start`, `start + step` and so on. The caller has checked the bounds.
     pub(crate) fn sliced(mut self, axis: usize, start: usize, step: isize, len: usize) -> View {
         self.shape[axis] = len;
         for behind in self.axes.iter_mut().filter(|behind| behind.axis == Some(axis as u8)) {
@@ -84,7 +84,7 @@ impl View {
         self
     }
 
-    /// The view without an axis, of which only one index is taken.
+    /// Selects one index of an axis, and drops the axis.
     pub(crate) fn at(self, axis: usize, place: usize) -> View {
         let mut view = self.sliced(axis, place, 1, 1);
         view.shape.remove(axis);
@@ -98,7 +98,7 @@ impl View {
         view
     }
 
-    /// The view with a further axis of length 1 before axis `axis`, or behind the last one.
+    /// Inserts an axis of length 1 at position `axis`.
     pub(crate) fn with_axis(mut self, axis: usize) -> View {
         self.shape.insert(axis, 1);
         for own in self.axes.iter_mut().filter_map(|behind| behind.axis.as_mut()) {
@@ -107,8 +107,7 @@ impl View {
         self
     }
 
-    /// The view with its axes in another order: axis `n` of the result is axis `order[n]`. The order has each axis
-    /// once.
+    /// Permutes the axes: axis `n` of the result is axis `order[n]`. `order` must be a permutation.
     pub(crate) fn permuted(mut self, order: &[usize]) -> View {
         self.shape = order.iter().map(|axis| self.shape[*axis]).collect();
         for own in self.axes.iter_mut().filter_map(|behind| behind.axis.as_mut()) {
@@ -117,7 +116,7 @@ impl View {
         self
     }
 
-    /// This view of another view, as one view of the array behind that one.
+    /// Composes this view with `inner`, into one view of `inner`'s base array.
     pub(crate) fn of(&self, inner: &View) -> View {
         let axes = inner.axes.iter().map(|behind| {
             let Some(outer) = behind.axis.map(|axis| self.axes[usize::from(axis)]) else { return *behind };
@@ -130,13 +129,13 @@ impl View {
         View { shape: self.shape.clone(), axes: axes.collect() }
     }
 
-    /// Gives the elements behind a box, which are one index along each axis that the view repeats or leaves out, the
-    /// shape of the box.
+    /// Arranges the base elements of a region in the view's shape for that region. `base` has length 1 along each axis
+    /// that the view broadcasts or drops.
     ///
     /// # Errors
     /// If the chunk has another shape.
     pub(crate) fn apply(&self, behind: &Chunk, spans: &Spans) -> Result<Chunk, KernelError> {
-        // Axes of length 1 that no axis of the view counts are dropped, and the others are brought into their order.
+        // Drop the axes that no view axis drives, and permute the others into the view's order.
         let mut chunk = behind.clone();
         let mut owners: SmallVec<[Option<u8>; 4]> =
             self.axes.iter().map(|axis| axis.axis.filter(|_| axis.step != 0)).collect();
@@ -163,7 +162,7 @@ impl View {
     }
 }
 
-/// The shape of a chunk without one axis, and without elements.
+/// The chunk's shape without one axis, adjusted to stay empty.
 fn without(chunk: &Chunk, axis: usize) -> Dims {
     let mut shape: Dims = chunk.shape().into();
     shape.remove(axis);
@@ -184,7 +183,7 @@ mod tests {
         Chunk::new::<i64>(shape, (0..shape.iter().product::<usize>() as i64).collect()).unwrap()
     }
 
-    /// The elements of a box of the view, read as a task would.
+    /// Reads a region of the view, as a task would.
     fn read(view: &View, behind: &Chunk, spans: &Spans) -> Chunk {
         let part = pick(behind, &places::behind(view, &area_of(spans))).unwrap();
         view.apply(&part, spans).unwrap()

@@ -1,7 +1,7 @@
-//! Counts the bytes that an embedded cluster allocates while arrays get other blocks. They must stay within the result,
-//! the inputs and output of a task for each thread, and the copies that workers fetch.
+//! Measures the peak allocation of an embedded cluster while it rechunks arrays. It must stay within the result, one
+//! task's inputs and output per thread, and the copies that workers fetch.
 //!
-//! The count is that of the whole process, so this program has a single test.
+//! The allocator counts the entire process, so this binary has a single test.
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
 
@@ -19,7 +19,7 @@ const WIDTH: usize = 64;
 const BLOCK_BYTES: usize = SIDE * WIDTH * size_of::<f64>();
 const ARRAY_BYTES: usize = SIDE * SIDE * size_of::<f64>();
 
-/// The size of the smallest allocations that count. Smaller ones are the cluster's records of its tasks.
+/// The smallest allocation that is counted. Smaller ones are the cluster's task bookkeeping.
 const COUNTED_BYTES_MIN: usize = 4 << 10;
 
 static LIVE_BYTES: AtomicUsize = AtomicUsize::new(0);
@@ -52,7 +52,7 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// Computes an array, and leaves it on the workers. Returns it with the most bytes that this took at one time.
+/// Persists an array. Returns it with the peak allocation while it was computed.
 async fn kept(array: &Array<f64>) -> (Array<f64>, usize) {
     let before = LIVE_BYTES.load(Ordering::Relaxed);
     PEAK_BYTES.store(before, Ordering::Relaxed);
@@ -75,7 +75,7 @@ async fn other_blocks_take_the_memory_of_the_result_and_of_a_task_for_each_threa
         let sum = x.sum(All).value().await.unwrap();
 
         let same = starling_macros::task_closure!(crate = starling_runtime, |block: &Block<f64>| block.clone());
-        // The result of the closure keeps the places around its block.
+        // The closure's result keeps the halo of its block.
         let overlapping_bytes = SIDE / WIDTH * (WIDTH + 2) * (SIDE + 2) * size_of::<f64>();
         let (top, bottom) = (x.slice(s![..SIDE / 2, ..]), x.slice(s![SIDE / 2.., ..]));
         let cases = [

@@ -1,4 +1,4 @@
-//! Times of fused programs on one thread, beside the time that it takes to read the numbers:
+//! Single-threaded benchmark of fused kernels, compared with a hand-written sum over the same data. Run it with
 //! `cargo run --release -p starling-kernels --example speed`. Each time is the best of several runs.
 
 #![allow(clippy::print_stdout, reason = "it is what the example is for")]
@@ -81,7 +81,7 @@ fn circle(program: &mut ProgramBuilder, [x, _]: [Src; 2]) -> Result<Src, KernelE
     program.push(Op::Add, &[sin, cos])
 }
 
-/// The time to fold a value that is made of the numbers and their transpose.
+/// Times a reduction of an expression over `x` and its transpose.
 fn reduced(
     x: &Chunk,
     make: fn(&mut ProgramBuilder, [Src; 2]) -> Result<Src, KernelError>,

@@ -1,4 +1,4 @@
-//! The elements of one block, as strided views on shared memory.
+//! `Chunk`: a strided n-dimensional view of a shared buffer, like NumPy's `ndarray`.
 
 use std::fmt;
 
@@ -12,23 +12,23 @@ use crate::{DType, Element, KernelError, Scalar, with_element};
 /// A length, start or index for each axis.
 pub type Dims = SmallVec<[usize; 4]>;
 
-/// A step for each axis, in elements.
+/// The stride of each axis, in elements.
 pub type Strides = SmallVec<[isize; 4]>;
 
-/// Elements of one type in a shape. Cloning, slicing, transposing and broadcasting share the memory. The element at
-/// `place` lies at `offset + sum(place * strides)`; a broadcast axis has the stride 0.
+/// An n-dimensional array of one dtype. Cloning, slicing, transposing and broadcasting share the buffer. The element at
+/// `index` is at `offset + sum(index * strides)`; a broadcast axis has stride 0.
 #[derive(Clone)]
 pub struct Chunk {
     dtype: DType,
     shape: Dims,
     strides: Strides,
-    /// The position of the first element, in elements.
+    /// The offset of the first element, in elements.
     offset: usize,
-    /// Memory that is aligned for the type.
+    /// The buffer, aligned for the dtype.
     data: Bytes,
 }
 
-/// A vector as the owner of bytes.
+/// Lets a `Vec` back a [`Bytes`] without a copy.
 struct Owned<T>(Vec<T>);
 
 impl<T: Pod> AsRef<[u8]> for Owned<T> {
@@ -37,7 +37,7 @@ impl<T: Pod> AsRef<[u8]> for Owned<T> {
     }
 }
 
-/// The strides of elements that lie one after the other, the last axis fastest.
+/// The strides of a C-contiguous array of this shape.
 pub fn dense_strides(shape: &[usize]) -> Strides {
     let mut strides = Strides::from_elem(1, shape.len());
     for axis in (1..shape.len()).rev() {
@@ -47,10 +47,10 @@ pub fn dense_strides(shape: &[usize]) -> Strides {
 }
 
 impl Chunk {
-    /// Elements in the order of their indices, the last axis fastest. Copies nothing.
+    /// Wraps elements in C order, without copying them.
     ///
     /// # Errors
-    /// If the number of elements is not that of the shape.
+    /// If the number of elements does not match the shape.
     pub fn new<T: Element>(shape: &[usize], elements: Vec<T::Stored>) -> Result<Chunk, KernelError> {
         let expected = shape.iter().product::<usize>();
         if elements.len() != expected {
@@ -65,10 +65,10 @@ impl Chunk {
         })
     }
 
-    /// Elements as they were sent or stored, in this machine's byte order. Copies them only if they are not aligned.
+    /// Wraps raw bytes in C order and native byte order. Copies them only if they are misaligned.
     ///
     /// # Errors
-    /// If the number of bytes is not that of the shape, or a `bool` is neither 0 nor 1.
+    /// If the number of bytes does not match the shape, or a `bool` is neither 0 nor 1.
     pub fn of_bytes(dtype: DType, shape: &[usize], data: Bytes) -> Result<Chunk, KernelError> {
         let count = shape.iter().try_fold(1_usize, |count, len| count.checked_mul(*len));
         if count.and_then(|count| count.checked_mul(dtype.nbytes())) != Some(data.len()) {
@@ -87,7 +87,7 @@ impl Chunk {
         Ok(Chunk { dtype, shape: shape.into(), strides: dense_strides(shape), offset: 0, data })
     }
 
-    /// The same value at every index. Takes the memory of one element.
+    /// A chunk filled with `value`, stored as one broadcast element.
     pub fn full(shape: &[usize], value: Scalar) -> Chunk {
         let data = with_element!(value.dtype(), T => Bytes::from_owner(Owned(vec![value.get::<T>().to_stored()])));
         let strides = Strides::from_elem(0, shape.len());
@@ -104,7 +104,7 @@ impl Chunk {
         &self.shape
     }
 
-    /// The step of each axis, in elements.
+    /// The stride of each axis, in elements.
     pub fn strides(&self) -> &[isize] {
         &self.strides
     }
@@ -124,12 +124,12 @@ impl Chunk {
         self.shape.contains(&0)
     }
 
-    /// The size of the elements in bytes, in memory of their own.
+    /// The size of a contiguous copy, in bytes.
     pub fn nbytes(&self) -> usize {
         self.len() * self.dtype.nbytes()
     }
 
-    /// True if the elements lie one after the other, in the order of their indices.
+    /// True if the chunk is C-contiguous.
     pub fn is_contiguous(&self) -> bool {
         let dense = dense_strides(&self.shape);
         self.is_empty()
@@ -141,7 +141,7 @@ impl Chunk {
                 .all(|((len, stride), dense)| *len == 1 || *stride == dense)
     }
 
-    /// All memory that the chunk shares, elements of others included.
+    /// The entire underlying buffer, including elements outside this view.
     ///
     /// # Errors
     /// If the elements have another type.
@@ -152,7 +152,7 @@ impl Chunk {
         bytemuck::try_cast_slice(&self.data).map_err(|_| KernelError::Misaligned)
     }
 
-    /// The elements in the order of their indices; `None` if they do not lie so, or have another type.
+    /// The elements as a slice; `None` if the chunk is not C-contiguous or has another dtype.
     pub fn elements<T: Element>(&self) -> Option<&[T::Stored]> {
         if !self.is_contiguous() {
             return None;
@@ -163,12 +163,12 @@ impl Chunk {
         self.buffer::<T>().ok()?.get(self.offset..self.offset + self.len())
     }
 
-    /// The same elements one after the other. Copies them only if they lie otherwise.
+    /// A C-contiguous chunk with the same elements. Copies only if necessary.
     pub fn to_contiguous(&self) -> Chunk {
         if self.is_contiguous() { self.clone() } else { contiguous(self) }
     }
 
-    /// The bytes of the elements, in the order of their indices. Copies them only if they lie otherwise.
+    /// The raw bytes in C order. Copies only if the chunk is not contiguous.
     pub fn to_bytes(&self) -> Bytes {
         let whole = self.to_contiguous();
         if whole.is_empty() {
@@ -178,10 +178,10 @@ impl Chunk {
         whole.data.slice(from..from + whole.nbytes())
     }
 
-    /// The element at `place`.
+    /// The element at `place`, which has one index per axis.
     ///
     /// # Errors
-    /// If there is none.
+    /// If the index is out of bounds.
     pub fn get(&self, place: &[usize]) -> Result<Scalar, KernelError> {
         let is_inside = place.len() == self.shape.len() && place.iter().zip(&self.shape).all(|(at, len)| at < len);
         if !is_inside {
@@ -195,10 +195,10 @@ impl Chunk {
         })
     }
 
-    /// The elements `start`, `start + step` and so on of an axis, `len` of them.
+    /// Slices an axis: `len` elements at `start`, `start + step` and so on.
     ///
     /// # Errors
-    /// If one of them does not exist.
+    /// If the slice is out of bounds.
     pub fn select(&self, axis: usize, start: usize, step: isize, len: usize) -> Result<Chunk, KernelError> {
         let whole = self.axis_len(axis)?;
         let last = start.checked_add_signed(step.saturating_mul(len.saturating_sub(1) as isize));
@@ -214,10 +214,10 @@ impl Chunk {
         Ok(view)
     }
 
-    /// The axes in another order: axis `n` of the result is axis `order[n]` of this chunk.
+    /// Transposes the chunk: axis `n` of the result is axis `order[n]` of this chunk.
     ///
     /// # Errors
-    /// If `order` does not name each axis once.
+    /// If `order` is not a permutation of the axes.
     pub fn permuted(&self, order: &[usize]) -> Result<Chunk, KernelError> {
         let mut sorted: Dims = order.into();
         sorted.sort_unstable();
@@ -230,10 +230,10 @@ impl Chunk {
         Ok(view)
     }
 
-    /// A further axis of length 1 before axis `axis`, or behind the last one.
+    /// Inserts an axis of length 1 at position `axis`, like NumPy's `expand_dims`.
     ///
     /// # Errors
-    /// If there are fewer axes.
+    /// If `axis` exceeds the number of axes.
     pub fn with_axis(&self, axis: usize) -> Result<Chunk, KernelError> {
         if axis > self.shape.len() {
             return Err(KernelError::Axis { axis, axes: self.shape.len() });
@@ -244,10 +244,10 @@ impl Chunk {
         Ok(view)
     }
 
-    /// The elements at `at` of an axis, which is left out.
+    /// Selects index `at` along an axis, and drops that axis.
     ///
     /// # Errors
-    /// If there are none.
+    /// If the axis or the index is out of bounds.
     pub fn at(&self, axis: usize, at: usize) -> Result<Chunk, KernelError> {
         let mut view = self.select(axis, at, 1, 1)?;
         view.shape.remove(axis);
@@ -255,10 +255,10 @@ impl Chunk {
         Ok(view)
     }
 
-    /// The elements repeated to a larger shape: axes of length 1 are repeated, and missing first axes are added.
+    /// Broadcasts to `shape` by NumPy's rules.
     ///
     /// # Errors
-    /// If the shapes do not fit.
+    /// If the shapes are incompatible.
     pub fn broadcast(&self, shape: &[usize]) -> Result<Chunk, KernelError> {
         let unfit = || KernelError::Broadcast { from: self.shape.clone(), to: shape.into() };
         let added = shape.len().checked_sub(self.shape.len()).ok_or_else(unfit)?;
@@ -273,7 +273,7 @@ impl Chunk {
         Ok(Chunk { shape: shape.into(), strides, ..self.clone() })
     }
 
-    /// The elements in another shape, in the same order. Copies them only if they do not lie one after the other.
+    /// Reshapes in C order. Copies only if the chunk is not contiguous.
     ///
     /// # Errors
     /// If the shapes have different numbers of elements.

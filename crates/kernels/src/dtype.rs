@@ -1,4 +1,4 @@
-//! The types of elements, and single values of them.
+//! Element types (dtypes) and typed scalars.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use bytemuck::Pod;
 use num_complex::{Complex32, Complex64};
 use serde::{Deserialize, Serialize};
 
-/// The type of an array's elements. Its text is NumPy's name, such as `float64`.
+/// The type of an array's elements. It displays as NumPy's name, such as `float64`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum DType {
     /// `bool`, one byte each, 0 or 1.
@@ -114,7 +114,7 @@ impl DType {
         matches!(self.kind(), Kind::Float | Kind::Complex)
     }
 
-    /// The type of a complex type's parts, and of its absolute values. Other types stand for themselves.
+    /// The dtype of the real and imaginary parts of a complex dtype. Other dtypes are returned unchanged.
     pub fn part(self) -> DType {
         match self {
             DType::Complex64 => DType::Float32,
@@ -142,7 +142,7 @@ impl DType {
         }
     }
 
-    /// The type with this name of NumPy's.
+    /// Looks up a dtype by its NumPy name.
     pub fn named(name: &str) -> Option<DType> {
         DType::ALL.into_iter().find(|dtype| dtype.name() == name)
     }
@@ -168,9 +168,9 @@ pub trait Element:
     /// The type in memory: `u8` for `bool`, and the type itself for all others.
     type Stored: Pod + Default + PartialEq + fmt::Debug + Send + Sync;
 
-    /// The value as it lies in memory.
+    /// Converts to the in-memory representation.
     fn to_stored(self) -> Self::Stored;
-    /// The value that lies in memory. Every byte but 0 is `true`.
+    /// Converts from the in-memory representation. Any non-zero byte is `true`.
     fn of_stored(stored: Self::Stored) -> Self;
     /// Converts the value as NumPy's `astype` does. A number that does not fit into an integer type becomes the nearest
     /// integer that does, NaN becomes 0, and complex numbers lose their imaginary part.
@@ -358,7 +358,7 @@ complex! {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Scalar {
     dtype: DType,
-    /// The value as it lies in memory, with zeros behind it.
+    /// The in-memory representation, zero-padded.
     bytes: [u8; 16],
 }
 

@@ -1,12 +1,12 @@
-//! Errors of kernels.
+//! The error type of this crate.
 
 use crate::chunk::Dims;
 use crate::{DType, Op};
 
-/// The reason why a kernel has no result.
+/// An error from a kernel.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KernelError {
-    /// The number of elements is not that of the shape.
+    /// The number of elements does not match the shape.
     #[error("{found} elements do not fill the shape {shape:?}")]
     Length {
         /// The shape.
@@ -17,7 +17,7 @@ pub enum KernelError {
     /// The elements have another type.
     #[error("the elements are {found}, not {expected}")]
     DType {
-        /// The type that was asked for.
+        /// The requested dtype.
         expected: DType,
         /// The type of the elements.
         found: DType,
@@ -25,18 +25,18 @@ pub enum KernelError {
     /// A byte is not a `bool`.
     #[error("a byte is neither 0 nor 1, and so not a boolean")]
     NotBool,
-    /// The memory is not aligned for the type, or too short. This is a fault of this crate.
+    /// The buffer is misaligned or too short. This is a bug in this crate.
     #[error("elements lie outside of their memory, or are not aligned")]
     Misaligned,
-    /// There is no element at this place.
+    /// An element's index is out of bounds.
     #[error("an array of shape {shape:?} has no element {place:?}")]
     Place {
-        /// The place.
+        /// The index along each axis.
         place: Dims,
         /// The shape.
         shape: Dims,
     },
-    /// A slice reaches beyond its axis.
+    /// A slice is out of bounds.
     #[error("axis {axis} has {whole} elements: {len} from {start} on in steps of {step} do not exist")]
     Select {
         /// The axis.
@@ -58,7 +58,7 @@ pub enum KernelError {
         /// The number of axes.
         axes: usize,
     },
-    /// An order of axes does not name each of them once.
+    /// An axis order is not a permutation.
     #[error("{order:?} does not name each of {axes} axes once")]
     Axes {
         /// The order.
@@ -66,7 +66,7 @@ pub enum KernelError {
         /// The number of axes.
         axes: usize,
     },
-    /// A shape cannot be repeated to another one.
+    /// A shape cannot be broadcast to another.
     #[error("shape {from:?} does not broadcast to {to:?}")]
     Broadcast {
         /// The shape of the elements.
@@ -90,16 +90,16 @@ pub enum KernelError {
         /// The type.
         dtype: DType,
     },
-    /// A reduction without a first value has no elements.
+    /// A reduction without an identity was applied to no elements.
     #[error("{0} of no elements is undefined")]
     Empty(&'static str),
-    /// A sum or product of integers does not fit.
+    /// An integer sum or product overflowed.
     #[error("{0} does not fit into 64 bits: convert the elements to float64 for an approximate result")]
     Overflow(&'static str),
-    /// A program refers to something that it does not have. It was damaged, or made by another version.
+    /// A program is invalid: it is corrupt, or was built by another version.
     #[error("a program of an array is not valid: {0}")]
     Program(&'static str),
-    /// An index list has an element that does not exist.
+    /// An index in a list is out of bounds.
     #[error("index {index} is out of range: axis {axis} has {len} elements")]
     Index {
         /// The index.
@@ -109,7 +109,7 @@ pub enum KernelError {
         /// The length of the axis.
         len: usize,
     },
-    /// The arguments of a kernel do not fit each other.
+    /// The arguments of a kernel are inconsistent.
     #[error("{0}")]
     Argument(String),
 }

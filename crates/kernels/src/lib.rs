@@ -1,14 +1,13 @@
 //! Computations on the blocks of arrays: fused elementwise programs, reductions, copies, sorting and random numbers.
 //!
-//! This crate has no threads, no clock and no `unsafe` code. Each function runs on its caller's thread. The same inputs
-//! give the same bits on every machine, whatever its vector instructions.
+//! This crate has no threads, no clock and no `unsafe` code. Each function runs on its caller's thread. Results are
+//! bit-identical on every machine, whatever its SIMD instructions.
 //!
-//! - [`Chunk`]: elements in a shape, and views on them. [`DType`], [`Element`], [`Scalar`]: their types.
-//! - [`Program`]: operations on elements at the same index. [`Kernel`] runs one over whole blocks, in tiles that stay
-//!   in the CPU's cache.
-//! - [`reduce`]: sums, extremes and moments, from partial results that can be merged.
-//! - [`copy`]: blocks from pieces of others. [`order`]: sorting and searching. [`scan`]: running sums.
-//! - [`random`]: numbers that depend only on a seed and an element's index.
+//! - [`Chunk`]: a strided n-dimensional array. [`DType`], [`Element`], [`Scalar`]: element types and values.
+//! - [`Program`]: fused elementwise operations. [`Kernel`] runs one over a block, in cache-sized tiles.
+//! - [`reduce`]: sums, extrema and moments, with mergeable partial results.
+//! - [`copy`]: assembling blocks from pieces. [`order`]: sorting and searching. [`scan`]: cumulative operations.
+//! - [`random`]: counter-based random numbers, which depend only on a seed and the element's index.
 
 #![forbid(unsafe_code)]
 

@@ -1,7 +1,6 @@
-//! Fused operations over elements at the same index, in the form that is sent to workers.
+//! Programs of fused elementwise operations, in the form that is sent to workers.
 //!
-//! A program is a list of instructions, each of which gives one value that later ones use. Every value has a type of its
-//! own, which follows from the types of the arguments.
+//! A program is a list of instructions in SSA form: each defines one value, whose dtype follows from its arguments.
 
 use std::collections::HashMap;
 
@@ -9,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{DType, KernelError, Kind, Scalar};
 
-/// An operation on elements. The arguments have one type, with the exceptions that are named.
+/// An elementwise operation. All arguments have the same dtype, unless noted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Op {
     /// `a + b`; integers wrap around, and `bool`s give the logical or.
@@ -38,11 +37,11 @@ pub enum Op {
     CopySign,
     /// `ln(exp(a) + exp(b))` without overflow.
     LogAddExp,
-    /// The bits or booleans that both have.
+    /// Bitwise or logical and.
     And,
-    /// The bits or booleans that one of them has.
+    /// Bitwise or logical or.
     Or,
-    /// The bits or booleans that only one of them has.
+    /// Bitwise or logical exclusive or.
     Xor,
     /// `a << b`, for integers; 0 if `b` exceeds the bits.
     Shl,
@@ -116,9 +115,9 @@ pub enum Op {
     Round,
     /// Inverts booleans and bits.
     Not,
-    /// The complex conjugate. Other types stay.
+    /// The complex conjugate; the identity for other types.
     Conj,
-    /// The real part. Other types stay.
+    /// The real part; the identity for other types.
     Real,
     /// The imaginary part; 0 for other types.
     Imag,
@@ -151,7 +150,7 @@ impl Op {
     /// The type of the result for arguments of type `dtype`; for [`Op::Select`] that of the last two.
     ///
     /// # Errors
-    /// If the operation does not take the type.
+    /// If the operation does not support the dtype.
     pub fn result(self, dtype: DType) -> Result<DType, KernelError> {
         use Op::*;
         let kind = dtype.kind();
@@ -201,7 +200,7 @@ pub struct Instr {
     pub args: [Src; 3],
 }
 
-/// Operations over elements at the same index of all inputs.
+/// A sequence of elementwise operations over inputs of one shape.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Program {
     /// The types of the inputs.
@@ -210,16 +209,15 @@ pub struct Program {
     pub constants: Vec<Scalar>,
     /// The instructions in their order.
     pub code: Vec<Instr>,
-    /// The values that the program gives.
+    /// The values that the program returns.
     pub outputs: Vec<Src>,
 }
 
 impl Program {
-    /// The types of the values of all instructions, in their order. Programs come from other nodes, so everything is
-    /// checked.
+    /// Type-checks the program, which may come from another node, and returns the dtype of each instruction.
     ///
     /// # Errors
-    /// If an instruction refers to something that is not there before it, or does not take its arguments.
+    /// If an instruction refers to an undefined value, or does not support the dtypes of its arguments.
     pub fn types(&self) -> Result<Vec<DType>, KernelError> {
         let mut types = Vec::with_capacity(self.code.len());
         for instr in &self.code {
@@ -255,7 +253,7 @@ impl Program {
     }
 }
 
-/// Puts a program together. Equal operations are computed once.
+/// Builds a program, with common subexpression elimination.
 #[derive(Debug, Default)]
 pub struct ProgramBuilder {
     program: Program,
@@ -295,7 +293,7 @@ impl ProgramBuilder {
         Ok(constant)
     }
 
-    /// Adds an instruction and returns its value. The number of arguments is that of the operation.
+    /// Adds an instruction and returns its value. `args` must match the operation's arity.
     ///
     /// # Errors
     /// If the operation does not take the types of the arguments, or there are too many instructions.
@@ -327,7 +325,7 @@ impl ProgramBuilder {
         self.program.inputs.len()
     }
 
-    /// The program that gives these values.
+    /// Finishes the program with these outputs.
     pub fn finish(mut self, outputs: Vec<Src>) -> Program {
         self.program.outputs = outputs;
         self.program

@@ -1,4 +1,4 @@
-//! Arrays one after the other: no element is copied before somebody needs the blocks of several together.
+//! Concatenation, stacking, `repeat` and `tile`. Elements are copied only when a task needs blocks of several inputs.
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use crate::node::{Node, NodeKind};
 use crate::sizes::bounded;
 use crate::view::View;
 
-/// Arrays one after the other along an axis. They keep their blocks along it, and are cut as the largest one along the
-/// others.
+/// Concatenates arrays along an axis. The inputs keep their chunks along that axis; the other axes are chunked like the
+/// largest input.
 ///
 /// # Errors
-/// If there are no arrays, or they do not fit each other.
+/// If there are no arrays, or their shapes or dtypes are incompatible.
 pub(crate) fn concatenated(nodes: Vec<Arc<Node>>, axis: usize) -> Result<Node, BuildError> {
     let Some(first) = nodes.first() else { return Err(BuildError::Shape("there are no arrays to join".to_owned())) };
     check(&nodes, first, axis)?;
@@ -38,7 +38,7 @@ pub(crate) fn concatenated(nodes: Vec<Arc<Node>>, axis: usize) -> Result<Node, B
         (0..cuts.count()).map(move |number| cuts.span(number).len)
     });
     grid.axes[axis] = Cuts::of_lengths(blocks);
-    // Long blocks of one array may meet wide ones of another.
+    // Combining the chunks of different inputs may produce oversized blocks.
     let elements = inputs.iter().map(|node| node.grid.largest()).max().unwrap_or_default().saturating_mul(2);
     let grid = bounded(grid, &[axis], elements);
     Ok(Node { dtype: first.dtype, grid, kind: NodeKind::Concat { inputs, axis } })
@@ -65,14 +65,14 @@ fn check(nodes: &[Arc<Node>], first: &Node, axis: usize) -> Result<(), BuildErro
     Ok(())
 }
 
-/// Arrays of the same shape along a new axis.
+/// Stacks arrays of the same shape along a new axis.
 pub(super) fn stacked(nodes: &[Arc<Node>], axis: isize) -> Result<Node, BuildError> {
     let nodes = nodes.iter().map(|node| expanded(node, axis).map(Arc::new)).collect::<Result<Vec<_>, _>>()?;
     let axis = nodes.first().map_or(Ok(0), |node| node.axis(axis))?;
     concatenated(nodes, axis)
 }
 
-/// The node with at least this number of axes, the new ones in front.
+/// Prepends axes of length 1 until the node has at least this many.
 pub(super) fn with_axes(node: &Arc<Node>, axes: usize) -> Result<Arc<Node>, BuildError> {
     let Some(missing) = axes.checked_sub(node.grid.axes.len()).filter(|missing| *missing > 0) else {
         return Ok(Arc::clone(node));
@@ -82,21 +82,21 @@ pub(super) fn with_axes(node: &Arc<Node>, axes: usize) -> Result<Arc<Node>, Buil
     repeated_to(node, &shape).map(Arc::new)
 }
 
-/// Each element of an axis several times, one after the other.
+/// NumPy's `repeat`: repeats each element along an axis.
 pub(super) fn repeated(node: &Arc<Node>, count: usize, axis: usize) -> Result<Node, BuildError> {
     in_copies(node, count, axis, axis + 1)
 }
 
-/// The whole array several times along an axis.
+/// NumPy's `tile` along one axis.
 pub(super) fn tiled(node: &Arc<Node>, count: usize, axis: usize) -> Result<Node, BuildError> {
-    // Many blocks stay what they are. The copies of a single one are joined, so that blocks do not become many.
+    // Several blocks are reused as they are. Copies of a single block are merged, to keep the block count low.
     if count > 0 && node.grid.axes[axis].count() > 1 {
         return concatenated(vec![Arc::clone(node); count], axis);
     }
     in_copies(node, count, axis, axis)
 }
 
-/// The array repeated along a new axis before `at`, which is then joined with `axis`.
+/// Broadcasts along a new axis at position `at`, then merges that axis with `axis`.
 fn in_copies(node: &Arc<Node>, count: usize, axis: usize, at: usize) -> Result<Node, BuildError> {
     let single = Arc::new(expanded(node, at as isize)?);
     let (mut copies, mut shape) = (single.shape(), node.shape());

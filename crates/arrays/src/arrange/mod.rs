@@ -1,14 +1,14 @@
-//! Arrays in other blocks and shapes, and arrays put together.
+//! Array manipulation: rechunking, reshaping, concatenation, padding and rolling.
 //!
-//! No method gives blocks above twice the largest ones of its inputs, apart from such that repeat elements, whose
-//! blocks may have the usual size. Elements only move where blocks meet in a new way:
+//! Output blocks are at most twice the size of the largest input block; methods that repeat elements may also use the
+//! default block size. Data is transferred only where block boundaries change:
 //!
-//! | method | what moves |
+//! | method | data transferred |
 //! |---|---|
-//! | `concat`, `stack`, `hstack`, `vstack`, `split`, `unstack`, `tile` of several blocks | nothing |
-//! | `reshape`, `ravel`, `repeat` | nothing if blocks are whole runs of the axes that are joined or split; else these |
-//! | `roll`, `pad`, `diff`, `sliding_windows` | the elements at the edges of blocks |
-//! | `rechunk` | what is not in its place |
+//! | `concat`, `stack`, `hstack`, `vstack`, `split`, `unstack`, `tile` of several blocks | none |
+//! | `reshape`, `ravel`, `repeat` | none if blocks are contiguous in the merged or split axes; else a rechunk |
+//! | `roll`, `pad`, `diff`, `sliding_windows` | the elements at block edges |
+//! | `rechunk` | the elements that change their block |
 
 #[cfg(test)]
 pub(crate) mod evaluate;
@@ -50,10 +50,10 @@ typed! {
     diff(axis: isize);
 }
 
-/// Other blocks and shapes.
+/// Rechunking and shape manipulation.
 impl AnyArray {
-    /// The same array in other blocks. Elements that are generated, such as random ones or those of a file, are made in
-    /// these blocks at once.
+    /// Changes the block shape. Generated or loaded arrays, such as random numbers or files, are produced directly in
+    /// the new blocks.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, Blocks};
@@ -69,9 +69,9 @@ impl AnyArray {
         self.then(&[], |node, _| Ok(rechunked(node, blocks.grid_from(&node.grid, node.dtype)?)))
     }
 
-    /// The elements in the same order, in another shape. One length may be -1, and follows from the others.
+    /// Reshapes in C order. One length may be -1, and is then inferred.
     ///
-    /// Blocks do not grow. If the shapes differ only in axes that are joined or split, the others keep their blocks.
+    /// Blocks do not grow. Axes that are neither merged nor split keep their chunks.
     ///
     /// ```no_run
     /// # fn run(days: starling_arrays::Array<f64>) {
@@ -83,7 +83,7 @@ impl AnyArray {
         self.then(&[], |node, _| reshaped(node, &wanted_shape(&node.shape(), shape.as_ref())?))
     }
 
-    /// All elements along one axis, in the order of their indices, the last axis fastest.
+    /// Flattens the array to one dimension, in C order.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -95,13 +95,13 @@ impl AnyArray {
         self.reshape([-1])
     }
 
-    /// As [`ravel`](AnyArray::ravel), by NumPy's other name for it. Both methods leave this array as it is.
+    /// An alias of [`ravel`](AnyArray::ravel). Neither modifies this array.
     #[track_caller]
     pub fn flatten(&self) -> AnyArray {
         self.ravel()
     }
 
-    /// The elements moved along an axis by `shift` indices. Those that leave it at one end come in at the other.
+    /// Shifts the elements circularly along an axis by `shift` indices.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -113,8 +113,7 @@ impl AnyArray {
         self.then(&[], |node, _| Ok(pad::rolled(node, shift, node.axis(axis)?)))
     }
 
-    /// The array with further elements beyond its edges: for each axis, their numbers before the first element and
-    /// behind the last one.
+    /// Pads the array. `widths` has the number of elements to add before and after each axis.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, PadMode};
@@ -128,8 +127,8 @@ impl AnyArray {
         self.then(&[], |node, _| pad::padded(node, widths.as_ref(), mode))
     }
 
-    /// Each element of an axis `count` times, one after the other. To repeat them in different numbers, name each index
-    /// as often as it is wanted in [`take`](AnyArray::take).
+    /// Repeats each element `count` times along an axis. For a different count per element, pass repeated indices to
+    /// [`take`](AnyArray::take).
     ///
     /// ```no_run
     /// # fn run(hours: starling_arrays::Array<f64>) {
@@ -141,8 +140,8 @@ impl AnyArray {
         self.then(&[], |node, _| join::repeated(node, count, node.axis(axis)?))
     }
 
-    /// The whole array several times along each axis. With fewer counts than axes, they belong to the last axes; with
-    /// more, the array gets new first axes.
+    /// Repeats the entire array `counts` times along each axis. Fewer counts than axes apply to the last axes; more
+    /// counts prepend new axes.
     ///
     /// ```no_run
     /// # fn run(pattern: starling_arrays::Array<f64>) {
@@ -162,8 +161,8 @@ impl AnyArray {
         })
     }
 
-    /// All runs of `len` neighbouring elements of an axis, as a further last axis: window `n` begins at index `n`.
-    /// NumPy's `sliding_window_view`.
+    /// NumPy's `sliding_window_view`: all windows of `len` consecutive elements along an axis, as a new last axis.
+    /// Window `n` starts at index `n`.
     ///
     /// A plan has one step for each index of a window. For windows of thousands of elements,
     /// [`map_overlap`](crate::Array::map_overlap) is cheaper.
@@ -191,8 +190,8 @@ impl AnyArray {
         })
     }
 
-    /// The difference of each element of an axis and the one before it, so that the axis becomes one shorter. For
-    /// `bool`, it is true where both differ.
+    /// The first discrete difference along an axis, which becomes one shorter. For `bool`, it is true where consecutive
+    /// elements differ.
     ///
     /// ```no_run
     /// # fn run(heights: starling_arrays::Array<f64>) {
@@ -213,7 +212,7 @@ impl AnyArray {
     }
 }
 
-/// The shape that a list of lengths says, of which one may be -1.
+/// Resolves a target shape in which one length may be -1.
 fn wanted_shape(from: &[usize], wanted: &[isize]) -> Result<Dims, BuildError> {
     let unfit = || BuildError::Shape(format!("an array of shape {from:?} cannot be reshaped to {wanted:?}"));
     let known = wanted.iter().filter(|len| **len != -1);

@@ -1,4 +1,4 @@
-//! Arrays with further elements beyond their edges.
+//! Padding (`pad`) and circular shifts (`roll`), expressed as index maps.
 
 use std::sync::Arc;
 
@@ -11,28 +11,28 @@ use crate::node::Node;
 use crate::node::rechunk::{arranged, filled, rechunked};
 use crate::sizes::{bounded, grown_len};
 
-/// The elements beyond the edges of an array. The examples continue 1, 2, 3 to both sides.
+/// How [`pad`](crate::Array::pad) fills the padding. The examples pad `1 2 3` on both sides.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum PadMode {
     /// One value, converted to the type of the array: `0 0 1 2 3 0 0`.
     Constant(Scalar),
     /// The element at the edge: `1 1 1 2 3 3 3`.
     Edge,
-    /// The elements in reverse order, without that at the edge: `3 2 1 2 3 2 1`.
+    /// A reflection that does not repeat the edge: `3 2 1 2 3 2 1`.
     Reflect,
-    /// The elements in reverse order, with that at the edge: `2 1 1 2 3 3 2`.
+    /// A reflection that repeats the edge: `2 1 1 2 3 3 2`.
     Symmetric,
     /// The elements from the other end: `2 3 1 2 3 1 2`.
     Wrap,
 }
 
 impl PadMode {
-    /// One value at every index beyond the edges.
+    /// Pads with a constant.
     pub fn constant<T: Element>(value: T) -> PadMode {
         PadMode::Constant(Scalar::new(value))
     }
 
-    /// The value that elements without an index get.
+    /// The fill value for padding that has no source index.
     fn fill(self, dtype: DType) -> Scalar {
         match self {
             PadMode::Constant(value) => value.cast(dtype),
@@ -40,14 +40,13 @@ impl PadMode {
         }
     }
 
-    /// The element that stands at an index beyond the edges of an axis, the step to the next one's, and the number of
-    /// elements for which that step holds. The axis has elements.
+    /// For an index outside a non-empty axis: its source index and step, and the length of the run with that step.
     fn run_at(self, place: isize, len: usize) -> (Option<(usize, isize)>, usize) {
         let within = |period: usize| place.rem_euclid(period as isize) as usize;
         match self {
             PadMode::Constant(_) => (None, usize::MAX),
             PadMode::Reflect if len > 1 => {
-                // The elements up to the last one, and back to that behind the first one.
+                // One period runs forward to the last element, then backward to the second.
                 let (turn, place) = (len - 1, within(2 * (len - 1)));
                 if place < turn {
                     (Some((place, 1)), turn - place)
@@ -68,7 +67,7 @@ impl PadMode {
         }
     }
 
-    /// The runs of indices beyond an edge of an axis with `len` elements.
+    /// The source runs for `count` padding elements of an axis of length `len`.
     fn runs(self, mut place: isize, count: usize, len: usize) -> Vec<AxisRun> {
         let mut runs = Vec::new();
         let mut left = count;
@@ -83,7 +82,7 @@ impl PadMode {
     }
 }
 
-/// The node with this number of further indices before and behind each axis.
+/// Pads each axis by `(before, after)` elements.
 pub(crate) fn padded(node: &Arc<Node>, widths: &[(usize, usize)], mode: PadMode) -> Result<Node, BuildError> {
     let shape = node.shape();
     if widths.len() != shape.len() {
@@ -112,7 +111,7 @@ pub(crate) fn padded(node: &Arc<Node>, widths: &[(usize, usize)], mode: PadMode)
     Ok(filled(node, maps, mode.fill(node.dtype), grid))
 }
 
-/// The node with `depth` further indices before and behind each axis, in as many blocks: those at the ends are longer.
+/// Pads each axis by `depth` on both sides without adding blocks: the first and last block grow.
 pub(crate) fn framed(node: &Arc<Node>, depth: &[usize], mode: PadMode) -> Result<Node, BuildError> {
     let widths: Vec<_> = depth.iter().map(|depth| (*depth, *depth)).collect();
     let padded = padded(node, &widths, mode)?;
@@ -121,19 +120,19 @@ pub(crate) fn framed(node: &Arc<Node>, depth: &[usize], mode: PadMode) -> Result
     Ok(Node { grid: Grid { axes: longer.collect() }, ..padded })
 }
 
-/// The lengths of blocks, of which the first one gets `before` further indices, and the last one `after`.
+/// The block lengths, with `before` added to the first block and `after` to the last.
 fn lengthened(cuts: &Cuts, before: usize, after: usize) -> Vec<usize> {
     let last = cuts.count() - 1;
     let further = |number: usize| usize::from(number == 0) * before + usize::from(number == last) * after;
     (0..=last).map(|number| cuts.span(number).len + further(number)).collect()
 }
 
-/// The blocks of an axis that gets `before` and `after` further indices. Few of them join the blocks at the ends.
+/// The chunks of a padded axis. Short padding is merged into the edge blocks.
 fn widened(cuts: &Cuts, before: usize, after: usize) -> Cuts {
     if (before, after) == (0, 0) {
         return cuts.clone();
     }
-    // The number of indices that join a block, and the number of those that get a block of their own.
+    // Splits the padding into the part that joins the edge block and the part that becomes a new block.
     let shared = |block: usize, count: usize| {
         if cuts.span(block).len + count <= 2 * cuts.longest() { (count, 0) } else { (0, count) }
     };
@@ -142,7 +141,7 @@ fn widened(cuts: &Cuts, before: usize, after: usize) -> Cuts {
     Cuts::of_lengths(lengths.filter(|len| *len > 0))
 }
 
-/// The elements moved along an axis by `shift` indices. Those that leave it at one end come in at the other.
+/// Shifts the elements circularly along an axis.
 pub(super) fn rolled(node: &Arc<Node>, shift: isize, axis: usize) -> Node {
     let len = node.grid.axes[axis].len();
     let shift = if len == 0 { 0 } else { shift.rem_euclid(len as isize) as usize };
@@ -162,7 +161,7 @@ mod tests {
 
     #[test]
     fn elements_beyond_the_edges_are_those_of_numpy() {
-        // The array 1, 2, 3 with five further elements on both sides, as `numpy.pad` gives it.
+        // `numpy.pad([1, 2, 3], 5)`, without the three original elements.
         let beyond = |mode: PadMode| {
             let runs = mode.runs(-5, 5, 3).into_iter().chain(mode.runs(3, 5, 3));
             let value = |run: AxisRun, number: usize| {

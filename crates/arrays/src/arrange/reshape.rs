@@ -1,9 +1,9 @@
-//! Arrays in another shape, without blocks that grow.
+//! `reshape`, planned so that blocks do not grow.
 //!
-//! Both shapes are taken apart into groups of axes with the same number of elements, such as the last two of `[365,
-//! 721, 1440]` and the last one of `[365, 1_038_240]`. The axes of each group are first joined into one, which is then
-//! split. Joining and splitting only give each block another shape: the blocks are first cut so that each is one run of
-//! its group's elements. Axes that stay the same keep their blocks.
+//! Both shapes are divided into groups of axes with equal size, such as the last two of `[365, 721, 1440]` and the last
+//! of `[365, 1_038_240]`. The axes of each group are merged into one, which is then split. The input is first rechunked
+//! so that each block is contiguous within its group; merging and splitting then only reshape each block. Unchanged
+//! axes keep their chunks.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::node::{Algorithm, Held, Node, NodeKind};
 use crate::sizes::bounded;
 use crate::view::{View, ViewAxis};
 
-/// The elements in the same order, in another shape.
+/// Reshapes in C order.
 ///
 /// # Errors
 /// If the shape has another number of elements.
@@ -54,12 +54,12 @@ pub(crate) fn reshaped(node: &Arc<Node>, shape: &[usize]) -> Result<Node, BuildE
     Ok(if wanted.as_slice() == shape { unshared(split) } else { viewed(&split, resized(&wanted, shape)) })
 }
 
-/// The lengths of the axes that have several indices.
+/// The shape without axes of length 1.
 fn long_axes(shape: &[usize]) -> Dims {
     shape.iter().copied().filter(|len| *len != 1).collect()
 }
 
-/// The view with other axes of length 1. The long axes of both shapes are the same.
+/// The view that only adds or removes axes of length 1. Both shapes must agree in all other axes.
 fn resized(from: &[usize], to: &[usize]) -> View {
     let mut long = (0_u8..).zip(to).filter(|(_, len)| **len != 1).map(|(axis, _)| axis);
     let axes = from.iter().map(|len| match len {
@@ -69,13 +69,13 @@ fn resized(from: &[usize], to: &[usize]) -> View {
     View { axes: axes.collect(), shape: to.into() }
 }
 
-/// Neighbouring axes of two shapes that have the same number of elements.
+/// Adjacent axes of the old and the new shape that have the same number of elements.
 struct Group {
     from: Range<usize>,
     to: Range<usize>,
 }
 
-/// The smallest groups. Both shapes have the same number of elements, and no axis of length 0 or 1.
+/// Finds the smallest groups. The shapes must have equal size, and no axis of length 0 or 1.
 fn groups(from: &[usize], to: &[usize]) -> Vec<Group> {
     let mut groups = Vec::new();
     let (mut left, mut right) = (0, 0);
@@ -97,7 +97,7 @@ fn groups(from: &[usize], to: &[usize]) -> Vec<Group> {
     groups
 }
 
-/// The array with one axis for each group.
+/// Merges the axes of each group into one.
 fn joined(node: Arc<Node>, groups: &[Group]) -> Arc<Node> {
     if groups.iter().all(|group| group.from.len() == 1) {
         return node;
@@ -114,7 +114,7 @@ fn joined(node: Arc<Node>, groups: &[Group]) -> Arc<Node> {
     block_by_block(&node, before, after)
 }
 
-/// The array of shape `to`. It now has one axis for each group.
+/// Splits each group's single axis into the axes of the shape `to`.
 fn split(node: Arc<Node>, groups: &[Group], to: &[usize]) -> Arc<Node> {
     if groups.iter().all(|group| group.to.len() == 1) {
         return node;
@@ -129,13 +129,12 @@ fn split(node: Arc<Node>, groups: &[Group], to: &[usize]) -> Arc<Node> {
     block_by_block(&node, before, after)
 }
 
-/// True if each block is one run of the elements in their order: its first axes have one index each, and its last ones
-/// are whole.
+/// True if each block is contiguous in C order: it has length 1 along leading axes, and spans trailing axes fully.
 fn is_run(cuts: &[Cuts]) -> bool {
     cuts.iter().skip_while(|cuts| cuts.longest() <= 1).skip(1).all(|cuts| cuts.count() == 1)
 }
 
-/// Blocks that are runs of at most this number of elements, and at least about half as many.
+/// Contiguous blocks of at most `elements`, and at least about half as many.
 fn runs(shape: &[usize], elements: usize) -> Grid {
     let mut row: usize = shape.iter().product();
     let mut is_cut = false;
@@ -151,7 +150,7 @@ fn runs(shape: &[usize], elements: usize) -> Grid {
     Grid { axes: axes.collect() }
 }
 
-/// The cuts between the blocks of `runs` in the order of all elements.
+/// The boundaries of contiguous blocks in the flattened array.
 fn run_cuts(runs: &Grid) -> Cuts {
     if let [cuts] = runs.axes.as_slice() {
         return cuts.clone();
@@ -160,7 +159,7 @@ fn run_cuts(runs: &Grid) -> Cuts {
     Cuts::of_lengths((0..runs.count()).map(len))
 }
 
-/// The blocks of an array of this shape whose elements lie between `cuts`, if each of them has whole rows.
+/// Converts flat block boundaries to a grid for `shape`; `None` unless each block consists of complete rows.
 fn rows(cuts: &Cuts, shape: &[usize]) -> Option<Grid> {
     let row: usize = shape.iter().skip(1).product();
     let first = match cuts {
@@ -175,7 +174,7 @@ fn rows(cuts: &Cuts, shape: &[usize]) -> Option<Grid> {
     Some(Grid { axes: std::iter::once(first).chain(others).collect() })
 }
 
-/// The array with blocks `before`, each of which gets the shape of that with the same number in `after`.
+/// Rechunks to `before`, then reshapes each block to the corresponding block of `after`.
 fn block_by_block(node: &Arc<Node>, before: Grid, after: Grid) -> Arc<Node> {
     let input = in_grid(node, before);
     let kind = if is_run(&input.grid.axes) {
@@ -186,7 +185,7 @@ fn block_by_block(node: &Arc<Node>, before: Grid, after: Grid) -> Arc<Node> {
     Arc::new(Node { dtype: node.dtype, grid: after, kind })
 }
 
-/// Gives each block another shape, where blocks are not runs of all elements.
+/// Reshapes each block separately, for blocks that are not contiguous in the array as a whole.
 struct BlockShapes {
     /// The blocks of the result.
     grid: Grid,
@@ -216,7 +215,7 @@ impl Algorithm for BlockShapes {
     }
 }
 
-/// A block in another shape.
+/// Reshapes one block.
 #[task(crate = starling_runtime, json = false)]
 fn in_shape(block: &AnyBlock, shape: &Dims) -> Result<AnyBlock, KernelError> {
     block.0.reshaped(shape).map(AnyBlock)

@@ -1,4 +1,4 @@
-//! Arrays put together, and taken apart.
+//! The public methods that join and split arrays: `concat`, `stack`, `split` and their variants.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use crate::node::rechunk::rechunked;
 use crate::node::views::ranged;
 use crate::view::Steps;
 
-/// Several arrays, whose elements have one type.
+/// Joining and splitting. All arrays must have the same dtype.
 impl AnyArray {
-    /// This array and then `others` along an axis. They may only differ in the length of that axis.
+    /// Concatenates this array and `others` along an axis. They may differ only in the length of that axis.
     ///
     /// ```no_run
     /// # fn run(years: Vec<starling_arrays::Array<f64>>) {
@@ -31,7 +31,7 @@ impl AnyArray {
         })
     }
 
-    /// This array and `others` along a new axis, which gets the number `axis`. All have the same shape.
+    /// Stacks this array and `others`, which have the same shape, along a new axis at position `axis`.
     ///
     /// ```no_run
     /// # fn run(red: starling_arrays::Array<u8>, green: starling_arrays::Array<u8>, blue: starling_arrays::Array<u8>) {
@@ -43,7 +43,7 @@ impl AnyArray {
         self.joined(others, |nodes| join::stacked(&nodes, axis))
     }
 
-    /// This array and `others` side by side: along the second axis, or the first one if there is no other.
+    /// Concatenates horizontally: along the second axis, or along the first for one-dimensional arrays.
     ///
     /// ```no_run
     /// # fn run(left: starling_arrays::Array<f64>, right: starling_arrays::Array<f64>) {
@@ -59,9 +59,9 @@ impl AnyArray {
         })
     }
 
-    /// This array and `others` one below the other, along the first axis. Arrays with one axis are rows.
+    /// Concatenates vertically, along the first axis. One-dimensional arrays are treated as rows.
     ///
-    /// With [`hstack`](AnyArray::hstack), it puts a matrix together from blocks:
+    /// Together with [`hstack`](AnyArray::hstack), it assembles a block matrix:
     ///
     /// ```no_run
     /// # use starling_arrays::Array;
@@ -77,8 +77,8 @@ impl AnyArray {
         })
     }
 
-    /// The array at each index of an axis, without that axis. If the axis does not exist, this is one array with that
-    /// mistake.
+    /// Splits the array into one array per index of an axis, which is dropped. If the axis does not exist, returns a
+    /// single array that carries the error.
     ///
     /// ```no_run
     /// # fn run(image: starling_arrays::Array<u8>) {
@@ -93,8 +93,8 @@ impl AnyArray {
         }
     }
 
-    /// The array in `parts` parts along an axis, whose lengths differ by at most 1, the longer ones first: NumPy's
-    /// `array_split`. A mistake gives one array that has it.
+    /// NumPy's `array_split`: splits an axis into `parts` parts whose lengths differ by at most 1, the longer ones
+    /// first. Invalid arguments yield a single array that carries the error.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -112,8 +112,8 @@ impl AnyArray {
         self.split_at((1..parts).map(end).collect::<Vec<_>>(), axis)
     }
 
-    /// The array in parts along an axis, which end before each of these indices and at the end. The indices ascend. A
-    /// mistake gives one array that has it.
+    /// Splits an axis before each of the ascending indices `places`. Invalid arguments yield a single array that
+    /// carries the error.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -162,12 +162,12 @@ fn axis_len(array: &AnyArray, axis: isize) -> Option<usize> {
     Some(node.grid.axes[node.axis(axis).ok()?].len())
 }
 
-/// Arrays without their type.
+/// Erases the element type of each array.
 fn untyped<T: Element>(arrays: impl IntoIterator<Item = impl Borrow<Array<T>>>) -> Vec<AnyArray> {
     arrays.into_iter().map(|array| Borrow::<Array<T>>::borrow(&array).untyped().clone()).collect()
 }
 
-/// Several arrays of one type.
+/// Joining and splitting, for a known element type.
 impl<T: Element> Array<T> {
     /// [`concat`](AnyArray::concat) for elements of a known type.
     #[track_caller]

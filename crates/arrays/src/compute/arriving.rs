@@ -1,5 +1,5 @@
-//! Blocks on their way from the workers into one array of this process. A thread of its own puts them into their
-//! indices, so that the next ones arrive meanwhile, and the runtime's threads do not wait for memory.
+//! Gathers an array's blocks from the workers into one local array. A blocking thread copies each block as it arrives,
+//! so that fetching overlaps with copying and the async runtime is not blocked.
 
 use std::hint::black_box;
 use std::pin::pin;
@@ -17,13 +17,13 @@ use crate::grid::{Grid, Spans};
 use crate::handle::AnyArray;
 use crate::node::Held;
 
-/// The number of fetches at the same time, and of blocks that may wait to be copied.
+/// The number of concurrent fetches, and the capacity of the queue of blocks to copy.
 const AT_ONCE: usize = 4;
 
 /// Small blocks are fetched together, up to about this size in bytes.
 const FETCH_NBYTES: usize = 32 << 20;
 
-/// Makes a result of the blocks of an array.
+/// Assembles a result from the blocks of an array.
 pub(super) type Put<R> = fn(Arriving) -> Result<R, ArrayError>;
 
 /// The blocks of an array, in the order in which they arrive.
@@ -34,13 +34,13 @@ pub(super) struct Arriving {
     blocks: mpsc::Receiver<(usize, AnyBlock)>,
 }
 
-/// Checks that this process can have all elements, before anything is computed.
+/// Checks, before anything is computed, that this process can allocate the result.
 ///
 /// # Errors
 /// If it cannot.
 pub(super) fn check_room(array: &AnyArray) -> Result<(), ArrayError> {
-    // A failed reservation is an error here. Later it would end the process. The compiler may leave out memory that
-    // nobody sees.
+    // A failed `try_reserve` is an error, whereas the real allocation would abort the process. `black_box` keeps the
+    // compiler from removing the unused allocation.
     let mut room = Vec::<u8>::new();
     let reserved = room.try_reserve_exact(array.nbytes());
     drop(black_box(room));
@@ -53,7 +53,7 @@ pub(super) fn check_room(array: &AnyArray) -> Result<(), ArrayError> {
     })
 }
 
-/// Fetches the blocks and gives them to `put`, whose result this returns. Each block is released when it is here.
+/// Fetches the blocks, passes them to `assemble`, and returns its result. Each future is released once it is fetched.
 pub(super) async fn fetched<R: Send + 'static>(
     cluster: &Cluster,
     held: Held,
@@ -80,7 +80,7 @@ pub(super) async fn fetched<R: Send + 'static>(
     'fetching: while let Some(blocks) = fetches.try_next().await? {
         for block in blocks {
             if arrived.send(block).await.is_err() {
-                // The other side has ended early, with an error.
+                // The assembling thread has stopped early with an error.
                 break 'fetching;
             }
         }
@@ -90,7 +90,7 @@ pub(super) async fn fetched<R: Send + 'static>(
 }
 
 impl Arriving {
-    /// All elements as a chunk. A single block is taken as it is.
+    /// Assembles a chunk. A single block is returned without a copy.
     pub(super) fn chunk(mut self) -> Result<Chunk, ArrayError> {
         let shape = self.grid.shape();
         if self.grid.count() == 1
@@ -101,7 +101,7 @@ impl Arriving {
         with_element!(self.dtype, T => Ok(Chunk::new::<T>(&shape, self.elements::<T>()?)?))
     }
 
-    /// All elements as an array of their type.
+    /// Assembles an ndarray.
     pub(super) fn array<T: Element>(self) -> Result<ArrayD<T>, ArrayError> {
         let shape = self.grid.shape();
         let elements = converted(self.elements::<T>()?, T::of_stored);
@@ -126,7 +126,7 @@ impl Arriving {
         Ok(whole.into_raw_vec_and_offset().0)
     }
 
-    /// The elements of a block, if they are those that the array has there.
+    /// Checks that a block has the expected dtype and shape.
     fn checked(&self, block: AnyBlock, shape: &[usize]) -> Result<Chunk, ArrayError> {
         let AnyBlock(chunk) = block;
         if chunk.dtype() == self.dtype && chunk.shape() == shape {
@@ -137,7 +137,7 @@ impl Arriving {
     }
 }
 
-/// Copies the elements of a block to their indices.
+/// Copies a block to its position in the result.
 fn copy_into<S: Copy>(whole: &mut ArrayD<S>, spans: &Spans, shape: &[usize], elements: &[S]) {
     let block = ArrayViewD::from_shape(IxDyn(shape), elements)
         .unwrap_or_else(|error| unreachable!("a chunk has as many elements as its shape says: {error}"));

@@ -1,4 +1,4 @@
-//! Methods that compute arrays: into this process, or so that the elements stay on the workers.
+//! `compute` and `persist`: computing arrays into this process, or into the workers' memory.
 
 mod arriving;
 mod outputs;
@@ -53,7 +53,7 @@ impl Retries {
     }
 }
 
-/// Computes arrays together, and makes a result of the blocks of each.
+/// Computes arrays together, and assembles a result from the blocks of each.
 async fn computed<R: Send + 'static>(arrays: &[(&AnyArray, Put<R>)]) -> Result<Vec<R>, ArrayError> {
     let mut attempts = Retries::new();
     loop {
@@ -129,9 +129,9 @@ impl AnyArray {
         Ok(AnyArray::new(self.cluster(), held.dtype, held.grid.clone(), NodeKind::Held(held)))
     }
 
-    /// Waits for the blocks of an array that [`persist`](Array::persist) has returned, as
-    /// [`wait`](fn@starling_runtime::task::wait) does for futures: with a progress bar, for a limited time, or until the
-    /// first failure. Fetches no elements. Using the array tells why a block has failed.
+    /// Waits for the blocks of a [persisted](Array::persist) array, as [`wait`](fn@starling_runtime::task::wait) does
+    /// for futures: with a progress bar, with a timeout, or until the first failure. Fetches no elements. If a block
+    /// fails, using the array reports why.
     ///
     /// ```no_run
     /// # async fn run(x: starling_arrays::Array<f64>) -> Result<(), starling_arrays::ArrayError> {
@@ -142,7 +142,7 @@ impl AnyArray {
     /// ```
     ///
     /// # Errors
-    /// The first mistake in the expression. [`ArrayError::Data`] if the cluster does not keep the array's own blocks.
+    /// The first error in the expression. [`ArrayError::Data`] if the array is not persisted.
     pub fn wait(&self) -> Result<Wait<Value>, ArrayError> {
         let NodeKind::Held(held) = &self.node()?.kind else {
             let problem = "this array is not persisted: persist it, and wait for the array that this returns";
@@ -154,7 +154,7 @@ impl AnyArray {
 }
 
 impl<T: Element> Array<T> {
-    /// Computes the array, and fetches all of its elements. Each block is copied to its position as soon as it is here.
+    /// Computes the array and fetches it. Each block is copied into the result as soon as it arrives.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, ArrayError, Blocks};

@@ -1,4 +1,4 @@
-//! Blocks as the outputs of tasks, for tasks of the program's own.
+//! `to_futures`: exposes an array's blocks as futures for user tasks, like Dask's `to_delayed`.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use crate::handle::Array;
 use crate::run::held;
 
 impl<T: Element> Array<T> {
-    /// Submits the tasks, and returns a future of each block, for tasks of your own. The blocks are in the order of
-    /// their indices, the last axis fastest, and [`grid`](crate::AnyArray::grid) says where they lie.
+    /// Submits the tasks, and returns one future per block for use in your own tasks. The blocks are in C order, and
+    /// [`grid`](crate::AnyArray::grid) gives their positions.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, ArrayError, Block};
@@ -28,7 +28,7 @@ impl<T: Element> Array<T> {
     /// ```
     ///
     /// # Errors
-    /// The first mistake in the expression, or the loss of the cluster. The failure of a task is told by its future.
+    /// The first error in the expression, or the loss of the cluster. A failed task is reported by its future.
     pub async fn to_futures(&self) -> Result<Vec<Future<Block<T>>>, ArrayError> {
         let held = held(self.untyped()).await?;
         let calls = held.blocks.iter().cloned().map(|block| Call::new(&GIVE).arg::<AnyBlock>(block));
@@ -36,7 +36,7 @@ impl<T: Element> Array<T> {
     }
 }
 
-// The attribute knows no outputs that are encoded. A live `AnyBlock` is not a `Block<T>`, but has its encoding.
+// `#[task]` cannot return encoded values. A live `AnyBlock` is not a `Block<T>`, but has the same encoding.
 static GIVE: TaskDef = TaskDef {
     name: concat!(module_path!(), "::give"),
     signature: "(AnyBlock) -> Block<T>",

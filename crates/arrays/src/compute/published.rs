@@ -1,6 +1,6 @@
-//! Arrays that the cluster keeps under a name.
+//! Published arrays, which the cluster keeps under a name.
 //!
-//! A published array is a data set whose first output is a [`Head`], and whose others are its blocks.
+//! A published array is a data set that consists of a [`Head`], followed by the blocks.
 
 use serde::{Deserialize, Serialize};
 use starling_client::Cluster;
@@ -17,7 +17,7 @@ use crate::handle::{AnyArray, Array};
 use crate::node::{Held, NodeKind};
 use crate::run::held;
 
-/// The facts that the blocks of an array do not tell.
+/// The metadata of a published array.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Head {
     dtype: DType,
@@ -30,7 +30,7 @@ pub(crate) fn head(head: Head) -> Head {
     head
 }
 
-/// The same cuts, recreated since their numbers come from another node; `None` if they are not in order.
+/// Validates and rebuilds block boundaries that came from another node; `None` if they are not ascending.
 fn checked(cuts: &Cuts) -> Option<Cuts> {
     match cuts {
         Cuts::Regular { len, block } => Some(Cuts::regular(*len, *block)),

@@ -1,4 +1,4 @@
-//! Ways to compute arrays, on an embedded cluster.
+//! Tests of `compute`, `persist` and `publish` on an embedded cluster.
 
 use ndarray::{Array2, arr0, arr1};
 use starling_client::Cluster;
@@ -55,7 +55,7 @@ async fn a_published_array_is_opened_with_its_shape_and_type() {
     let opened = Array::<i32>::open(&cluster, "numbers").await.unwrap();
     assert_eq!(opened.grid(), x.grid());
     assert_eq!((&opened * 2).compute().await.unwrap(), (&x + &x).compute().await.unwrap());
-    // The blocks of the first data set are of another job, and so are copied.
+    // The blocks of the first data set belong to another job, and so are copied.
     opened.publish("again").await.unwrap();
     let again = AnyArray::open(&cluster, "again").await.unwrap().typed::<i32>().unwrap();
     assert_eq!(again.sum(All).value().await.unwrap(), 45);
@@ -74,7 +74,7 @@ async fn what_does_not_fit_into_this_process_is_not_computed() {
     assert!(error.contains("has too many elements"), "{error}");
 }
 
-/// Futures that a program gives to `tokio::spawn` move between threads.
+/// The futures must be `Send`, so that programs can pass them to `tokio::spawn`.
 #[tokio::test(flavor = "multi_thread")]
 async fn computations_run_in_tasks_of_their_own() {
     let cluster = Cluster::local(1).await.unwrap();

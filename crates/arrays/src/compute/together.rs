@@ -1,4 +1,4 @@
-//! The arrays of one computation: a list of arrays of one type, or a tuple of arrays of any types.
+//! The arguments of `compute_all`: a list of arrays of one type, or a tuple of arrays of any types.
 
 use std::any::Any;
 use std::marker::PhantomData;
@@ -28,10 +28,10 @@ pub trait IntoArrays<T> {
     fn into_arrays(self) -> Vec<Wanted>;
 }
 
-/// An ndarray of a type that only the caller knows.
+/// A type-erased ndarray.
 pub(super) type Computed = Box<dyn Any + Send>;
 
-/// An array, and the function that makes an ndarray of its blocks.
+/// An array to compute, and the function that assembles its blocks into an ndarray.
 #[doc(hidden)]
 pub struct Wanted {
     pub(super) array: AnyArray,

@@ -1,4 +1,4 @@
-//! Arrays of a bag's items, and bags of an array's elements or blocks.
+//! Conversions between arrays and bags.
 
 use starling_bag::Bag;
 use starling_core::failure::FailureCause;
@@ -57,7 +57,7 @@ impl<T: Element + Data> Array<T> {
     /// ```
     ///
     /// # Errors
-    /// If the array has another number of axes, or a mistake.
+    /// If the array is not one-dimensional, or its expression is invalid.
     pub async fn to_bag(&self) -> Result<Bag<T>, ArrayError> {
         self.check()?;
         if self.ndim() != 1 {
@@ -72,7 +72,7 @@ impl<T: Element + Data> Array<T> {
 }
 
 impl<T: Element> Array<T> {
-    /// The blocks in a bag, one after the other along their first axis. All other axes must be equal. Otherwise as
+    /// Concatenates the blocks in a bag along their first axis. All other axes must be equal. Otherwise as
     /// [`from_bag`](Array::from_bag).
     ///
     /// ```no_run
@@ -89,7 +89,7 @@ impl<T: Element> Array<T> {
     /// ```
     ///
     /// # Errors
-    /// If the bag cannot be computed, or its blocks do not fit each other.
+    /// If the bag cannot be computed, or its blocks have incompatible shapes.
     pub async fn from_bag_of_blocks(bag: &Bag<Block<T>>) -> Result<Array<T>, ArrayError> {
         let items = bag.outputs().await?;
         let calls = items.into_iter().map(|items| join_blocks::task(items, T::DTYPE));
@@ -151,7 +151,7 @@ fn item_of_block(block: &AnyBlock) -> Result<Buckets, ArrayError> {
     ItemBlock::of([block]).map(Buckets::one).map_err(damaged)
 }
 
-/// The blocks in a partition, one after the other along their first axis.
+/// Concatenates the blocks in a partition along their first axis.
 #[task(crate = starling_runtime, json = false)]
 fn join_blocks(items: &Buckets, dtype: DType) -> Result<AnyBlock, ArrayError> {
     let mut shape = Dims::new();

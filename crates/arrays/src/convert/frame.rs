@@ -1,4 +1,4 @@
-//! Columns of data frames as arrays, and arrays as tables.
+//! Conversions between arrays and data frames.
 
 use std::iter::once;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub enum Nulls {
     /// A NULL is an error.
     #[default]
     Error,
-    /// A NULL becomes NaN. Integers and bool have none, so there it is an error too.
+    /// A NULL becomes NaN. For integers and booleans, which have no NaN, it is still an error.
     Nan,
 }
 
@@ -138,12 +138,12 @@ impl AnyArray {
     }
 }
 
-/// The type of a column's elements, if arrays have it.
+/// The dtype for an Arrow type, if there is one.
 fn dtype_of(data_type: &DataType) -> Option<DType> {
     DType::ALL.into_iter().find(|dtype| data_type_of(*dtype).as_ref() == Some(data_type))
 }
 
-/// The type of a column with these elements. There is none for complex numbers.
+/// The Arrow type for a dtype. There is none for complex numbers.
 fn data_type_of(dtype: DType) -> Option<DataType> {
     Some(match dtype {
         DType::Bool => DataType::Boolean,
@@ -161,7 +161,7 @@ fn data_type_of(dtype: DType) -> Option<DataType> {
     })
 }
 
-/// The columns as an array. A single column may be `is_flat`, so that the array has one axis.
+/// Converts columns to an array. With `is_flat`, a single column becomes a one-dimensional array.
 async fn columns_as_array<E>(
     frame: FrameOf<E>,
     columns: &[&str],
@@ -200,7 +200,7 @@ where
     joined(&cluster, dtype, Some(width.into_iter().collect()), blocks).await
 }
 
-/// The columns of a partition as a block: rows and `width` columns, or only rows.
+/// Converts a partition to a block of shape `[rows, width]`, or `[rows]` without a width.
 #[task(crate = starling_runtime, json = false)]
 fn block_of_table(output: &Parts, dtype: DType, nulls: Nulls, width: Option<usize>) -> Result<AnyBlock, ArrayError> {
     let mut rows = 0;
@@ -223,7 +223,7 @@ fn block_of_table(output: &Parts, dtype: DType, nulls: Nulls, width: Option<usiz
     Ok(AnyBlock(assemble(dtype, &shape, Scalar::new(false).cast(dtype), &pieces)?))
 }
 
-/// An Arrow buffer as the owner of bytes.
+/// Lets an Arrow buffer back a `Bytes` without a copy.
 struct Shared(Buffer);
 
 impl AsRef<[u8]> for Shared {
@@ -232,7 +232,7 @@ impl AsRef<[u8]> for Shared {
     }
 }
 
-/// The elements of a column. Numbers without NULLs are shared with it.
+/// Converts a column to a chunk. Numeric columns without NULLs are not copied.
 fn elements_of(column: &ArrayRef, dtype: DType, nulls: Nulls) -> Result<Chunk, String> {
     if dtype_of(column.data_type()) != Some(dtype) {
         return Err(format!("it is of type {}, not {dtype}", column.data_type()));
@@ -298,7 +298,7 @@ fn misfit(error: ArrowError) -> ArrayError {
     ArrayError::Data(format!("a block cannot be put into a table: {error}"))
 }
 
-/// The elements of a chunk with one axis as a column. Numbers are shared with it if they lie one after the other.
+/// Converts a one-dimensional chunk to a column. Contiguous numeric chunks are not copied.
 fn column_of(chunk: &Chunk) -> Result<ArrayRef, ArrowError> {
     let chunk = chunk.to_contiguous();
     if let Some(elements) = chunk.elements::<bool>() {

@@ -1,7 +1,7 @@
-//! Arrays from bags and data frames, and back. The items and rows stay on the workers.
+//! Conversions between arrays and bags or data frames. The data stays on the workers.
 //!
-//! Shapes of arrays are always known. So an array of a bag or a frame is computed at once: the workers tell the client
-//! the lengths of the blocks, and keep the blocks as long as the array is used.
+//! Array shapes are always known, so converting a bag or a frame is eager: the workers report the lengths of the
+//! blocks, and keep the blocks as long as the array is in use.
 
 mod bag;
 #[cfg(feature = "frame-common")]
@@ -25,8 +25,8 @@ use crate::grid::{Cuts, Grid};
 use crate::handle::AnyArray;
 use crate::node::{Held, NodeKind};
 
-/// Blocks that follow each other along the first axis, as one array. `rest` is the length of each further axis, if that
-/// is known. Waits for the blocks, and leaves out those without elements.
+/// Concatenates blocks along the first axis. `rest` is the shape of the other axes, if it is known. Waits for the
+/// blocks, and drops empty ones.
 async fn joined(
     cluster: &Cluster,
     dtype: DType,

@@ -1,4 +1,4 @@
-//! New arrays without a word about their blocks.
+//! Array constructors on `Cluster` that use the default block size.
 
 use std::borrow::Borrow;
 
@@ -11,9 +11,9 @@ use crate::random;
 use crate::sizes::Blocks::Auto;
 use crate::types::{Float, Real};
 
-/// New arrays of a [`Cluster`], in blocks of about 32 MiB: [`Blocks::Auto`](crate::Blocks::Auto). To choose the blocks,
-/// use the functions of [`Array`] and [`random`] with the same names, or [`rechunk`](Array::rechunk): the elements are
-/// then made in the other blocks at once.
+/// Creates arrays on a [`Cluster`], in blocks of about 32 MiB ([`Blocks::Auto`](crate::Blocks::Auto)). To choose the
+/// blocks, use the functions of the same names in [`Array`] and [`random`], or call [`rechunk`](Array::rechunk), which
+/// generates the elements directly in the new blocks.
 ///
 /// ```no_run
 /// use starling_arrays::NewArrays;
@@ -25,7 +25,7 @@ use crate::types::{Float, Real};
 /// # }
 /// ```
 pub trait NewArrays: Borrow<Cluster> {
-    /// An array of the client's own elements. See [`from_ndarray`](Array::from_ndarray).
+    /// An array of local data. See [`from_ndarray`](Array::from_ndarray).
     #[track_caller]
     fn array<T: Element, S: Data<Elem = T>, D: Dimension>(&self, array: ArrayBase<S, D>) -> Array<T> {
         Array::from_ndarray(self.borrow(), array, Auto)
@@ -49,14 +49,13 @@ pub trait NewArrays: Borrow<Cluster> {
         Array::ones(self.borrow(), shape, Auto)
     }
 
-    /// The numbers `start`, `start + step` and so on up to `stop`, which is not among them. See
-    /// [`arange`](Array::arange).
+    /// The numbers `start`, `start + step` and so on up to `stop`, exclusive. See [`arange`](Array::arange).
     #[track_caller]
     fn arange<T: Real>(&self, start: T, stop: T, step: T) -> Array<T> {
         Array::arange(self.borrow(), start, stop, step, Auto)
     }
 
-    /// `len` numbers from `start` to `stop` at equal distances.
+    /// `len` evenly spaced numbers from `start` to `stop`.
     #[track_caller]
     fn linspace<T: Float>(&self, start: T, stop: T, len: usize) -> Array<T> {
         Array::linspace(self.borrow(), start, stop, len, Auto)
@@ -68,7 +67,7 @@ pub trait NewArrays: Borrow<Cluster> {
         Array::eye(self.borrow(), len, len, 0, Auto)
     }
 
-    /// Random numbers from `low` to below `high`, all equally likely.
+    /// Uniform random numbers in `low..high`.
     #[track_caller]
     fn uniform(&self, shape: impl AsRef<[usize]>, low: f64, high: f64, seed: impl Into<Option<u64>>) -> Array<f64> {
         random::uniform(self.borrow(), shape, low, high, seed, Auto)
@@ -86,7 +85,7 @@ pub trait NewArrays: Borrow<Cluster> {
         random::normal(self.borrow(), shape, mean, deviation, seed, Auto)
     }
 
-    /// Random integers from `low` to below `high`, all equally likely.
+    /// Uniform random integers in `low..high`.
     #[track_caller]
     fn integers(&self, shape: impl AsRef<[usize]>, low: i64, high: i64, seed: impl Into<Option<u64>>) -> Array<i64> {
         random::integers(self.borrow(), shape, low, high, seed, Auto)

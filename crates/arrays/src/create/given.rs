@@ -1,4 +1,4 @@
-//! Arrays of elements that exist already: in this process, or in the outputs of tasks.
+//! `from_ndarray` and `from_futures`: arrays of existing data, in this process or in the outputs of tasks.
 
 use std::sync::Arc;
 
@@ -17,15 +17,14 @@ use crate::handle::{AnyArray, Array};
 use crate::node::{Algorithm, Held, NodeKind};
 use crate::sizes::Blocks;
 
-/// Blocks of the client's own elements travel in the arguments of tasks if none has more bytes than this.
+/// Local blocks are passed inline in task arguments if none is larger than this; otherwise they are scattered.
 const INLINE_BYTES_MAX: usize = 16 << 10;
 
 impl<T: Element> Array<T> {
-    /// An array of the client's own elements. Copies them only if `array` borrows them, or if they do not lie in the
-    /// order of their indices.
+    /// An array of local data. Copies it only if `array` is borrowed or not in C order.
     ///
-    /// Each computation sends the elements to the workers, and sends them again if a worker is lost with some of them.
-    /// [`persist`](Array::persist) sends them only once; but then the cluster cannot make up for such a loss.
+    /// Each computation sends the data to the workers, and resends it if a worker that holds some of it is lost.
+    /// [`persist`](Array::persist) sends it only once, but the cluster then cannot recover from such a loss.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, ArrayError, Blocks};
@@ -46,8 +45,8 @@ impl<T: Element> Array<T> {
         Array::of(AnyArray::given(cluster, &shape, T::DTYPE, chunk_of_array(array), blocks))
     }
 
-    /// An array whose blocks are the outputs of tasks. `blocks` says how they lie in the array, and `futures` are in
-    /// the order of their indices, the last axis fastest. A block of another shape fails the tasks that need it.
+    /// An array whose blocks are the outputs of tasks, like Dask's `from_delayed`. `blocks` is the block grid, and
+    /// `futures` are in C order. A block of the wrong shape fails the tasks that need it.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, Block, Grid};
@@ -76,7 +75,7 @@ impl<T: Element> Array<T> {
 }
 
 impl AnyArray {
-    /// An array of elements that are in this process.
+    /// An array of a local chunk.
     #[track_caller]
     pub(crate) fn given(
         cluster: &Cluster,
@@ -94,7 +93,7 @@ impl AnyArray {
     }
 }
 
-/// Elements that are in this process, and go to the workers when they are computed with.
+/// Local data, which is sent to the workers when a computation needs it.
 struct Given {
     elements: Chunk,
     grid: Grid,
@@ -135,18 +134,18 @@ impl Algorithm for Given {
     }
 }
 
-/// Holds a block that came with the arguments, or one of another job.
+/// Returns its argument: an inline block, or a block of another job.
 #[task(crate = starling_runtime, json = false)]
 pub(crate) fn held(block: &AnyBlock) -> AnyBlock {
     block.clone()
 }
 
-/// Gives the output of a task of the program's own the type of an array's blocks.
+/// Converts the output of a user task to an `AnyBlock`.
 fn read_call<T: Element>(block: Future<Block<T>>, shape: Dims) -> Call<AnyBlock> {
     Call::new(&READ).arg::<Block<T>>(block).arg::<DType>(T::DTYPE).arg::<Dims>(shape)
 }
 
-// The attribute knows no arguments of any type. A live `Block<T>` is not an `AnyBlock`, but has its encoding.
+// `#[task]` cannot take arguments of any type. A live `Block<T>` is not an `AnyBlock`, but has the same encoding.
 static READ: TaskDef = TaskDef {
     name: concat!(module_path!(), "::read"),
     signature: "(Value,DType,Dims) -> AnyBlock",
@@ -163,7 +162,7 @@ static READ: TaskDef = TaskDef {
 
 inventory::submit! { Linked(&READ) }
 
-/// The block, if it has this type and shape.
+/// Decodes a block, and checks its dtype and shape.
 fn read(value: &Value, dtype: DType, shape: &[usize]) -> Result<AnyBlock, ArrayError> {
     let block: AnyBlock = value.encode()?.decode()?;
     if block.0.dtype() != dtype {

@@ -1,5 +1,5 @@
-//! New arrays: of one value, of indices, and of elements that the client or the cluster has. All but the last follow
-//! from their indices, so that they take no memory until they are computed.
+//! Array creation: constants, ranges, and existing data. Constants and ranges are generated from their indices, so they
+//! use no memory until they are computed.
 
 mod defaults;
 mod given;
@@ -19,7 +19,7 @@ use crate::node::{Node, NodeKind};
 use crate::sizes::Blocks;
 use crate::types::{Float, Real};
 
-/// The index of each element along an axis of an array of this shape.
+/// An array of this shape in which each element is its index along `axis`.
 #[track_caller]
 fn places(cluster: &Cluster, shape: &[usize], axis: usize, blocks: impl Into<Blocks>) -> Array<i64> {
     Array::of(AnyArray::made(cluster, DType::Int64, shape, blocks, Ok(NodeKind::Place { axis })))
@@ -83,10 +83,10 @@ impl<T: Element> Array<T> {
 }
 
 impl<T: Real> Array<T> {
-    /// The numbers `start`, `start + step`, `start + 2 * step` and so on up to `stop`, which is not among them.
+    /// The numbers `start`, `start + step`, `start + 2 * step` and so on up to `stop`, exclusive.
     ///
-    /// Of floating-point numbers there may be one more than expected, since `step` is rounded.
-    /// [`linspace`](Array::linspace) takes their number.
+    /// With floats, rounding of `step` may yield one more element than expected. [`linspace`](Array::linspace) takes
+    /// the length instead.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, Blocks};
@@ -116,7 +116,7 @@ impl<T: Real> Array<T> {
 }
 
 impl<T: Float> Array<T> {
-    /// `len` numbers from `start` to `stop` at equal distances. The last one is exactly `stop`.
+    /// `len` evenly spaced numbers from `start` to `stop`. The last one is exactly `stop`.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, Blocks};
@@ -137,7 +137,7 @@ impl<T: Float> Array<T> {
     }
 }
 
-/// The number of steps from `start` on that do not reach `stop`; `None` if there is no such number.
+/// The length of `arange(start, stop, step)`; `None` if it is not finite.
 fn steps_between<T: Real>(start: T, stop: T, step: T) -> Option<usize> {
     if !T::DTYPE.is_integer() {
         let steps = (stop.cast::<f64>() - start.cast::<f64>()) / step.cast::<f64>();

@@ -1,4 +1,4 @@
-//! Arrays of which rows and columns mean the same, and the coordinates of grids.
+//! Special matrices (`eye`, `tril`, `triu`, `diag`) and `meshgrid`.
 
 use starling_client::Cluster;
 use starling_kernels::{DType, Dims, Element};
@@ -51,7 +51,7 @@ impl<T: Element> Array<T> {
         is_diagonal.choose(Array::<T>::of(line), T::default())
     }
 
-    /// The diagonal of the last two axes on which each element lies.
+    /// The number of the diagonal that each element is on: its column minus its row.
     #[track_caller]
     fn diagonals(&self) -> Array<i64> {
         self.places_along(-1) - self.places_along(-2)

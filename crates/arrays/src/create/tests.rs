@@ -1,4 +1,4 @@
-//! New arrays, as they are when they are computed.
+//! Tests of the array constructors.
 
 use ndarray::{Array2, ArrayD, arr0, arr1, arr2};
 use starling_client::Cluster;
@@ -69,7 +69,7 @@ async fn elements_of_the_client_come_back_from_any_layout() {
     let part = plain.slice(ndarray::s![10..;2, ..;-1]);
     let x = Array::from_ndarray(&cluster, part, [50, 70]);
     assert_eq!(x.compute().await.unwrap(), part.into_dyn());
-    // Small blocks travel with their tasks, large ones are scattered.
+    // Small blocks are passed inline, and large ones are scattered.
     for blocks in [[0, 0], [299, 0], [30, 33]] {
         let x = Array::from_ndarray(&cluster, plain.clone(), blocks);
         assert_eq!(x.compute().await.unwrap(), plain.clone().into_dyn());

@@ -1,4 +1,4 @@
-//! The elementwise functions of the array API standard, by its names.
+//! The elementwise functions of the array API standard, under its names.
 
 use starling_kernels::{DType, Element, Op};
 
@@ -6,9 +6,9 @@ use super::IntoOperand;
 use crate::handle::Array;
 use crate::types::{Float, Inexact, Number, Real};
 
-/// The relative difference that [`Array::isclose`] allows.
+/// The relative tolerance of [`Array::isclose`].
 const RELATIVE: f64 = 1e-5;
-/// The difference that [`Array::isclose`] allows even between numbers near 0.
+/// The absolute tolerance of [`Array::isclose`].
 const ABSOLUTE: f64 = 1e-8;
 
 macro_rules! unary {
@@ -42,7 +42,7 @@ unary! { Number:
     sign Sign gives T;
     /// The squares.
     square Square gives T;
-    /// The complex conjugates. Real numbers stay.
+    /// The complex conjugates. Real numbers are unchanged.
     conj Conj gives T;
     /// The real parts.
     real Real gives T::Part;
@@ -72,11 +72,11 @@ unary! { Inexact:
     sqrt Sqrt gives T;
     /// The exponentials.
     exp Exp gives T;
-    /// `exp(x) - 1`, exact for small `x`, too.
+    /// `exp(x) - 1`, accurate for small `x`.
     expm1 Expm1 gives T;
     /// The natural logarithms.
     log Log gives T;
-    /// `log(1 + x)`, exact for small `x`, too.
+    /// `log(1 + x)`, accurate for small `x`.
     log1p Log1p gives T;
     /// The logarithms to the base 2.
     log2 Log2 gives T;
@@ -164,8 +164,8 @@ binary! { Float:
 }
 
 impl<T: Real> Array<T> {
-    /// The elements, with those below `low` or above `high` replaced by these. [`maximum`](Array::maximum) and
-    /// [`minimum`](Array::minimum) have one limit only.
+    /// Clamps the elements to the range from `low` to `high`. For a single bound, use [`maximum`](Array::maximum) or
+    /// [`minimum`](Array::minimum).
     #[track_caller]
     pub fn clip(&self, low: impl IntoOperand<T>, high: impl IntoOperand<T>) -> Array<T> {
         self.maximum(low).minimum(high)
@@ -205,14 +205,14 @@ impl<T: Inexact> Array<T> {
 }
 
 impl<T: Float> Array<T> {
-    /// The elements rounded to this number of decimals, halves to the even digit. -2 stands for whole hundreds.
+    /// Rounds to this number of decimals, ties to even. -2 rounds to hundreds.
     #[track_caller]
     pub fn round_to(&self, decimals: i32) -> Array<T> {
         let scale = T::of_f64(10_f64.powi(decimals.saturating_abs()));
         if decimals < 0 { (self / scale).round() * scale } else { (self * scale).round() / scale }
     }
 
-    /// The elements with 0 in place of NaN, and the largest or smallest number in place of an infinite one.
+    /// Replaces NaN by 0, and infinities by the largest or smallest finite number.
     #[track_caller]
     pub fn nan_to_num(&self) -> Array<T> {
         let (lowest, largest): (T, T) = if T::DTYPE == DType::Float32 {

@@ -1,7 +1,7 @@
-//! Operations on elements at the same index: operators, functions of the array API standard, and comparisons.
+//! Elementwise operations: operators, comparisons and the functions of the array API standard.
 //!
-//! All of them are [`AnyArray::apply`] with an [`Op`]. None computes anything: neighbouring operations become one
-//! program, which reads each block once.
+//! All of them call [`AnyArray::apply`] with an [`Op`]. They are lazy, and consecutive operations are fused into one
+//! kernel that reads each block once.
 
 mod functions;
 mod operators;
@@ -16,14 +16,14 @@ use starling_kernels::{DType, Element, KernelError, Op, Scalar};
 use crate::handle::{AnyArray, Array};
 use crate::node::Node;
 
-/// The other side of an operation on an [`Array<T>`]: an array of `T`, a reference to one, or a single `T`.
+/// The other operand of an operation on an [`Array<T>`]: an array of `T`, a reference to one, or a scalar `T`.
 #[diagnostic::on_unimplemented(
     message = "an array of `{T}` cannot be combined with `{Self}`",
     label = "neither an array of `{T}` nor a `{T}`",
     note = "convert the elements by `astype`, or write the number with its type"
 )]
 pub trait IntoOperand<T> {
-    /// The operand as an array. That of a single value has no axes, and so fits every shape.
+    /// Converts the operand to an array. A scalar becomes zero-dimensional, and so broadcasts to any shape.
     fn into_operand(self, cluster: &Cluster) -> Array<T>;
 }
 
@@ -46,8 +46,8 @@ impl<T: Element> IntoOperand<T> for &Array<T> {
 }
 
 impl AnyArray {
-    /// Applies an operation to the elements at the same index of this array and of `others`, whose shapes are
-    /// broadcast. All have the same element type, except that the first argument of [`Op::Select`] is `bool`.
+    /// Applies an operation elementwise to this array and `others`, with broadcasting. All must have the same dtype,
+    /// except that the first argument of [`Op::Select`] is `bool`.
     ///
     /// ```no_run
     /// use starling_arrays::{AnyArray, Op};
@@ -67,8 +67,8 @@ impl AnyArray {
         })
     }
 
-    /// The elements as another type, converted as NumPy does: numbers lose what is behind the point if they become
-    /// integers, and complex numbers their imaginary part if they become real.
+    /// Casts to another dtype as NumPy does: floats are truncated to integers, and complex numbers lose their imaginary
+    /// part.
     #[track_caller]
     pub fn astype(&self, dtype: DType) -> AnyArray {
         if dtype == self.dtype() { self.clone() } else { self.apply(Op::Cast(dtype), &[]) }
@@ -76,8 +76,8 @@ impl AnyArray {
 }
 
 impl<T: Element> Array<T> {
-    /// The elements as another type, converted as NumPy does: numbers lose what is behind the point if they become
-    /// integers, and complex numbers their imaginary part if they become real.
+    /// Casts to another type as NumPy does: floats are truncated to integers, and complex numbers lose their imaginary
+    /// part.
     ///
     /// ```no_run
     /// # use starling_arrays::Array;

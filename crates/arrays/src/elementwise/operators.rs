@@ -1,4 +1,4 @@
-//! The operators of Rust, between arrays and with single values on both sides.
+//! Operator overloads, between arrays and with a scalar on either side.
 //!
 //! Integers wrap around where a result does not fit. `%` is [`remainder`](Array::remainder), whose sign is that of the
 //! right side, as in NumPy. `/` is for inexact types only; integers have [`floor_divide`](Array::floor_divide).
@@ -73,7 +73,7 @@ unary! {
     Not not Not for Bits;
 }
 
-/// A single value on the left. Rust allows these implementations for concrete types only.
+/// Operators with a scalar on the left. The orphan rule allows them only for concrete types.
 macro_rules! scalar_on_the_left {
     ($($trait:ident $method:ident $op:ident for $($type:ident)*;)*) => {
         $($(impl $trait<&Array<$type>> for $type {

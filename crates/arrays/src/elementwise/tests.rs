@@ -1,4 +1,4 @@
-//! Compares elementwise operations with plain loops, under several blocks.
+//! Compares elementwise operations with naive loops, for several chunkings.
 
 use ndarray::{Array2, ArrayD, arr1};
 use starling_client::Cluster;

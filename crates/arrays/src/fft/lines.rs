@@ -1,4 +1,4 @@
-//! Transforms of the lines along one axis, each of which a block has whole.
+//! One-dimensional FFTs of all lanes along an axis, which is rechunked into a single block.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -21,21 +21,21 @@ use crate::node::rechunk::whole_along;
 use crate::node::{Algorithm, Held, Node, NodeKind};
 use crate::sorting::blocks::with_cuts;
 
-/// A transform of a line.
+/// The kind of a one-dimensional transform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Transform {
-    /// The transform from any numbers to complex ones.
+    /// The forward transform, with real or complex input.
     Forward,
     /// The inverse of [`Transform::Forward`].
     Inverse,
-    /// The transform from real numbers to the first half of the complex ones.
+    /// The forward transform of real input, which returns the non-negative frequencies.
     RealForward,
     /// The inverse of [`Transform::RealForward`], which gives this number of elements.
     RealInverse { len: usize },
 }
 
 impl Transform {
-    /// The length of a transformed line.
+    /// The output length for an input of length `from`.
     fn len(self, from: usize) -> usize {
         match self {
             Transform::Forward | Transform::Inverse => from,
@@ -71,7 +71,7 @@ pub(super) fn transformed(node: &Arc<Node>, axis: usize, transform: Transform, n
     Ok(Node { dtype, grid, kind: NodeKind::Submitted { inputs: vec![input], algorithm } })
 }
 
-/// A transform of all lines along an axis, multiplied by `scale`.
+/// Transforms all lanes along an axis, and multiplies by `scale`.
 struct Lines {
     axis: usize,
     transform: Transform,
@@ -106,7 +106,7 @@ fn transform_lines(block: &AnyBlock, axis: usize, transform: Transform, scale: f
     if axis >= axes {
         return Err(KernelError::Axis { axis, axes });
     }
-    // The lines are brought one behind the other, and the axes back into their order without moving elements.
+    // Move the axis last, so that lanes are contiguous. Restoring the axis order afterwards is only a view.
     let mut order: Dims = (0..axes).filter(|own| *own != axis).collect();
     order.push(axis);
     let lines = block.0.permuted(&order)?.to_contiguous();
@@ -119,7 +119,7 @@ fn transform_lines(block: &AnyBlock, axis: usize, transform: Transform, scale: f
     result?.permuted(&back).map(AnyBlock)
 }
 
-/// The plans of transforms that this thread has made. A plan has the constants for one length.
+/// The thread-local FFT planners, which cache one plan per length.
 struct Planners<F: FftNum> {
     complex: FftPlanner<F>,
     real: RealFftPlanner<F>,
@@ -131,7 +131,7 @@ impl<F: FftNum> Planners<F> {
     }
 }
 
-/// The parts of complex numbers.
+/// `f32` or `f64`, with its complex type.
 trait Part: FftNum + Element<Stored = Self> {
     type Complex: Element<Stored = Complex<Self>>;
 
@@ -157,7 +157,7 @@ parts! {
     f64 Complex64;
 }
 
-/// Transforms the lines along the last axis of a chunk whose elements lie in their order.
+/// Transforms the last axis of a contiguous chunk.
 fn of_lines<F: Part>(lines: &Chunk, transform: Transform, scale: f64) -> Result<Chunk, KernelError> {
     let mut shape: Dims = lines.shape().into();
     let Some(last) = shape.last_mut().filter(|len| **len > 0) else { return Err(KernelError::Empty("a transform")) };
@@ -202,7 +202,7 @@ fn of_lines<F: Part>(lines: &Chunk, transform: Transform, scale: f64) -> Result<
             for (elements, values) in elements.chunks_exact(from).zip(values.chunks_exact_mut(len)) {
                 line.fill(Complex::default());
                 line[..common].copy_from_slice(&elements[..common]);
-                // These are real in every transform of real numbers, apart from rounding.
+                // For real signals these coefficients are real, up to rounding.
                 line[0].im = F::default();
                 if len.is_multiple_of(2) {
                     line[len / 2].im = F::default();

@@ -1,10 +1,10 @@
 //! Fourier transforms, with the feature `fft`.
 //!
-//! An axis is transformed in one block, so the others are cut if blocks would grow. Several axes are transformed one
-//! after the other; only if blocks have them whole do no elements move in between.
+//! A transformed axis must be in one block, so the other axes are split if blocks would grow. Several axes are
+//! transformed in sequence, with a rechunk in between unless the blocks already span them.
 //!
-//! Signs and scales are those of NumPy: a transform sums `x[k] * exp(-2 pi i j k / n)`, and an inverse transform
-//! divides by `n`. Methods that end in `_with` take another scale.
+//! Signs and normalization follow NumPy: the forward transform sums `x[k] * exp(-2 pi i j k / n)`, and the inverse
+//! divides by `n`. Methods that end in `_with` take a [`Norm`].
 
 mod lines;
 mod norm;
@@ -83,8 +83,8 @@ impl AnyArray {
         self.rfftn(axis)
     }
 
-    /// The inverse of [`rfft`](AnyArray::rfft). `len` is the number of real elements along the axis, which the
-    /// transform does not tell: it may be odd or even.
+    /// The inverse of [`rfft`](AnyArray::rfft). `len` is the length of the real output, which may be odd or even and so
+    /// cannot be inferred.
     #[track_caller]
     pub fn irfft(&self, len: usize, axis: isize) -> AnyArray {
         self.irfftn(len, axis)
@@ -196,8 +196,7 @@ impl AnyArray {
         })
     }
 
-    /// The elements of a transform with the frequency 0 in the middle of these axes: [`All`](crate::All), one, or a
-    /// list.
+    /// Shifts the zero frequency to the center of these axes: [`All`](crate::All), one, or a list.
     ///
     /// ```no_run
     /// # fn run(signal: starling_arrays::Array<f64>) {
@@ -225,7 +224,7 @@ impl AnyArray {
         let mut result = self.clone();
         for axis in axes {
             let own = if axis < 0 { axis + shape.len() as isize } else { axis };
-            // An axis that does not exist is told by `roll`.
+            // `roll` reports an axis that does not exist.
             let len = shape.get(own as usize).copied().unwrap_or_default();
             result = result.roll(shift(len), axis);
         }
@@ -273,8 +272,8 @@ impl<T: Float + Spectral> Array<T> {
     }
 }
 
-/// The frequencies that belong to the indices of a transform of `len` elements, which are `spacing` apart: from 0 on,
-/// and behind the middle the negative ones.
+/// The sample frequencies of a transform of `len` samples that are `spacing` apart: the non-negative frequencies, then
+/// the negative ones.
 ///
 /// ```no_run
 /// use starling_arrays::{Array, Blocks, fft};
@@ -290,15 +289,14 @@ pub fn fftfreq(cluster: &Cluster, len: usize, spacing: f64, blocks: impl Into<Bl
     waves.astype::<f64>() / (len as f64 * spacing)
 }
 
-/// The frequencies that belong to the indices of [`rfft`](AnyArray::rfft) for `len` real elements, which are `spacing`
-/// apart.
+/// The sample frequencies of [`rfft`](AnyArray::rfft) for `len` real samples that are `spacing` apart.
 #[track_caller]
 pub fn rfftfreq(cluster: &Cluster, len: usize, spacing: f64, blocks: impl Into<Blocks>) -> Array<f64> {
     let waves = Array::<i64>::arange(cluster, 0, (len / 2) as i64 + 1, 1, blocks);
     waves.astype::<f64>() / (len as f64 * spacing)
 }
 
-/// The axes in the order in which they are named.
+/// Resolves the axes, in the order given.
 fn named(node: &Node, axes: &Axes) -> Result<Vec<usize>, BuildError> {
     axes.flags(node)?;
     match axes {
@@ -307,7 +305,7 @@ fn named(node: &Node, axes: &Axes) -> Result<Vec<usize>, BuildError> {
     }
 }
 
-/// The array transformed along one of these axes after the other.
+/// Transforms each of these axes in turn.
 fn along(node: &Arc<Node>, axes: &[usize], transform: Transform, norm: Norm) -> Result<Node, BuildError> {
     let Some((first, others)) = axes.split_first() else { return Err(no_axis()) };
     let mut result = transformed(node, *first, transform, norm)?;

@@ -1,7 +1,6 @@
-//! The scale of transforms.
+//! The normalization of Fourier transforms.
 
-/// The scale of transforms along an axis of `n` indices. A transform and its inverse with the same scale give the array
-/// again.
+/// The normalization of a transform of length `n`. A transform and its inverse with the same mode round-trip.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Norm {
     /// The inverse transform divides by `n`.

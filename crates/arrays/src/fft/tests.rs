@@ -1,4 +1,4 @@
-//! Compares transforms with the sums that define them, under several blocks.
+//! Compares FFTs with the naive DFT, for several chunkings.
 
 use ndarray::{Array2, ArrayD, Axis, IxDyn, arr1};
 use starling_client::Cluster;
@@ -6,7 +6,7 @@ use starling_client::Cluster;
 use super::*;
 use crate::{All, DType};
 
-/// Numbers between -1 and 1 without a pattern.
+/// Pseudo-random numbers between -1 and 1.
 fn numbers(shape: &[usize]) -> ArrayD<Complex64> {
     let mut state = 5_u64;
     let mut next = || {
@@ -16,7 +16,7 @@ fn numbers(shape: &[usize]) -> ArrayD<Complex64> {
     ArrayD::from_shape_simple_fn(IxDyn(shape), || Complex64::new(next(), next()))
 }
 
-/// The sums that define the transform along an axis.
+/// The naive DFT along an axis.
 fn plain_fft(x: &ArrayD<Complex64>, axis: usize) -> ArrayD<Complex64> {
     let mut sums = x.clone();
     let len = x.shape()[axis];
@@ -81,7 +81,7 @@ async fn scales_belong_to_both_directions() {
         let again = real.rfftn_with([0, 1], norm).irfftn_with(4, [0, 1], norm);
         assert_near(&again, &plain.mapv(|x| Complex64::new(x.re, 0.0))).await;
     }
-    // Parseval: the sum of squares stays.
+    // Parseval's theorem: the sum of squares is preserved.
     let (before, after) = (x.abs().square().sum(All), x.fftn_with(All, Norm::Ortho).abs().square().sum(All));
     assert!((before.value().await.unwrap() - after.value().await.unwrap()).abs() < 1e-12);
 }

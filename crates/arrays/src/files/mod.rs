@@ -1,18 +1,18 @@
-//! Arrays in files: NumPy's format `.npy`, and Zarr with the feature `zarr`.
+//! Reading and writing arrays: NumPy's `.npy`, and Zarr with the feature `zarr`.
 //!
-//! The client has only a path or URL. Workers look at the file, and later each task reads the places that it needs, on
-//! its own thread. A new file gets its name once it is whole.
+//! The client only has a path or URL. A worker reads the metadata, and each task later reads just the elements that it
+//! needs, on its own thread. A new file is renamed to its final name once it is complete.
 //!
-//! | | places | blocks |
+//! | | locations | blocks |
 //! |---|---|---|
 //! | [`from_npy`](crate::Array::from_npy) | paths and patterns on the workers, URLs | whole rows |
 //! | [`to_npy`](crate::AnyArray::to_npy) | paths of the client | any |
 //! | `from_zarr` | paths on the workers, URLs | whole stored chunks |
-//! | `to_zarr` | paths of the client, URLs | any; they are cut again where stored chunks need it |
+//! | `to_zarr` | paths of the client, URLs | any; rechunked if the stored chunks require it |
 //!
 //! URLs begin with `http://`, `https://`, `s3://`, `gs://`, `az://`, `abfss://` or `hdfs://`, and need the feature
-//! `zarr`, or `object-store` of `starling-collections`. Nothing is written to `http://` and `https://`. The environment
-//! of each node has the keys and the server's name, as for [bags](starling_files::Paths).
+//! `zarr`, or `object-store` of `starling-collections`. `http://` and `https://` are read-only. Credentials and
+//! endpoints come from each node's environment, as for [bags](starling_files::Paths).
 
 mod npy;
 #[cfg(test)]
@@ -34,7 +34,7 @@ use crate::error::ArrayError;
 use crate::formats::errors::refused;
 use crate::handle::{AnyArray, Array};
 
-/// The array as one of known type, or an error that names its file.
+/// Converts to a typed array, or returns an error that names the file.
 fn typed<T: Element>(array: AnyArray, path: &str) -> Result<Array<T>, ArrayError> {
     if array.dtype() == T::DTYPE {
         return Ok(Array::of(array));

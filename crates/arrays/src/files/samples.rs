@@ -8,7 +8,7 @@ use crate::grid::{Grid, Spans};
 use crate::handle::AnyArray;
 use crate::node::{Held, NodeKind};
 
-/// Elements that differ from their neighbours.
+/// A chunk in which adjacent elements differ.
 pub(crate) fn numbers(dtype: DType, shape: &[usize]) -> Chunk {
     let count = shape.iter().product::<usize>() as u64;
     let chunk = with_element!(dtype, T => {
@@ -18,14 +18,14 @@ pub(crate) fn numbers(dtype: DType, shape: &[usize]) -> Chunk {
     chunk.unwrap()
 }
 
-/// The elements in a box.
+/// Slices a chunk.
 pub(crate) fn part_of(chunk: &Chunk, spans: &Spans) -> Chunk {
     let select =
         |part: Chunk, (axis, span): (usize, &crate::grid::Span)| part.select(axis, span.start, 1, span.len).unwrap();
     spans.iter().enumerate().fold(chunk.clone(), select)
 }
 
-/// An array of these elements, whose blocks the cluster holds.
+/// Scatters a chunk to the cluster as an array.
 pub(crate) async fn spread(cluster: &Cluster, chunk: &Chunk, grid: Grid) -> AnyArray {
     let mut blocks = Vec::new();
     for number in 0..grid.count() {

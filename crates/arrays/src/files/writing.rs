@@ -1,7 +1,7 @@
-//! Writes the blocks of an array to a place of the client's, or to a store.
+//! Writes an array's blocks to a path on the client, or to an object store.
 //!
-//! If all workers can write there, each task writes its own block. Otherwise the client fetches the blocks, a few at a
-//! time, and writes them itself.
+//! If all workers can write to the destination, each task writes its own block. Otherwise the client fetches a few
+//! blocks at a time and writes them itself.
 
 use std::fs::OpenOptions;
 use std::path::Path;
@@ -22,7 +22,8 @@ use crate::node::Held;
 /// The number of blocks that the client fetches at the same time.
 const FETCHED_AT_ONCE: usize = 4;
 
-/// True if all workers can write to this file or folder. Its name is new, so none of them can have another one.
+/// True if all workers can write to this file or directory. Its name is unique, so it cannot be an unrelated local
+/// file.
 pub(super) async fn is_shared(cluster: &Cluster, path: &Path) -> Result<bool, ArrayError> {
     let Some(path) = path.to_str() else { return Ok(false) };
     let answers = cluster.run(can_write::task(path)).await?;
@@ -37,8 +38,7 @@ fn can_write(path: &str) -> bool {
     OpenOptions::new().write(true).open(path).is_ok()
 }
 
-/// Writes each block, with its places in the array: by `call` on the workers if they share the place with the client,
-/// or else by `write` in the client.
+/// Writes each block at its spans: with `call` on the workers if `is_shared`, else with `write` on the client.
 pub(super) async fn write_blocks(
     cluster: &Cluster,
     held: Held,
@@ -68,7 +68,7 @@ pub(super) async fn write_blocks(
     Ok(())
 }
 
-/// Runs work that waits for a disk.
+/// Runs blocking I/O outside the async runtime.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ArrayError> + Send + 'static,
 ) -> Result<T, ArrayError> {

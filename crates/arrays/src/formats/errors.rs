@@ -11,7 +11,7 @@ pub(crate) fn refused(path: &str, reason: impl Into<String>) -> ArrayError {
     ArrayError::File { path: shown_url(path), reason: reason.into() }
 }
 
-/// The elements that were read from a file.
+/// Wraps bytes that were read from a file as a chunk.
 pub(super) fn as_chunk(path: &str, dtype: DType, shape: &[usize], bytes: Bytes) -> Result<Chunk, ArrayError> {
     Chunk::of_bytes(dtype, shape, bytes).map_err(|error| refused(path, error.to_string()))
 }

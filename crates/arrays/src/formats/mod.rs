@@ -1,4 +1,4 @@
-//! File formats: their headers, and how a task reads a part of a stored array. Nothing here submits a task; the methods
+//! File formats: parsing metadata, and reading a region of a stored array. Nothing here submits a task; the methods
 //! that open and write arrays are in [`files`](crate::files).
 
 pub(crate) mod errors;
@@ -14,10 +14,10 @@ use self::errors::{as_chunk, refused};
 use crate::error::ArrayError;
 use crate::grid::Spans;
 
-/// An array in a file, as it was when it was found.
+/// An array in a file, with the metadata that it had when it was opened.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum FileSource {
-    /// A file of NumPy's.
+    /// An `.npy` file.
     Npy(npy::source::NpySource),
     /// A Zarr array.
     #[cfg(feature = "zarr")]
@@ -25,10 +25,10 @@ pub(crate) enum FileSource {
 }
 
 impl FileSource {
-    /// Reads the elements in a box, and only these as far as the format allows that. Blocks, so only tasks call it.
+    /// Reads a region, and as little else as the format allows. It does blocking I/O, so only tasks call it.
     ///
     /// # Errors
-    /// If the file cannot be read here, is damaged, or has changed since it was found.
+    /// If the file cannot be read on this node, is corrupt, or has changed since it was opened.
     pub(crate) fn read(&self, spans: &Spans) -> Result<Chunk, ArrayError> {
         let (dtype, shape) = match self {
             FileSource::Npy(source) => (source.dtype, &source.shape),
@@ -54,7 +54,7 @@ impl FileSource {
         }
     }
 
-    /// The path or URL, for people.
+    /// The path or URL, for messages.
     pub(crate) fn path(&self) -> &str {
         match self {
             FileSource::Npy(source) => source.path(),

@@ -1,5 +1,5 @@
-//! Assignment, which gives a new array. Replaced elements are not computed, and no others are copied but those whose
-//! blocks get new ones.
+//! Assignment (`x[slice] = values`), which returns a new array. Overwritten elements are never computed, and only the
+//! affected blocks are copied.
 
 use std::sync::Arc;
 
@@ -15,13 +15,13 @@ use crate::node::views::{ranged, repeated_to, slice_view, viewed};
 use crate::node::{Node, NodeKind};
 use crate::view::{Steps, View};
 
-/// The array with `values` in place of the elements that a slice names.
+/// Assigns `values` to a slice.
 pub(super) fn with_slice(node: &Arc<Node>, slice: &[SliceInfoElem], values: &Arc<Node>) -> Result<Node, BuildError> {
     check_type(node, values)?;
     let shape = node.shape();
     let (view, mut taken) = slice_view(&shape, slice)?;
     let values = Arc::new(repeated_to(values, &view.shape)?);
-    // The values get the axes of the array: those that the slice adds go, and those that it leaves out come back.
+    // Give the values the array's axes: drop those that the slice adds, and restore those that it removes.
     let lengths: Dims = taken.iter().map(|places| places.len).collect();
     if lengths.contains(&0) {
         return Ok(viewed(node, View::whole(&shape)));
@@ -36,8 +36,7 @@ pub(super) fn with_slice(node: &Arc<Node>, slice: &[SliceInfoElem], values: &Arc
     Ok(rechunked(&whole, node.grid.clone()))
 }
 
-/// The node with `values` at the indices that are taken along the axes from `axis` on. Of the axes before, all indices
-/// are taken. Steps are positive.
+/// Assigns `values` to the ranges in `taken`, from `axis` on. Earlier axes are fully selected. Steps are positive.
 fn replaced(node: &Arc<Node>, taken: &[Steps], axis: usize, values: Arc<Node>) -> Result<Arc<Node>, BuildError> {
     let is_partly_taken = |axis: &usize| taken[*axis].len < node.grid.axes[*axis].len();
     let Some(axis) = (axis..taken.len()).find(is_partly_taken) else { return Ok(values) };
@@ -63,8 +62,8 @@ fn replaced(node: &Arc<Node>, taken: &[Steps], axis: usize, values: Arc<Node>) -
     Ok(Arc::new(arranged(&both, maps, node.grid.clone())))
 }
 
-/// The nodes that are these indices of an axis, one after the other. They are the inputs of a concatenation, if the
-/// node is one: so an array to which many slices were assigned is one concatenation, and not as many within each other.
+/// The nodes whose concatenation is this span of an axis. An existing concatenation is taken apart, so that repeated
+/// assignments yield one flat concatenation instead of a nested one.
 fn pieces(node: &Arc<Node>, axis: usize, span: Span) -> Vec<Arc<Node>> {
     if span.len == 0 {
         return Vec::new();
@@ -91,7 +90,7 @@ fn pieces(node: &Arc<Node>, axis: usize, span: Span) -> Vec<Arc<Node>> {
     }
 }
 
-/// Nodes one after the other; a single one is itself.
+/// Concatenates nodes. A single node is returned unchanged.
 fn joined(parts: Vec<Arc<Node>>, axis: usize) -> Result<Arc<Node>, BuildError> {
     if let [part] = parts.as_slice() {
         return Ok(Arc::clone(part));
@@ -99,7 +98,7 @@ fn joined(parts: Vec<Arc<Node>>, axis: usize) -> Result<Arc<Node>, BuildError> {
     concatenated(parts, axis).map(Arc::new)
 }
 
-/// The array with `values` where `mask` is true. Both are repeated to its shape.
+/// Assigns `values` where `mask` is true. Both are broadcast to the array's shape.
 pub(super) fn with_where(node: &Arc<Node>, mask: &Arc<Node>, values: &Arc<Node>) -> Result<Node, BuildError> {
     check_type(node, values)?;
     let shape = node.shape();

@@ -1,7 +1,7 @@
-//! Indexing: slices, axes in another order or shape, chosen indices, and assignment.
+//! Indexing: slices, transposition, `take` and assignment.
 //!
-//! A slice or a transposed array is a view: it costs nothing until it is computed, and then only its own elements are.
-//! Its blocks stay where they are. Methods that replace elements give a new array.
+//! Slices and transposes are lazy views: only their own elements are computed, and their blocks stay on their workers.
+//! Assignment returns a new array.
 
 mod assign;
 
@@ -46,11 +46,11 @@ typed! {
 
 /// Indexing, and the order of axes.
 impl AnyArray {
-    /// The elements that `slice` names, an ndarray `s![]`: ranges with steps, single indices, which leave out their
-    /// axis, and `NewAxis`. Negative numbers count from the end. Axes that are not named are taken whole.
+    /// Slices the array with ndarray's `s![]`: ranges with steps, single indices, which drop their axis, and `NewAxis`.
+    /// Negative indices count from the end. Omitted axes are taken in full.
     ///
-    /// As in ndarray, a negative step reverses the range: `s![2..8;-1]` has the indices 7 to 2. NumPy's `a[2:8:-1]` is
-    /// empty. A range beyond the end of its axis is a mistake, not cut short.
+    /// As in ndarray, a negative step reverses the range: `s![2..8;-1]` has the indices 7 to 2, whereas NumPy's
+    /// `a[2:8:-1]` is empty. An out-of-bounds range is an error; it is not clipped.
     ///
     /// ```no_run
     /// use ndarray::{NewAxis, s};
@@ -67,7 +67,7 @@ impl AnyArray {
         self.then(&[], |node, _| views::sliced(node, slice.as_ref()))
     }
 
-    /// The elements at one index of an axis, which is left out. Negative numbers count from the end.
+    /// Selects one index of an axis, and drops the axis. Negative indices count from the end.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -92,8 +92,8 @@ impl AnyArray {
         self.then(&[], |node, _| taken(node, indices.as_ref(), axis))
     }
 
-    /// The elements at those indices of an axis that an array of `int64` with one axis names. This computes and fetches
-    /// the indices, and not the elements. See [`take`](AnyArray::take).
+    /// [`take`](AnyArray::take) with a one-dimensional `int64` array of indices. This computes and fetches the indices,
+    /// but not the elements.
     ///
     /// ```no_run
     /// # use starling_arrays::{AnyArray, ArrayError};
@@ -140,7 +140,7 @@ impl AnyArray {
         self.then(&[], |node, _| views::flipped(node, &axes))
     }
 
-    /// The axes in another order: axis `n` of the result is axis `order[n]`.
+    /// Permutes the axes: axis `n` of the result is axis `order[n]`.
     ///
     /// ```no_run
     /// # fn run(images: starling_arrays::Array<u8>) {
@@ -152,7 +152,7 @@ impl AnyArray {
         self.then(&[], |node, _| views::permuted(node, order.as_ref()))
     }
 
-    /// The axes in reverse order: rows become columns.
+    /// Transposes the array by reversing its axes.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -164,7 +164,7 @@ impl AnyArray {
         self.then(&[], |node, _| Ok(views::transposed(node)))
     }
 
-    /// The last two axes in each other's place, so that each matrix of a stack is transposed.
+    /// Swaps the last two axes, which transposes each matrix of a stack.
     ///
     /// ```no_run
     /// # fn run(matrices: starling_arrays::Array<f64>) {
@@ -176,7 +176,7 @@ impl AnyArray {
         self.swapaxes(-2, -1)
     }
 
-    /// Two axes in each other's place.
+    /// Swaps two axes.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -188,7 +188,7 @@ impl AnyArray {
         self.then(&[], |node, _| views::swapped(node, one, other))
     }
 
-    /// The axis `from` at position `to`, and the others in their order.
+    /// Moves axis `from` to position `to`. The other axes keep their order.
     ///
     /// ```no_run
     /// # fn run(images: starling_arrays::Array<u8>) {
@@ -200,7 +200,7 @@ impl AnyArray {
         self.then(&[], |node, _| views::moved(node, from, to))
     }
 
-    /// The elements without these axes, each of which has the length 1. [`All`](crate::All) stands for every such axis.
+    /// Removes these axes, which must have length 1. [`All`](crate::All) removes every axis of length 1.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -213,8 +213,7 @@ impl AnyArray {
         self.then(&[], |node, _| views::squeezed(node, &axes))
     }
 
-    /// The elements with further axes of length 1, which get these numbers: one, or a list. -1 stands for the last axis
-    /// of the result.
+    /// Inserts axes of length 1 at these positions of the result: one, or a list. -1 is the last axis.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -231,8 +230,7 @@ impl AnyArray {
         })
     }
 
-    /// The elements repeated to a larger shape: axes of length 1 are repeated, and missing first axes are added. This
-    /// takes no memory.
+    /// Broadcasts to `shape` by NumPy's rules. This uses no memory.
     ///
     /// ```no_run
     /// # fn run(row: starling_arrays::Array<f64>) {
@@ -257,8 +255,8 @@ impl AnyArray {
         self.then(&[], |node, _| diagonal(node, offset))
     }
 
-    /// A new array with `values` in place of the elements that `slice` names: NumPy's `x[slice] = values`. The values
-    /// have the type of the array, and are repeated to the shape of the slice. This array stays as it is.
+    /// NumPy's `x[slice] = values`, as a new array. The values have the array's dtype, and are broadcast to the shape
+    /// of the slice.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::AnyArray, border: starling_arrays::AnyArray) {
@@ -270,8 +268,8 @@ impl AnyArray {
         self.then(&[values], |node, others| assign::with_slice(node, slice.as_ref(), &others[0]))
     }
 
-    /// A new array with `values` where `mask` is true: NumPy's `x[mask] = values`. Both are repeated to the shape of
-    /// this array, which stays as it is. The values have its type.
+    /// NumPy's `x[mask] = values`, as a new array. The mask and the values are broadcast to the array's shape. The
+    /// values have its dtype.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::AnyArray, gaps: starling_arrays::AnyArray, zero: starling_arrays::AnyArray) {
@@ -285,8 +283,7 @@ impl AnyArray {
 }
 
 impl<T: Element> Array<T> {
-    /// The elements at those indices of an axis that another array names. This computes and fetches the indices, and
-    /// not the elements. See [`take`](Array::take).
+    /// [`take`](Array::take) with an array of indices. This computes and fetches the indices, but not the elements.
     ///
     /// ```no_run
     /// # use starling_arrays::{Array, ArrayError};
@@ -304,8 +301,8 @@ impl<T: Element> Array<T> {
         Box::pin(async move { taken.await.map(Array::of) })
     }
 
-    /// A new array with `values`, an array or a single value, in place of the elements that `slice` names: NumPy's
-    /// `x[slice] = values`. The values are repeated to the shape of the slice. This array stays as it is.
+    /// NumPy's `x[slice] = values`, as a new array. `values` is an array or a scalar, and is broadcast to the shape of
+    /// the slice.
     ///
     /// ```no_run
     /// use ndarray::s;
@@ -319,8 +316,8 @@ impl<T: Element> Array<T> {
         Array::of(self.untyped().with_slice(slice, values.into_operand(self.cluster()).untyped()))
     }
 
-    /// A new array with `values`, an array or a single value, where `mask` is true: NumPy's `x[mask] = values`. Both
-    /// are repeated to the shape of this array, which stays as it is.
+    /// NumPy's `x[mask] = values`, as a new array. `values` is an array or a scalar. It and the mask are broadcast to
+    /// the array's shape.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -348,7 +345,7 @@ fn taken(node: &Arc<Node>, indices: &[i64], axis: isize) -> Result<Node, BuildEr
     Ok(arranged(node, maps, grid))
 }
 
-/// The indices as steps of the same length, if they are that.
+/// The indices as a strided range, if they are evenly spaced.
 fn steady(places: &[usize]) -> Option<Steps> {
     let (start, len) = (places.first().copied().unwrap_or_default(), places.len());
     let step = places.get(1).map_or(1, |second| *second as isize - start as isize);
@@ -356,8 +353,8 @@ fn steady(places: &[usize]) -> Option<Steps> {
     (is_steady && step != 0).then_some(Steps { start, step, len })
 }
 
-/// The diagonals of the last two axes. Each piece between two cuts is a square within one block. In one row, its
-/// diagonal is every index that is one more than the square's side from the last.
+/// The diagonals of the last two axes. Between two block boundaries the diagonal crosses a square within one block; in
+/// the flattened square, it is the slice with step `side + 1`.
 fn diagonal(node: &Arc<Node>, offset: isize) -> Result<Node, BuildError> {
     let (row, column) = (node.axis(-2)?, node.axis(-1)?);
     let (rows, columns) = (&node.grid.axes[row], &node.grid.axes[column]);

@@ -1,4 +1,4 @@
-//! Blocks as matrices of `faer`, and back.
+//! Conversions between blocks and `faer` matrices.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::error::BuildError;
 use crate::products::matrices::{Stack, stackable};
 use crate::sorting::blocks::TaskError;
 
-/// Elements of matrices that can be decomposed.
+/// An element type that decompositions support.
 pub(super) trait Field: Element<Stored = Self> + ComplexField {}
 
 impl<T: Element<Stored = T> + ComplexField> Field for T {}
@@ -46,27 +46,27 @@ macro_rules! with_field {
 
 pub(super) use with_field;
 
-/// Refuses integers and booleans, of which no matrix can be decomposed.
+/// Rejects integers and booleans, which decompositions do not support.
 pub(super) fn check_dtype(found: DType) -> Result<(), BuildError> {
     if found.is_inexact() { Ok(()) } else { Err(BuildError::DType { expected: DType::Float64, found }) }
 }
 
-/// The distance from 1 to the next number, for numbers of this type and for the parts of complex ones.
+/// The machine epsilon of the dtype, or of its components if it is complex.
 pub(super) fn precision(dtype: DType) -> f64 {
     if dtype.part() == DType::Float32 { f32::EPSILON.into() } else { f64::EPSILON }
 }
 
-/// The elements as [`matrix`] takes them. They are copied only if they lie otherwise.
+/// The chunk in a layout that [`matrix`] accepts. Copies only if necessary.
 pub(super) fn plain(chunk: &Chunk) -> Chunk {
     stackable(chunk.clone(), 0, 1)
 }
 
-/// A chunk with two axes as a matrix that shares its elements.
+/// Views a two-dimensional chunk as a matrix.
 pub(super) fn matrix<T: Field>(chunk: &Chunk) -> Result<MatRef<'_, T>, KernelError> {
     Ok(Stack::of::<T>(chunk, 0, 1)?.matrix(0).view())
 }
 
-/// A matrix as a block. Its columns have their elements one behind the other, as `faer` leaves them.
+/// Converts a matrix to a block, keeping `faer`'s column-major layout.
 pub(super) fn block<T: Field>(matrix: MatRef<'_, T>) -> Result<AnyBlock, KernelError> {
     let (rows, columns) = matrix.shape();
     let mut elements = Vec::with_capacity(rows * columns);
@@ -82,12 +82,12 @@ pub(super) fn block<T: Field>(matrix: MatRef<'_, T>) -> Result<AnyBlock, KernelE
 /// One of the parts of an output.
 ///
 /// # Errors
-/// If it is not there, or no `T`.
+/// If it is missing, or is not a `T`.
 pub(super) fn part<T: Data>(parts: &Parts, number: usize) -> Result<Arc<T>, TaskError> {
     parts.get(number)?.ok_or_else(|| format!("part {number} of a decomposition is missing").into())
 }
 
-/// Gives one of the blocks of an output that has several.
+/// Extracts one block from an output with several parts.
 #[task(crate = starling_runtime, json = false)]
 pub(super) fn pick(parts: &Parts, number: usize) -> Result<AnyBlock, TaskError> {
     part::<AnyBlock>(parts, number).map(Arc::unwrap_or_clone)

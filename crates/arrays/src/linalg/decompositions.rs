@@ -1,4 +1,4 @@
-//! Decompositions into orthonormal factors, and what follows from them.
+//! QR, SVD and Hermitian eigendecomposition, and the methods derived from them.
 
 use starling_kernels::reduce::Fold;
 use starling_kernels::{Kind, Op, Reduction, Scalar};
@@ -15,18 +15,18 @@ use crate::typed_methods::known;
 use crate::types::Inexact;
 use crate::view::Steps;
 
-/// The number of directions beyond those asked for in which [`AnyArray::svd_compressed`] looks.
+/// The oversampling of [`AnyArray::svd_compressed`]: random vectors beyond the requested rank.
 const FURTHER: usize = 10;
 
-/// The number of times that [`AnyArray::svd_compressed`] turns its directions towards the largest ones.
+/// The number of power iterations of [`AnyArray::svd_compressed`].
 const TURNS: usize = 2;
 
-/// Decompositions of matrices along the last two axes. Their results are computed together if they are asked for
-/// together, as by [`compute_all`](crate::compute_all); else each computes the decomposition again, unless
-/// [`persist`](AnyArray::persist) keeps it.
+/// Decompositions of the matrices in the last two axes. The factors share one computation if they are computed
+/// together, as by [`compute_all`](crate::compute_all). Otherwise each repeats the decomposition, unless it is
+/// [persisted](AnyArray::persist).
 impl AnyArray {
-    /// A matrix with orthonormal columns, and an upper triangular one, whose product is this one: `q` and `r`. The
-    /// smaller one of both sides is the number of columns of `q` and of rows of `r`.
+    /// The reduced QR decomposition: `q` has orthonormal columns, and `r` is upper triangular. Their inner dimension is
+    /// `min(rows, columns)`.
     ///
     /// ```no_run
     /// # use starling_arrays::{Array, ArrayError, compute_all};
@@ -48,8 +48,8 @@ impl AnyArray {
         (factors.places(axis, 0, rows), factors.places(axis, rows, columns))
     }
 
-    /// The singular value decomposition: the left singular vectors as columns, the singular values, the largest first,
-    /// and the right singular vectors as rows. There are as many as the smaller one of both sides.
+    /// The thin singular value decomposition: the left singular vectors as columns, the singular values in descending
+    /// order, and the right singular vectors as rows. There are `min(rows, columns)` of each.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -92,9 +92,9 @@ impl AnyArray {
         values.at(-2, 0).real_part()
     }
 
-    /// The `rank` largest singular values and their vectors, as [`svd`](AnyArray::svd) gives them, of a matrix of any
-    /// size. They are approximate: the better, the faster the singular values fall behind these. `seed` chooses the
-    /// random directions in which the method begins.
+    /// Randomized SVD of a matrix of any size: approximates the `rank` largest singular values and their vectors, in
+    /// the form of [`svd`](AnyArray::svd). The faster the remaining singular values decay, the more accurate it is.
+    /// `seed` selects the random projection.
     ///
     /// It multiplies by the matrix six times, so [`persist`](AnyArray::persist) the matrix first if it is expensive to
     /// compute and fits into the workers' memory.
@@ -164,8 +164,7 @@ impl AnyArray {
         })
     }
 
-    /// The pseudoinverse: the matrix that takes right sides to their solution by least squares. Singular values below
-    /// the precision of the elements count as 0.
+    /// The Moore-Penrose pseudoinverse. Singular values below the dtype's precision count as 0.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -193,8 +192,7 @@ impl AnyArray {
         self.is_counted(&self.svdvals()).reduce(Reduction::new(Fold::CountNonzero), -1)
     }
 
-    /// The largest singular value divided by the smallest: how much a relative mistake in the right sides of equations
-    /// can grow in their solution.
+    /// The condition number: the largest singular value divided by the smallest.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
@@ -216,7 +214,7 @@ impl AnyArray {
         values.apply(Op::Gt, &[&largest.apply(Op::Mul, &[&values.number(cutoff)])])
     }
 
-    /// The numbers of rows and columns; 0 if the array is not a matrix, or its expression has a mistake.
+    /// The numbers of rows and columns; 0 if the array is not a matrix, or its expression is invalid.
     fn sides(&self) -> [usize; 2] {
         match self.node().map(|node| node.shape()).unwrap_or_default()[..] {
             [.., rows, columns] => [rows, columns],
@@ -224,13 +222,13 @@ impl AnyArray {
         }
     }
 
-    /// Some indices of an axis.
+    /// Slices an axis.
     #[track_caller]
     fn places(&self, axis: isize, start: usize, len: usize) -> AnyArray {
         self.then(&[], |node, _| Ok(ranged(node, node.axis(axis)?, Steps { start, step: 1, len })))
     }
 
-    /// The matrices transposed, with complex conjugates.
+    /// The conjugate transpose.
     #[track_caller]
     fn adjoint(&self) -> AnyArray {
         let transposed = self.matrix_transpose();
@@ -242,7 +240,7 @@ impl AnyArray {
         if self.dtype().kind() == Kind::Complex { self.apply(Op::Real, &[]) } else { self.clone() }
     }
 
-    /// A number of this array's type, which fits any shape.
+    /// A scalar of this array's dtype.
     fn number(&self, value: f64) -> AnyArray {
         AnyArray::scalar(self.cluster(), Scalar::new(value).cast(self.dtype()))
     }

@@ -1,6 +1,6 @@
-//! Decompositions of matrices that a task has whole: of one, or of each one of a stack.
+//! Batched linear algebra: one task decomposes each matrix of a stack, or a single matrix that fits into a task.
 //!
-//! Operations with several results put them below each other, as rows of one array, of which callers take parts.
+//! An operation with several results stacks them vertically in one array, which callers slice.
 
 use std::sync::Arc;
 
@@ -27,14 +27,12 @@ use crate::sizes::auto_len;
 /// The size in bytes of the largest matrix that one task decomposes.
 const WHOLE_BYTES_MAX: usize = 512 << 20;
 
-/// An operation on a matrix, and perhaps on a second one with the right sides of equations.
+/// An operation on a matrix and, for solvers, its right-hand sides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum MatrixOp {
-    /// The orthonormal factor, and below it the triangular one. If there are more columns than rows, they are side by
-    /// side.
+    /// `Q` stacked above `R`. If there are more columns than rows, they are side by side.
     Qr,
-    /// The left singular vectors as columns, below them the singular values, and below these the right singular vectors
-    /// as rows. There are at least as many rows as columns.
+    /// `U`, the singular values as a row, and `Vh`, stacked vertically. There are at least as many rows as columns.
     Svd,
     /// The singular values as a row.
     SingularValues,
@@ -44,15 +42,15 @@ pub(super) enum MatrixOp {
     Eigenvalues,
     /// The lower triangular factor of a positive definite matrix.
     Cholesky,
-    /// The pivots of an elimination as a row. Their product is the determinant.
+    /// The LU pivots as a row. Their product is the determinant.
     Pivots,
     /// The inverse.
     Inverse,
-    /// The solution of equations.
+    /// Solves a linear system.
     Solve,
-    /// The solution of equations whose matrix has zeros above its diagonal. The elements there are not read.
+    /// Solves a lower triangular system. Elements above the diagonal are not read.
     SolveLower,
-    /// The solution of equations whose matrix has zeros below its diagonal. The elements there are not read.
+    /// Solves an upper triangular system. Elements below the diagonal are not read.
     SolveUpper,
 }
 
@@ -85,10 +83,10 @@ impl MatrixOp {
     }
 }
 
-/// The results of `op` for the matrices along the last two axes. The right sides of equations have the same other axes.
+/// Applies `op` to the matrices in the last two axes. The right-hand sides must have the same batch axes.
 ///
 /// # Errors
-/// If there are no two axes, the elements are integers, or a matrix is too large.
+/// If there are fewer than two axes, the elements are integers, or a matrix is too large.
 pub(super) fn each_matrix(node: &Arc<Node>, right: Option<&Arc<Node>>, op: MatrixOp) -> Result<Node, BuildError> {
     check_dtype(node.dtype)?;
     let shape = node.shape();
@@ -107,7 +105,7 @@ pub(super) fn each_matrix(node: &Arc<Node>, right: Option<&Arc<Node>>, op: Matri
     Ok(Node { dtype: node.dtype, grid, kind: NodeKind::Submitted { inputs, algorithm: Arc::new(EachMatrix(op)) } })
 }
 
-/// True if the array is a single matrix that is too large to be one task, unless there is no other way.
+/// True for a single matrix that is larger than a default block, for which a blocked algorithm is preferred.
 pub(super) fn is_large(node: &Node) -> bool {
     let shape = node.shape();
     shape.len() == 2 && shape[0].saturating_mul(shape[1]) > auto_len(node.dtype)
@@ -131,7 +129,7 @@ pub(super) fn check_size(name: &str, shape: [usize; 2], nbytes: usize) -> Result
     )))
 }
 
-/// An operation on each matrix of the blocks, which have them whole.
+/// Applies an operation to each matrix of each block. Blocks contain complete matrices.
 struct EachMatrix(MatrixOp);
 
 impl Algorithm for EachMatrix {
@@ -242,7 +240,7 @@ fn fill<T: Field>(
     Ok(())
 }
 
-/// Writes matrices below each other.
+/// Stacks matrices vertically into `out`.
 fn put<T: Field>(parts: &[MatRef<'_, T>], mut out: MatMut<'_, T>) {
     for part in parts {
         let (mut here, rest) = out.split_at_row_mut(part.nrows());

@@ -1,4 +1,4 @@
-//! Equations, inverses and determinants.
+//! Linear solvers, inverses, determinants and the Cholesky decomposition.
 
 use std::sync::Arc;
 
@@ -16,11 +16,10 @@ use crate::sorting::blocks::only;
 use crate::typed_methods::known;
 use crate::types::Inexact;
 
-/// Equations and determinants. The matrices lie along the last two axes, and have as many rows as columns where nothing
-/// else is said.
+/// Solvers and determinants. The matrices are in the last two axes, and are square unless noted.
 impl AnyArray {
-    /// The solution `x` of the equations `self * x = right`. `right` has a column for each set of right sides, or a
-    /// single axis for one set. A singular matrix is an error that tells the pivot; see [`lstsq`](AnyArray::lstsq).
+    /// Solves `self * x = right`. `right` has one column per right-hand side, or is a vector. A singular matrix is an
+    /// error that names the zero pivot; see [`lstsq`](AnyArray::lstsq).
     ///
     /// ```no_run
     /// # fn run(stiffness: starling_arrays::Array<f64>, loads: starling_arrays::Array<f64>) {
@@ -32,8 +31,8 @@ impl AnyArray {
         self.solved(right, MatrixOp::Solve, PanelOp::Solve)
     }
 
-    /// As [`solve`](AnyArray::solve), for a matrix that is triangular: with zeros above its diagonal if `is_lower`,
-    /// else below it. The elements there are not read.
+    /// As [`solve`](AnyArray::solve), for a lower triangular matrix if `is_lower`, else an upper triangular one. The
+    /// other triangle is not read.
     ///
     /// ```no_run
     /// # fn run(covariance: starling_arrays::Array<f64>, samples: starling_arrays::Array<f64>) {
@@ -72,7 +71,7 @@ impl AnyArray {
         if is_single { solution.at(-1, 0) } else { solution }
     }
 
-    /// The inverse. To solve equations, [`solve`](AnyArray::solve) is faster and more exact.
+    /// The inverse. To solve a linear system, [`solve`](AnyArray::solve) is faster and more accurate.
     ///
     /// ```no_run
     /// # fn run(covariance: starling_arrays::Array<f64>) {
@@ -91,7 +90,7 @@ impl AnyArray {
         self.then(&[], |node, _| each_matrix(square(node, "inv")?, None, MatrixOp::Inverse))
     }
 
-    /// The determinant; 0 for a singular matrix. That of a large matrix may be beyond all numbers: see
+    /// The determinant; 0 for a singular matrix. It may overflow for a large matrix: see
     /// [`slogdet`](AnyArray::slogdet).
     ///
     /// ```no_run
@@ -120,7 +119,7 @@ impl AnyArray {
         (signs.reduce(Reduction::new(Fold::Prod), -1), logarithms.reduce(Reduction::new(Fold::Sum), -1))
     }
 
-    /// The pivots of an elimination, whose product is the determinant, along the last axis.
+    /// The LU pivots along the last axis. Their product is the determinant.
     #[track_caller]
     fn pivots(&self) -> AnyArray {
         let pivots = self.then(&[], |node, _| {
@@ -133,9 +132,8 @@ impl AnyArray {
         pivots.at(-2, 0)
     }
 
-    /// The lower triangular matrix whose product with its own conjugate transpose is this one, which is Hermitian and
-    /// positive definite. Only the elements on the diagonal and below it are read. If it is not positive definite, that
-    /// is an error that tells the pivot.
+    /// The lower Cholesky factor of a Hermitian, positive definite matrix. Only the lower triangle is read. A matrix
+    /// that is not positive definite is an error that names the pivot.
     ///
     /// ```no_run
     /// # fn run(covariance: starling_arrays::Array<f64>, noise: starling_arrays::Array<f64>) {
@@ -153,10 +151,9 @@ impl AnyArray {
         })
     }
 
-    /// The `x` for which `self * x` is as near to `right` as possible, by the sum of squares. If there are several, it
-    /// is the one with the smallest norm: singular values below the precision of the elements count as 0. The matrix
-    /// may have any shape, of which one side is short. `right` has a column for each set of right sides, or a single
-    /// axis for one set.
+    /// The least-squares solution of `self * x = right`, with minimum norm if it is not unique. Singular values below
+    /// the dtype's precision count as 0. The matrix need not be square, but one side must be short. `right` has one
+    /// column per right-hand side, or is a vector.
     ///
     /// ```no_run
     /// # use starling_arrays::{Array, ArrayError};
@@ -206,7 +203,7 @@ impl<T: Inexact> Array<T> {
     }
 }
 
-/// The node itself, if its matrices have as many rows as columns.
+/// Checks that the node's matrices are square.
 fn square<'a>(node: &'a Arc<Node>, name: &str) -> Result<&'a Arc<Node>, BuildError> {
     let shape = node.shape();
     match shape[..] {
@@ -216,7 +213,7 @@ fn square<'a>(node: &'a Arc<Node>, name: &str) -> Result<&'a Arc<Node>, BuildErr
     }
 }
 
-/// The shapes of matrices and of right sides, whose other axes are broadcast.
+/// Broadcasts the batch axes of the matrices and the right-hand sides, and returns both shapes.
 fn equation_shapes(matrix: &[usize], right: &[usize]) -> Result<(Dims, Dims), BuildError> {
     let ([own @ .., rows, columns], [other @ .., sides, count]) = (matrix, right) else {
         return Err(no_matrix("solve", if matrix.len() < 2 { matrix } else { right }));

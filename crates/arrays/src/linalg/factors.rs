@@ -1,4 +1,4 @@
-//! Decompositions of single matrices by `faer`, on one thread.
+//! Single-threaded factorizations of in-memory matrices, using `faer`.
 
 use faer::linalg::cholesky::llt::factor::LltError;
 use faer::linalg::matmul::matmul;
@@ -11,7 +11,7 @@ use starling_kernels::KernelError;
 
 use super::blocks::Field;
 
-/// An orthonormal basis of the columns, and the triangular matrix that gives the matrix from it.
+/// The thin QR decomposition.
 pub(super) fn qr<T: Field>(matrix: MatRef<'_, T>) -> (Mat<T>, Mat<T>) {
     let factors = Qr::new(matrix);
     (factors.compute_thin_Q(), factors.thin_R().to_owned())
@@ -65,10 +65,10 @@ fn no_convergence(values: &str) -> KernelError {
     KernelError::Argument(format!("the {values} do not converge: the matrix has elements that are NaN or infinite"))
 }
 
-/// The lower triangular factor of rows from `start` on of a block column, whose square at the top is positive definite.
+/// Cholesky-factors a block column whose positive definite diagonal block starts at row `start`.
 ///
 /// # Errors
-/// If it is not.
+/// If the diagonal block is not positive definite.
 pub(super) fn cholesky<T: Field>(matrix: MatRef<'_, T>, start: usize) -> Result<Mat<T>, KernelError> {
     let width = matrix.ncols();
     let mut lower = matrix.to_owned();
@@ -86,9 +86,9 @@ pub(super) fn cholesky<T: Field>(matrix: MatRef<'_, T>, start: usize) -> Result<
     Ok(lower)
 }
 
-/// Factors of a block column, of which the rows before `start` are done.
+/// The LU factors of a block column whose rows before `start` are already eliminated.
 pub(super) struct Panel<T> {
-    /// The rows from `start` on, in the order in which they are pivots.
+    /// The pivoting permutation of the rows from `start` on.
     pub(super) order: Vec<usize>,
     /// The lower factor from row `start` on, with ones on its diagonal.
     pub(super) lower: Mat<T>,
@@ -97,7 +97,7 @@ pub(super) struct Panel<T> {
 }
 
 impl<T: Field> Panel<T> {
-    /// The pivots. The sign of the order of rows is in the first one, so that their product is that of the determinant.
+    /// The pivots. The first includes the sign of the permutation, so that their product is the determinant's factor.
     pub(super) fn pivots(&self) -> Vec<T> {
         let start = self.upper.nrows() - self.upper.ncols();
         let mut pivots: Vec<T> = (0..self.upper.ncols()).map(|place| self.upper[(start + place, place)]).collect();
@@ -108,7 +108,7 @@ impl<T: Field> Panel<T> {
     }
 }
 
-/// True if an odd number of exchanges gives the order.
+/// True if the permutation is odd.
 fn is_odd(order: &[usize]) -> bool {
     let mut is_seen = vec![false; order.len()];
     let mut is_odd = false;
@@ -122,8 +122,8 @@ fn is_odd(order: &[usize]) -> bool {
     is_odd
 }
 
-/// Factors a block column with pivots from its own rows. If a pivot is 0, all further ones are made 0, and `lower` is
-/// an identity.
+/// LU-factors a block column with partial pivoting. After a zero pivot, all later pivots are set to 0, and `lower` is
+/// the identity.
 pub(super) fn lu<T: Field>(matrix: MatRef<'_, T>, start: usize) -> Panel<T> {
     let (above, below) = matrix.split_at_row(start);
     let factors = PartialPivLu::new(below);
@@ -140,7 +140,7 @@ pub(super) fn lu<T: Field>(matrix: MatRef<'_, T>, start: usize) -> Panel<T> {
     Panel { order: factors.P().arrays().0.to_vec(), lower, upper }
 }
 
-/// The mistake of a matrix whose equations have no single solution.
+/// The error for a singular matrix.
 pub(super) fn singular(pivot: usize) -> KernelError {
     KernelError::Argument(format!(
         "the matrix is singular: pivot {pivot} is 0. The method lstsq finds the best solution of such equations"
@@ -152,7 +152,7 @@ pub(super) fn zero_on_diagonal<T: Field>(matrix: MatRef<'_, T>) -> Option<usize>
     (0..matrix.nrows().min(matrix.ncols())).find(|place| matrix[(*place, *place)] == T::of_i64(0))
 }
 
-/// Solves for the unknowns of a lower triangular block column, and takes them out of the rows below.
+/// Forward substitution with a lower triangular block column, and the update of the rows below.
 pub(super) fn forward<T: Field>(lower: MatRef<'_, T>, is_unit: bool, right: MatMut<'_, T>) {
     let (square, below) = lower.split_at_row(lower.ncols());
     let (mut unknowns, rest) = right.split_at_row_mut(lower.ncols());
@@ -164,7 +164,7 @@ pub(super) fn forward<T: Field>(lower: MatRef<'_, T>, is_unit: bool, right: MatM
     matmul(rest, Accum::Add, below, unknowns.as_ref(), T::of_i64(-1), Par::Seq);
 }
 
-/// Solves for the unknowns of an upper triangular block column, and takes them out of the rows above.
+/// Back substitution with an upper triangular block column, and the update of the rows above.
 pub(super) fn backward<T: Field>(upper: MatRef<'_, T>, right: MatMut<'_, T>) {
     let start = upper.nrows() - upper.ncols();
     let (above, square) = upper.split_at_row(start);
@@ -174,7 +174,7 @@ pub(super) fn backward<T: Field>(upper: MatRef<'_, T>, right: MatMut<'_, T>) {
     matmul(rest, Accum::Add, above, unknowns.as_ref(), T::of_i64(-1), Par::Seq);
 }
 
-/// Subtracts the product of a finished block column of a Cholesky factor from a later one, whose first row is `start`.
+/// The Cholesky trailing update of a later block column, whose diagonal block starts at row `start`.
 pub(super) fn take_out<T: Field>(finished: MatRef<'_, T>, start: usize, later: MatMut<'_, T>) {
     let below = finished.subrows(start, finished.nrows() - start);
     let own = below.subrows(0, later.ncols());
@@ -182,8 +182,8 @@ pub(super) fn take_out<T: Field>(finished: MatRef<'_, T>, start: usize, later: M
     matmul(later, Accum::Add, below, own.adjoint(), T::of_i64(-1), Par::Seq);
 }
 
-/// The solution of least squares with the smallest norm, from the triangular factor of a matrix with `unknowns` columns
-/// and the right sides behind them. Singular values below `cutoff` times the largest one count as 0.
+/// The minimum-norm least-squares solution, from the `R` factor of `[A | B]`, where `A` has `unknowns` columns.
+/// Singular values below `cutoff` times the largest count as 0.
 ///
 /// # Errors
 /// If the matrix has elements that are not finite.

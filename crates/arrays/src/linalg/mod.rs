@@ -1,7 +1,7 @@
-//! Linear algebra: norms, and with the feature `linalg` decompositions, equations and determinants.
+//! Linear algebra: norms and, with the feature `linalg`, decompositions, solvers and determinants.
 //!
-//! Methods take matrices, and most of them stacks of matrices along the last two axes. A matrix that fits into a block
-//! is one task. Larger ones are computed in blocks where that is known to be as exact:
+//! Methods take matrices, and most also take stacks of matrices in the last two axes. A matrix that fits into a block
+//! is one task. Larger matrices use a blocked algorithm where one is known to be equally accurate:
 //!
 //! | method | large matrices |
 //! |---|---|
@@ -10,7 +10,7 @@
 //! | `svd_compressed` | any blocks: it only multiplies by the matrix |
 //! | `eigh`, `eigvalsh` | none: up to 512 MiB, in one task |
 //!
-//! Integers are converted by [`astype`](crate::Array::astype) first.
+//! Convert integers with [`astype`](crate::Array::astype) first.
 
 #[cfg(feature = "linalg")]
 mod blocks;

@@ -15,8 +15,8 @@ pub enum MatrixNorm {
     Frobenius,
     /// The sum of the singular values. Needs the feature `linalg`.
     Nuclear,
-    /// NumPy's numbers: 1 is the largest sum of a column's absolute values, infinity that of a row, and 2 the largest
-    /// singular value, which needs the feature `linalg`. With a minus, they are the smallest ones.
+    /// NumPy's `ord`: 1 is the maximum absolute column sum, infinity the maximum absolute row sum, and 2 the largest
+    /// singular value, which needs the feature `linalg`. Negative orders take the minimum instead.
     Order(f64),
 }
 
@@ -117,7 +117,7 @@ impl AnyArray {
         self.inexact().svdvals()
     }
 
-    /// The mistake that there are no singular values.
+    /// An error, since singular values need the feature `linalg`.
     #[cfg(not(feature = "linalg"))]
     #[track_caller]
     fn stretches(&self) -> AnyArray {
@@ -125,7 +125,7 @@ impl AnyArray {
         self.then(&[], |_, _| Err(BuildError::Shape(problem.to_owned())))
     }
 
-    /// The elements, integers and booleans as `float64`.
+    /// Casts integers and booleans to `float64`.
     #[track_caller]
     fn inexact(&self) -> AnyArray {
         if self.dtype().is_inexact() { self.clone() } else { self.astype(DType::Float64) }

@@ -1,8 +1,8 @@
-//! Elimination in matrices that are too large for one task.
+//! Blocked LU and Cholesky factorization, and triangular solves, for matrices that are too large for one task.
 //!
-//! A matrix is cut into block columns, which have all of its rows. So a column finds its pivots by itself. A finished
-//! column is taken out of all later ones and of the right sides, each of which is a task; then the next one is
-//! factored. With right sides, the way back takes the finished columns in reverse order.
+//! The matrix is divided into panels: block columns of full height, so pivoting stays within a task. The algorithm is
+//! right-looking: after a panel is factored, one task updates each later panel and each block of right-hand sides. Back
+//! substitution then visits the panels in reverse order.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ use crate::products::suited;
 use crate::sizes::auto_len;
 use crate::sorting::blocks::TaskError;
 
-/// The smallest number of columns of a block. With fewer, tasks would mostly move elements.
+/// The minimum panel width. With narrower panels, data transfer would dominate.
 const WIDTH_MIN: usize = 256;
 
 /// An operation on a large square matrix.
@@ -36,15 +36,15 @@ pub(super) enum PanelOp {
     Pivots,
     /// The lower triangular factor of a positive definite matrix.
     Cholesky,
-    /// The solution of equations. The right sides are a second input, as for all of the following.
+    /// Solves a linear system. The right-hand sides are a second input, here and below.
     Solve,
-    /// The solution of equations whose matrix has zeros above its diagonal.
+    /// Solves a lower triangular system.
     SolveLower,
-    /// The solution of equations whose matrix has zeros below its diagonal.
+    /// Solves an upper triangular system.
     SolveUpper,
 }
 
-/// The number of columns of a block of a matrix with so many rows.
+/// The panel width for a matrix with this many rows.
 pub(super) fn width(rows: usize, dtype: DType) -> usize {
     (auto_len(dtype) / rows.max(1)).max(WIDTH_MIN)
 }
@@ -73,13 +73,13 @@ pub(super) fn in_panels(
     Ok(Node { dtype: node.dtype, grid: result, kind: NodeKind::Submitted { inputs, algorithm: Arc::new(op) } })
 }
 
-/// The factors of a block column: the lower one with the order of its rows, the upper one, and the pivots.
+/// The number of parts of a factored panel: `L` with its permutation, `U`, and the pivots.
 const FACTORS: usize = 3;
 
-/// The order in which rows are pivots, and a lower factor from its first row on.
+/// The row permutation and the `L` factor of a panel.
 type Lower = (Vec<usize>, AnyBlock);
 
-/// A finished block column, and the number of its first row.
+/// A factored panel, and the row at which its diagonal block starts.
 struct Panel {
     factors: Future<Parts>,
     start: usize,
@@ -91,7 +91,7 @@ fn starts(matrix: &Held) -> Vec<usize> {
     (0..columns.count()).map(|number| columns.span(number).start).collect()
 }
 
-/// Factors all block columns. A pivot that is 0 fails its task, unless the matrix may be singular.
+/// Submits the LU factorization of all panels. A zero pivot fails its task, unless `may_be_singular`.
 fn factored(cluster: &Cluster, matrix: &Held, may_be_singular: bool) -> Vec<Panel> {
     let mut columns = matrix.blocks.to_vec();
     let mut panels = Vec::with_capacity(columns.len());
@@ -107,7 +107,7 @@ fn factored(cluster: &Cluster, matrix: &Held, may_be_singular: bool) -> Vec<Pane
 }
 
 impl Panel {
-    /// A later block column, or right sides, without the unknowns of this one.
+    /// Submits the update of a later panel, or of right-hand sides, with this panel.
     fn eliminated(&self, cluster: &Cluster, block: &Future<AnyBlock>) -> Future<AnyBlock> {
         cluster.submit(eliminate::task(&self.factors, block, self.start).part(0, FACTORS, 0))
     }
@@ -188,7 +188,7 @@ impl Algorithm for PanelOp {
     }
 }
 
-/// Factors a block column, of which the rows before `start` are done.
+/// LU-factors a panel whose rows before `start` are already eliminated.
 #[task(crate = starling_runtime, json = false)]
 fn factor(column: &AnyBlock, start: usize, may_be_singular: bool) -> Result<Parts, KernelError> {
     fn parts<T: Field>(column: &Chunk, start: usize, may_be_singular: bool) -> Result<Parts, KernelError> {
@@ -206,8 +206,7 @@ fn factor(column: &AnyBlock, start: usize, may_be_singular: bool) -> Result<Part
     with_field!(column.dtype(), T => parts::<T>(&column, start, may_be_singular))
 }
 
-/// Brings rows into the order of a finished block column, solves for its unknowns, and takes them out of the rows
-/// below.
+/// Applies a panel's row permutation, then forward substitution and the update of the rows below.
 #[task(crate = starling_runtime, json = false)]
 fn eliminate(factors: &Parts, rows: &AnyBlock, start: usize) -> Result<AnyBlock, TaskError> {
     fn eliminated<T: Field>(lower: &Lower, rows: &Chunk, start: usize) -> Result<AnyBlock, KernelError> {
@@ -222,14 +221,14 @@ fn eliminate(factors: &Parts, rows: &AnyBlock, start: usize) -> Result<AnyBlock,
     Ok(with_field!(rows.dtype(), T => eliminated::<T>(&lower, &rows, start))?)
 }
 
-/// Solves for the unknowns of a finished block column, and takes them out of the rows above.
+/// Back substitution with a factored panel.
 #[task(crate = starling_runtime, json = false)]
 fn substitute(factors: &Parts, rows: &AnyBlock) -> Result<AnyBlock, TaskError> {
     let (upper, rows) = (plain(&part::<AnyBlock>(factors, 1)?.0), plain(&rows.0));
     Ok(with_field!(rows.dtype(), T => solved::<T>(&upper, &rows, None))?)
 }
 
-/// Solves for the unknowns of a block column of a lower triangular matrix, whose first row is `start`.
+/// Forward substitution with a panel of a lower triangular matrix, whose diagonal block starts at row `start`.
 #[task(crate = starling_runtime, json = false)]
 fn solve_lower(column: &AnyBlock, rows: &AnyBlock, start: usize) -> Result<AnyBlock, KernelError> {
     let column = column.0.select(0, start, 1, column.0.shape()[0] - start)?;
@@ -237,7 +236,7 @@ fn solve_lower(column: &AnyBlock, rows: &AnyBlock, start: usize) -> Result<AnyBl
     with_field!(rows.dtype(), T => solved::<T>(&plain(&column), &rows, Some(start)))
 }
 
-/// Solves for the unknowns of a block column of an upper triangular matrix, whose first row is `start`.
+/// Back substitution with a panel of an upper triangular matrix, whose diagonal block starts at row `start`.
 #[task(crate = starling_runtime, json = false)]
 fn solve_upper(column: &AnyBlock, rows: &AnyBlock, start: usize) -> Result<AnyBlock, KernelError> {
     let column = column.0.select(0, 0, 1, start + column.0.shape()[1])?;
@@ -245,8 +244,7 @@ fn solve_upper(column: &AnyBlock, rows: &AnyBlock, start: usize) -> Result<AnyBl
     with_field!(rows.dtype(), T => solved::<T>(&plain(&column), &rows, None))
 }
 
-/// The rows without the unknowns of a triangular block column: a lower one from row `lower` on, or else an upper one
-/// down to its diagonal.
+/// Substitutes with a triangular panel: forward from row `lower` if it is given, else backward.
 fn solved<T: Field>(column: &Chunk, rows: &Chunk, lower: Option<usize>) -> Result<AnyBlock, KernelError> {
     let (column, mut rows) = (matrix::<T>(column)?, matrix::<T>(rows)?.to_owned());
     let start = lower.unwrap_or(column.nrows() - column.ncols());
@@ -261,14 +259,14 @@ fn solved<T: Field>(column: &Chunk, rows: &Chunk, lower: Option<usize>) -> Resul
     block(rows.as_ref())
 }
 
-/// A block column of a Cholesky factor, whose first row is `start`.
+/// Cholesky-factors a panel whose diagonal block starts at row `start`.
 #[task(crate = starling_runtime, json = false)]
 fn cholesky_column(column: &AnyBlock, start: usize) -> Result<AnyBlock, KernelError> {
     let column = plain(&column.0);
     with_field!(column.dtype(), T => block(cholesky(matrix::<T>(&column)?, start)?.as_ref()))
 }
 
-/// Takes a finished block column of a Cholesky factor out of a later one, whose first row is `start`.
+/// The Cholesky trailing update of a later panel, whose diagonal block starts at row `start`.
 #[task(crate = starling_runtime, json = false)]
 fn reduce_column(finished: &AnyBlock, later: &AnyBlock, start: usize) -> Result<AnyBlock, KernelError> {
     fn reduced<T: Field>(finished: &Chunk, later: &Chunk, start: usize) -> Result<AnyBlock, KernelError> {

@@ -1,8 +1,8 @@
-//! Decompositions of matrices with many more rows than columns.
+//! Tall-and-skinny QR (TSQR), and the SVD and least squares based on it.
 //!
-//! Each block of rows is factored by itself. Their triangular factors, which are small, meet in a tree, each node of
-//! which factors those of some others below each other. The orthonormal factor then follows from the root back to the
-//! blocks: each node gives its children the rows of its own factor that belong to them.
+//! Each row block is factored independently. The small `R` factors are reduced in a tree, in which each node factors
+//! its children's stacked `R`s. `Q` is then reconstructed from the root down: each node passes to its children their
+//! rows of its own `Q`.
 //!
 //! ```text
 //! blocks    Q0 R0   Q1 R1   Q2 R2   Q3 R3
@@ -10,7 +10,7 @@
 //! root                  Q R                  row block n of the result is Qn * (rows of Q for Rn)
 //! ```
 //!
-//! The singular value decomposition is that of the last triangular factor, from whose left vectors the way back starts.
+//! For the SVD, the root's `R` is decomposed, and its left singular vectors seed the reconstruction.
 
 use std::sync::Arc;
 
@@ -34,17 +34,16 @@ use crate::products::suited;
 use crate::sizes::auto_len;
 use crate::sorting::blocks::{FAN_IN, TaskError, joined};
 
-/// The results of a decomposition. Several ones lie below each other, as rows of one array.
+/// The decomposition to compute. Several results are stacked vertically in one array.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TallOp {
-    /// The orthonormal factor, and below it the triangular one.
+    /// `Q` stacked above `R`.
     Qr,
-    /// The left singular vectors as columns, below them the singular values, and below these the right singular vectors
-    /// as rows.
+    /// `U`, the singular values as a row, and `Vh`, stacked vertically.
     Svd,
     /// The singular values as a row.
     SingularValues,
-    /// The solution of least squares for the right sides, which are a second input.
+    /// The least-squares solution. The right-hand sides are a second input.
     LeastSquares,
 }
 
@@ -66,7 +65,7 @@ pub(super) fn tall(node: &Arc<Node>, right: Option<&Arc<Node>>, op: TallOp) -> R
     Ok(tall_in_blocks(node, right, op, cuts, fan_in))
 }
 
-/// As [`tall`], in blocks of these rows, `fan_in` of which meet in each task of the tree.
+/// As [`tsqr`], with explicit row blocks and tree fan-in.
 pub(super) fn tall_in_blocks(
     node: &Arc<Node>,
     right: Option<&Arc<Node>>,
@@ -95,10 +94,10 @@ pub(super) fn tall_in_blocks(
     Node { dtype: node.dtype, grid, kind: NodeKind::Submitted { inputs, algorithm } }
 }
 
-/// A decomposition over blocks that have whole rows.
+/// TSQR over blocks of complete rows.
 struct Tall {
     op: TallOp,
-    /// The number of triangular factors that meet in a task.
+    /// The number of `R` factors that each tree task combines.
     fan_in: usize,
     /// The shape of the matrix, without right sides.
     shape: [usize; 2],
@@ -113,19 +112,19 @@ impl TallOp {
         }
     }
 
-    /// True if the result has the orthonormal factor, or what follows from it.
+    /// True if the result needs `Q`.
     fn keeps_basis(self) -> bool {
         matches!(self, TallOp::Qr | TallOp::Svd)
     }
 }
 
 impl Tall {
-    /// The number of parts of a factor in the tree: the triangular one, and the orthonormal one's rows for each child.
+    /// The number of parts of a tree task's output: `R`, and the rows of `Q` for each child.
     fn parts(&self) -> usize {
         self.fan_in + 1
     }
 
-    /// The factors of the blocks, then those of each further level of the tree up to its root.
+    /// Submits the tree, and returns its levels from the leaves to the root.
     fn factored(&self, cluster: &Cluster, inputs: &[Held]) -> Vec<Vec<Future<Parts>>> {
         let keeps_basis = self.op.keeps_basis();
         let count = inputs.first().map_or(0, |input| input.blocks.len());
@@ -144,7 +143,7 @@ impl Tall {
         levels
     }
 
-    /// The orthonormal factor times `start`, or by itself.
+    /// Submits the reconstruction of `Q`, multiplied by `start` if it is given.
     fn expanded(
         &self,
         cluster: &Cluster,
@@ -220,7 +219,7 @@ impl Algorithm for Tall {
     }
 }
 
-/// Factors some rows of a matrix, and of the right sides beside it.
+/// Factors one row block, with its right-hand sides appended as columns.
 #[task(crate = starling_runtime, json = false)]
 fn factor_rows(rows: &[Arc<AnyBlock>], keeps_basis: bool) -> Result<Parts, KernelError> {
     let rows: Vec<&Chunk> = rows.iter().map(|rows| &rows.0).collect();
@@ -228,7 +227,7 @@ fn factor_rows(rows: &[Arc<AnyBlock>], keeps_basis: bool) -> Result<Parts, Kerne
     with_field!(matrix.dtype(), T => factored::<T>(&matrix, &[matrix.shape()[0]], keeps_basis))
 }
 
-/// Factors triangular factors below each other.
+/// Factors vertically stacked `R` factors.
 #[task(crate = starling_runtime, json = false)]
 fn factor_triangles(factors: &[Arc<Parts>], keeps_basis: bool) -> Result<Parts, TaskError> {
     let triangles = factors.iter().map(|factor| part::<AnyBlock>(factor, 0)).collect::<Result<Vec<_>, _>>()?;
@@ -238,7 +237,7 @@ fn factor_triangles(factors: &[Arc<Parts>], keeps_basis: bool) -> Result<Parts, 
     Ok(with_field!(matrix.dtype(), T => factored::<T>(&matrix, &heights, keeps_basis))?)
 }
 
-/// The triangular factor, and behind it, if wanted, the orthonormal one in parts of these numbers of rows.
+/// Returns `R`, followed if `keeps_basis` by `Q` in parts of these heights.
 fn factored<T: Field>(chunk: &Chunk, heights: &[usize], keeps_basis: bool) -> Result<Parts, KernelError> {
     let chunk = plain(chunk);
     let matrix = matrix::<T>(&chunk)?;
@@ -255,7 +254,7 @@ fn factored<T: Field>(chunk: &Chunk, heights: &[usize], keeps_basis: bool) -> Re
     Ok(Parts::live(parts))
 }
 
-/// Some rows of an orthonormal factor, times `start` if there is one.
+/// One part of `Q`, multiplied by `start` if it is given.
 #[task(crate = starling_runtime, json = false)]
 fn rows_of_basis(factor: &Parts, number: usize, start: &[Arc<AnyBlock>]) -> Result<AnyBlock, TaskError> {
     let rows = part::<AnyBlock>(factor, number)?;
@@ -287,8 +286,7 @@ fn values_of_triangle(factor: &Parts) -> Result<AnyBlock, TaskError> {
     Ok(with_field!(triangle.dtype(), T => block(singular_values(matrix::<T>(&triangle)?)?.as_ref()))?)
 }
 
-/// The solution of least squares with this number of unknowns, from the triangular factor of a matrix and its right
-/// sides. `rows` are those of the matrix.
+/// The least-squares solution from the `R` factor of `[A | B]`, where `A` has `rows` rows and `unknowns` columns.
 #[task(crate = starling_runtime, json = false)]
 fn solve_triangle(factor: &Parts, unknowns: usize, rows: usize) -> Result<AnyBlock, TaskError> {
     let triangle = plain(&part::<AnyBlock>(factor, 0)?.0);

@@ -1,4 +1,4 @@
-//! Compares decompositions with what they must give when they are multiplied again, for several types and blocks.
+//! Checks decompositions by multiplying their factors, for several dtypes and chunkings.
 
 use ndarray::{Array2, ArrayD, IxDyn, arr1, arr2, arr3};
 use starling_client::Cluster;
@@ -9,7 +9,7 @@ use crate::node::views::ranged;
 use crate::view::Steps;
 use crate::{All, AnyArray, Array, Blocks, Complex32, Complex64, Cuts, Element, Inexact, Number};
 
-/// Numbers between -1 and 1 without a pattern.
+/// Pseudo-random numbers between -1 and 1.
 fn numbers<T: Inexact>(cluster: &Cluster, shape: &[usize], blocks: impl Into<Blocks>) -> Array<T> {
     let mut state = shape.iter().sum::<usize>() as u64;
     let mut next = || {
@@ -28,7 +28,7 @@ async fn assert_near<T: Number>(one: &Array<T>, other: &Array<T>) {
     assert!(difference < allowed, "{} {:?}: {difference}", T::DTYPE, one.shape());
 }
 
-/// The matrices transposed, with complex conjugates.
+/// The conjugate transpose.
 fn adjoint<T: Inexact>(x: &Array<T>) -> Array<T> {
     x.matrix_transpose().conj()
 }
@@ -94,7 +94,7 @@ async fn check_panels<T: Inexact>(cluster: &Cluster) {
     let right = numbers::<T>(cluster, &[11, 5], [0, 2]);
     assert_near(&x.matmul(&narrow(&x, Some(&right), PanelOp::Solve)), &right).await;
     for (op, triangle) in [(PanelOp::SolveLower, x.tril(0)), (PanelOp::SolveUpper, x.triu(0))] {
-        // A strong diagonal keeps the solutions small.
+        // Diagonal dominance keeps the solutions small.
         let strong = &x + identity::<T>(cluster, 11) * T::of_i64(9);
         let triangle = triangle + identity::<T>(cluster, 11) * T::of_i64(9);
         assert_near(&triangle.matmul(&narrow(&strong, Some(&right), op)), &right).await;
@@ -173,7 +173,7 @@ async fn matrices_of_low_rank() {
     assert_eq!((u.shape().as_slice(), vh.shape().as_slice()), (&[60, 3][..], &[3, 40][..]));
     assert_near(&(u * &s).matmul(&vh), &x).await;
     assert_near(&s, &x.svdvals().slice(ndarray::s![..3])).await;
-    // Of many solutions, both ways give the one with the smallest norm.
+    // If the solution is not unique, both methods return the one with minimum norm.
     let sides = x.matmul(&numbers::<f64>(&cluster, &[40], [0]));
     assert_near(&x.lstsq(&sides), &x.pinv().matmul(&sides)).await;
     assert_near(&x.matmul(&x.lstsq(&sides)), &sides).await;

@@ -1,10 +1,9 @@
-//! The axes of a reduction, as a caller names them.
+//! The `axes` argument of reductions and similar methods.
 
 use super::Node;
 use crate::error::BuildError;
 
-/// The axes along which elements are folded: [`All`](Axes::All), a number or a list of numbers. Negative ones count
-/// from the last axis.
+/// A set of axes: [`All`](Axes::All), one axis or a list. Negative numbers count from the last axis.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Axes {
     /// All axes, so that one value is left.
@@ -14,7 +13,7 @@ pub enum Axes {
 }
 
 impl Axes {
-    /// True for each axis of the node that is named.
+    /// A mask that is true for each selected axis of the node.
     ///
     /// # Errors
     /// If an axis does not exist, or is named twice.

@@ -1,5 +1,4 @@
-//! The plan of an array: a graph of nodes, each of which says how one array follows from others. Nodes never change, and
-//! are shared. Nothing here submits a task.
+//! The logical plan of an array: a DAG of immutable, shared nodes, one per operation. Nothing here submits a task.
 
 pub(crate) mod axes;
 pub(crate) mod rechunk;
@@ -30,9 +29,9 @@ pub(crate) struct Node {
     pub(crate) kind: NodeKind,
 }
 
-/// The origin of an array's elements.
+/// The operation that produces a node's elements.
 pub(crate) enum NodeKind {
-    /// The cluster has the blocks.
+    /// Blocks that are materialized on the cluster.
     Held(Held),
     /// Every element has this value.
     Full(Scalar),
@@ -40,33 +39,31 @@ pub(crate) enum NodeKind {
     Place { axis: usize },
     /// Random numbers, each of which depends on the seed and the element's index only.
     Random { seed: u64, distribution: Distribution },
-    /// The elements lie in files, from which workers read the indices that they need.
+    /// A stored array, from which workers read the regions that they need.
     File(Arc<FileSource>),
-    /// An operation on the elements at the same index of each input. The inputs broadcast to the node's shape.
+    /// An elementwise operation. The inputs broadcast to the node's shape.
     Map { op: Op, inputs: Vec<Arc<Node>> },
-    /// Elements of another array.
+    /// A strided view of another array.
     View { input: Arc<Node>, view: View },
-    /// Elements folded along the axes for which `axes` is true. These axes have the length 1.
+    /// A reduction along the axes for which `axes` is true. They are kept with length 1.
     Reduce { input: Arc<Node>, reduction: Reduction, axes: Vec<bool> },
-    /// Elements folded by group along the only axis for which `axes` is true. The inputs are the elements, and `int64`
-    /// labels, one for each index of that axis. The axis has the length that is the number of groups.
+    /// A group-by reduction along the only axis for which `axes` is true. The inputs are the values and one `int64`
+    /// label per index of that axis, whose new length is the number of groups.
     Grouped { inputs: [Arc<Node>; 2], reduction: Reduction, axes: Vec<bool> },
-    /// Elements of another array at indices that [`AxisMap`]s name, and `fill` where there are none. Without maps only
-    /// the blocks differ.
+    /// A gather through one [`AxisMap`] per axis, with `fill` for unmapped indices. With identity maps it is a rechunk.
     Arranged { input: Arc<Node>, axes: Vec<AxisMap>, fill: Scalar },
-    /// Arrays one after the other along an axis.
+    /// A concatenation along an axis.
     Concat { inputs: Vec<Arc<Node>>, axis: usize },
-    /// The elements in the same order, in another shape. Each block of both arrays is one run of that order.
+    /// A reshape in which every block of the input and the output is contiguous in C order.
     Reshaped { input: Arc<Node> },
-    /// The results of a closure that gets the blocks at the same position of each input. `overlap` is the number of
-    /// indices that each block is extended by at both ends of each axis; the results are cut back by as much if
-    /// `trims`.
+    /// `map_blocks`: a closure over the corresponding blocks of the inputs. Each block is extended by `overlap` on both
+    /// sides of each axis, which is trimmed from the result if `trims`.
     Blocks { inputs: Vec<Arc<Node>>, function: FnRef, name: String, overlap: Dims, trims: bool },
     /// An operation that submits its own tasks.
     Submitted { inputs: Vec<Arc<Node>>, algorithm: Arc<dyn Algorithm> },
 }
 
-/// Blocks that the cluster has, or will have when their tasks are done.
+/// A materialized array: futures of blocks that are on the cluster, or will be when their tasks finish.
 #[derive(Clone)]
 pub(crate) struct Held {
     pub(crate) dtype: DType,
@@ -75,9 +72,9 @@ pub(crate) struct Held {
     pub(crate) blocks: Arc<[Future<AnyBlock>]>,
 }
 
-/// An operation whose tasks do not follow from its output's blocks alone, such as a product of matrices or a sort.
+/// An operation that builds its own task graph, because it is not blockwise: for example matmul or sort.
 pub(crate) trait Algorithm: Send + Sync {
-    /// The name, for people.
+    /// The name that `explain` and errors show.
     fn name(&self) -> String;
 
     /// The number of tasks over inputs with these blocks, for [`explain`](crate::Array::explain).
@@ -112,7 +109,7 @@ impl Node {
         if (0..axes).contains(&own) { Ok(own as usize) } else { Err(BuildError::Axis { axis, shape: self.shape() }) }
     }
 
-    /// An operation on elements of arrays, whose shapes are broadcast.
+    /// An elementwise operation, with broadcasting.
     ///
     /// # Errors
     /// If the shapes do not fit, or the operation does not take the types.
@@ -128,7 +125,7 @@ impl Node {
             return Err(BuildError::DType { expected: DType::Bool, found: inputs[0].dtype });
         }
         let axes = (0..shape.len()).map(|axis| {
-            // Blocks follow those of the largest input, since its elements are the most expensive to move.
+            // Use the chunks of the largest input, since it is the most expensive to transfer.
             let behind = shape.len() - axis;
             let candidates = inputs.iter().filter_map(|input| {
                 let cuts = input.grid.axes.get(input.grid.axes.len().checked_sub(behind)?)?;
@@ -137,14 +134,14 @@ impl Node {
             let largest = candidates.reduce(|best, next| if next.0 > best.0 { next } else { best });
             largest.map_or_else(|| crate::grid::Cuts::whole(shape[axis]), |(_, cuts)| cuts.clone())
         });
-        // A long column and a long row do not make one huge block.
+        // Broadcasting a long column against a long row must not produce one huge block.
         let elements = inputs.iter().map(|input| grown_len(&input.grid, dtype)).max().unwrap_or_default();
         let grid = bounded(Grid { axes: axes.collect() }, &[], elements);
         Ok(Node { dtype: op.result(dtype)?, grid, kind: NodeKind::Map { op, inputs } })
     }
 }
 
-/// The nodes that a node is made of.
+/// The inputs of a node.
 pub(crate) fn inputs_of(node: &Node) -> &[Arc<Node>] {
     match &node.kind {
         NodeKind::Map { inputs, .. }
@@ -169,7 +166,7 @@ pub(crate) fn id_of(node: &Arc<Node>) -> usize {
     Arc::as_ptr(node).addr()
 }
 
-/// Stands in for an input that was taken away.
+/// A placeholder for an input that was moved out.
 static NOTHING: LazyLock<Arc<Node>> = LazyLock::new(|| {
     let kind = NodeKind::Full(Scalar::new(false));
     Arc::new(Node { dtype: DType::Bool, grid: Grid::default(), kind })
@@ -198,8 +195,7 @@ impl NodeKind {
     }
 }
 
-/// Expressions may have any depth. So the nodes that nobody else holds are dropped one after the other here, and not
-/// each by the one that it is an input of, which would take a stack as deep as the expression.
+/// Drops uniquely owned inputs iteratively, since a recursive drop would overflow the stack for deep expressions.
 impl Drop for NodeKind {
     fn drop(&mut self) {
         let mut dropped = self.take_inputs();
@@ -214,7 +210,7 @@ impl Drop for NodeKind {
 /// The shape to which both shapes broadcast.
 ///
 /// # Errors
-/// If they do not fit each other.
+/// If the shapes are incompatible.
 pub(crate) fn broadcast(left: &[usize], right: &[usize]) -> Result<Dims, BuildError> {
     let axes = left.len().max(right.len());
     let len = |shape: &[usize], axis: usize| shape.len().checked_sub(axes - axis).map_or(1, |at| shape[at]);

@@ -1,4 +1,4 @@
-//! The same elements in other blocks or at other indices, with as few steps as the plan allows.
+//! Builds rechunk and gather nodes, and merges them with their input where possible.
 
 use std::sync::Arc;
 
@@ -10,18 +10,18 @@ use crate::grid::{Cuts, Grid};
 use crate::sizes::whole_grid;
 use crate::view::View;
 
-/// The same array in other blocks; the same node if it has them already.
+/// Rechunks to `grid`, or returns the same node if it already has that grid.
 pub(crate) fn in_grid(node: &Arc<Node>, grid: Grid) -> Arc<Node> {
     if node.grid == grid { Arc::clone(node) } else { Arc::new(rechunked(node, grid)) }
 }
 
-/// The node in other blocks: each of `axes` is in one block. The other axes are cut so that no block is larger than the
-/// largest one of the input, unless these axes by themselves are.
+/// Rechunks so that each of `axes` is in one block. The other axes are split so that blocks do not grow, unless `axes`
+/// alone exceed the largest input block.
 pub(crate) fn whole_along(node: &Arc<Node>, axes: &[usize]) -> Arc<Node> {
     in_grid(node, whole_grid(&node.grid, axes))
 }
 
-/// The same array in other blocks. Elements that are generated for each block are made in the new blocks at once.
+/// Rechunks to `grid`. Generated arrays are produced directly in the new blocks.
 pub(crate) fn rechunked(node: &Arc<Node>, grid: Grid) -> Node {
     let kind = match &node.kind {
         NodeKind::Full(value) => NodeKind::Full(*value),
@@ -31,7 +31,7 @@ pub(crate) fn rechunked(node: &Arc<Node>, grid: Grid) -> Node {
         NodeKind::Arranged { input, axes, fill } => {
             NodeKind::Arranged { input: Arc::clone(input), axes: axes.clone(), fill: *fill }
         }
-        // Blocks that are cut within stored ones would have these read several times.
+        // Blocks that are not aligned to the stored chunks would read those several times.
         NodeKind::File(source) if joins(&grid, &node.grid) => NodeKind::File(Arc::clone(source)),
         _ if node.grid == grid => NodeKind::View { input: Arc::clone(node), view: View::whole(&node.shape()) },
         _ => {
@@ -42,7 +42,7 @@ pub(crate) fn rechunked(node: &Arc<Node>, grid: Grid) -> Node {
     Node { dtype: node.dtype, grid, kind }
 }
 
-/// The input of a node that has the same elements at the same indices, in other blocks.
+/// The input of a node that only rechunks it.
 pub(crate) fn only_in_other_blocks(node: &Node) -> Option<&Arc<Node>> {
     match &node.kind {
         NodeKind::Arranged { input, axes, .. } if axes.iter().all(|map| *map == AxisMap::Same) => Some(input),
@@ -50,12 +50,12 @@ pub(crate) fn only_in_other_blocks(node: &Node) -> Option<&Arc<Node>> {
     }
 }
 
-/// The node itself, or a view of it if others share it.
+/// Unwraps a node, or creates an equivalent one if it is shared.
 pub(crate) fn unshared(node: Arc<Node>) -> Node {
     Arc::try_unwrap(node).unwrap_or_else(|node| rechunked(&node, node.grid.clone()))
 }
 
-/// True if each block of `large` is made of whole blocks of `small`.
+/// True if each block of `large` is a union of blocks of `small`.
 fn joins(large: &Grid, small: &Grid) -> bool {
     large.axes.iter().zip(&small.axes).all(|(large, small)| match (large, small) {
         (Cuts::Regular { block: joined, .. }, Cuts::Regular { block, .. }) => {
@@ -68,13 +68,13 @@ fn joins(large: &Grid, small: &Grid) -> bool {
     })
 }
 
-/// The elements at the indices that `axes` name, in the blocks `grid`.
+/// Gathers through the index maps `axes`, into the blocks of `grid`.
 pub(crate) fn arranged(node: &Arc<Node>, axes: Vec<AxisMap>, grid: Grid) -> Node {
     filled(node, axes, zero(node), grid)
 }
 
-/// The elements at the indices that `axes` name, and `fill` where there are none, in the blocks `grid`. Indices in an
-/// arrangement of another array are looked up there, if they do not differ in both along the same axis.
+/// Gathers through the index maps `axes`, with `fill` for unmapped indices. A gather of a gather becomes one node,
+/// unless both remap the same axis.
 pub(crate) fn filled(node: &Arc<Node>, axes: Vec<AxisMap>, fill: Scalar, grid: Grid) -> Node {
     if let NodeKind::Arranged { input, axes: inner, fill: inner_fill } = &node.kind
         && (fill == *inner_fill || !has_gaps(inner) || !has_gaps(&axes))
@@ -90,12 +90,12 @@ pub(crate) fn filled(node: &Arc<Node>, axes: Vec<AxisMap>, fill: Scalar, grid: G
     Node { dtype: node.dtype, grid, kind: NodeKind::Arranged { input: Arc::clone(node), axes, fill } }
 }
 
-/// True if some elements have no place.
+/// True if some indices are unmapped.
 fn has_gaps(axes: &[AxisMap]) -> bool {
     axes.iter().any(|map| matches!(map, AxisMap::Runs(runs) if runs.iter().any(|run| run.from.is_none())))
 }
 
-/// Both maps of each axis as one; `None` if both change the indices of an axis.
+/// Composes the maps of each axis; `None` if both remap the same axis.
 fn combined(outer: &[AxisMap], inner: &[AxisMap]) -> Option<Vec<AxisMap>> {
     let both = outer.iter().zip(inner).map(|maps| match maps {
         (AxisMap::Same, map) | (map, AxisMap::Same) => Some(map.clone()),
@@ -104,7 +104,7 @@ fn combined(outer: &[AxisMap], inner: &[AxisMap]) -> Option<Vec<AxisMap>> {
     both.collect()
 }
 
-/// The value that stands where an arrangement has no gaps.
+/// The placeholder fill value for maps without gaps.
 fn zero(node: &Node) -> Scalar {
     Scalar::new(false).cast(node.dtype)
 }

@@ -1,6 +1,6 @@
-//! Views of nodes: the indices that a slice names, and the blocks of the result.
+//! Builds view nodes (slices, transposes, broadcasts), and derives their blocks.
 //!
-//! A sliced axis is cut where its input is, so that no block leaves its worker. Views of views become one view.
+//! A sliced axis keeps its input's block boundaries, so no data is transferred. Views of views collapse into one.
 
 use std::sync::Arc;
 
@@ -29,8 +29,8 @@ pub(crate) fn viewed(node: &Arc<Node>, view: View) -> Node {
     Node { dtype: node.dtype, grid, kind }
 }
 
-/// The blocks of a view of an array with the blocks `behind`. A repeated axis is cut where blocks would be above twice
-/// the largest one behind, and above the usual size.
+/// The blocks of a view of an array with the grid `base`. A broadcast axis is split if blocks would exceed both twice
+/// the largest base block and the default size.
 fn view_grid(view: &View, behind: &Grid, dtype: DType) -> Grid {
     let mut sliced = Dims::new();
     let mut axes = SmallVec::new();
@@ -47,7 +47,7 @@ fn view_grid(view: &View, behind: &Grid, dtype: DType) -> Grid {
     bounded(Grid { axes }, &sliced, grown_len(behind, dtype))
 }
 
-/// The cuts between some indices of an axis, where those of the axis fall.
+/// The block boundaries that a strided slice inherits from its axis.
 fn falling(cuts: &Cuts, places: Steps) -> Cuts {
     if places.len == 0 {
         return Cuts::whole(0);
@@ -81,8 +81,7 @@ pub(crate) fn place(index: i64, axis: usize, len: usize) -> Result<usize, BuildE
     Ok(place as usize)
 }
 
-/// The indices of a range with a step, as ndarray takes them: a negative step reverses the range. `None` if the range
-/// reaches beyond the axis, or the step is 0.
+/// Resolves a range as ndarray does: a negative step reverses it. `None` if it is out of bounds, or the step is 0.
 fn range(start: isize, end: Option<isize>, step: isize, len: usize) -> Option<Steps> {
     let own = |place: isize| if place < 0 { len.checked_add_signed(place) } else { Some(place.unsigned_abs()) };
     let (start, end) = (own(start)?, end.map_or(Some(len), own)?);
@@ -94,11 +93,10 @@ fn range(start: isize, end: Option<isize>, step: isize, len: usize) -> Option<St
     Some(Steps { start, step: if count > 1 { step } else { 1 }, len: count })
 }
 
-/// The view that a slice names, and the indices that it takes along each axis of the array. Axes that it does not name
-/// are taken whole.
+/// Resolves a slice to a view, and to the selected indices along each input axis. Omitted axes are taken in full.
 ///
 /// # Errors
-/// If the slice has more axes than the array, or names indices that do not exist.
+/// If the slice has more axes than the array, or is out of bounds.
 pub(crate) fn slice_view(shape: &[usize], slice: &[SliceInfoElem]) -> Result<(View, Vec<Steps>), BuildError> {
     let named = slice.iter().filter(|part| !part.is_new_axis()).count();
     if named > shape.len() {
@@ -107,7 +105,7 @@ pub(crate) fn slice_view(shape: &[usize], slice: &[SliceInfoElem]) -> Result<(Vi
     check_axes(shape.len() + slice.len() - named)?;
     let mut view = View::whole(shape);
     let mut taken = Vec::with_capacity(shape.len());
-    // The next axis of the view. That of the array is the number of axes that are taken.
+    // The next axis of the view. The next axis of the input is `taken.len()`.
     let mut axis = 0;
     for part in slice {
         let behind = taken.len();
@@ -133,7 +131,7 @@ pub(crate) fn slice_view(shape: &[usize], slice: &[SliceInfoElem]) -> Result<(Vi
     Ok((view, taken))
 }
 
-/// Refuses more axes than views can count.
+/// Rejects more than [`AXES_MAX`] axes.
 pub(crate) fn check_axes(axes: usize) -> Result<(), BuildError> {
     if axes > AXES_MAX {
         return Err(BuildError::Shape(format!("{axes} axes are too many: an array has at most {AXES_MAX}")));
@@ -141,25 +139,25 @@ pub(crate) fn check_axes(axes: usize) -> Result<(), BuildError> {
     Ok(())
 }
 
-/// The elements that a slice names.
+/// Slices a node.
 pub(crate) fn sliced(node: &Arc<Node>, slice: &[SliceInfoElem]) -> Result<Node, BuildError> {
     Ok(viewed(node, slice_view(&node.shape(), slice)?.0))
 }
 
-/// The elements at one index of an axis, which is left out.
+/// Selects one index of an axis, and drops the axis.
 pub(crate) fn at(node: &Arc<Node>, axis: isize, index: isize) -> Result<Node, BuildError> {
     let axis = node.axis(axis)?;
     let shape = node.shape();
     Ok(viewed(node, View::whole(&shape).at(axis, place(index as i64, axis, shape[axis])?)))
 }
 
-/// Some indices of an axis, which the caller has checked.
+/// Slices one axis. The caller has checked the bounds.
 pub(crate) fn ranged(node: &Arc<Node>, axis: usize, places: Steps) -> Node {
     let step = if places.len > 1 { places.step } else { 1 };
     viewed(node, View::whole(&node.shape()).sliced(axis, places.start, step, places.len))
 }
 
-/// The elements of these axes in reverse order.
+/// Reverses these axes.
 pub(crate) fn flipped(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildError> {
     let shape = node.shape();
     let mut view = View::whole(&shape);
@@ -171,7 +169,7 @@ pub(crate) fn flipped(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildError>
     Ok(viewed(node, view))
 }
 
-/// The axes in another order.
+/// Permutes the axes.
 pub(crate) fn permuted(node: &Arc<Node>, order: &[isize]) -> Result<Node, BuildError> {
     let axes = node.grid.axes.len();
     let order = order.iter().map(|axis| node.axis(*axis)).collect::<Result<Dims, _>>()?;
@@ -187,14 +185,14 @@ pub(crate) fn transposed(node: &Arc<Node>) -> Node {
     viewed(node, View::whole(&node.shape()).permuted(&order))
 }
 
-/// Two axes in each other's place.
+/// Swaps two axes.
 pub(crate) fn swapped(node: &Arc<Node>, one: isize, other: isize) -> Result<Node, BuildError> {
     let mut order: Dims = (0..node.grid.axes.len()).collect();
     order.swap(node.axis(one)?, node.axis(other)?);
     Ok(viewed(node, View::whole(&node.shape()).permuted(&order)))
 }
 
-/// One axis in another place, and the others in their order.
+/// Moves one axis. The others keep their order.
 pub(crate) fn moved(node: &Arc<Node>, from: isize, to: isize) -> Result<Node, BuildError> {
     let mut order: Dims = (0..node.grid.axes.len()).collect();
     let (from, to) = (node.axis(from)?, node.axis(to)?);
@@ -203,7 +201,7 @@ pub(crate) fn moved(node: &Arc<Node>, from: isize, to: isize) -> Result<Node, Bu
     Ok(viewed(node, View::whole(&node.shape()).permuted(&order)))
 }
 
-/// The array without these axes, all of which have the length 1. [`Axes::All`] stands for all axes of length 1.
+/// Removes these axes, which must have length 1. [`Axes::All`] removes every axis of length 1.
 pub(crate) fn squeezed(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildError> {
     let shape = node.shape();
     let mut view = View::whole(&shape);
@@ -220,12 +218,12 @@ pub(crate) fn squeezed(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildError
     Ok(viewed(node, view))
 }
 
-/// The array with a further axis of length 1, which gets the number `axis`.
+/// Inserts an axis of length 1 at position `axis`.
 pub(crate) fn expanded(node: &Arc<Node>, axis: isize) -> Result<Node, BuildError> {
     with_new_axes(node, &[axis])
 }
 
-/// The array with further axes of length 1, which get these numbers among all axes.
+/// Inserts axes of length 1 at these positions of the result.
 pub(crate) fn with_new_axes(node: &Arc<Node>, new: &[isize]) -> Result<Node, BuildError> {
     let count = node.grid.axes.len() + new.len();
     check_axes(count)?;
@@ -243,7 +241,7 @@ pub(crate) fn with_new_axes(node: &Arc<Node>, new: &[isize]) -> Result<Node, Bui
     Ok(viewed(node, view))
 }
 
-/// The elements repeated to a larger shape.
+/// Broadcasts to `shape`.
 pub(crate) fn repeated_to(node: &Arc<Node>, shape: &[usize]) -> Result<Node, BuildError> {
     check_axes(shape.len())?;
     let from = node.shape();
@@ -251,7 +249,7 @@ pub(crate) fn repeated_to(node: &Arc<Node>, shape: &[usize]) -> Result<Node, Bui
     Ok(viewed(node, view))
 }
 
-/// The view of a reduced array without the reduced axes.
+/// The view that drops the reduced axes of a reduction.
 pub(crate) fn without(reduced: &Node, axes: &[bool]) -> View {
     let folded = (0..axes.len()).rev().filter(|axis| axes[*axis]);
     folded.fold(View::whole(&reduced.shape()), |view, axis| view.at(axis, 0))

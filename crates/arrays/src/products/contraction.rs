@@ -1,7 +1,8 @@
-//! Products of two arrays that are summed over some of the axes that both have, as a product of matrices is.
+//! Blocked tensor contraction: the distributed form of matrix multiplication.
 //!
-//! Both arrays are brought into blocks that fit each other. A task multiplies a few pairs of blocks, and adds the sum
-//! of the pairs before them. Axes stay what they are: each block is taken as a matrix, or as several, by itself.
+//! Both arrays are rechunked so that their blocks match. Each task multiplies a few pairs of blocks, and adds the
+//! partial sum of the preceding pairs. The arrays are not reshaped: each block is viewed as a matrix or a batch of
+//! them.
 
 use std::sync::Arc;
 
@@ -25,11 +26,11 @@ use crate::view::View;
 /// The number of pairs of blocks that a task multiplies.
 const PAIRS: usize = 4;
 
-/// The number of tasks that are to run at the same time, if there is so much to do.
+/// The target number of concurrent tasks.
 const PARALLEL: usize = 64;
 
-/// The product, whose axes are first those that count matrices, then those of rows, then those of columns. No block of
-/// the inputs or of the result has more than `elements`.
+/// Contracts two arrays. The result has the batch axes, then the row axes, then the column axes. No input or output
+/// block has more than `elements`.
 ///
 /// # Errors
 /// If the arrays have different types.
@@ -47,7 +48,7 @@ pub(super) fn contracted(
     let (left_cuts, right_cuts): (Vec<Cuts>, Vec<Cuts>) = (cuts(left, &axes.left), cuts(right, &axes.right));
     let (stack, summed) = (axes.stack, axes.summed);
     let rows = left_cuts.len() - stack - summed;
-    // Blocks along axes that both have follow those of the larger array, whose elements are the most expensive to move.
+    // Shared axes use the chunks of the larger array, which is the most expensive to transfer.
     let is_left_larger = left.nbytes() >= right.nbytes();
     let shared = |left: &Cuts, right: &Cuts| if is_left_larger { left.clone() } else { right.clone() };
     let side = |cuts: Cuts, parts: [bool; 3]| Side { len: cuts.len().max(1), cuts, parts };
@@ -83,11 +84,11 @@ struct Side {
     cuts: Cuts,
     /// The length of a block.
     len: usize,
-    /// True if the left array, the right one and the result have the axis.
+    /// Whether the left input, the right input and the result have the axis.
     parts: [bool; 3],
 }
 
-/// Shortens blocks until none has more than `elements`. Their sides stay of similar length.
+/// Shrinks the blocks until none has more than `elements`, keeping them roughly square.
 fn shorten(sides: &mut [Side], elements: usize) {
     let elements = elements.max(1);
     loop {
@@ -103,7 +104,7 @@ fn shorten(sides: &mut [Side], elements: usize) {
     }
 }
 
-/// Cuts with blocks of at most `most` indices: the present ones if their blocks are not much shorter.
+/// Chunks of at most `most` indices. The current chunks are kept unless they are too long or much shorter.
 pub(crate) fn suited(cuts: &Cuts, most: usize) -> Cuts {
     let longest = cuts.longest();
     if longest > most {
@@ -120,7 +121,7 @@ fn grid(cuts: &[Cuts]) -> Grid {
     Grid { axes: cuts.iter().cloned().collect() }
 }
 
-/// The cuts of an array whose axes have this order in a product.
+/// The grid of an input, from its chunks in contraction order.
 fn placed<'a>(cuts: impl Iterator<Item = &'a Cuts>, order: &[usize]) -> Grid {
     let mut axes: SmallVec<[Cuts; 4]> = order.iter().map(|_| Cuts::whole(0)).collect();
     for (axis, cuts) in order.iter().zip(cuts) {
@@ -129,8 +130,8 @@ fn placed<'a>(cuts: impl Iterator<Item = &'a Cuts>, order: &[usize]) -> Grid {
     Grid { axes }
 }
 
-/// The array behind a view that only changes the order of axes, so that its blocks need not be copied, and the order of
-/// its own axes.
+/// Looks through a view that only permutes axes, so that blocks need not be copied. Returns the base array, and `order`
+/// in terms of its axes.
 fn behind(node: &Arc<Node>, order: &[usize]) -> (Arc<Node>, Dims) {
     if let NodeKind::View { input, view } = &node.kind
         && let Some(own) = order_behind(view, &input.shape())
@@ -140,7 +141,7 @@ fn behind(node: &Arc<Node>, order: &[usize]) -> (Arc<Node>, Dims) {
     (Arc::clone(node), order.into())
 }
 
-/// For each axis of a view, the axis behind that has the same indices; `None` if there is none for one of them.
+/// The base axis for each axis of a view; `None` unless the view is a pure permutation.
 fn order_behind(view: &View, behind: &[usize]) -> Option<Dims> {
     if view.axes.len() != view.shape.len() {
         return None;
@@ -155,23 +156,22 @@ fn order_behind(view: &View, behind: &[usize]) -> Option<Dims> {
     axes.collect()
 }
 
-/// The blocks of a product.
+/// The task graph of a contraction.
 struct Contraction {
     axes: ProductAxes,
     result: Grid,
-    /// The cuts of the axes that are summed over.
+    /// The chunks of the contracted axes.
     inner: Grid,
 }
 
 impl Contraction {
-    /// The number of tasks that multiply for each block of the result, and the number of sums that are made at the same
-    /// time.
+    /// The number of multiplication tasks per output block, and the number of independent chains that they form.
     fn steps(&self) -> (usize, usize) {
         let steps = self.inner.count().div_ceil(PAIRS);
         (steps, (PARALLEL / self.result.count().max(1)).clamp(1, steps))
     }
 
-    /// The blocks of both arrays that belong to a block of the result and one along the axes that are summed over.
+    /// The left and right block for an output block and a position along the contracted axes.
     fn pair(&self, inputs: [&Held; 2], result: usize, inner: usize) -> (Future<AnyBlock>, Future<AnyBlock>) {
         let (result, inner) = (self.result.position(result), self.inner.position(inner));
         let [left, right] = inputs;
@@ -182,7 +182,7 @@ impl Contraction {
     }
 }
 
-/// The block at a position whose axes have this order.
+/// The block at a position that is given in contraction order.
 fn block<'a>(held: &Held, order: &[usize], at: impl Iterator<Item = &'a usize>) -> Future<AnyBlock> {
     let mut position = Dims::from_elem(0, order.len());
     for (axis, at) in order.iter().zip(at) {
@@ -232,7 +232,7 @@ impl Algorithm for Contraction {
     }
 }
 
-/// Multiplies pairs of blocks, and adds the sum of those before them, if there are any.
+/// Multiplies pairs of blocks, and adds the preceding partial sum if there is one.
 #[task(crate = starling_runtime, json = false)]
 fn multiply(
     before: &[Arc<AnyBlock>],
@@ -247,7 +247,7 @@ fn multiply(
     with_element!(first.dtype(), T => sum_of_products::<T>(before, &pairs, axes, shape)).map(AnyBlock)
 }
 
-/// Adds blocks of sums.
+/// Adds partial sums.
 #[task(crate = starling_runtime, json = false)]
 fn add(sums: &[Arc<AnyBlock>]) -> Result<AnyBlock, KernelError> {
     let sums: Vec<&Chunk> = sums.iter().map(|sum| &sum.0).collect();

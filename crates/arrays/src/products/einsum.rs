@@ -1,11 +1,11 @@
-//! The notation of `einsum`: letters for the axes of each array, and for those of the result.
+//! Parses `einsum` subscripts.
 
 use starling_kernels::Dims;
 
 use super::named::{Name, UNNAMED, unnamed};
 use crate::error::BuildError;
 
-/// The names of the axes.
+/// The axis labels of the inputs and of the result.
 #[derive(Debug, PartialEq)]
 pub(super) struct Subscripts {
     pub(super) arrays: Vec<Vec<Name>>,
@@ -13,11 +13,11 @@ pub(super) struct Subscripts {
 }
 
 impl Subscripts {
-    /// Reads text such as `ij,jk->ik`, for arrays of these shapes. Without an arrow, the result has the axes of the
-    /// ellipsis and then, in the order of the alphabet, all letters that occur once.
+    /// Parses subscripts such as `ij,jk->ik` for arrays of these shapes. Without an arrow, the result has the axes of
+    /// the ellipsis, then the letters that occur once, in alphabetical order.
     ///
     /// # Errors
-    /// If the text has a mistake, or does not fit the shapes.
+    /// If the subscripts are malformed, or do not match the shapes.
     pub(super) fn parse(text: &str, shapes: &[Dims]) -> Result<Subscripts, BuildError> {
         let problem = |problem: String| BuildError::Shape(format!("einsum(\"{text}\"): {problem}"));
         let plain: String = text.chars().filter(|letter| !letter.is_whitespace()).collect();
@@ -68,7 +68,7 @@ impl Subscripts {
     }
 }
 
-/// The letters before and behind `...`, and whether it is there.
+/// The letters before `...`, whether it is present, and the letters after it.
 fn letters(term: &str) -> Result<(Vec<Name>, bool, Vec<Name>), String> {
     let names = |part: &str| -> Result<Vec<Name>, String> {
         if let Some(other) = part.chars().find(|letter| !letter.is_alphabetic()) {

@@ -1,38 +1,36 @@
-//! Products of the matrices in two blocks, on one thread.
+//! Single-threaded batched matrix multiplication of blocks.
 //!
-//! Large matrices of floating-point numbers go to the kernels of `faer` with the feature `linalg`, and to those of
-//! `ndarray` without it. Integers, booleans and small matrices take a plain loop.
+//! Large floating-point matrices use `faer` with the feature `linalg`, and `ndarray` without it. Integers, booleans and
+//! small matrices use a naive loop.
 
 use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 use starling_kernels::{Chunk, Complex32, Complex64, Dims, Element, KernelError};
 
-/// Up to this number of multiplications, a plain loop is done before a large kernel has begun.
+/// Up to this many multiplications, the naive loop beats the setup cost of an optimized kernel.
 const SMALL: usize = 512;
 
-/// The part of the right matrix that a plain loop keeps in the CPU's cache.
+/// The tile of the right matrix that the naive loop keeps in the cache.
 const CACHED: (usize, usize) = (64, 1024);
 
-/// The axes of two blocks, by what they mean in a product of matrices.
+/// The roles of two blocks' axes in a batched matrix product.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct ProductAxes {
-    /// The axes of the left block: first those that count matrices, then those of rows, then those that are summed
-    /// over.
+    /// The axes of the left block: batch axes, then row axes, then contracted axes.
     pub(super) left: Dims,
-    /// The axes of the right block: first those that count matrices, then those that are summed over, then those of
-    /// columns.
+    /// The axes of the right block: batch axes, then contracted axes, then column axes.
     pub(super) right: Dims,
-    /// The number of axes that count matrices.
+    /// The number of batch axes.
     pub(super) stack: usize,
-    /// The number of axes that are summed over.
+    /// The number of contracted axes.
     pub(super) summed: usize,
 }
 
 /// The sum of `before` and of the products of each pair of blocks. The result has this shape.
 ///
 /// # Errors
-/// If the blocks do not fit each other.
+/// If the blocks have incompatible shapes.
 pub(super) fn sum_of_products<T: Multiply>(
     before: Option<&Chunk>,
     pairs: &[(&Chunk, &Chunk)],
@@ -82,14 +80,14 @@ pub(super) fn sum_of_blocks<T: Multiply>(blocks: &[&Chunk]) -> Result<Chunk, Ker
     Chunk::new::<T>(first.shape(), sums)
 }
 
-/// A matrix whose rows have their elements one behind the other, or its columns if `is_transposed`.
+/// A row-major matrix, or a column-major one if `is_transposed`.
 #[derive(Clone, Copy)]
 pub(crate) struct Matrix<'a, S> {
     /// The elements from the first one on.
     elements: &'a [S],
     rows: usize,
     columns: usize,
-    /// The distance between neighbouring rows, or between columns if `is_transposed`.
+    /// The leading dimension: the stride between rows, or between columns if `is_transposed`.
     step: usize,
     is_transposed: bool,
 }
@@ -100,7 +98,7 @@ impl<S: Copy> Matrix<'_, S> {
         self.elements[if self.is_transposed { column * self.step + row } else { row * self.step + column }]
     }
 
-    /// The elements row by row, and the distance between neighbouring rows.
+    /// The elements in row-major order, and the row stride.
     fn by_rows(&self) -> (Cow<'_, [S]>, usize) {
         if !self.is_transposed {
             return (Cow::Borrowed(self.elements), self.step);
@@ -123,28 +121,28 @@ impl<'a, S> Matrix<'a, S> {
     }
 }
 
-/// Matrices of one shape, one behind the other.
+/// A strided batch of matrices.
 pub(crate) struct Stack<'a, S> {
-    /// All memory that the matrices share, perhaps with others.
+    /// The underlying buffer.
     elements: &'a [S],
     /// The position of the first element.
     offset: usize,
     /// The number of matrices, of rows and of columns.
     lens: [usize; 3],
-    /// The distances between neighbours of each.
+    /// The strides of the matrices, rows and columns.
     steps: [isize; 3],
 }
 
-/// The chunk itself if [`Stack::of`] takes it, else a copy that it takes.
+/// The chunk in a layout that [`Stack::of`] accepts. Copies only if necessary.
 pub(crate) fn stackable(chunk: Chunk, stack: usize, rows: usize) -> Chunk {
     if steps(&chunk, stack, rows).is_some() { chunk } else { chunk.to_contiguous() }
 }
 
 impl<'a, S> Stack<'a, S> {
-    /// The first `stack` axes count the matrices, the next `rows` axes their rows, and the others their columns.
+    /// Views a chunk as a batch: `stack` batch axes, then `rows` row axes, then the column axes.
     ///
     /// # Errors
-    /// If the elements have another type, or do not lie as [`stackable`] leaves them.
+    /// If the chunk has another dtype, or is not in the layout that [`to_matrix_layout`] returns.
     pub(crate) fn of<T: Element<Stored = S>>(
         chunk: &'a Chunk,
         stack: usize,
@@ -166,7 +164,7 @@ impl<'a, S> Stack<'a, S> {
         let [_, rows, columns] = self.lens;
         let start = self.offset.wrapping_add_signed(number as isize * self.steps[0]);
         let is_transposed = !is_plain((rows, self.steps[1]), (columns, self.steps[2]));
-        // A single row has no neighbour, whatever its step is.
+        // The stride of a single row is arbitrary.
         let (lines, step, len) =
             if is_transposed { (columns, self.steps[2], rows) } else { (rows, self.steps[1], columns) };
         let step = if lines > 1 { step.unsigned_abs() } else { len };
@@ -174,15 +172,15 @@ impl<'a, S> Stack<'a, S> {
     }
 }
 
-/// A length and the distance between neighbours, in elements.
+/// A length and a stride, in elements.
 type Steps = (usize, isize);
 
-/// True if the lines have their elements one behind the other, and do not overlap.
+/// True if each row (or column) is contiguous, and they do not overlap.
 fn is_plain(lines: Steps, elements: Steps) -> bool {
     (elements.0 <= 1 || elements.1 == 1) && (lines.0 <= 1 || lines.1 >= elements.0 as isize)
 }
 
-/// The number and distance of matrices, rows and columns; `None` if the elements must be copied.
+/// The lengths and strides of the matrices, rows and columns; `None` if the chunk must be copied.
 fn steps(chunk: &Chunk, stack: usize, rows: usize) -> Option<[Steps; 3]> {
     let axes: Vec<Steps> = chunk.shape().iter().copied().zip(chunk.strides().iter().copied()).collect();
     let (stack, matrix) = axes.split_at_checked(stack)?;
@@ -191,7 +189,7 @@ fn steps(chunk: &Chunk, stack: usize, rows: usize) -> Option<[Steps; 3]> {
     (is_plain(rows, columns) || is_plain(columns, rows)).then_some([stack, rows, columns])
 }
 
-/// Several axes as one; `None` if the distances between elements differ.
+/// Coalesces axes into one; `None` if they have no common stride.
 fn as_one(axes: &[Steps]) -> Option<Steps> {
     if axes.iter().any(|axis| axis.0 == 0) {
         return Some((0, 1));
@@ -202,12 +200,12 @@ fn as_one(axes: &[Steps]) -> Option<Steps> {
     })
 }
 
-/// Elements that matrices can have. Integers wrap around, and booleans are combined by *or* and *and*.
+/// An element type for matrix products. Integers wrap around, and booleans use *or* and *and*.
 pub(super) trait Multiply: Element {
     fn plus(one: Self::Stored, other: Self::Stored) -> Self::Stored;
     fn times(one: Self::Stored, other: Self::Stored) -> Self::Stored;
 
-    /// Adds the product of two matrices to `sums`, which has its elements row by row.
+    /// Adds the product of two matrices to the row-major `sums`.
     fn add_product(left: Matrix<'_, Self::Stored>, right: Matrix<'_, Self::Stored>, sums: &mut [Self::Stored]) {
         add_plainly::<Self>(left, right, sums);
     }

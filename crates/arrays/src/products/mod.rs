@@ -1,10 +1,10 @@
-//! Products of matrices, and sums of products over any axes.
+//! Matrix and tensor products: `matmul`, `dot`, `tensordot`, `einsum` and related methods.
 //!
-//! | what is summed | how it is computed |
+//! | product | algorithm |
 //! |---|---|
-//! | matrices over an axis that both have | products of blocks, which are brought to sides of similar length |
-//! | a matrix and a vector, two vectors | elementwise products and a reduction: one pass, no other blocks |
-//! | nothing | elementwise products |
+//! | matrix by matrix | blocked multiplication, with roughly square blocks |
+//! | matrix by vector, vector by vector | elementwise product and a reduction: one pass, no rechunk |
+//! | no contracted axis | elementwise product |
 
 mod contraction;
 mod einsum;
@@ -31,8 +31,8 @@ pub(crate) use self::contraction::suited;
 /// by *and* and *or*. With the feature `linalg`, large matrices of floating-point numbers are multiplied two to four
 /// times as fast.
 impl AnyArray {
-    /// The product of two matrices. An array with a single axis is a row on the left, and a column on the right. With
-    /// more than two axes, the last two are those of matrices, and the others are broadcast.
+    /// The matrix product. A one-dimensional array is a row on the left, and a column on the right. With more than two
+    /// axes, the last two are the matrices, and the others are broadcast.
     ///
     /// ```no_run
     /// # use starling_arrays::Array;
@@ -65,9 +65,8 @@ impl AnyArray {
         self.tensordot(other, [-1], [if other.ndim() == 1 { 0 } else { -2 }])
     }
 
-    /// The sum of products over pairs of axes: `axes[0]` of this array and `others[0]` of `other`, and so on. The
-    /// result has the other axes of this array, and then those of `other`. Without pairs, it has the product of each
-    /// element with each other one.
+    /// Contracts pairs of axes: `axes[0]` of this array with `others[0]` of `other`, and so on. The result has the
+    /// remaining axes of this array, then those of `other`. Without pairs, it is the outer product.
     ///
     /// ```no_run
     /// # use starling_arrays::Array;
@@ -84,10 +83,9 @@ impl AnyArray {
         }
     }
 
-    /// The sums of products that `subscripts` describe: a letter for each axis of each array, and those of the result.
-    /// Axes with the same letter are run through together, and letters that the result does not have are summed over.
-    /// `...` stands for any further axes. Without `->`, the result has the letters that occur once, in the order of the
-    /// alphabet.
+    /// Einstein summation, as in NumPy. `subscripts` has a letter for each axis of each array and of the result. Axes
+    /// with the same letter are matched, and letters that the result lacks are summed over. `...` stands for any other
+    /// axes. Without `->`, the result has the letters that occur once, in alphabetical order.
     ///
     /// Arrays are multiplied from left to right, so put those first whose product is small.
     ///
@@ -112,7 +110,7 @@ impl AnyArray {
         }
     }
 
-    /// The product of each element with each element of `other`, as a matrix. All axes of both arrays are joined.
+    /// The outer product of both arrays, which are flattened first.
     ///
     /// ```no_run
     /// # fn run(heights: starling_arrays::Array<f64>, widths: starling_arrays::Array<f64>) {
@@ -207,10 +205,10 @@ impl<T: Element> Array<T> {
     }
 }
 
-/// The names of the axes of two arrays and of their product.
+/// The einsum labels of two inputs and of their product.
 type PairNames = (Vec<Name>, Vec<Name>, Vec<Name>);
 
-/// The names of the axes of two arrays that are multiplied as matrices.
+/// The einsum labels for `matmul`.
 fn matmul_names(left: &[usize], right: &[usize]) -> Result<PairNames, BuildError> {
     let (Some(terms), Some(columns)) = (left.last(), right.last()) else {
         let problem = "matmul takes arrays with one axis or more: multiply by a scalar with `*`";
@@ -234,7 +232,7 @@ fn matmul_names(left: &[usize], right: &[usize]) -> Result<PairNames, BuildError
     ))
 }
 
-/// The names of the axes of two arrays that are summed over pairs of axes.
+/// The einsum labels for `tensordot`.
 fn tensordot_names(left: &[usize], right: &[usize], axes: &[isize], others: &[isize]) -> Result<PairNames, BuildError> {
     if axes.len() != others.len() {
         let (own, other) = (axes.len(), others.len());

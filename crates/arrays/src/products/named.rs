@@ -1,5 +1,5 @@
-//! Products of arrays whose axes have names: axes of the same name are run through together, and those that the result
-//! does not name are summed over. All products of this folder are written so.
+//! Evaluates einsum expressions, to which all products are lowered. Axes with the same label are matched, and labels
+//! that the result lacks are summed over.
 
 use std::collections::HashMap;
 
@@ -13,29 +13,28 @@ use crate::handle::AnyArray;
 use crate::sizes::auto_len;
 use crate::sorting::blocks::only;
 
-/// The name of an axis: a letter, or a number beyond all letters.
+/// An axis label: a letter, or a number above all letters.
 pub(super) type Name = u32;
 
-/// The first name that is not a letter.
+/// The first label that is not a letter.
 pub(super) const UNNAMED: Name = char::MAX as Name + 1;
 
-/// Names for axes without letters. They count from the last axis, so that the last ones of several arrays belong
-/// together.
+/// Labels for the axes of an ellipsis. They count from the last axis, so that trailing axes match, as in broadcasting.
 pub(super) fn unnamed(count: usize) -> Vec<Name> {
     (0..count as Name).rev().map(|place| UNNAMED + place).collect()
 }
 
-/// An array with a name for each axis.
+/// An array with a label for each axis.
 #[derive(Clone)]
 pub(super) struct Named {
     pub(super) array: AnyArray,
     pub(super) names: Vec<Name>,
 }
 
-/// The products of the elements that belong together, summed over all axes that `result` does not name. Arrays are
-/// multiplied from left to right, and an axis is summed over as soon as no further array has it.
+/// Multiplies the factors, and sums over all labels that are not in `result`. Factors are multiplied from left to
+/// right, and a label is summed over as soon as no remaining factor has it.
 ///
-/// Axes of the same name have the same length, or length 1. Each name of the result is that of an axis.
+/// Axes with the same label must have the same length, or length 1. Each label of the result must occur in a factor.
 #[track_caller]
 pub(super) fn product(factors: Vec<Named>, result: &[Name]) -> AnyArray {
     for factor in &factors {
@@ -63,7 +62,7 @@ pub(super) fn product(factors: Vec<Named>, result: &[Name]) -> AnyArray {
     product.summed(|name| result.contains(&name)).aligned(result)
 }
 
-/// The length of the axes of each name.
+/// The axis length for each label.
 fn lengths(factors: &[Named]) -> Result<HashMap<Name, usize>, BuildError> {
     let mut lens: HashMap<Name, usize> = HashMap::new();
     for Named { array, names } in factors {
@@ -87,8 +86,7 @@ fn lengths(factors: &[Named]) -> Result<HashMap<Name, usize>, BuildError> {
 }
 
 impl Named {
-    /// The array with each name once: of several axes with the same name, only their diagonal is left. An axis of
-    /// length 1 is left out if other arrays have more indices there.
+    /// Makes the labels unique by taking the diagonal of repeated ones, and drops axes of length 1 that are broadcast.
     #[track_caller]
     fn prepared(mut self, lens: &HashMap<Name, usize>) -> Named {
         let shape = self.array.shape();
@@ -110,7 +108,7 @@ impl Named {
         self
     }
 
-    /// The array summed over all axes but those to keep. Sums have the type of the elements.
+    /// Sums over all axes that are not kept, preserving the dtype.
     #[track_caller]
     fn summed(self, is_kept: impl Fn(Name) -> bool) -> Named {
         let axes = self.names.iter().enumerate().filter(|(_, name)| !is_kept(**name));
@@ -122,7 +120,7 @@ impl Named {
         Named { array: summed(&self.array, axes), names }
     }
 
-    /// The array with exactly these axes, in this order. Those that it does not have get the length 1.
+    /// Permutes the axes into the order of `names`, and inserts missing ones with length 1.
     #[track_caller]
     fn aligned(&self, names: &[Name]) -> AnyArray {
         let order: Vec<isize> = names.iter().filter_map(|name| self.place(*name)).map(|axis| axis as isize).collect();
@@ -147,8 +145,7 @@ pub(super) fn summed(array: &AnyArray, axes: Vec<isize>) -> AnyArray {
     array.reduce(Reduction::new(fold), axes).astype(array.dtype())
 }
 
-/// The product of two arrays, summed over the axes that both have and that are not kept. Axes of one array only are
-/// kept.
+/// Multiplies two arrays, and contracts the shared labels that are not kept. Unshared labels are always kept.
 #[track_caller]
 fn multiplied(left: Named, right: Named, is_kept: &dyn Fn(Name) -> bool) -> Named {
     let has = |named: &Named, name: &Name| named.names.contains(name);
@@ -158,7 +155,7 @@ fn multiplied(left: Named, right: Named, is_kept: &dyn Fn(Name) -> bool) -> Name
     let columns: Vec<Name> = right.names.iter().copied().filter(|name| !has(&left, name)).collect();
     let mut names = [&stack[..], &rows, &columns].concat();
     if inner.is_empty() || rows.is_empty() || columns.is_empty() {
-        // Each element is needed once, so that one pass over both arrays is as fast as memory is.
+        // Each element is used once, so one fused pass runs at memory bandwidth.
         names.extend(&inner);
         let array = left.aligned(&names).apply(Op::Mul, &[&right.aligned(&names)]);
         return Named { array, names }.summed(|name| !inner.contains(&name));

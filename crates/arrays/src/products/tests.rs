@@ -1,4 +1,4 @@
-//! Compares products with plain sums, under several blocks.
+//! Compares products with a naive einsum, for several chunkings.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use starling_client::Cluster;
 
 use crate::{All, Array, Blocks, Complex64, Number};
 
-/// Small whole numbers, so that sums are exact.
+/// Small integers, so that sums are exact.
 fn numbers<T: Number>(shape: &[usize], seed: usize) -> ArrayD<T> {
     let mut state = seed;
     ArrayD::from_shape_simple_fn(IxDyn(shape), || {
@@ -16,7 +16,7 @@ fn numbers<T: Number>(shape: &[usize], seed: usize) -> ArrayD<T> {
     })
 }
 
-/// The sums of products that the letters describe, one element after the other.
+/// A naive einsum, one element at a time.
 fn plain_einsum<T: Number + std::ops::Mul<Output = T> + std::ops::Add<Output = T>>(
     text: &str,
     arrays: &[&ArrayD<T>],
@@ -116,7 +116,7 @@ async fn long_sums_are_split_and_added() {
     let plain = numbers::<i64>(&[3, 400], 3).into_dimensionality::<ndarray::Ix2>().unwrap();
     let x = Array::from_ndarray(&cluster, plain.view(), [3, 100]);
     assert_eq!(x.matmul(&x.t()).compute().await.unwrap(), plain.dot(&plain.t()).into_dyn());
-    // 20 blocks along the axis: 5 tasks, whose sums meet in another one.
+    // 20 blocks along the contracted axis: 5 tasks, and one that adds their sums.
     let product = x.untyped().then(&[], |node, _| {
         let node = crate::node::rechunk::in_grid(node, crate::Grid::regular(&[3, 400], &[3, 20]));
         let axes = super::matrices::ProductAxes {
@@ -144,7 +144,7 @@ async fn matmul_broadcasts_and_takes_single_axes() {
     assert_eq!(z.matmul(&z).value().await.unwrap(), c.iter().map(|c| c * c).sum::<f64>());
     let (several, d) = give(&[2, 1, 5, 3], 4);
     assert_eq!(x.matmul(&several).compute().await.unwrap(), plain_einsum("bij,abjk->abik", &[&a, &d]));
-    // Unlike matmul, dot runs through all matrices of both.
+    // Unlike matmul, dot pairs every matrix of one array with every matrix of the other.
     assert_eq!(x.dot(&several).compute().await.unwrap(), plain_einsum("bij,acjk->biack", &[&a, &d]));
     assert_eq!(x.dot(&y).compute().await.unwrap(), x.matmul(&y).compute().await.unwrap());
     assert_eq!(y.tensordot(&x, [0], [-1]).compute().await.unwrap(), plain_einsum("jk,bij->kbi", &[&b, &a]));

@@ -1,8 +1,8 @@
-//! Arrays of random numbers, and random choices.
+//! Random arrays, permutations and sampling.
 //!
-//! Each number depends only on the seed and on its index in the array. So blocks do not matter, and no other number is
-//! computed to get one. Two arrays of the same seed, shape and distribution are equal: give each a seed of its own. The
-//! seed `None` stands for one that is drawn when the array is made.
+//! Each number depends only on the seed and its index in the array. Results are therefore independent of the blocks,
+//! and any element can be computed alone. Two arrays with the same seed, shape and distribution are equal, so give each
+//! its own seed. With the seed `None`, a random seed is chosen when the array is created.
 //!
 //! ```no_run
 //! use starling_arrays::{All, ArrayError, Blocks, random};
@@ -31,10 +31,10 @@ use crate::node::views::viewed;
 use crate::sizes::Blocks;
 use crate::view::View;
 
-/// The longest axis whose random order the client draws. That takes it about a second.
+/// The longest axis for which the client computes a permutation. That takes about a second.
 const ORDER_MAX: usize = 1 << 23;
 
-/// Numbers from `low` to below `high`, all equally likely.
+/// Uniform numbers in `low..high`.
 #[track_caller]
 pub fn uniform(
     cluster: &Cluster,
@@ -88,7 +88,7 @@ pub fn gamma(
     stretched(drawn(cluster, shape.as_ref(), distribution, seed.into(), blocks), scale, 0.0)
 }
 
-/// Integers from `low` to below `high`, all equally likely.
+/// Uniform integers in `low..high`.
 #[track_caller]
 pub fn integers(
     cluster: &Cluster,
@@ -101,7 +101,7 @@ pub fn integers(
     drawn(cluster, shape.as_ref(), Distribution::Integers { low, high }, seed.into(), blocks)
 }
 
-/// The numbers of events, of which there are `mean` on average: the Poisson distribution.
+/// Samples of the Poisson distribution with this mean.
 #[track_caller]
 pub fn poisson(
     cluster: &Cluster,
@@ -113,8 +113,7 @@ pub fn poisson(
     drawn(cluster, shape.as_ref(), Distribution::Poisson { mean }, seed.into(), blocks)
 }
 
-/// The numbers of successes in `trials`, each of which succeeds with the probability `chance`: the binomial
-/// distribution.
+/// Samples of the binomial distribution with this number of trials and success probability `chance`.
 #[track_caller]
 pub fn binomial(
     cluster: &Cluster,
@@ -127,8 +126,8 @@ pub fn binomial(
     drawn(cluster, shape.as_ref(), Distribution::Binomial { trials, chance }, seed.into(), blocks)
 }
 
-/// The numbers of trials up to the first success, each of which succeeds with the probability `chance`: the geometric
-/// distribution.
+/// Samples of the geometric distribution: the number of trials up to the first success, with success probability
+/// `chance`.
 #[track_caller]
 pub fn geometric(
     cluster: &Cluster,
@@ -140,7 +139,7 @@ pub fn geometric(
     drawn(cluster, shape.as_ref(), Distribution::Geometric { chance }, seed.into(), blocks)
 }
 
-/// The numbers from 0 to below `len` in random order. The workers sort as many random numbers.
+/// A random permutation of `0..len`, which the workers compute by sorting random keys.
 #[track_caller]
 pub fn permutation(
     cluster: &Cluster,
@@ -152,8 +151,7 @@ pub fn permutation(
     Array::of(keys.untyped().argsort(0))
 }
 
-/// The array with the indices along `axis` in random order, that of [`permutation`] for the same seed. Rows, for
-/// example, stay whole.
+/// Shuffles the array along `axis`, by the [`permutation`] for the same seed. Rows, for example, stay intact.
 ///
 /// The client draws the order, so the axis has at most 8,388,608 indices.
 ///
@@ -170,10 +168,9 @@ pub fn shuffle<T: Element>(array: &Array<T>, axis: isize, seed: impl Into<Option
     picked(array, axis, |len| order(len, seed))
 }
 
-/// `count` random indices along the first axis of the array, in random order. An index may occur several times if
-/// `repeats`.
+/// Samples `count` elements along the first axis, in random order: with replacement if `repeats`.
 ///
-/// The client draws the indices. Without repetition the axis has at most 8,388,608 of them.
+/// The client draws the indices. Without replacement, the axis may have at most 8,388,608 of them.
 ///
 /// ```no_run
 /// use starling_arrays::{Array, random};
@@ -200,7 +197,7 @@ pub fn choice<T: Element>(array: &Array<T>, count: usize, repeats: bool, seed: i
     })
 }
 
-/// An array of numbers of a distribution, which has elements of `T`.
+/// Samples of a distribution whose dtype is `T`.
 #[track_caller]
 fn drawn<T: Element>(
     cluster: &Cluster,
@@ -214,7 +211,7 @@ fn drawn<T: Element>(
     Array::of(AnyArray::made(cluster, distribution.dtype(), shape, blocks, kind))
 }
 
-/// `numbers * scale + offset`, without steps that change nothing. A scale below 0 or without an end is a mistake.
+/// `numbers * scale + offset`, omitting identity operations. A negative or non-finite scale is an error.
 #[track_caller]
 fn stretched(numbers: Array<f64>, scale: f64, offset: f64) -> Array<f64> {
     if !(scale >= 0.0 && scale.is_finite() && offset.is_finite()) {
@@ -228,7 +225,7 @@ fn stretched(numbers: Array<f64>, scale: f64, offset: f64) -> Array<f64> {
     if offset == 0.0 { numbers } else { numbers + offset }
 }
 
-/// The array at those indices of an axis that `pick` chooses. It gets the number of indices.
+/// Takes the indices along an axis that `pick` returns for the axis's length.
 #[track_caller]
 fn picked<T: Element>(
     array: &Array<T>,
@@ -243,7 +240,7 @@ fn picked<T: Element>(
     Array::of(checked.take(picked, axis))
 }
 
-/// The numbers from 0 to below `len` in random order.
+/// A random permutation of `0..len`.
 fn order(len: usize, seed: Option<u64>) -> Result<Vec<i64>, BuildError> {
     if len > ORDER_MAX {
         return Err(argument(format!(
@@ -259,7 +256,7 @@ fn places(chunk: Chunk) -> Vec<i64> {
     chunk.elements::<i64>().unwrap_or_default().to_vec()
 }
 
-/// The random numbers of an array with one axis, in this process.
+/// Generates a one-dimensional random array locally.
 fn numbers(len: usize, distribution: Distribution, seed: Option<u64>) -> Result<Chunk, BuildError> {
     distribution.check()?;
     let program = Program { inputs: vec![distribution.dtype()], outputs: vec![Src::Input(0)], ..Program::default() };
@@ -272,7 +269,7 @@ fn argument(problem: String) -> BuildError {
     KernelError::Argument(problem).into()
 }
 
-/// A seed that differs each time.
+/// A random seed.
 fn new_seed() -> u64 {
     RandomState::new().hash_one(())
 }

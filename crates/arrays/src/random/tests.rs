@@ -1,4 +1,4 @@
-//! Random arrays, under several blocks.
+//! Tests of random arrays, for several chunkings.
 
 use ndarray::Array2;
 use starling_client::Cluster;

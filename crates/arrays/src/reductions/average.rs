@@ -1,4 +1,4 @@
-//! Means in which some elements count more than others.
+//! Weighted averages.
 
 use starling_kernels::reduce::Fold;
 use starling_kernels::{DType, Op, Reduction, Scalar};
@@ -12,9 +12,8 @@ use crate::view::View;
 
 /// Weighted means.
 impl AnyArray {
-    /// The mean along `axes` in which each element counts as much as its weight: the sum of their products, divided by
-    /// the sum of the weights. There is one weight for each index of `axes`, or for each element; an axis of length 1
-    /// is repeated. Integers are taken as `float64`. The result is NaN or infinite where the weights add up to 0.
+    /// The weighted mean along `axes`. There is one weight per index of `axes`, or one per element; axes of length 1
+    /// are broadcast. Integers are converted to `float64`. The result is NaN or infinite where the weights sum to 0.
     #[track_caller]
     pub fn average(&self, weights: &AnyArray, axes: impl Into<Axes>) -> AnyArray {
         let axes = axes.into();
@@ -33,9 +32,8 @@ impl AnyArray {
 }
 
 impl<T: Number> Array<T> {
-    /// The mean along `axes` in which each element counts as much as its weight. There is one weight for each index of
-    /// `axes`, or for each element; an axis of length 1 is repeated. The result is NaN or infinite where the weights add
-    /// up to 0.
+    /// The weighted mean along `axes`. There is one weight per index of `axes`, or one per element; axes of length 1
+    /// are broadcast. The result is NaN or infinite where the weights sum to 0.
     ///
     /// ```no_run
     /// # use starling_arrays::Array;
@@ -49,8 +47,7 @@ impl<T: Number> Array<T> {
     }
 }
 
-/// The view of weights that has the axes of the elements, and the number of elements along the folded axes that share a
-/// weight.
+/// Aligns the weights with the array's axes. Returns that view, and the number of reduced elements per weight.
 fn fitted(weights: &[usize], shape: &[usize], is_folded: &[bool]) -> Result<(View, usize), BuildError> {
     let folded = shape.iter().zip(is_folded).filter(|(_, is_folded)| **is_folded).map(|(len, _)| len);
     let mut view = View::whole(weights);

@@ -1,7 +1,7 @@
-//! Reductions: sums, extremes, means and the like, of all elements or along axes.
+//! Reductions such as `sum`, `max` and `mean`, over all elements or along axes.
 //!
-//! A reduction is the end of the program that makes its elements. So each task folds its own blocks, and only the
-//! partial results meet, in a tree.
+//! A reduction is fused into the kernel before it. Each task reduces its own blocks, and only the partial results are
+//! transferred and merged, in a tree.
 
 mod average;
 #[cfg(test)]
@@ -22,7 +22,7 @@ use crate::types::{Float, Number, Real};
 use crate::view::View;
 
 impl AnyArray {
-    /// Folds the elements along these axes, which the result does not have. See [`keepdims`](AnyArray::keepdims).
+    /// Reduces along these axes, which are dropped from the result. See [`keepdims`](AnyArray::keepdims).
     ///
     /// ```no_run
     /// use starling_arrays::{All, AnyArray, Fold, Reduction};
@@ -42,8 +42,8 @@ impl AnyArray {
         })
     }
 
-    /// The result of a reduction with the reduced axes, which have the length 1. So it fits the array that was reduced.
-    /// Only the direct result of a reduction still knows its axes.
+    /// Restores the reduced axes with length 1, so that the result broadcasts against the input. It must directly
+    /// follow a reduction.
     #[track_caller]
     pub fn keepdims(&self) -> AnyArray {
         self.then(&[], |node, _| {
@@ -59,7 +59,7 @@ impl AnyArray {
     }
 }
 
-/// The elements folded along the axes that are true, which have the length 1 then.
+/// Builds a reduction along the axes that are true, which are kept with length 1.
 fn reduced(node: &Arc<Node>, reduction: Reduction, axes: &[bool]) -> Result<Node, BuildError> {
     let dtype = reduction.result(node.dtype)?;
     let is_folded = |axis: &usize| axes.get(*axis) == Some(&true);
@@ -175,8 +175,8 @@ nan_reductions! {
 }
 
 impl<T: Element> Array<T> {
-    /// The result of a reduction with the reduced axes, which have the length 1. So it fits the array that was reduced.
-    /// Only the direct result of a reduction still knows its axes.
+    /// Restores the reduced axes with length 1, so that the result broadcasts against the input. It must directly
+    /// follow a reduction.
     ///
     /// ```no_run
     /// # use starling_arrays::Array;
@@ -191,14 +191,13 @@ impl<T: Element> Array<T> {
 }
 
 impl<T: Real> Array<T> {
-    /// The variance of the elements along `axes`: the mean of their squared distances from their mean.
+    /// The population variance along `axes`.
     #[track_caller]
     pub fn var(&self, axes: impl Into<Axes>) -> Array<T::Mean> {
         self.var_with(axes, 0.0)
     }
 
-    /// As [`var`](Array::var), with the sum of the squares divided by their number less `correction`. A correction of 1
-    /// estimates the variance of a population from a sample. NumPy calls it `ddof`.
+    /// As [`var`](Array::var), with the divisor `n - correction` (NumPy's `ddof`). Use 1 for the sample variance.
     #[track_caller]
     pub fn var_with(&self, axes: impl Into<Axes>, correction: f64) -> Array<T::Mean> {
         Array::of(self.untyped().reduce(Reduction::new(Fold::Var { correction }), axes))
@@ -251,7 +250,7 @@ impl Array<bool> {
         self.count_nonzero(axes)
     }
 
-    /// The share of the elements along `axes` that are true.
+    /// The fraction of the elements along `axes` that are true.
     ///
     /// ```no_run
     /// use starling_arrays::{All, Array, ArrayError};

@@ -1,4 +1,4 @@
-//! Compares reductions with those of ndarray, under several blocks.
+//! Compares reductions with ndarray, for several chunkings.
 
 use ndarray::{Array2, Array3, Axis, arr1, arr2};
 use starling_client::Cluster;
@@ -44,7 +44,7 @@ async fn types_of_results_follow_numpy() {
     assert_eq!(all.compute().await.unwrap(), arr1(&[false, false]).into_dyn());
 }
 
-/// This is a test of the compiler: the numbers have no type.
+/// A test of type inference: the literals have no suffix.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_type_of_a_result_follows_from_numbers_without_a_suffix() {
     let cluster = Cluster::local(1).await.unwrap();

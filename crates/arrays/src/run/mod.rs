@@ -1,14 +1,13 @@
-//! Computes arrays: plans the steps of an expression, and submits their tasks.
+//! Execution: plans the steps of an expression, and submits their tasks.
 //!
 //! ```text
 //! nodes ---> steps (`plan`) ---> tasks (`submit`)
 //!              \---> text (`crate::explain`)
 //! ```
 //!
-//! Tasks are submitted from the result backwards: a task goes to the scheduler as soon as those that it needs have
-//! gone. The scheduler prefers what was submitted first and what has its inputs, so work that was begun ends first
-//! without any priorities. The client forgets a future when the last task that needs it was submitted. So the cluster
-//! holds only what is still needed, and the client only what it still has to name.
+//! Tasks are submitted depth-first from the result, each right after its dependencies. The scheduler prefers earlier
+//! and ready tasks, so started work finishes first without explicit priorities. The client drops a future once its last
+//! dependent is submitted, so both the cluster and the client keep only what is still needed.
 
 mod plan;
 mod splits;
@@ -30,17 +29,17 @@ use crate::error::ArrayError;
 use crate::handle::AnyArray;
 use crate::node::{Held, Node, id_of};
 
-/// One computation. It computes each array once, whoever asks for it.
+/// One computation, in which each array is computed at most once.
 pub(crate) struct Run {
     cluster: Cluster,
-    /// The blocks of the arrays that were asked for, by node. The nodes are kept, so that no other one gets their ids.
+    /// The materialized arrays by node id. The nodes are kept alive, so that their ids are not reused.
     held: Mutex<HashMap<usize, (Arc<Node>, Held)>>,
 }
 
 /// Submits the tasks of an array. Does not wait for them.
 ///
 /// # Errors
-/// If the expression has a mistake, or an algorithm within it cannot submit its tasks.
+/// If the expression is invalid, or an algorithm in it cannot submit its tasks.
 pub(crate) async fn held(array: &AnyArray) -> Result<Held, ArrayError> {
     let node = array.node()?;
     Run::new(array.cluster()).held(node).await
@@ -76,7 +75,7 @@ impl Run {
         Run { cluster: cluster.clone(), held: Mutex::default() }
     }
 
-    /// The blocks of a node, whose tasks are submitted once in this run. Does not wait for them.
+    /// Submits the tasks of a node, at most once per run, and returns its blocks without waiting for them.
     ///
     /// # Errors
     /// If the plan is not valid, or an algorithm within it cannot submit its tasks.
@@ -85,8 +84,8 @@ impl Run {
         held.pop().ok_or_else(|| ArrayError::Data("an array has no blocks".to_owned()))
     }
 
-    /// The blocks of several nodes, which are planned together: what some of them need is computed once, and reductions
-    /// of the same elements take one pass.
+    /// Plans and submits several nodes together: shared inputs are computed once, and reductions of the same input
+    /// share a pass.
     ///
     /// # Errors
     /// As [`held`](Run::held).

@@ -1,7 +1,7 @@
-//! From the nodes of an array to steps, each of which is many tasks of one kind. Nothing is submitted here.
+//! The physical planner: divides the node graph into steps, each a set of tasks of one kind. Nothing is submitted here.
 //!
-//! A plan is small however many blocks an array has: the tasks of a step are numbered, and [`Plan::needs`] says which
-//! tasks of earlier steps one of them needs.
+//! A plan's size does not depend on the number of blocks: the tasks of a step are numbered, and [`Plan::needs`]
+//! computes a task's dependencies on demand.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,40 +15,40 @@ use crate::node::{Algorithm, Held, Node, NodeKind, id_of, inputs_of};
 use crate::stage::{Draft, Roles, Stage, StageOutput, draft, order_nodes};
 use crate::tasks::{Ending, Splitting};
 
-/// The number of partial results that meet in one task.
+/// The fan-in of the reduction tree.
 const FAN_IN: usize = 8;
 
-/// The same for small ones, such as those of numbers.
+/// The fan-in for small partial results, such as scalars.
 const FAN_IN_SMALL: usize = 64;
 
 /// The size in bytes up to which partial results are small.
 const SMALL_BYTES: usize = 4 << 10;
 
-/// Stands for the uses of an output that nobody has counted.
+/// The use count of an output whose dependents were not counted.
 pub(crate) const UNKNOWN_USES: u32 = 1 << 30;
 
-/// The conditions on which a plan depends besides the array.
+/// The cluster properties and thresholds that planning depends on.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PlanConfig {
     /// The number of workers. Blocks are split only if there are several.
     pub(crate) workers: usize,
-    /// The bytes that a task must save on average, so that splitting its inputs is worth the further tasks.
+    /// The average transfer that splitting must save per task, to be worth the additional tasks.
     pub(crate) saved_bytes: usize,
     /// The number of input bytes that one task folds.
     pub(crate) folded_bytes: usize,
-    /// The bytes that operations may take in memory so that they need not be computed again.
+    /// The memory budget for materializing shared nodes instead of recomputing them.
     pub(crate) cache_bytes: usize,
 }
 
 /// The steps that compute some arrays.
 pub(crate) struct Plan<'a> {
-    /// Each step needs only earlier ones.
+    /// The steps in topological order.
     pub(crate) steps: Vec<Step<'a>>,
-    /// The steps that give the blocks of each array.
+    /// The step that produces each requested array.
     pub(crate) results: Vec<usize>,
 }
 
-/// Tasks of one kind, or blocks that come from elsewhere.
+/// Tasks of one kind, or blocks that already exist.
 pub(crate) enum Step<'a> {
     /// The cluster has the blocks.
     Held(Held),
@@ -58,30 +58,29 @@ pub(crate) enum Step<'a> {
     Merge { partials: Merging, reductions: Vec<Reduction> },
     /// Merges the last partial results, and gives a block of the result.
     Finish { partials: Merging, ending: Ending, node: &'a Node },
-    /// Cuts the blocks of step `from` into pieces for the tasks of a stage. There is a task for each block that some of
-    /// them need.
+    /// Splits the blocks of step `from` into pieces for the tasks of a stage, with one task per needed block.
     Split { stage: Arc<Stage>, from: usize, blocks: Vec<Option<Splitting>> },
     /// Tasks that an algorithm submits itself.
     Submitted { node: &'a Arc<Node>, inputs: Vec<usize>, algorithm: &'a dyn Algorithm },
 }
 
-/// Partial results that are to be merged.
+/// One level of a reduction tree.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Merging {
-    /// The step that gives them.
+    /// The step that produces the partial results.
     pub(crate) from: usize,
     /// The number of blocks of the result.
     pub(crate) results: usize,
-    /// The number of partial results for each of these, which follow each other.
+    /// The number of partial results per output block. They are numbered consecutively.
     pub(crate) count: usize,
-    /// The number that meet in one task.
+    /// The number of partial results that one task merges.
     pub(crate) fan_in: usize,
-    /// The approximate size of one in bytes.
+    /// The approximate size of a partial result in bytes.
     pub(crate) nbytes: usize,
 }
 
 impl Merging {
-    /// The number of tasks that merge them for a block of the result.
+    /// The number of merge tasks per output block.
     pub(crate) fn merges(self) -> usize {
         self.count.div_ceil(self.fan_in)
     }
@@ -106,7 +105,7 @@ impl Plan<'_> {
         }
     }
 
-    /// The tasks whose outputs a task needs, as numbers of steps and tasks, in the order of its inputs.
+    /// The dependencies of a task as `(step, task)`, in the order of its inputs.
     pub(crate) fn needs(&self, step: usize, task: usize) -> Vec<(usize, usize)> {
         match &self.steps[step] {
             Step::Held(_) | Step::Submitted { .. } => Vec::new(),
@@ -118,11 +117,10 @@ impl Plan<'_> {
         }
     }
 
-    /// The number of tasks that need the output of each task of each step. The blocks of the result are needed once
-    /// more.
+    /// The number of dependents of each task of each step. The blocks of a result have one extra use.
     ///
-    /// The needs of a step's tasks are worked out one by one only if these are at most `tasks_max`, or if that costs
-    /// little. Other outputs get a number of at least [`UNKNOWN_USES`].
+    /// Dependencies are enumerated only for steps with at most `tasks_max` tasks, or if that is cheap. Other outputs
+    /// get a count of at least [`UNKNOWN_USES`].
     pub(crate) fn uses(&self, tasks_max: usize) -> Vec<Vec<u32>> {
         let mut uses: Vec<Vec<u32>> = (0..self.steps.len()).map(|step| vec![0; self.tasks(step)]).collect();
         let add = |uses: &mut [u32], more: u32| uses.iter_mut().for_each(|uses| *uses = uses.saturating_add(more));
@@ -133,7 +131,7 @@ impl Plan<'_> {
             match step {
                 Step::Held(_) => {}
                 Step::Submitted { inputs, .. } => inputs.iter().for_each(|input| add(&mut uses[*input], 1)),
-                // Held blocks stay whoever needs them.
+                // Materialized blocks need no use counts.
                 Step::Stage { inputs, .. }
                     if inputs.iter().all(|input| matches!(self.steps[*input], Step::Held(_))) => {}
                 Step::Stage { stage, inputs, .. } if uses[number].len() > tasks_max => {
@@ -163,31 +161,30 @@ impl Plan<'_> {
     }
 }
 
-/// Reductions of the same elements, along the same axes and for the same blocks: one pass computes them all.
-/// The numbers are the ids of the elements and of their labels, 0 if there are none.
+/// Identifies reductions that share a pass: the ids of the values and the labels (0 if none), the axes, and the grid.
 type FoldKey<'a> = ([usize; 2], &'a [bool], &'a Grid);
 
-/// The next thing to do for steps that depend on each other.
+/// An item on the planner's explicit stack.
 enum Work<'a> {
-    /// Make the steps that give this node's blocks.
+    /// Plan the steps for this node.
     Begin(&'a Arc<Node>),
-    /// The steps behind this draft exist.
+    /// The inputs of this draft are planned.
     Stage(&'a Arc<Node>, Box<Draft<'a>>),
-    /// The steps behind this algorithm exist.
+    /// The inputs of this algorithm are planned.
     Submit(&'a Arc<Node>, &'a dyn Algorithm),
 }
 
 struct Planner<'a> {
     config: PlanConfig,
     steps: Vec<Step<'a>>,
-    /// The steps that give the blocks of nodes.
+    /// The step for each planned node.
     known: HashMap<usize, usize>,
     /// The reductions of each pass.
     folds: HashMap<FoldKey<'a>, Vec<&'a Arc<Node>>>,
-    /// The partial results of the passes that exist.
+    /// The partial results of the passes planned so far.
     passes: HashMap<FoldKey<'a>, Merging>,
-    /// The reductions whose blocks are wanted only without the reduced axes, and the views without these. The last tasks
-    /// of the reduction give the blocks of the view.
+    /// For reductions that are only used without their reduced axes, the view that drops these. The reduction's last
+    /// tasks produce the view's blocks directly.
     bare: HashMap<usize, &'a Arc<Node>>,
 }
 
@@ -246,7 +243,7 @@ pub(crate) fn plan<'a>(
     Ok(Plan { steps: planner.steps, results })
 }
 
-/// The pass that a node is the result of, if it folds elements, and its reduction.
+/// If the node is a reduction, its pass and its aggregate.
 fn fold_of(node: &Arc<Node>) -> Option<(FoldKey<'_>, Reduction)> {
     match &node.kind {
         NodeKind::Reduce { input, reduction, axes } => {
@@ -259,7 +256,7 @@ fn fold_of(node: &Arc<Node>) -> Option<(FoldKey<'_>, Reduction)> {
     }
 }
 
-/// The views that only leave out the axes of a reduction whose blocks nobody else needs, by the ids of the reductions.
+/// Finds the views that only drop the reduced axes of a reduction without other uses, keyed by the reduction's id.
 fn bare<'a>(
     roots: &[&'a Arc<Node>],
     order: &[&'a Arc<Node>],
@@ -321,7 +318,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The stage of a node. Nodes that its tasks would compute again too often are held from now on.
+    /// Builds a node's stage. Nodes that its tasks would recompute too often are marked for materialization.
     fn draft(&self, node: &'a Arc<Node>, roles: &mut Roles) -> Result<Draft<'a>, KernelError> {
         let all = fold_of(node).and_then(|(key, _)| self.folds.get(&key));
         let reductions: Vec<Reduction> =
@@ -335,7 +332,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Adds the steps of a stage whose inputs have theirs.
+    /// Adds the steps of a stage whose inputs are planned.
     fn stage(&mut self, node: &'a Arc<Node>, draft: Draft<'a>) -> Result<(), KernelError> {
         let mut inputs = steps_of(&self.known, draft.inputs.iter().copied())?;
         let mut stage = draft.stage;

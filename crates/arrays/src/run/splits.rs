@@ -1,8 +1,8 @@
-//! Decides which held arrays are split before a stage reads them.
+//! Decides which materialized inputs are split into pieces before a stage reads them.
 //!
-//! A task gets whole blocks. If it needs little of each, as when rows become columns or when a stencil looks over the
-//! edge of its block, most of what it fetches is of no use. Then each block is first cut into pieces by the tasks that
-//! need them. M blocks for N tasks make M + N values, and not M * N.
+//! A task normally fetches entire blocks. That is wasteful if it needs little of each, as in a rechunk from rows to
+//! columns or for a stencil's halo. Each block is then first split into one part per dependent task, so M blocks for N
+//! tasks yield M + N values instead of M * N.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +15,8 @@ use crate::tasks::Splitting;
 /// The blocks of an input to split; `None` for those that no task needs.
 pub(super) type SplitBlocks = Vec<Option<Splitting>>;
 
-/// Decides for each input of a stage, and prepares the stage for it. Tasks must save `saved_bytes` on average. Returns
-/// the numbers of the inputs to split, with their blocks.
+/// Chooses the inputs to split, and marks them in the stage. Splitting must save `saved_bytes` per task on average.
+/// Returns the numbers of these inputs, with their blocks.
 pub(super) fn planned(stage: &mut Stage, saved_bytes: usize) -> Vec<(usize, SplitBlocks)> {
     for input in wasteful(stage, saved_bytes) {
         stage.inputs[input].is_split = true;
@@ -64,7 +64,7 @@ fn wasteful(stage: &Stage, saved_bytes: usize) -> Vec<usize> {
                 largest[input] = (usage.block_bytes, usage.needed_bytes);
             }
         }
-        // The task runs where it finds most, and fetches the rest.
+        // A task runs where its largest input is, and fetches the rest.
         for (fetched, largest) in fetched.iter_mut().zip(largest) {
             *fetched = (fetched.0 - largest.0, fetched.1 - largest.1);
         }

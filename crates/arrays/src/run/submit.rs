@@ -1,4 +1,4 @@
-//! Submits the tasks of a plan, each behind those that it needs.
+//! Submits the tasks of a plan in dependency order, with backpressure from the scheduler.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -14,39 +14,39 @@ use crate::node::Held;
 use crate::stage::Stage;
 use crate::tasks::{SharedStage, finish_call, merge_call, split_call, stage_call};
 
-/// The number of submitted tasks between two checks of how far the scheduler is.
+/// The number of tasks between two backpressure checkpoints.
 const STEP: usize = 4 * 1024;
 
-/// The number of polls that the scheduler may be behind.
+/// The number of checkpoints that the scheduler may lag behind.
 const STEPS_MAX: usize = 16;
 
-/// The largest number of tasks of a step whose needs are worked out before the first task is submitted. That takes some
-/// microseconds for each. Outputs that more tasks need are held until all are submitted.
+/// The largest step whose dependencies are counted before submission starts, at some microseconds per task. The inputs
+/// of larger steps are kept until all tasks are submitted.
 const COUNTED_MAX: usize = 64 * 1024;
 
-/// The tasks of a plan that were submitted so far.
+/// The state of submitting one plan.
 pub(super) struct Submission<'a> {
     cluster: &'a Cluster,
     plan: &'a Plan<'a>,
     /// For each step, the blocks that its algorithm has submitted.
     held: Vec<Option<Held>>,
-    /// For each step, the outputs that further tasks will need.
+    /// For each step, the outputs that unsubmitted tasks still need.
     outputs: Vec<HashMap<usize, Future<AnyBlock>>>,
-    /// For each task, the number of further tasks that need its output.
+    /// For each task, the number of its unsubmitted dependents.
     uses: Vec<Vec<u32>>,
-    /// The stages that were made arguments.
+    /// The stages in the form of task arguments.
     stages: HashMap<usize, SharedStage>,
     submitted: usize,
-    /// Some of the tasks that the scheduler may not have accepted yet.
+    /// The checkpoints: tasks that the scheduler may not have accepted yet.
     unaccepted: VecDeque<Future<AnyBlock>>,
 }
 
-/// A task that waits until those that it needs are submitted.
+/// A task whose dependencies are being submitted.
 struct Waiting {
     step: usize,
     task: usize,
     needs: Vec<(usize, usize)>,
-    /// The number of needed tasks that were looked at.
+    /// The number of dependencies visited so far.
     seen: usize,
 }
 
@@ -65,12 +65,12 @@ impl<'a> Submission<'a> {
         }
     }
 
-    /// Takes the blocks that the algorithm of a step has submitted.
+    /// Records the blocks that a step's algorithm has submitted.
     pub(super) fn hold(&mut self, step: usize, held: Held) {
         self.held[step] = Some(held);
     }
 
-    /// Submits all tasks of a step, and what they need, and returns its blocks.
+    /// Submits all tasks of a step and their dependencies, and returns its blocks.
     ///
     /// # Errors
     /// If a stage cannot be encoded.
@@ -97,7 +97,7 @@ impl<'a> Submission<'a> {
         }
     }
 
-    /// Submits a task, and before it all those that it needs.
+    /// Submits a task after its dependencies, depth-first.
     async fn submit(&mut self, step: usize, task: usize) -> Result<(), ArrayError> {
         let mut waiting = Vec::new();
         if !self.outputs[step].contains_key(&task) {
@@ -115,7 +115,7 @@ impl<'a> Submission<'a> {
                 let output = self.output(step, task, &needs)?;
                 self.outputs[step].insert(task, output);
             }
-            // The outcome is ignored here, since the task's own future tells it.
+            // Errors are ignored here, since the task's own future reports them.
             while self.unaccepted.len() > STEPS_MAX
                 && let Some(future) = self.unaccepted.pop_front()
             {
@@ -129,7 +129,7 @@ impl<'a> Submission<'a> {
         Waiting { step, task, needs: self.plan.needs(step, task), seen: 0 }
     }
 
-    /// The output of a task, for one that needs it. The last one takes it away.
+    /// Returns a task's output for one dependent, and drops our reference after the last.
     fn taken(&mut self, step: usize, task: usize) -> Option<Future<AnyBlock>> {
         if let Some(held) = self.held_by(step) {
             return held.blocks.get(task).cloned();
@@ -139,7 +139,7 @@ impl<'a> Submission<'a> {
         if *uses == 0 { self.outputs[step].remove(&task) } else { self.outputs[step].get(&task).cloned() }
     }
 
-    /// Submits a task whose inputs are there.
+    /// Submits a task whose dependencies are submitted.
     fn output(&mut self, step: usize, task: usize, needs: &[(usize, usize)]) -> Result<Future<AnyBlock>, ArrayError> {
         let plan = self.plan;
         let mut inputs = Vec::with_capacity(needs.len());

@@ -1,14 +1,14 @@
-//! Words in rows and brackets, as NumPy arranges them.
+//! Lays out formatted elements in rows and brackets, as NumPy does.
 
 /// The width of a line in characters.
 const LINE: usize = 75;
 
-/// The words of an array, and its shape.
+/// The formatted elements of an array, and its shape.
 pub(super) struct Layout<'a> {
-    /// One word for each element, in the order of the indices.
+    /// One string per element, in C order.
     words: Vec<String>,
     shape: &'a [usize],
-    /// True for each axis with dots behind its first `edge` elements.
+    /// True for each axis that is summarized with `...` after its first `edge` elements.
     is_cut: &'a [bool],
     edge: usize,
 }
@@ -18,12 +18,12 @@ impl<'a> Layout<'a> {
         Layout { words, shape, is_cut, edge }
     }
 
-    /// The whole array, which has an axis and an element.
+    /// Formats the array, which must have at least one axis and one element.
     pub(super) fn text(&self) -> String {
         self.part(0, &self.words)
     }
 
-    /// The text of a part whose first axis is `axis`.
+    /// Formats the subarray whose first axis is `axis`.
     fn part(&self, axis: usize, words: &[String]) -> String {
         let behind = self.shape.len() - axis - 1;
         if behind == 0 {
@@ -31,11 +31,11 @@ impl<'a> Layout<'a> {
         }
         let parts = words.chunks(words.len() / self.shape[axis]).map(|words| self.part(axis + 1, words));
         let parts = self.with_dots(axis, parts.collect());
-        // Each further axis puts one more empty line between its parts.
+        // Each outer axis adds one blank line between its subarrays.
         format!("[{}]", parts.join(&format!("{}{}", "\n".repeat(behind), " ".repeat(axis + 1))))
     }
 
-    /// The words along the last axis, in as many lines as they need.
+    /// Formats the last axis, with line wrapping.
     fn row(&self, axis: usize, words: &[String]) -> String {
         let (indent, width) = (axis + 1, LINE - (axis + 1).min(LINE));
         let mut lines = vec![String::new()];

@@ -1,4 +1,4 @@
-//! Arrays as text. A large array is shortened to the elements at its ends, and only these are computed.
+//! `show`: formats an array like NumPy. A large array is summarized, and only its edge items are computed.
 
 mod layout;
 #[cfg(test)]
@@ -16,16 +16,15 @@ use crate::handle::AnyArray;
 use crate::node::views::viewed;
 use crate::view::View;
 
-/// An array with more elements than this is shortened.
+/// Larger arrays are summarized (NumPy's `threshold`).
 const ELEMENTS_MAX: usize = 1000;
 
-/// The number of elements at each end of an axis that a shortened array shows.
+/// The number of elements shown at each end of a summarized axis (NumPy's `edgeitems`).
 const EDGE: usize = 3;
 
 impl AnyArray {
-    /// The elements as text, in the form that NumPy prints. Of an array with more than 1,000 elements only the first
-    /// and last three along each axis are shown, and only the blocks with these are computed. A single value without
-    /// axes is written as Rust does.
+    /// Formats the array as NumPy prints it. With more than 1,000 elements, only the first and last three along each
+    /// axis are shown, and only their blocks are computed. A zero-dimensional array is formatted as a Rust value.
     ///
     /// ```no_run
     /// use starling_arrays::{Array, ArrayError};
@@ -53,9 +52,9 @@ impl AnyArray {
         Ok(text(&self.edges(&is_cut).await?, &is_cut))
     }
 
-    /// The elements at both ends of the axes that are cut, next to each other.
+    /// Computes the edge items of the summarized axes, as one chunk.
     async fn edges(&self, is_cut: &[bool]) -> Result<Chunk, ArrayError> {
-        // Each end of each cut axis is a slice of its own, since slices compute no other elements.
+        // Each corner is a separate slice, so that no other elements are computed.
         let mut corners = vec![(self.clone(), Dims::from_elem(0, is_cut.len()))];
         for axis in (0..is_cut.len()).filter(|axis| is_cut[*axis]) {
             let ends = corners.iter().flat_map(|(corner, to)| {
@@ -87,7 +86,7 @@ impl AnyArray {
     }
 }
 
-/// The elements as text, with dots in the middle of the axes that are cut.
+/// Formats the elements, with `...` in the middle of summarized axes.
 fn text(elements: &Chunk, is_cut: &[bool]) -> String {
     match elements.shape() {
         [] => elements.get(&[]).map(word).unwrap_or_default(),

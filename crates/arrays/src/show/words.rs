@@ -1,14 +1,14 @@
-//! Elements as words of the same width, by the rules of NumPy's `array2string`: at most 8 digits behind the point, and
-//! exponents if the numbers are very large, very small or very different.
+//! Formats elements to a common width, by the rules of NumPy's `array2string`: at most 8 decimals, and scientific
+//! notation if the numbers are very large, very small or span a wide range.
 
 use std::fmt::LowerExp;
 
 use starling_kernels::{Chunk, Complex32, Complex64, Element, Kind, Scalar, with_element};
 
-/// The largest number of digits behind the point.
+/// The maximum number of decimals.
 const DIGITS: usize = 8;
 
-/// The text of a single value.
+/// Formats a scalar.
 pub(super) fn word(value: Scalar) -> String {
     match value.dtype().kind() {
         // Unlike `Display`, this shows that 1.0 is not an integer.
@@ -17,7 +17,7 @@ pub(super) fn word(value: Scalar) -> String {
     }
 }
 
-/// The strings of the elements, in the order of their indices. Points lie below each other.
+/// Formats the elements in C order, with aligned decimal points.
 pub(super) fn words(elements: &Chunk) -> Vec<String> {
     let elements = elements.to_contiguous();
     with_element!(elements.dtype(), T => {
@@ -78,13 +78,13 @@ impl Shown for bool {
     }
 }
 
-/// Fills the words with blanks on the left, up to the longest one.
+/// Right-aligns the strings to the longest one.
 fn aligned(words: Vec<String>) -> Vec<String> {
     let width = words.iter().map(String::len).max().unwrap_or_default();
     words.iter().map(|word| format!("{word:>width$}")).collect()
 }
 
-/// The strings of floating-point numbers. `plus` stands before those that are not negative.
+/// Formats floats. `plus` is the prefix of non-negative numbers.
 fn decimals<F: Element + LowerExp>(values: &[F], plus: &str) -> Vec<String> {
     let has_exponents = needs_exponents(values);
     let numbers: Vec<Option<Number>> = values.iter().map(|value| Number::of(*value, has_exponents)).collect();
@@ -108,7 +108,7 @@ fn decimals<F: Element + LowerExp>(values: &[F], plus: &str) -> Vec<String> {
     aligned(values.iter().zip(&numbers).map(word).collect())
 }
 
-/// True if digits alone would be too many, or tell too little.
+/// True if NumPy would use scientific notation.
 fn needs_exponents<F: Element>(values: &[F]) -> bool {
     let sizes = values.iter().map(|value| value.cast::<f64>().abs()).filter(|size| size.is_finite() && *size > 0.0);
     let (least, most) = sizes.fold((f64::INFINITY, 0.0_f64), |(least, most), size| (least.min(size), most.max(size)));
@@ -116,12 +116,12 @@ fn needs_exponents<F: Element>(values: &[F]) -> bool {
     most >= 1e8 || least < F::of_f64(1e-4).cast::<f64>() || most / least > 1000.0
 }
 
-/// The digits of a finite number, without zeros at the end.
+/// The decimal digits of a finite number, without trailing zeros.
 struct Number {
     is_negative: bool,
     whole: String,
     fraction: String,
-    /// The power of 10, with its sign if it is negative; empty if the number is written without.
+    /// The exponent, with its sign if negative; empty in positional notation.
     exponent: String,
 }
 
@@ -131,7 +131,7 @@ impl Number {
         if !value.cast::<f64>().is_finite() {
             return None;
         }
-        // As few digits as tell the number from all others, but not more than `DIGITS`.
+        // The shortest representation that round-trips, limited to `DIGITS` decimals.
         let shortest = if has_exponent { format!("{value:e}") } else { value.to_string() };
         let number = Number::read(&shortest);
         if number.fraction.len() <= DIGITS {

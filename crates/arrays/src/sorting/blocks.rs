@@ -1,5 +1,5 @@
-//! Blocks as the algorithms of this folder, of scans and of statistics handle them: lanes along an axis, trees in which
-//! outputs meet, and arrays whose shape the workers find out.
+//! Helpers for the algorithms in `sorting`, `scans` and `statistics`: lanes of blocks, reduction trees, and arrays
+//! whose shape depends on the data.
 
 use std::sync::Arc;
 
@@ -15,13 +15,13 @@ use crate::grid::{Cuts, Grid};
 use crate::handle::AnyArray;
 use crate::node::{Held, Node, NodeKind};
 
-/// The number of outputs that meet in one task of a tree.
+/// The fan-in of reduction trees.
 pub(crate) const FAN_IN: usize = 8;
 
 /// Any error of a task.
 pub(crate) type TaskError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The numbers of the blocks that lie one behind the other along `axis`, for each block of the other axes, in order.
+/// The lanes of blocks along `axis`: for each position in the other axes, the block numbers in order.
 pub(crate) fn lanes(grid: &Grid, axis: usize) -> Vec<Vec<usize>> {
     let counts = grid.counts();
     let before: usize = counts[..axis].iter().product();
@@ -33,15 +33,15 @@ pub(crate) fn lanes(grid: &Grid, axis: usize) -> Vec<Vec<usize>> {
     (0..before * behind).map(lane).collect()
 }
 
-/// The same blocks, with one axis cut otherwise.
+/// The grid with the chunks of one axis replaced.
 pub(crate) fn with_cuts(grid: &Grid, axis: usize, cuts: Cuts) -> Grid {
     let mut grid = grid.clone();
     grid.axes[axis] = cuts;
     grid
 }
 
-/// Has `meet` combine outputs, at most `fan_in` at a time and in order, until one is left. Returns `None` if there are
-/// none.
+/// Tree reduction: combines up to `fan_in` outputs at a time, in order, until one is left. Returns `None` if there are
+/// no outputs.
 pub(crate) fn tree<T>(
     mut outputs: Vec<Future<T>>,
     fan_in: usize,
@@ -54,8 +54,8 @@ pub(crate) fn tree<T>(
     outputs.pop()
 }
 
-/// The result of `build` for the plans of an array and of `others`, as [`AnyArray::then`] does for arrays. The place of
-/// a new mistake is the line of the caller.
+/// Like [`AnyArray::then`], for a `build` that returns something other than a node. An error from `build` is recorded
+/// at the caller's location.
 ///
 /// # Errors
 /// The first mistake in the expressions, or that of `build`.
@@ -69,20 +69,20 @@ pub(crate) fn planned<T>(
     let is_foreign = others.iter().any(|other| !array.is_beside(other));
     let others = others.iter().map(|other| other.node().cloned()).collect::<Result<_, _>>()?;
     let built = if is_foreign { Err(BuildError::Clusters) } else { build(node, others) };
-    // A closure would be the place of the mistake.
+    // `map_err` would lose the caller's location.
     match built {
         Ok(built) => Ok(built),
         Err(problem) => Err(ArrayError::built(problem)),
     }
 }
 
-/// The plan of the only other array of an operation.
+/// The node of an operation's only other input.
 pub(crate) fn only(mut others: Vec<Arc<Node>>) -> Arc<Node> {
     others.pop().unwrap_or_else(|| unreachable!("the operation was given another array"))
 }
 
-/// The array of blocks whose lengths along the first axis only the workers know. Waits for them, and leaves out empty
-/// blocks. `others` are the lengths of the other axes.
+/// Builds an array from blocks whose lengths along the first axis are not known yet. Waits for the blocks, and drops
+/// empty ones. `others` is the shape of the other axes.
 pub(crate) async fn counted(
     cluster: &Cluster,
     dtype: DType,
@@ -99,7 +99,7 @@ pub(crate) async fn lengths_of(cluster: &Cluster, blocks: &[Future<AnyBlock>]) -
     Ok(cluster.gather(&lengths).await?)
 }
 
-/// The array of blocks that have these lengths along the first axis, without the empty ones.
+/// Builds an array from blocks with these lengths along the first axis, and drops empty ones.
 pub(crate) fn measured(
     cluster: &Cluster,
     dtype: DType,
@@ -120,7 +120,7 @@ pub(crate) fn measured(
     AnyArray::new(cluster, dtype, grid, NodeKind::Held(held))
 }
 
-/// Chunks one behind the other along an axis. A single one is not copied.
+/// Concatenates chunks along an axis. A single chunk is not copied.
 pub(crate) fn joined(chunks: &[&Chunk], axis: usize) -> Result<Chunk, KernelError> {
     let Some(first) = chunks.first() else { return Err(KernelError::Empty("a block")) };
     let mut shape: Dims = first.shape().into();
@@ -136,20 +136,20 @@ pub(crate) fn joined(chunks: &[&Chunk], axis: usize) -> Result<Chunk, KernelErro
     assemble(first.dtype(), &shape, Scalar::new(false).cast(first.dtype()), &pieces)
 }
 
-/// The elements of a chunk of indices or counts.
+/// Converts an `int64` chunk of indices or counts to `usize`.
 pub(crate) fn places_of(chunk: &Chunk) -> Result<Vec<usize>, KernelError> {
     let whole = chunk.to_contiguous();
     let unfit = KernelError::DType { expected: DType::Int64, found: chunk.dtype() };
     Ok(whole.elements::<i64>().ok_or(unfit)?.iter().map(|place| *place as usize).collect())
 }
 
-/// Counts the indices along the first axis.
+/// The length of a block's first axis.
 #[task(crate = starling_runtime, json = false)]
 fn length(block: &AnyBlock) -> usize {
     block.0.shape().first().copied().unwrap_or_default()
 }
 
-/// Puts blocks one behind the other along an axis.
+/// Concatenates blocks along an axis.
 #[task(crate = starling_runtime, json = false)]
 pub(crate) fn join(blocks: &[Arc<AnyBlock>], axis: usize) -> Result<AnyBlock, KernelError> {
     let chunks: Vec<&Chunk> = blocks.iter().map(|block| &block.0).collect();

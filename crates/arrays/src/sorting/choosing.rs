@@ -1,5 +1,5 @@
-//! Chooses elements by a mask, or by not being zero. The workers count the chosen elements before the method returns,
-//! since the shape of an array is always known.
+//! Boolean indexing: `compress`, `argwhere` and `nonzero`. Array shapes are always known, so these methods wait until
+//! the workers have counted the selected elements.
 
 use futures::future::BoxFuture;
 use starling_kernels::{Chunk, DType, Dims, Element, KernelError, order, with_element};
@@ -15,10 +15,10 @@ use crate::node::Node;
 use crate::node::rechunk::in_grid;
 use crate::run::{Run, held};
 
-/// Choosing elements.
+/// Boolean indexing.
 impl AnyArray {
-    /// The elements at the indices where `mask` is true, in the order of their indices: NumPy's `x[mask]`. The mask has
-    /// the shape of the array. The result has one axis, and one block for each block with such elements.
+    /// NumPy's `x[mask]`: the elements where `mask` is true, flattened in C order. The mask has the shape of the array.
+    /// The result has one block per input block with selected elements.
     ///
     /// This computes both arrays, and resolves when the elements are counted. They stay on the workers.
     ///
@@ -55,14 +55,14 @@ impl AnyArray {
             let held = run.held_all(&[&values, &mask]).await?;
             let [blocks, masks] = [&held[0].blocks, &held[1].blocks];
             let chosen = cluster.map(blocks.iter().zip(masks.iter()).map(|(block, mask)| chosen::task(block, mask)));
-            // The cluster may forget each block as soon as its elements are chosen.
+            // Release the inputs, so that each block is freed once it is filtered.
             drop((held, run));
             counted(&cluster, values.dtype, chosen, &[]).await
         })
     }
 
-    /// The indices along `axis` at which `mask` is true. The mask has one axis, which is as long as `axis`. It is
-    /// computed and fetched; the array itself is not computed.
+    /// Selects the indices along `axis` at which `mask` is true. The mask is one-dimensional, with the length of
+    /// `axis`. It is computed and fetched; the array itself is not computed.
     ///
     /// ```no_run
     /// # use starling_arrays::{AnyArray, ArrayError};
@@ -118,7 +118,7 @@ impl AnyArray {
             let start = held.grid.spans(number).first().map_or(0, |span| span.start);
             places_in::task(block, start, &shape)
         }));
-        // The cluster may forget each block as soon as its indices are known.
+        // Release the input, so that each block is freed once its indices are known.
         drop(held);
         counted(cluster, DType::Int64, places, &[shape.len()]).await
     }
@@ -155,8 +155,8 @@ fn chosen(block: &AnyBlock, mask: &AnyBlock) -> Result<AnyBlock, KernelError> {
     order::compress(&block.0, &mask.0).map(AnyBlock)
 }
 
-/// The indices of the elements that are not 0, one in each row. The block is a run of the flattened array of this
-/// shape, and begins at `start`.
+/// The indices of the non-zero elements, one per row. The block starts at the flat index `start` of an array of this
+/// shape.
 #[task(crate = starling_runtime, json = false)]
 fn places_in(block: &AnyBlock, start: usize, shape: &Dims) -> Result<AnyBlock, KernelError> {
     let block = block.0.to_contiguous();

@@ -1,5 +1,6 @@
-//! Sorts a 1-d array that is too large for one block: each block by itself, then all cut at the same indices of the
-//! whole order, and the parts merged. Each element moves once. The result has the blocks of the input.
+//! Distributed sample sort of a one-dimensional array. Each block is sorted locally, all runs are split at the same
+//! global ranks, and the parts are shuffled and merged. Each element moves once, and the result keeps the input's
+//! blocks.
 
 use std::sync::Arc;
 
@@ -18,9 +19,9 @@ use crate::error::ArrayError;
 use crate::grid::{Cuts, Grid};
 use crate::node::{Algorithm, Held};
 
-/// Sorts a 1-d array of any size. The result has the same cuts.
+/// Sorts a one-dimensional array of any size, keeping its chunks.
 pub(super) struct LargeSort {
-    /// True if the indices of the elements are wanted, and not the elements.
+    /// True for `argsort`.
     pub(super) gives_places: bool,
     pub(super) is_descending: bool,
 }
@@ -38,7 +39,7 @@ impl Algorithm for LargeSort {
     }
 
     fn tasks(&self, inputs: &[&Grid]) -> usize {
-        // For each block: sort, samples, windows, split and merge, and all cuts but one.
+        // Per block: sort, samples, windows, split and merge, and one cut between any two blocks.
         inputs.iter().map(|grid| 6 * grid.count() + 1).sum()
     }
 
@@ -62,7 +63,7 @@ impl LargeSort {
         let len = cuts.len();
         let mut ends: Vec<usize> = (1..cuts.count()).map(|number| cuts.span(number).start).collect();
         if self.is_descending {
-            // The array is sorted from its end, and the result turned around. So equal elements keep their order.
+            // Sort the reversed array and reverse the result, which keeps the sort stable.
             runs.reverse();
             ends = ends.iter().rev().map(|end| len - end).collect();
         }
@@ -107,8 +108,8 @@ impl Algorithm for LargeQuantiles {
     }
 }
 
-/// Sorts the elements of a block. With `first`, the index of its first element in the array, it also gives their
-/// indices. If it is reversed, equal elements are in the reverse of their order.
+/// Sorts a block. With `first`, the array index of its first element, it also returns the elements' indices. If
+/// `is_reversed`, ties are in reverse order.
 #[task(crate = starling_runtime, json = false)]
 fn sorted_run(block: &AnyBlock, first: Option<usize>, is_reversed: bool) -> Result<SortedRun, KernelError> {
     let len = block.0.len();
@@ -125,8 +126,8 @@ fn sorted_run(block: &AnyBlock, first: Option<usize>, is_reversed: bool) -> Resu
     Ok(SortedRun { values: AnyBlock(take(&elements, 0, &order)?), numbers: Some(AnyBlock(numbers)) })
 }
 
-/// Cuts a run into one part for each block of the result. `places` has a row for each cut and a column for each run, or
-/// is empty if nothing is cut.
+/// Splits a run into one part per output block. `offsets` has a row per split point and a column per run, or is empty
+/// if there is only one block.
 #[task(crate = starling_runtime, json = false)]
 fn split(run: &SortedRun, places: &[Arc<AnyBlock>], number: usize) -> Result<Parts, KernelError> {
     let mut bounds = vec![0];
@@ -138,7 +139,7 @@ fn split(run: &SortedRun, places: &[Arc<AnyBlock>], number: usize) -> Result<Par
     Ok(Parts::live(parts.collect::<Result<Vec<SortedRun>, _>>()?))
 }
 
-/// Merges part `part` of all runs, and gives the numbers of the elements if they have some.
+/// Merges part `part` of all runs. Returns the indices if the runs have them, else the values.
 #[task(crate = starling_runtime, json = false)]
 fn merged(runs: &[Arc<Parts>], part: usize, is_reversed: bool) -> Result<AnyBlock, TaskError> {
     let parts = parts_of(runs, part)?;

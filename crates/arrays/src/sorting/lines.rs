@@ -1,5 +1,5 @@
-//! Operations that need a whole line of an array, the elements along one axis: in one block if it fits into one, else
-//! spread over many, one line after the other.
+//! Operations on complete lanes, the one-dimensional slices along an axis. Lanes that fit into a block are processed
+//! blockwise; longer lanes use a distributed algorithm, one lane at a time.
 
 use std::sync::Arc;
 
@@ -22,14 +22,14 @@ use crate::view::View;
 
 use super::blocks::with_cuts;
 
-/// A function of the lines along an axis of one block.
+/// An operation on each lane of a block.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum LineOp {
-    /// The elements in order.
+    /// The sorted elements.
     Sort { is_descending: bool },
-    /// The indices of the elements in order.
+    /// The indices that sort the lane.
     Argsort { is_descending: bool },
-    /// The quantiles at these fractions, the axis having one index for each.
+    /// These quantiles, which replace the axis.
     Quantiles { at: Vec<f64>, skips_nan: bool },
 }
 
@@ -43,20 +43,19 @@ impl LineOp {
     }
 }
 
-/// True if the lines along `axis` may be in one block each: they are not above twice the largest block, or above the
-/// usual one.
+/// True if a lane along `axis` may be one block: it exceeds neither twice the largest block nor the default size.
 pub(crate) fn fits_in_block(node: &Node, axis: usize) -> bool {
     node.grid.axes[axis].len() <= grown_len(&node.grid, node.dtype)
 }
 
-/// The results of `op` for the lines along `axis`, each of which is brought into one block. They have the length `len`.
+/// Rechunks `axis` into one block, and applies `op` to each lane. The results have the length `len`.
 pub(crate) fn in_one_block(node: &Arc<Node>, axis: usize, op: LineOp, dtype: DType, len: usize) -> Node {
     let input = whole_along(node, &[axis]);
     let grid = with_cuts(&input.grid, axis, Cuts::whole(len));
     Node { dtype, grid, kind: NodeKind::Submitted { inputs: vec![input], algorithm: Arc::new(EachLine { op, axis }) } }
 }
 
-/// Has `build` make a 1-d array of each line along `axis`, and puts these together again.
+/// Applies `build` to each lane along `axis` as a one-dimensional array, and stacks the results.
 pub(crate) fn line_by_line(
     node: &Arc<Node>,
     axis: usize,
@@ -72,7 +71,7 @@ pub(crate) fn line_by_line(
     concatenated(lines.collect::<Result<_, BuildError>>()?, other)
 }
 
-/// A [`LineOp`] on each block, in which the lines along `axis` are whole.
+/// Applies a [`LineOp`] to each block. Blocks contain complete lanes along `axis`.
 struct EachLine {
     op: LineOp,
     axis: usize,

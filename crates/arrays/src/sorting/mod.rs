@@ -1,7 +1,7 @@
-//! Sorting and searching, and choosing elements by what they are.
+//! Sorting, searching, top-k, unique values and boolean indexing.
 //!
-//! Lines that fit into a block are sorted there. A longer one is sorted in many blocks, which exchange their parts
-//! ([`exchange`]). Methods whose result's shape depends on the elements are `async`: the workers count them first.
+//! Lanes that fit into a block are sorted locally, and longer ones by a distributed sample sort ([`exchange`]). Methods
+//! whose output shape depends on the data are `async`, because the workers count the elements first.
 
 pub(crate) mod blocks;
 mod choosing;
@@ -37,10 +37,10 @@ use crate::view::Steps;
 /// Sorting. NaN is larger than every number. Complex numbers are ordered by their real part, then by their imaginary
 /// part.
 impl AnyArray {
-    /// The elements of each line along `axis` in ascending order, NaN last.
+    /// Sorts along `axis` in ascending order, NaN last.
     ///
-    /// A line of at most 32 MiB, or of twice the size of a block, is sorted by one task. Longer lines are sorted one
-    /// after the other in many blocks.
+    /// A lane of at most 32 MiB, or of twice the block size, is sorted by one task. Longer lanes are sorted one at a
+    /// time, across many blocks.
     ///
     /// ```no_run
     /// # async fn run(x: starling_arrays::AnyArray) -> Result<(), starling_arrays::ArrayError> {
@@ -53,7 +53,7 @@ impl AnyArray {
         self.then(&[], |node, _| sorted(node, node.axis(axis)?, false, false))
     }
 
-    /// The elements of each line along `axis` in descending order, NaN first. See [`sort`](AnyArray::sort).
+    /// Sorts along `axis` in descending order, NaN first. See [`sort`](AnyArray::sort).
     #[track_caller]
     pub fn sort_descending(&self, axis: isize) -> AnyArray {
         self.then(&[], |node, _| sorted(node, node.axis(axis)?, false, true))
@@ -79,8 +79,8 @@ impl AnyArray {
         self.then(&[], |node, _| sorted(node, node.axis(axis)?, true, true))
     }
 
-    /// The `k` largest elements of each line along `axis`, largest first, or all of them if there are fewer. NaN counts
-    /// as larger than every number. The blocks are not joined, so this is much cheaper than sorting.
+    /// The `k` largest elements along `axis` in descending order, or all if there are fewer. NaN is larger than every
+    /// number. It needs no rechunk, so it is much cheaper than sorting.
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::AnyArray) {
@@ -122,14 +122,14 @@ fn sorted(node: &Arc<Node>, axis: usize, gives_places: bool, is_descending: bool
     line_by_line(node, axis, &|line| Ok(sorted_in_many(line, gives_places, is_descending)))
 }
 
-/// The sorted elements of an array with one axis, or their indices, in the blocks of the array.
+/// Distributed sort or argsort of a one-dimensional array, keeping its blocks.
 fn sorted_in_many(node: &Arc<Node>, gives_places: bool, is_descending: bool) -> Node {
     let algorithm = Arc::new(LargeSort { gives_places, is_descending });
     let kind = NodeKind::Submitted { inputs: vec![Arc::clone(node)], algorithm };
     Node { dtype: if gives_places { DType::Int64 } else { node.dtype }, grid: node.grid.clone(), kind }
 }
 
-/// The quantiles at these parts of each line along `axis`, which gets one index for each of them.
+/// The quantiles `at` along `axis`, which gets one index per quantile.
 pub(crate) fn quantiles_along(node: &Arc<Node>, axis: usize, at: &[f64], skips_nan: bool) -> Result<Node, BuildError> {
     if fits_in_block(node, axis) {
         let op = LineOp::Quantiles { at: at.to_vec(), skips_nan };
@@ -138,7 +138,7 @@ pub(crate) fn quantiles_along(node: &Arc<Node>, axis: usize, at: &[f64], skips_n
     line_by_line(node, axis, &|line| quantiles_of_all(line, at, skips_nan))
 }
 
-/// The quantiles at these parts of all elements.
+/// The quantiles `at` of all elements.
 pub(crate) fn quantiles_of_all(node: &Arc<Node>, at: &[f64], skips_nan: bool) -> Result<Node, BuildError> {
     let (dtype, grid) = (quantile_dtype(node.dtype)?, Grid::whole(&[at.len()]));
     if at.is_empty() {
@@ -160,7 +160,7 @@ fn quantile_dtype(dtype: DType) -> Result<DType, BuildError> {
     }
 }
 
-/// All elements in one axis, in the order of their indices.
+/// Flattens in C order.
 fn flattened(node: &Arc<Node>) -> Result<Arc<Node>, BuildError> {
     if node.grid.axes.len() == 1 {
         return Ok(Arc::clone(node));

@@ -1,14 +1,14 @@
-//! Finds the elements with given ranks among sorted runs that lie on many workers, without bringing the runs together.
+//! Distributed selection: finds the elements of given ranks in sorted runs on many workers, without gathering the runs.
 //!
 //! ```text
-//! each run    gives some of its elements as samples
-//! one task    sorts the samples; for each rank it marks the two between which that rank lies, whatever lies between
-//! each run    gives its elements between the marks, a window for each rank
-//! one task a rank    sorts its windows, and has the answer
+//! per run     takes evenly spaced samples
+//! once        sorts the samples, and picks two (the marks) that are sure to bracket each rank
+//! per run     extracts the elements between each pair of marks: one window per rank
+//! per rank    sorts its windows, and selects the element
 //! ```
 //!
-//! Equal elements are in the order of their runs, and of their indices in the run. So every rank belongs to one
-//! element, and an array of few distinct values is cut as evenly as any other.
+//! Ties are broken by run, then by index within the run. Every rank thus belongs to exactly one element, and an array
+//! with few distinct values is partitioned as evenly as any other.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -31,20 +31,20 @@ const SAMPLES_MAX: usize = 1 << 22;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct SortedRun {
     pub(super) values: AnyBlock,
-    /// A number for each element, if somebody needs it: its index in the array, or how often it occurs.
+    /// An optional payload per element: its index in the array, or its count.
     pub(super) numbers: Option<AnyBlock>,
 }
 
-/// Ranks that somebody asks for.
+/// The ranks to find.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Wanted {
-    /// The number of elements before each cut.
+    /// The ranks at which to partition.
     Cuts(Vec<usize>),
     /// The elements on both sides of each quantile.
     Quantiles { at: Vec<f64>, skips_nan: bool },
 }
 
-/// Some elements of a run, in order.
+/// Evenly spaced samples of a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Samples {
     values: AnyBlock,
@@ -56,39 +56,39 @@ struct Samples {
     nans: usize,
 }
 
-/// The samples between which the wanted elements lie.
+/// Splitters: the samples that bracket the requested ranks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Marks {
-    /// The elements that are marks.
+    /// The values of the marks.
     values: AnyBlock,
     /// The run of each mark, and its index there.
     places: Vec<(usize, usize)>,
     brackets: Vec<Bracket>,
 }
 
-/// The position of some neighbouring ranks in the order.
+/// The marks that enclose a few consecutive ranks.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 struct Bracket {
     /// The first rank.
     from: usize,
-    /// The quantile's distance from that rank; NaN if there is no such quantile.
+    /// The interpolation weight of a quantile; NaN if the quantile is undefined.
     fraction: f64,
-    /// The number of the last mark that is surely not behind the first rank; `None` if there is none.
+    /// The last mark that is certainly at or before the first rank, if any.
     low: Option<usize>,
-    /// The number of the first mark that is surely behind the last rank; `None` if there is none.
+    /// The first mark that is certainly after the last rank, if any.
     high: Option<usize>,
 }
 
 /// The elements of a run that lie in a bracket.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Window {
-    /// The number of elements before them.
+    /// The offset of the window in its run.
     start: usize,
     values: AnyBlock,
 }
 
 impl Samples {
-    /// The index of the sample with this number in the run, or the end of the run if there are not so many.
+    /// The run index of this sample, or the run's length if there is no such sample.
     fn place(&self, number: usize) -> usize {
         self.places.get(number).copied().unwrap_or(self.len)
     }
@@ -103,7 +103,7 @@ impl SortedRun {
 }
 
 impl Marks {
-    /// The indices at which to cut a run near the wanted ranks, so that equal elements of all runs stay together.
+    /// Split points in a run near the requested ranks, chosen by value so that equal elements stay in one partition.
     pub(super) fn places_by_value(&self, run: &Chunk) -> Result<Vec<usize>, KernelError> {
         let before = places_of(&order::search_sorted(run, &self.values.0, false)?)?;
         let place = |bracket: &Bracket| bracket.low.and_then(|mark| before.get(mark).copied()).unwrap_or(0);
@@ -111,16 +111,16 @@ impl Marks {
     }
 }
 
-/// Submits the search for the marks around the wanted ranks. `targets` is the number of ranks.
+/// Submits the tasks that find the marks. `targets` is the number of ranks.
 pub(super) fn marked(cluster: &Cluster, runs: &[Future<SortedRun>], wanted: &Wanted, targets: usize) -> Future<Marks> {
-    // A window has about three times the elements between two samples, so all windows of a run are a tenth of it.
+    // A window spans about three sample intervals, so all windows together cover about a tenth of a run.
     let count = (32 * targets).max(1024).min(SAMPLES_MAX / runs.len().max(1)).max(16);
     let samples = cluster.map(runs.iter().map(|run| samples::task(run, count)));
     cluster.submit(marks::task(samples, wanted))
 }
 
-/// Submits the search for the indices at which each run is cut, so that all first parts together are the first ones of
-/// the whole order, and so on. The result has a row for each cut and a column for each run.
+/// Submits the tasks that find where to split each run, so that the parts form consecutive ranges of the global order.
+/// The result has a row per split point and a column per run.
 pub(super) fn cut_places(cluster: &Cluster, runs: &[Future<SortedRun>], cuts: Vec<usize>) -> Future<AnyBlock> {
     let count = cuts.len();
     let marks = marked(cluster, runs, &Wanted::Cuts(cuts), count);
@@ -152,7 +152,7 @@ fn windows_of(cluster: &Cluster, runs: &[Future<SortedRun>], marks: &Future<Mark
     cluster.map(runs.iter().enumerate().map(|(number, run)| windows::task(run, marks, number)))
 }
 
-/// Takes up to `count` elements at equal distances.
+/// Takes up to `count` evenly spaced elements.
 #[task(crate = starling_runtime, json = false)]
 fn samples(run: &SortedRun, count: usize) -> Result<Samples, KernelError> {
     let values = &run.values.0;
@@ -204,10 +204,10 @@ fn marks(samples: &[Arc<Samples>], wanted: &Wanted) -> Result<Marks, KernelError
     Ok(Marks { values: AnyBlock(take(&all, 0, &numbers)?), places, brackets })
 }
 
-/// The least and the largest number of elements that may be before each sample. `sorted` has the run of each sample and
-/// its index there. Both numbers grow from sample to sample.
+/// The lower and upper bound of each sample's global rank. `sorted` has each sample's run and index in that run. Both
+/// bounds are non-decreasing.
 fn rank_bounds(samples: &[Arc<Samples>], sorted: &[(usize, usize)]) -> Vec<(usize, usize)> {
-    // Of each run, `least` elements are surely before the next sample, and at most `most` are.
+    // Between `least` and `most` elements of this run precede the next sample.
     struct Known {
         passed: usize,
         least: usize,
@@ -229,7 +229,7 @@ fn rank_bounds(samples: &[Arc<Samples>], sorted: &[(usize, usize)]) -> Vec<(usiz
     bounds.collect()
 }
 
-/// The wanted ranks: the first one, the end behind the last one, and the fraction of a quantile.
+/// For each target: the start and exclusive end of its ranks, and the interpolation weight of a quantile.
 fn ranks(samples: &[Arc<Samples>], wanted: &Wanted) -> Vec<(usize, usize, f64)> {
     let (at, skips_nan) = match wanted {
         Wanted::Cuts(cuts) => return cuts.iter().map(|cut| (*cut, *cut, 0.0)).collect(),
@@ -248,7 +248,7 @@ fn ranks(samples: &[Arc<Samples>], wanted: &Wanted) -> Vec<(usize, usize, f64)> 
     at.iter().map(rank).collect()
 }
 
-/// Cuts the window of each bracket out of a run, which has this number among all runs.
+/// Extracts each bracket's window from the run with this number.
 #[task(crate = starling_runtime, json = false)]
 fn windows(run: &SortedRun, marks: &Marks, number: usize) -> Result<Parts, KernelError> {
     let values = &run.values.0;
@@ -298,7 +298,7 @@ impl Gathered {
     }
 }
 
-/// The index in each run at which the order is cut, as a row.
+/// The split point in each run for one rank, as a row.
 #[task(crate = starling_runtime, json = false)]
 fn cut(marks: &Marks, windows: &[Arc<Parts>], target: usize) -> Result<AnyBlock, TaskError> {
     let all = Gathered::of(marks, windows, target)?;
@@ -325,7 +325,7 @@ fn quantile(marks: &Marks, windows: &[Arc<Parts>], target: usize) -> Result<AnyB
         let dtype = if all.values.dtype() == DType::Float32 { DType::Float32 } else { DType::Float64 };
         return Ok(AnyBlock(Chunk::full(&[1], Scalar::new(f64::NAN).cast(dtype))));
     }
-    // The quantile of the two elements next to it is that of all.
+    // Interpolate between the two elements next to the quantile.
     let next: Vec<usize> = all.order.iter().skip(all.before()).take(2).copied().collect();
     let next = take(&all.values, 0, &next)?;
     Ok(AnyBlock(order::quantiles(&next, 0, &[all.bracket.fraction], false)?))

@@ -1,4 +1,4 @@
-//! Looks up the elements of one array in another, sorted one.
+//! `searchsorted` and `isin`: binary search of one array's elements in a sorted array.
 
 use std::sync::Arc;
 
@@ -19,10 +19,10 @@ use crate::handle::AnyArray;
 use crate::node::rechunk::whole_along;
 use crate::node::{Algorithm, Held, Node, NodeKind};
 
-/// Looking up elements in a sorted array, and in a set of elements.
+/// Binary search and set membership.
 impl AnyArray {
-    /// The index in this sorted 1-d array at which each element of `values` would be inserted to keep the order, as
-    /// `int64` in the shape of `values`. Before equal elements, that is the number of smaller ones.
+    /// The leftmost insertion index of each element of `values` in this sorted one-dimensional array, which is the
+    /// number of smaller elements. The result is `int64`, in the shape of `values`.
     ///
     /// ```no_run
     /// # fn run(borders: starling_arrays::AnyArray, x: starling_arrays::AnyArray) {
@@ -34,8 +34,7 @@ impl AnyArray {
         self.then(&[values], |node, others| searched(node, &only(others), Search::Before))
     }
 
-    /// As [`search_sorted`](AnyArray::search_sorted), but behind equal elements: the number of elements that are not
-    /// larger.
+    /// As [`search_sorted`](AnyArray::search_sorted), but inserts after equal elements (`side="right"`).
     #[track_caller]
     pub fn search_sorted_right(&self, values: &AnyArray) -> AnyArray {
         self.then(&[values], |node, others| searched(node, &only(others), Search::Behind))
@@ -57,18 +56,18 @@ impl AnyArray {
     }
 }
 
-/// A question about the index of a value among sorted elements.
+/// The kind of a binary search.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Search {
-    /// The number of elements that are less.
+    /// `side="left"`: the number of smaller elements.
     Before,
-    /// The number of elements that are less or equal.
+    /// `side="right"`: the number of smaller or equal elements.
     Behind,
     /// True if an element is equal.
     Contained,
 }
 
-/// The answer to this question about each value.
+/// Searches `sorted` for each of the values.
 pub(crate) fn searched(sorted: &Arc<Node>, values: &Arc<Node>, search: Search) -> Result<Node, BuildError> {
     let shape = sorted.shape();
     if shape.len() != 1 {
@@ -102,7 +101,7 @@ impl Algorithm for Search {
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let [sorted, values] = &inputs[..] else { unreachable!("a search has two inputs") };
         let outputs = values.blocks.iter().filter_map(|values| {
-            // One sorted block is searched after the other, so that a task needs no more than one of them.
+            // Search the sorted blocks in a chain, so that each task needs only one of them.
             sorted.blocks.iter().fold(None, |found: Option<Future<AnyBlock>>, sorted| {
                 Some(cluster.submit(look::task(sorted, values, self, found.into_iter().collect::<Vec<_>>())))
             })
@@ -111,7 +110,7 @@ impl Algorithm for Search {
     }
 }
 
-/// Searches one sorted block, and adds what was found in those before it.
+/// Searches one sorted block, and combines the result with that of the preceding blocks.
 #[task(crate = starling_runtime, json = false)]
 fn look(
     sorted: &AnyBlock,
@@ -136,7 +135,7 @@ fn look(
     Ok(AnyBlock(sum))
 }
 
-/// The results of `join` for the elements at the same indices.
+/// Combines two chunks elementwise.
 fn both<T: Element>(
     one: &Chunk,
     other: &Chunk,

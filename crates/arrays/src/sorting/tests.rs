@@ -1,4 +1,4 @@
-//! Compares sorting, searching and choosing with plain Rust, under several blocks.
+//! Compares sorting, searching and boolean indexing with naive implementations, for several chunkings.
 
 use ndarray::{Array1, Array2, ArrayD, Axis, arr0, arr1, arr2};
 use starling_client::Cluster;
@@ -12,7 +12,7 @@ fn numbers() -> Array2<f64> {
     Array2::from_shape_fn((7, 6), |(row, column)| ((row * 7 + column * 13) * 31 % 11) as f64)
 }
 
-/// The indices of the elements of a line in order. NaN is the largest element, and equal elements keep their order.
+/// A stable argsort of a lane, with NaN last.
 fn order(line: &[f64], is_descending: bool) -> Vec<i64> {
     let mut places: Vec<usize> = (0..line.len()).collect();
     places.sort_by(|one, other| {
@@ -22,7 +22,7 @@ fn order(line: &[f64], is_descending: bool) -> Vec<i64> {
     places.into_iter().map(|place| place as i64).collect()
 }
 
-/// The order of each line along an axis, and its elements in that order.
+/// The argsort and the sorted elements of each lane along an axis.
 fn sorted_lines(plain: &Array2<f64>, axis: usize, is_descending: bool) -> (ArrayD<i64>, ArrayD<f64>) {
     let (mut places, mut elements) = (Array2::zeros(plain.raw_dim()), plain.clone());
     for (mut places, mut elements) in places.lanes_mut(Axis(axis)).into_iter().zip(elements.lanes_mut(Axis(axis))) {

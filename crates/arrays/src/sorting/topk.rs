@@ -1,4 +1,4 @@
-//! The largest elements along an axis: those of each block first, then those of the blocks in a tree.
+//! Top-k along an axis: per block first, then merged in a tree.
 
 use std::sync::Arc;
 
@@ -14,8 +14,7 @@ use crate::error::ArrayError;
 use crate::grid::Grid;
 use crate::node::{Algorithm, Held};
 
-/// Finds the `count` largest elements of each line along `axis`, in descending order. The result has one block along
-/// the axis.
+/// Finds the `count` largest elements along `axis`, in descending order. The result has one block along the axis.
 pub(super) struct Largest {
     pub(super) axis: usize,
     /// The number of elements that are taken, at most the length of the axis.
@@ -23,7 +22,7 @@ pub(super) struct Largest {
 }
 
 impl Largest {
-    /// The number of blocks' results that meet in one task, so that they have not many more elements than a block.
+    /// The fan-in, chosen so that a task's inputs are not much larger than a block.
     fn fan_in(&self, grid: &Grid) -> usize {
         (grid.axes[self.axis].longest() / self.count.max(1)).clamp(2, FAN_IN)
     }
@@ -56,7 +55,7 @@ impl Algorithm for Largest {
     }
 }
 
-/// The `count` largest elements of blocks that lie one behind the other, or all of them if there are fewer.
+/// The `count` largest elements of consecutive blocks, or all if there are fewer.
 #[task(crate = starling_runtime, json = false)]
 fn largest(blocks: &[Arc<AnyBlock>], axis: usize, count: usize) -> Result<AnyBlock, KernelError> {
     let chunks: Vec<&Chunk> = blocks.iter().map(|block| &block.0).collect();

@@ -1,4 +1,4 @@
-//! The methods of this folder for arrays whose element type is known.
+//! Typed wrappers on `Array<T>` for the sorting and searching methods.
 
 use futures::future::BoxFuture;
 use starling_kernels::Element;
@@ -21,10 +21,10 @@ known! { Element:
     isin(elements: &Array<T>) gives bool;
 }
 
-/// Chosen and distinct elements.
+/// Boolean indexing and unique values.
 impl<T: Element> Array<T> {
-    /// The elements at the indices where `mask` is true, in the order of their indices: NumPy's `x[mask]`. The mask has
-    /// the shape of the array. Resolves when the elements are counted; they stay on the workers.
+    /// NumPy's `x[mask]`: the elements where `mask` is true, flattened in C order. The mask has the shape of the array.
+    /// Resolves when the elements are counted; they stay on the workers.
     ///
     /// ```no_run
     /// # use starling_arrays::{Array, ArrayError};

@@ -1,5 +1,5 @@
-//! The distinct elements of an array: those of each block first, then merged. If they fit into one block they meet in a
-//! tree, else each task merges those between two values.
+//! `unique`: finds the distinct values of each block, then merges them: in a tree if they fit into one block, else by
+//! range partitioning.
 
 use std::sync::Arc;
 
@@ -74,17 +74,17 @@ impl AnyArray {
         Ok((values, places))
     }
 
-    /// The number of distinct elements that may be in one block.
+    /// The maximum number of distinct values per block.
     fn room(&self) -> usize {
         grown_len(self.grid(), self.dtype())
     }
 }
 
-/// The distinct elements of an array, in one order over all blocks.
+/// The distinct values of an array, sorted across blocks.
 struct Distinct {
     cluster: Cluster,
     dtype: DType,
-    /// The elements of each block, and how often they occur.
+    /// The values of each block, with their counts.
     runs: Vec<Future<SortedRun>>,
     /// The elements of each block.
     values: Vec<Future<AnyBlock>>,
@@ -92,7 +92,7 @@ struct Distinct {
 }
 
 impl Distinct {
-    /// Finds the distinct elements. They get several blocks if there may be more than `room`.
+    /// Finds the distinct values, in several blocks if there may be more than `block_capacity`.
     async fn of(array: &AnyArray, room: usize) -> Result<Distinct, ArrayError> {
         let cluster = array.cluster().clone();
         let mut runs = cluster.map(held(array).await?.blocks.iter().map(unique::task));
@@ -140,7 +140,7 @@ fn merge(runs: &[Arc<SortedRun>]) -> Result<SortedRun, KernelError> {
     Ok(SortedRun { values: AnyBlock(values), numbers: Some(AnyBlock(counts)) })
 }
 
-/// Cuts a run at the values of the marks.
+/// Splits a run at the values of the marks.
 #[task(crate = starling_runtime, json = false)]
 fn split_between(run: &SortedRun, marks: &Marks) -> Result<Parts, KernelError> {
     let mut bounds = vec![0];

@@ -1,5 +1,4 @@
-//! Checks of what came from another node. Whatever sources refer to exists, so that the passes over them may rely on
-//! it.
+//! Validates sources that came from another node, so that later passes can rely on all references and bounds.
 
 use starling_kernels::KernelError;
 
@@ -7,10 +6,10 @@ use super::places::Origin;
 use super::{Fused, Read, Source, SourceKind, StageInput};
 use crate::grid::{Cuts, Grid};
 
-/// Checks that each source fits those before it.
+/// Checks that each source is consistent with the sources that it reads.
 ///
 /// # Errors
-/// If one does not.
+/// If a source is inconsistent.
 pub(crate) fn check(sources: &[Source], inputs: &[StageInput]) -> Result<(), KernelError> {
     sources.iter().enumerate().try_for_each(|(number, source)| source.check(&sources[..number], inputs))
 }
@@ -28,7 +27,7 @@ fn are_cuts_of(cuts: &Cuts, len: usize) -> bool {
     is_valid && cuts.len() == len
 }
 
-/// True if the index `start` and `count - 1` further ones, `step` apart, are among `len`.
+/// True if all `count` indices `start`, `start + step` and so on are below `len`.
 fn are_places(start: usize, step: isize, count: usize, len: usize) -> bool {
     let way = step.checked_mul(count.saturating_sub(1) as isize);
     let last = way.and_then(|way| start.checked_add_signed(way));
@@ -36,7 +35,7 @@ fn are_places(start: usize, step: isize, count: usize, len: usize) -> bool {
 }
 
 impl Origin {
-    /// True if this gives `len` elements, and each is filled or among `behind` indices.
+    /// True if the map has `len` entries, each of which is a fill or an index below `base`.
     fn fits(&self, len: usize, behind: usize) -> bool {
         match self {
             Origin::Same => len == behind,
@@ -57,7 +56,7 @@ impl Origin {
 }
 
 impl Read {
-    /// The source in which the indices are.
+    /// The source that this reads.
     ///
     /// # Errors
     /// If it does not exist.
@@ -65,10 +64,10 @@ impl Read {
         known.get(self.source as usize).ok_or(KernelError::Program("a source does not exist before it is read"))
     }
 
-    /// The shape of the view, all of whose indices the source has.
+    /// The shape of the view, after checking its bounds.
     ///
     /// # Errors
-    /// If there is no such source, or it lacks some of the indices.
+    /// If the source does not exist, or the view is out of bounds.
     pub(crate) fn shape_in<'a>(&'a self, known: &'a [Source]) -> Result<&'a [usize], KernelError> {
         let behind = &self.source_in(known)?.shape;
         let Some(view) = &self.view else { return Ok(behind) };
@@ -86,7 +85,7 @@ impl Read {
 }
 
 impl Fused {
-    /// Checks that the program has a source of the right type for each input, which gives this shape.
+    /// Checks that each input of the program has a source of its dtype and of this shape.
     ///
     /// # Errors
     /// If it does not.

@@ -1,4 +1,4 @@
-//! The first pass over sources: the indices that are wanted of each.
+//! The backward pass over a stage's sources: slice pushdown, which finds the indices that each source must provide.
 
 use smallvec::SmallVec;
 use starling_kernels::Dims;
@@ -6,17 +6,17 @@ use starling_kernels::Dims;
 use super::places::{Area, Part, Parts, among, combined, volume};
 use super::{Read, Source, SourceKind, StageInput};
 
-/// The areas of each source that are wanted for an area of the last ones.
+/// The areas to compute of each source, for given areas of the stage's output.
 pub(crate) struct Demand {
     /// For each source, the areas to compute.
     areas: Vec<SmallVec<[Area; 1]>>,
-    /// For each source, the last one that reads it. `None` if only the task's end does, or nothing.
+    /// For each source, its last reader. `None` if the stage's output reads it, or nothing does.
     last_reader: Vec<Option<usize>>,
 }
 
 impl Demand {
-    /// Finds the wanted areas of all sources behind those that `ends` read. The sources fit each other, as
-    /// [`check`](super::check) makes sure.
+    /// Propagates the areas that `outputs` read back through the sources, which must have passed
+    /// [`check`](super::check).
     pub(crate) fn of<'a>(sources: &[Source], ends: impl IntoIterator<Item = (&'a Read, Area)>) -> Demand {
         let mut wanted: Vec<SmallVec<[Area; 1]>> = vec![SmallVec::new(); sources.len()];
         let mut demand = Demand { areas: wanted.clone(), last_reader: vec![None; sources.len()] };
@@ -50,20 +50,20 @@ impl Demand {
         self.areas(source).iter().map(volume).sum()
     }
 
-    /// True if the areas that `part` wants of held arrays lie in those of this demand.
+    /// True if this demand includes everything that `part` needs of the materialized inputs.
     pub(crate) fn covers(&self, part: &Demand, sources: &[Source]) -> bool {
         let mut held = (0..sources.len()).filter(|number| matches!(sources[*number].kind, SourceKind::Blocks { .. }));
         let is_known = |number: usize, area: &Area| self.areas(number).iter().any(|own| among(area, own).is_some());
         held.all(|number| part.areas(number).iter().all(|area| is_known(number, area)))
     }
 
-    /// True if no source needs `read` any more, once source `reader` is computed.
+    /// True if `reader` is the last source that needs `read`.
     pub(super) fn ends_at(&self, read: &Read, reader: usize) -> bool {
         self.last_reader.get(read.source as usize) == Some(&Some(reader))
     }
 
-    /// Calls `visit` with each wanted piece of a held block: the number of its input, that of the block, and the part
-    /// along each axis. [`Supply`](super::Supply) takes the pieces in the same order.
+    /// Calls `visit` with each required piece of an input block: the input's number, the block's number, and the part
+    /// along each axis. [`Supply`](super::Supply) consumes the pieces in the same order.
     ///
     /// # Errors
     /// The first error of `visit`.
@@ -89,7 +89,7 @@ impl Demand {
     }
 }
 
-/// Adds what a reader wants of a source. Returns false if that is nothing, or is not computed in advance.
+/// Records that a reader needs an area of a source. Returns false if the area is empty, or is generated on the fly.
 fn want(sources: &[Source], wanted: &mut [SmallVec<[Area; 1]>], read: &Read, area: &Area) -> bool {
     let number = read.source as usize;
     let (Some(source), Some(wanted)) = (sources.get(number), wanted.get_mut(number)) else { return false };

@@ -1,4 +1,4 @@
-//! Runs of an array's flat order, in which elements keep their indices when an array gets another shape.
+//! Converts between rectangular areas and ranges of flat (C-order) indices, which a reshape preserves.
 
 use smallvec::SmallVec;
 use starling_kernels::Dims;
@@ -6,7 +6,7 @@ use starling_kernels::Dims;
 use super::places::{Area, Places};
 use crate::grid::Span;
 
-/// The number of elements behind each index of an axis.
+/// The C-order strides of a shape.
 fn strides(shape: &[usize]) -> Dims {
     let mut strides = Dims::from_elem(1, shape.len());
     for axis in (1..shape.len()).rev() {
@@ -15,8 +15,7 @@ fn strides(shape: &[usize]) -> Dims {
     strides
 }
 
-/// The smallest area that has the wanted indices and is one run of the flat order: single indices, then a run along one
-/// axis, then whole axes.
+/// The smallest contiguous area that contains `wanted`: single indices, then a range along one axis, then full axes.
 pub(super) fn rows(shape: &[usize], wanted: &Area) -> Area {
     let mut is_whole = false;
     let rows = wanted.iter().zip(shape).map(|(places, len)| {
@@ -30,13 +29,13 @@ pub(super) fn rows(shape: &[usize], wanted: &Area) -> Area {
     rows.collect()
 }
 
-/// The run of an area that [`rows`] has made.
+/// The flat range of an area that [`contiguous_cover`] returned.
 pub(super) fn run_of(shape: &[usize], rows: &Area) -> Span {
     let start = rows.iter().zip(strides(shape)).map(|(places, stride)| places.span().start.saturating_mul(stride));
     Span { start: start.sum(), len: super::places::volume(rows) }
 }
 
-/// The boxes that a run of the flat order consists of, in this order. They are at most twice as many as the axes.
+/// Decomposes a flat range into rectangular areas, in order. There are at most two per axis.
 pub(super) fn boxes(shape: &[usize], run: Span) -> SmallVec<[Area; 2]> {
     let strides = strides(shape);
     let count = shape.iter().fold(1, |count: usize, len| count.saturating_mul(*len));
@@ -45,7 +44,7 @@ pub(super) fn boxes(shape: &[usize], run: Span) -> SmallVec<[Area; 2]> {
     let mut at = run.start;
     while at < end {
         let position: Dims = strides.iter().zip(shape).map(|(stride, len)| at / stride % len).collect();
-        // The outermost axis along which whole indices lie before the end.
+        // The outermost axis along which at least one complete slice remains.
         let is_begun = |axis: &usize| at.is_multiple_of(strides[*axis]) && end - at >= strides[*axis];
         let Some(axis) = (0..shape.len()).find(is_begun) else {
             boxes.push(Area::new());

@@ -1,13 +1,12 @@
-//! The arrays that a task computes for itself, each in only those indices that are wanted of it.
+//! Sources: the intermediate arrays within a task, each computed only for the indices that are needed.
 //!
-//! A task gets a list of [`Source`]s, in which each refers to earlier ones: held blocks, files, fused operations, and
-//! arrangements of these. Two passes give an area of the last ones. [`Demand`] goes from the last source to the first
-//! and finds the indices that are wanted of each. [`Supply`] goes from the first to the last and computes them. The
-//! client does the first pass as well: so it knows which blocks a task needs.
+//! A stage has a topologically ordered list of [`Source`]s: materialized blocks, files, fused operations, gathers,
+//! concatenations and reshapes. Two passes compute an area of the output. [`Demand`] runs backward, and finds the
+//! indices needed of each source. [`Supply`] runs forward, and computes them. The client also runs the backward pass,
+//! to find a task's dependencies.
 //!
-//! If several parts of a task want overlapping areas of a source, as the shifted slices of a stencil do, it is
-//! computed once for all of them. A source that is wanted in a larger area than its task's own share (a stencil of a
-//! stencil) is computed in part by neighbours, too, instead of being sent.
+//! Overlapping reads of one source, such as the shifted slices of a stencil, are computed once. If a task needs a halo
+//! of a source (a stencil of a stencil), it recomputes the halo instead of fetching it from its neighbours.
 
 mod check;
 mod demand;
@@ -34,7 +33,7 @@ use crate::formats::FileSource;
 use crate::grid::{Cuts, Grid};
 use crate::view::View;
 
-/// An array that a task computes where it is wanted.
+/// An intermediate array within a task.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Source {
     pub(crate) dtype: DType,
@@ -42,24 +41,24 @@ pub(crate) struct Source {
     pub(crate) kind: SourceKind,
 }
 
-/// The origin of a source's elements.
+/// The operation that produces a source's elements.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum SourceKind {
-    /// The blocks of a held array, which the task has as inputs.
+    /// The blocks of a materialized array, which are inputs of the task.
     Blocks { input: u32 },
-    /// A file. Areas that are not a box are read by the blocks of `grid`.
+    /// A file. Areas that are not contiguous ranges are read per block of `grid`.
     File { file: Arc<FileSource>, grid: Grid },
     /// Each element is its own index along this axis.
     Place { axis: u8 },
     /// Random numbers.
     Random { seed: u64, distribution: Distribution },
-    /// The result of operations on elements at the same index.
+    /// Fused elementwise operations.
     Fused(Fused),
-    /// Elements of another source at other indices, and `fill` where there are none.
+    /// A gather from another source, with `fill` for unmapped indices.
     Arranged { input: Read, axes: Vec<Origin>, fill: Scalar },
-    /// Sources one behind the other along an axis, at these cuts.
+    /// A concatenation along an axis. `cuts` are the boundaries between the inputs.
     Concat { inputs: Vec<Read>, axis: u8, cuts: Cuts },
-    /// The elements of an array of shape `from` in the same order, in another shape.
+    /// A reshape of an array of shape `from`.
     Reshaped { input: Read, from: Dims },
 }
 
@@ -67,7 +66,7 @@ pub(crate) enum SourceKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Read {
     pub(crate) source: u32,
-    /// `None` for the source as it is.
+    /// `None` for the identity view.
     pub(crate) view: Option<View>,
 }
 
@@ -76,21 +75,21 @@ pub(crate) struct Read {
 pub(crate) struct Fused {
     pub(crate) program: Program,
     pub(crate) operands: Vec<Read>,
-    /// The program, ready to run. Filled when it is first needed.
+    /// The lowered program, initialized on first use.
     #[serde(skip)]
     kernel: OnceLock<Arc<Kernel>>,
 }
 
-/// A held array of which a task gets blocks.
+/// A materialized array whose blocks are inputs of a stage's tasks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct StageInput {
     pub(crate) dtype: DType,
     pub(crate) grid: Grid,
-    /// True if the blocks were split, so that the task gets only those pieces of each that it wants.
+    /// True if the blocks are split, so that each task fetches only the pieces that it needs.
     pub(crate) is_split: bool,
 }
 
-/// The longest list of wanted areas in which a similar one is looked for.
+/// The number of recent areas that are considered for merging with a new one.
 const LOOKED_AT_MAX: usize = 16;
 
 impl Fused {
@@ -98,7 +97,7 @@ impl Fused {
         Fused { program, operands, kernel: OnceLock::new() }
     }
 
-    /// The program, ready to run.
+    /// The lowered program.
     ///
     /// # Errors
     /// If it is not valid.
@@ -112,12 +111,12 @@ impl Fused {
 }
 
 impl Read {
-    /// The source as it is.
+    /// Reads a source without a view.
     pub(crate) fn whole(source: u32) -> Read {
         Read { source, view: None }
     }
 
-    /// The indices that are wanted of the source, if an area is wanted of the view.
+    /// Maps an area of the view to an area of the source.
     fn behind(&self, area: &Area) -> Area {
         self.view.as_ref().map_or_else(|| area.clone(), |view| places::behind(view, area))
     }
@@ -134,13 +133,12 @@ impl Source {
         }
     }
 
-    /// True if the elements follow from their indices alone. Such a source is not computed in advance: a program makes
-    /// the elements while it runs.
+    /// True if the elements are a function of their indices. A kernel generates them on the fly.
     fn is_generated(&self) -> bool {
         matches!(self.kind, SourceKind::Place { .. } | SourceKind::Random { .. })
     }
 
-    /// Calls `visit` with each source that an area of this one needs, and with the area that is wanted of it.
+    /// Calls `visit` with each source that an area of this one depends on, and the area needed of it.
     fn wants(&self, area: &Area, visit: &mut dyn FnMut(&Read, Area)) {
         match &self.kind {
             SourceKind::Fused(fused) => fused.operands.iter().for_each(|operand| visit(operand, area.clone())),
@@ -163,20 +161,20 @@ impl Source {
         }
     }
 
-    /// The area that is computed if `area` is wanted.
+    /// Widens a requested area to the area that is actually computed.
     fn rounded(&self, area: Area) -> Area {
         let is_dense = |places: &Places| match places.single() {
             Some(run) => run.step == 0,
             None => places.len() >= places.span().len / 2,
         };
         let dense = |places: Places| if is_dense(&places) { Places::of_span(places.span()) } else { places };
-        // Rolled elements come from both ends of an axis. What lies between these is not computed.
+        // A roll reads both ends of an axis. Do not compute the indices in between.
         let is_needed = |places: &Places| places.is_chain() && places.len() <= with_repeated(places.span().len);
         match &self.kind {
             SourceKind::Blocks { .. } => area,
             SourceKind::File { grid, .. } => {
                 let filled = |(places, cuts): (Places, &Cuts)| match places.single() {
-                    // Larger steps leave out whole blocks.
+                    // Larger steps skip entire blocks.
                     Some(run) if run.step.unsigned_abs() <= cuts.longest() => Places::of_span(run.span()),
                     _ => dense(places),
                 };
@@ -187,14 +185,14 @@ impl Source {
         }
     }
 
-    /// The areas to compute, so that each of the wanted ones lies in one of them.
+    /// Merges the requested areas into areas to compute, each of which contains some of them.
     fn covering(&self, wanted: SmallVec<[Area; 1]>) -> SmallVec<[Area; 1]> {
-        // Two runs of the flat order need not be one together.
+        // The union of two flat ranges need not be contiguous.
         let may_join = !matches!(self.kind, SourceKind::Reshaped { .. });
         let mut covering: SmallVec<[Area; 1]> = SmallVec::new();
         for area in wanted {
             let area = self.rounded(area);
-            // Elements that lie apart in a known area are copied, unless repeating a few of them puts them together.
+            // Reading scattered indices of a known area needs a copy, unless duplicating a few makes them contiguous.
             let mut is_known = false;
             let mut positions =
                 covering.iter().rev().take(LOOKED_AT_MAX).filter_map(|known| places::among(&area, known));
@@ -222,7 +220,7 @@ impl Source {
     }
 }
 
-/// The same area with other indices along one axis.
+/// The area with the indices along one axis replaced.
 fn with_places(area: &Area, axis: usize, places: Places) -> Area {
     let mut area = area.clone();
     area[axis] = places;

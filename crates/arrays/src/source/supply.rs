@@ -1,4 +1,4 @@
-//! The second pass over sources: their elements, in the wanted areas.
+//! The forward pass over a stage's sources: computes the areas that the backward pass requested.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub(crate) enum SourceError {
     Array(#[from] ArrayError),
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// An input or a file gave other elements than were announced.
+    /// An input or a file has an unexpected dtype or shape.
     #[error("{what} has elements of {found} in the shape {shape:?}, not of {expected} in {expected_shape:?}")]
     Unfit { what: String, found: DType, shape: Dims, expected: DType, expected_shape: Dims },
     /// The task was not given a block that it needs.
@@ -35,7 +35,7 @@ pub(crate) enum SourceError {
 }
 
 impl SourceError {
-    /// Checks a chunk that comes from elsewhere.
+    /// Checks the dtype and shape of a chunk from an input, a file or a closure.
     pub(crate) fn unless_fits(
         chunk: &Chunk,
         expected: DType,
@@ -50,14 +50,14 @@ impl SourceError {
     }
 }
 
-/// A held block that a task needs: the number of its input, and its own.
+/// Identifies an input block: the number of the input, and of the block.
 pub(crate) type BlockKey = (u32, usize);
 
 /// The blocks that a task was given, in the order of their keys.
 #[derive(Default)]
 pub(crate) struct InputBlocks {
     pub(crate) whole: Vec<(BlockKey, Arc<AnyBlock>)>,
-    /// The pieces of split blocks, in the order of [`Demand::pieces`], and the number of those that were taken.
+    /// The pieces of split blocks, in the order of [`Demand::pieces`], and how many were consumed.
     pub(crate) split: Vec<(BlockKey, Arc<Vec<AnyBlock>>, usize)>,
 }
 
@@ -82,7 +82,7 @@ impl InputBlocks {
 /// The wanted piece of a block.
 ///
 /// # Errors
-/// If the block is not the one that its input says.
+/// If the block does not have its input's dtype and shape.
 pub(crate) fn piece_of(chunk: &Chunk, input: &StageInput, block: usize, parts: &[&Part]) -> Result<Chunk, SourceError> {
     let shape: Dims = input.grid.spans(block).iter().map(|span| span.len).collect();
     SourceError::unless_fits(chunk, input.dtype, &shape, || format!("block {block} of an input"))?;
@@ -94,15 +94,15 @@ pub(crate) struct Supply<'a> {
     sources: &'a [Source],
     inputs: &'a [StageInput],
     demand: &'a Demand,
-    /// For each source, the elements of its areas. Emptied when no source needs them any more.
+    /// The computed areas of each source, freed after its last reader.
     chunks: Vec<SmallVec<[Chunk; 1]>>,
 }
 
 impl<'a> Supply<'a> {
-    /// Computes what is wanted. The sources fit each other, as [`check`](super::check) makes sure.
+    /// Computes the demanded areas. The sources must have passed [`check`](super::check).
     ///
     /// # Errors
-    /// If an input or a file is not as it should be, or an operation fails.
+    /// If an input or a file has the wrong dtype or shape, or an operation fails.
     pub(crate) fn of(
         sources: &'a [Source],
         inputs: &'a [StageInput],
@@ -113,10 +113,10 @@ impl<'a> Supply<'a> {
             .filled(|supply, number, area| supply.computed(&sources[number], area, blocks))
     }
 
-    /// Takes what is wanted of held arrays, and computes nothing else: the [parts](Supply::part) do.
+    /// Loads only the demanded areas of the materialized inputs. [`Supply::part`] computes the rest.
     ///
     /// # Errors
-    /// If an input is not as it should be.
+    /// If an input has the wrong dtype or shape.
     pub(crate) fn held(
         sources: &'a [Source],
         inputs: &'a [StageInput],
@@ -134,7 +134,7 @@ impl<'a> Supply<'a> {
         Ok(supply)
     }
 
-    /// Computes what a part of the block wants. The demand of this supply [covers](Demand::covers) that of the part.
+    /// Computes the demand of a part of the block, which this supply's demand must [cover](Demand::covers).
     ///
     /// # Errors
     /// If it does not, or an operation fails.
@@ -150,7 +150,7 @@ impl<'a> Supply<'a> {
         Supply { sources, inputs, demand, chunks: vec![SmallVec::new(); sources.len()] }
     }
 
-    /// Has the wanted areas of all sources computed, in their order.
+    /// Computes the demanded areas of all sources in order, using `compute`.
     fn filled(
         mut self,
         mut compute: impl FnMut(&Supply<'a>, usize, &Area) -> Result<Chunk, SourceError>,
@@ -168,10 +168,10 @@ impl<'a> Supply<'a> {
         Ok(self)
     }
 
-    /// The elements of an area of a source or view. The area is one of those of which the demand was made.
+    /// The elements of an area of a source or view. The demand must have been built for this area.
     ///
     /// # Errors
-    /// If it is not.
+    /// If the area was not computed.
     pub(crate) fn fetch(&self, read: &Read, area: &Area) -> Result<Chunk, SourceError> {
         let number = read.source as usize;
         let source = self.sources.get(number).ok_or(KernelError::Program("a source does not exist"))?;
@@ -195,7 +195,7 @@ impl<'a> Supply<'a> {
     /// The inputs of a program, for an area of its result.
     ///
     /// # Errors
-    /// If the demand was made of another area.
+    /// If the demand was built for another area.
     pub(crate) fn operands(&self, fused: &Fused, area: &Area) -> Result<Vec<Operand>, SourceError> {
         let operand = |read: &Read| {
             let source = self.sources.get(read.source as usize);
@@ -255,13 +255,13 @@ impl<'a> Supply<'a> {
     /// The result of a program in an area.
     ///
     /// # Errors
-    /// If an operation fails, or the demand was made of another area.
+    /// If an operation fails, or the demand was built for another area.
     pub(crate) fn fused(&self, fused: &Fused, area: &Area) -> Result<Chunk, SourceError> {
         let shape = lens(area);
         let missing = KernelError::Program("it has no result");
         let program = &fused.program;
         match program.outputs.first() {
-            // Elements that a program only passes on need no memory.
+            // An identity program needs no new buffer.
             Some(Src::Input(number)) => self.fetch(fused.operands.get(usize::from(*number)).ok_or(missing)?, area),
             Some(Src::Constant(number)) => {
                 Ok(Chunk::full(&shape, *program.constants.get(usize::from(*number)).ok_or(missing)?))
@@ -270,14 +270,14 @@ impl<'a> Supply<'a> {
         }
     }
 
-    /// An area of a held array, from the pieces of all blocks in which it lies. It is copied only if these are several.
+    /// Assembles an area of a materialized input. It is copied only if it spans several blocks.
     fn joined_blocks(&self, number: u32, area: &Area, blocks: &mut InputBlocks) -> Result<Chunk, SourceError> {
         let input = self.inputs.get(number as usize).ok_or(KernelError::Program("an input does not exist"))?;
         joined(input.dtype, &input.grid, area, |block, parts| blocks.piece(input, (number, block), parts))
     }
 }
 
-/// An area of an array, from its pieces in all blocks. `piece` gives the elements at the indices that the parts name.
+/// Assembles an area from its pieces in each block. `piece` returns the elements of one block for the given parts.
 fn joined(
     dtype: DType,
     grid: &Grid,
@@ -295,8 +295,7 @@ fn joined(
     Ok(assemble(dtype, &lens(area), Scalar::new(false), &pieces)?)
 }
 
-/// An area of a file. A box is read at once. Indices that lie apart are read together if they are in the same block of
-/// `grid`.
+/// Reads an area of a file: a rectangular region at once, and scattered indices with one read per block of `grid`.
 fn read(file: &FileSource, grid: &Grid, dtype: DType, area: &Area) -> Result<Chunk, SourceError> {
     let read_box = |spans: &Spans| {
         let chunk = file.read(spans)?;
@@ -324,8 +323,7 @@ fn read(file: &FileSource, grid: &Grid, dtype: DType, area: &Area) -> Result<Chu
     })
 }
 
-/// The elements of a source that follow from their indices, as a rule for a program; `None` if the source is another
-/// one, or its indices have no common step.
+/// A generated source as a kernel operand; `None` if the source is not generated, or the area is not strided.
 fn follows(source: &Source, read: &Read, area: &Area) -> Option<Operand> {
     match source.kind {
         SourceKind::Place { axis } => {
@@ -345,13 +343,13 @@ fn follows(source: &Source, read: &Read, area: &Area) -> Option<Operand> {
     }
 }
 
-/// The distance between the numbers of elements that are neighbours along an axis.
+/// The C-order strides of a shape.
 fn weights_of(shape: &[usize]) -> SmallVec<[i64; 4]> {
     dense_strides(shape).iter().map(|stride| *stride as i64).collect()
 }
 
-/// The sum of the indices of an element behind a view, each times its weight: that of the area's first element, and the
-/// step along each of the area's axes. `None` if there is no such step.
+/// Expresses `sum(weights * source_index)` as an affine function of the index within the area: its start, and its step
+/// along each axis. `None` if the area is not strided.
 fn linear(weights: &[i64], read: &Read, area: &Area) -> Option<(i64, SmallVec<[i64; 4]>)> {
     let mut start = 0_i64;
     let mut steps = SmallVec::<[i64; 4]>::from_elem(0, area.len());
@@ -370,14 +368,14 @@ fn linear(weights: &[i64], read: &Read, area: &Area) -> Option<(i64, SmallVec<[i
     Some((start, steps))
 }
 
-/// Elements that follow from their indices, in memory.
+/// Materializes an area of a generated source.
 fn generated(source: &Source, area: &Area) -> Result<Chunk, SourceError> {
     let shape = lens(area);
     if let SourceKind::Place { axis } = source.kind {
         let axis = usize::from(axis);
         let places = area.get(axis).ok_or(KernelError::Axis { axis, axes: area.len() })?;
         let mut chunk = Chunk::new::<i64>(&[places.len()], places.iter().map(|place| place as i64).collect())?;
-        // Further axes behind it are added here, and those before it by the broadcast.
+        // Add the trailing axes here; broadcasting adds the leading ones.
         for behind in axis + 1..area.len() {
             chunk = chunk.with_axis(behind - axis)?;
         }
@@ -386,7 +384,7 @@ fn generated(source: &Source, area: &Area) -> Result<Chunk, SourceError> {
     let same = Program { inputs: vec![source.dtype], outputs: vec![Src::Input(0)], ..Program::default() };
     let kernel = Kernel::new(&same)?;
     let read = Read::whole(0);
-    // Each combination of runs has one rule.
+    // Each combination of runs is a strided area.
     let axes: SmallVec<[Parts; 4]> = area.iter().map(Places::by_run).collect();
     let mut pieces = Vec::new();
     combined(&axes, |parts| {

@@ -1,4 +1,4 @@
-//! Compares indices, and the blocks in which they lie, with lists of single indices.
+//! Compares run-based selections, and their mapping to blocks, with explicit index lists.
 
 use starling_kernels::copy::Target;
 
@@ -8,7 +8,7 @@ use crate::grid::Cuts;
 use crate::test_rng::TestRng;
 use crate::view::{Steps, View};
 
-/// Blocks of all kinds, some of them empty.
+/// Random chunks, including empty ones.
 fn cuts(rng: &mut TestRng, len: usize) -> Cuts {
     if rng.one_in(2) {
         return Cuts::regular(len, rng.below(len + 2));
@@ -19,7 +19,7 @@ fn cuts(rng: &mut TestRng, len: usize) -> Cuts {
     Cuts::Irregular(starts.into())
 }
 
-/// Some runs of indices below `len`, up to the ends of the axis.
+/// Random runs of indices below `len`, which may reach the ends of the axis.
 fn places(rng: &mut TestRng, len: usize) -> Places {
     let runs = (0..rng.below(4)).map(|_| run(rng, len)).collect::<Vec<_>>();
     Places::of_runs(runs)

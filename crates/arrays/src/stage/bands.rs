@@ -1,5 +1,5 @@
-//! Blocks that are computed band by band. If operations of a task need results of others, as those of a stencil's
-//! sweeps do, the results of a band stay in the CPU's cache until they are read.
+//! Cache blocking: computes a block in bands, so that intermediate results, such as those of repeated stencil sweeps,
+//! stay in the CPU cache until they are read.
 
 use starling_kernels::copy::{Piece, Target, assemble};
 use starling_kernels::{Chunk, KernelError, Scalar};
@@ -13,13 +13,13 @@ use crate::source::{Demand, InputBlocks, Read, SourceError, SourceKind, Supply};
 /// The size of a band's result in bytes. It is small in tests, so that their blocks have bands, too.
 const BAND_BYTES: usize = if cfg!(test) { 64 } else { 2 << 20 };
 
-/// Bands may compute one in so many elements again that a neighbour has computed.
+/// Bands may recompute at most 1 in this many elements.
 const REPEATED_PART: usize = 8;
 
-/// The number of passes over a block from which on bands save more than it costs to put them together.
+/// The minimum number of passes over a block for which bands outweigh the cost of assembling them.
 const PASSES_MIN: usize = 3;
 
-/// A part of a block.
+/// A slab of a block along one axis.
 pub(crate) struct Band {
     area: Area,
     demand: Demand,
@@ -28,10 +28,10 @@ pub(crate) struct Band {
 }
 
 impl Stage {
-    /// The bands of a block whose elements `root` gives, and of which `demand` was made; `None` if they save nothing.
+    /// Divides a block into bands, given its `root` and `demand`; `None` if bands would not help.
     pub(crate) fn bands(&self, root: &Read, block: usize, demand: &Demand) -> Option<Vec<Band>> {
         let is_computed = |kind: &SourceKind| matches!(kind, SourceKind::Fused(_));
-        // Files are read at once, and the runs of another shape are no bands.
+        // Files are read in one piece, and reshapes need flat ranges rather than bands.
         let is_whole = |kind: &SourceKind| matches!(kind, SourceKind::File { .. } | SourceKind::Reshaped { .. });
         let computed = |demand: &Demand| {
             let numbers = (0..self.sources.len()).filter(|number| is_computed(&self.sources[*number].kind));
@@ -57,7 +57,7 @@ impl Stage {
         None
     }
 
-    /// About `count` bands across the first axis along which the block has several indices; `None` if there is none.
+    /// About `count` bands along the block's first axis that is longer than 1; `None` if there is no such axis.
     fn cut(&self, root: &Read, block: usize, count: usize) -> Option<Vec<Band>> {
         let spans = self.grid.spans(block);
         let axis = spans.iter().position(|span| span.len > 1)?;
@@ -74,10 +74,10 @@ impl Stage {
         Some((0..len).step_by(width).map(band).collect())
     }
 
-    /// The elements of a block, from its bands.
+    /// Computes a block band by band.
     ///
     /// # Errors
-    /// If an input is not as it should be, or an operation fails.
+    /// If an input has the wrong dtype or shape, or an operation fails.
     pub(super) fn banded(
         &self,
         root: &Read,

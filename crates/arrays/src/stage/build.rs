@@ -1,8 +1,8 @@
-//! Makes a stage of the nodes of a plan.
+//! Operator fusion: builds a stage from the nodes of a plan.
 //!
-//! A program takes up operations as far as it can: views are put together on the way, and new blocks change nothing. It
-//! ends at held arrays, files, generated elements, arrangements, and operations that are computed apart. Expressions
-//! may have any depth, so nothing here calls itself.
+//! A program absorbs as many elementwise operations as possible, composing views and ignoring rechunks on the way.
+//! Fusion stops at materialized arrays, files, generated arrays, gathers, concatenations, reshapes, and operations that
+//! are marked as task-local intermediates. Expressions may be arbitrarily deep, so nothing here recurses.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,20 +23,20 @@ use crate::source::{Fused, Read, Source, SourceKind, StageInput};
 /// The largest number of blocks that one task folds.
 const FOLDED_BLOCKS_MAX: usize = 4096;
 
-/// The largest number of blocks that one task folds if it gets them from others.
+/// The same limit if the blocks are inputs of the task.
 const FOLDED_INPUTS_MAX: usize = 256;
 
 /// A stage, and the nodes that it was made of.
 pub(crate) struct Draft<'a> {
     pub(crate) stage: Stage,
-    /// The nodes behind the stage's inputs.
+    /// The nodes of the stage's inputs.
     pub(crate) inputs: Vec<&'a Arc<Node>>,
     /// The node that each source stands for.
     nodes: Vec<&'a Arc<Node>>,
 }
 
-/// Makes the stage that computes the blocks of a node. If the node folds elements, `reductions` are all those of the
-/// same elements along the same axes, and a task folds about `folded_bytes`.
+/// Builds the stage that computes a node. For a reduction, `reductions` are all that share its pass, and each task
+/// reduces about `folded_bytes`.
 ///
 /// # Errors
 /// If the plan is not valid.
@@ -67,15 +67,15 @@ pub(crate) fn draft<'a>(
 }
 
 impl<'a> Draft<'a> {
-    /// An operation that the tasks together would compute so often again that it should be held instead.
-    /// `cache_bytes` is the number of bytes that it may take in the memory of the cluster.
+    /// Finds a node that the tasks would recompute so often that it should be materialized. `cache_bytes` is the
+    /// cluster memory available for that.
     pub(crate) fn repeated(&self, cache_bytes: usize) -> Option<&'a Arc<Node>> {
-        // Of two neighbours, one does not lie where an array meets itself, as on the diagonal of `x + x.T`.
+        // Sample two adjacent blocks, since one may be atypical, like a diagonal block of `x + x.T`.
         let count = self.stage.grid.count();
         [count / 2, (count / 2 + 1).min(count - 1)].into_iter().find_map(|block| self.repeated_by(block, cache_bytes))
     }
 
-    /// The same, as far as the task of one block tells.
+    /// The same estimate, from the task of one block.
     fn repeated_by(&self, block: usize, cache_bytes: usize) -> Option<&'a Arc<Node>> {
         let grid = &self.stage.grid;
         let count = |shape: &[usize]| shape.iter().map(|len| *len as f64).product::<f64>();
@@ -93,7 +93,7 @@ impl<'a> Draft<'a> {
             };
             let again = demand.volume(number) as f64 - part * count(&source.shape);
             wasted += again.max(0.0) * cost as f64;
-            // Blocks that do not fit into memory go to disk.
+            // Blocks that do not fit into memory are spilled to disk.
             let kept_cost = if node.nbytes() <= cache_bytes { KEPT_COST } else { 16 * KEPT_COST };
             if cost > 0 && again > 0.0 && wasted > own * kept_cost as f64 {
                 return Some(node);
@@ -103,7 +103,7 @@ impl<'a> Draft<'a> {
     }
 }
 
-/// A node as a program sees it, through the view with this number.
+/// A node, read through an interned view.
 #[derive(Clone, Copy)]
 struct Seen<'a> {
     node: &'a Arc<Node>,
@@ -116,23 +116,23 @@ impl Seen<'_> {
     }
 }
 
-/// A program whose inputs are not sources yet.
+/// A program whose operands are not bound to sources yet.
 struct Unbound<'a> {
     program: Program,
     operands: Vec<Seen<'a>>,
 }
 
-/// The next thing to do for sources that depend on each other.
+/// An item on the explicit stack for building sources.
 enum Work<'a> {
-    /// Make a source of the node.
+    /// Build a source for the node.
     Begin(&'a Arc<Node>),
-    /// The inputs of this arrangement are sources.
+    /// The inputs of this gather, concatenation or reshape have sources.
     Arrange(&'a Arc<Node>),
-    /// The operands of this node's program are sources.
+    /// The operands of this node's program have sources.
     Bind(&'a Arc<Node>, Unbound<'a>),
 }
 
-/// The next thing to do for a program.
+/// An item on the explicit stack for emitting instructions.
 enum Emit<'a> {
     /// Find the value of the node.
     Find(Seen<'a>),
@@ -194,12 +194,12 @@ impl<'a> Builder<'a, '_> {
         Ok((grid, StageOutput::Reduce(Box::new(spec))))
     }
 
-    /// True if the node is held when the stage runs.
+    /// True if the node is materialized before this stage runs.
     fn is_held(&self, node: &Arc<Node>) -> bool {
         self.roles.is_kept(node) && !Arc::ptr_eq(node, self.root)
     }
 
-    /// The node behind views and new blocks.
+    /// Looks through views and rechunks, composing the views.
     fn behind(&mut self, mut node: &'a Arc<Node>, mut view: u32) -> Seen<'a> {
         while !self.is_held(node) {
             match &node.kind {
@@ -216,7 +216,7 @@ impl<'a> Builder<'a, '_> {
         Seen { node, view }
     }
 
-    /// The program that computes a node from what it ends at.
+    /// Fuses the operations that end in `root` into one program.
     fn fused(&mut self, root: &'a Arc<Node>) -> Result<Unbound<'a>, KernelError> {
         const UNKNOWN: KernelError = KernelError::Program("an operation has no argument");
         let mut program = ProgramBuilder::new();
@@ -262,7 +262,7 @@ impl<'a> Builder<'a, '_> {
         Ok(Unbound { program: program.finish(vec![output]), operands })
     }
 
-    /// The program with the sources of its operands, which exist.
+    /// Binds a program's operands to their sources, which must exist.
     fn bound(&self, unbound: Unbound<'a>) -> Result<Fused, KernelError> {
         let operand = |seen: &Seen<'a>| {
             let read = self.known(seen.node)?;
@@ -281,7 +281,7 @@ impl<'a> Builder<'a, '_> {
         self.reads.get(&id_of(node)).ok_or(KernelError::Program("a source is read before it exists"))
     }
 
-    /// The source of a node, and of all that it needs.
+    /// Builds the sources for a node and its inputs.
     fn read(&mut self, node: &'a Arc<Node>) -> Result<Read, KernelError> {
         let mut work = vec![Work::Begin(node)];
         while let Some(next) = work.pop() {
@@ -341,7 +341,7 @@ impl<'a> Builder<'a, '_> {
         self.known(node).cloned()
     }
 
-    /// The source of a node that arranges the elements of its inputs, which are sources.
+    /// The source for a gather, concatenation or reshape whose inputs have sources.
     fn arranged(&self, node: &'a Arc<Node>) -> Result<SourceKind, KernelError> {
         match &node.kind {
             NodeKind::Arranged { input, axes, fill } => {
@@ -354,7 +354,7 @@ impl<'a> Builder<'a, '_> {
                     *end += len;
                     Some(*end)
                 }));
-                // There is a cut between any two inputs, also if some are empty.
+                // Keep a boundary between any two inputs, even empty ones.
                 let cuts = Cuts::Irregular(starts.collect());
                 let inputs = inputs.iter().map(|input| self.known(input).cloned()).collect::<Result<_, _>>()?;
                 Ok(SourceKind::Concat { inputs, axis: *axis as u8, cuts })

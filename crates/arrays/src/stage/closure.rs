@@ -1,4 +1,4 @@
-//! Closures over blocks: what a block's closure gets, and the check of what it returns.
+//! Runs a `map_blocks` closure: prepares its arguments, and trims and validates its result.
 
 use std::error::Error;
 
@@ -15,23 +15,23 @@ use crate::grid::{Grid, Span, Spans};
 use crate::source::places::{Area, area_of};
 use crate::source::{Read, Source, SourceError, Supply, is_valid};
 
-/// A closure that gets the blocks at the same position of each input.
+/// A closure over the corresponding blocks of its inputs.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Closure {
     /// The arrays, and their blocks.
     pub(crate) inputs: Vec<(Read, Grid)>,
     pub(crate) function: FnRef,
-    /// The closure's name, for people.
+    /// The closure's name, for messages.
     pub(crate) name: String,
-    /// The number of indices along each axis that a block is extended by at both ends, as far as the array goes.
+    /// The halo width on both sides of each axis, clipped at the edges of the array.
     pub(crate) overlap: Dims,
-    /// True if the results are cut back by as much.
+    /// True if the halo is trimmed from the results.
     pub(crate) trims: bool,
     /// The element type of the results.
     pub(crate) dtype: DType,
 }
 
-/// The failure of a task that `error` caused in `place`.
+/// Converts an error to a task failure, prefixed with `context`.
 pub(crate) fn locate_error(error: impl Error, place: &str) -> FailureCause {
     let mut sources = Vec::new();
     let mut source = error.source();
@@ -42,8 +42,7 @@ pub(crate) fn locate_error(error: impl Error, place: &str) -> FailureCause {
     FailureCause::Error { message: format!("{place}: {error}"), sources }
 }
 
-/// The block of an input at the position of a result's block. An input with fewer axes lacks the first ones, and a
-/// single block along an axis is that of all positions.
+/// The input block that corresponds to an output block. Missing leading axes and single blocks are broadcast.
 fn block_of(input: &Grid, grid: &Grid, block: usize) -> usize {
     if input.count() == grid.count() {
         return block;
@@ -55,7 +54,7 @@ fn block_of(input: &Grid, grid: &Grid, block: usize) -> usize {
 }
 
 impl Closure {
-    /// The indices of an input's block, with those around it that the closure gets, too.
+    /// The spans of an input block, including its halo.
     fn extended(&self, input: &Grid, block: usize) -> Spans {
         let spans = input.spans(block);
         let missing = self.overlap.len().saturating_sub(spans.len());
@@ -73,7 +72,7 @@ impl Closure {
         blocks.map(move |(read, input, block)| (read, area_of(&self.extended(input, block))))
     }
 
-    /// True if the inputs are sources with these blocks.
+    /// True if the input grids match their sources.
     ///
     /// # Errors
     /// If a source does not exist.
@@ -124,8 +123,7 @@ impl Closure {
         Ok((Encoded::of(&args)?.head, blocks.collect::<Result<_, _>>()?))
     }
 
-    /// Cuts a result back to the indices of its own block. A result that was not extended like its block stays as it
-    /// is.
+    /// Trims the halo from a result. A result without a halo is returned unchanged.
     fn trimmed(&self, mut chunk: Chunk, expected: &[usize], block: usize) -> Result<Chunk, KernelError> {
         let Some((_, input)) = self.inputs.first().filter(|_| self.trims && chunk.shape().len() == expected.len())
         else {
@@ -139,7 +137,7 @@ impl Closure {
             if further > 0 && further == 2 * overlap {
                 chunk = chunk.select(axis, overlap, 1, *len)?;
             } else if further > 0 && further == extended.len - own.len {
-                // At an end of the array, the block was extended at its other end only.
+                // At an edge of the array, the halo is one-sided.
                 chunk = chunk.select(axis, own.start - extended.start, 1, *len)?;
             }
         }
@@ -147,7 +145,7 @@ impl Closure {
     }
 }
 
-/// Adds the block to a failure of the closure that has a message.
+/// Prefixes the message of a closure's failure with the block's position.
 fn in_block(cause: FailureCause, place: &str) -> FailureCause {
     match cause {
         FailureCause::Error { message, sources } => {

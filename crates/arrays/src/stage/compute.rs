@@ -21,10 +21,10 @@ use crate::source::{BlockKey, InputBlocks, SourceError, Supply, piece_of};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Partials(Vec<Vec<AnyBlock>>);
 
-/// The number of partial results that a task gathers before it merges them.
+/// The number of partial results that a task buffers before it merges them.
 const GATHERED_MAX: usize = 64;
 
-/// The size in bytes at which it merges fewer. Groups may be more than the indices of a block.
+/// The buffered size at which it merges earlier. There may be more groups than elements in a block.
 const GATHERED_BYTES: usize = 32 << 20;
 
 impl Partials {
@@ -45,7 +45,7 @@ impl Partials {
 /// Merges partial results, of which there is at least one, in the order of their blocks.
 ///
 /// # Errors
-/// If they do not fit each other.
+/// If they are incompatible.
 pub(crate) fn merge_partials(reduction: Reduction, mut partials: Vec<Partial>) -> Result<Partial, KernelError> {
     if partials.len() > 1 {
         return reduction.merge(&partials.iter().collect::<Vec<_>>());
@@ -53,7 +53,7 @@ pub(crate) fn merge_partials(reduction: Reduction, mut partials: Vec<Partial>) -
     partials.pop().ok_or(KernelError::Program("there are no partial results to merge"))
 }
 
-/// The elements without those axes for which `is_dropped` is true. These have the length 1.
+/// Drops the axes for which `is_dropped` is true. They must have length 1.
 ///
 /// # Errors
 /// If they do not exist.
@@ -62,19 +62,18 @@ pub(crate) fn without_axes(chunk: Chunk, is_dropped: &[bool]) -> Result<Chunk, K
     dropped.try_fold(chunk, |chunk, axis| chunk.at(axis, 0))
 }
 
-/// The elements in memory of their own, if most of the memory that they lie in belongs to others. So a small slice does
-/// not keep a large block.
+/// Copies a chunk that uses less than half of its buffer, so that a small slice does not keep a large block alive.
 fn released(chunk: Chunk) -> Chunk {
     let held = with_element!(chunk.dtype(), T => chunk.buffer::<T>().map_or(0, size_of_val));
     if held > 2 * chunk.nbytes() { contiguous(&chunk) } else { chunk }
 }
 
 impl Stage {
-    /// Runs the task with this number. `whole` and `split` are the inputs that [`needs`](Stage::needs) names. The
-    /// output is a block, or [`Partials`].
+    /// Runs one task. `whole` and `split` are the inputs that [`needs`](Stage::needs) lists. The output is a block, or
+    /// [`Partials`].
     ///
     /// # Errors
-    /// If the inputs are others, or an operation, file or closure fails. The error names the block.
+    /// If the inputs are wrong, or an operation, file or closure fails. The error names the block.
     pub(crate) fn run(
         &self,
         task: usize,
@@ -126,7 +125,7 @@ impl Stage {
         spec.ended(gathered).map_err(|error| locate_error(error, &self.text()))
     }
 
-    /// The inputs with the names of their blocks.
+    /// Pairs the task's inputs with their block keys.
     fn input_blocks(
         &self,
         task: usize,
@@ -147,10 +146,10 @@ impl Stage {
         Ok(InputBlocks { whole: names.iter().copied().zip(whole).collect(), split })
     }
 
-    /// Cuts a held block into pieces, one part for each task from position `first` to `last` that needs some of it.
+    /// Splits an input block into one part per task, for the tasks at positions `first` to `last` that need some of it.
     ///
     /// # Errors
-    /// If the block is not the one that was announced.
+    /// If the block has the wrong dtype or shape.
     pub(crate) fn split(
         &self,
         key: BlockKey,
@@ -181,7 +180,7 @@ impl Stage {
                 parts.push((self.part_of(task) as u32, pieces));
             }
         }
-        // Pieces that are most of the block may as well share its memory.
+        // If the pieces cover most of the block, they share its buffer.
         let taken: usize = parts.iter().flat_map(|(_, pieces)| pieces).map(Chunk::nbytes).sum();
         let keeps_block = taken > block.0.nbytes() / 2;
         let own = |piece: Chunk| AnyBlock(if keeps_block { piece } else { released(piece) });
@@ -193,7 +192,7 @@ impl Stage {
 }
 
 impl ReductionSpec {
-    /// The partial result of each reduction for an area of the elements, which lies at `region` in the whole array.
+    /// The partial result of each reduction for an area, which is at `region` in the full array.
     fn folded(&self, supply: &Supply<'_>, area: &Area, region: &Region) -> Result<Vec<Partial>, SourceError> {
         let Some(groups) = &self.groups else {
             let operands = supply.operands(&self.fused, area)?;

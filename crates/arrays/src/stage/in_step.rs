@@ -1,15 +1,14 @@
-//! Tasks that need just the held blocks at their own indices, as a chain of operations on elements does. With very many
-//! tasks, a client must not work out the needs of each before it submits the first one.
+//! Detects blockwise inputs, of which each task needs only the blocks at its own position, as in a chain of elementwise
+//! operations. For these, the client need not enumerate the dependencies of a very large stage before it submits it.
 
 use super::{Stage, StageOutput};
 use crate::grid::Cuts;
 use crate::source::{Read, SourceKind};
 
 impl Stage {
-    /// For each input, true if every task needs those blocks of it that have the numbers of the task's own blocks, and no
-    /// others.
+    /// For each input, true if every task needs exactly the blocks with the same numbers as its own.
     pub(crate) fn inputs_in_step(&self) -> Vec<bool> {
-        // Nobody needs a block without elements.
+        // Empty blocks are never needed.
         let is_full = |cuts: &Cuts| matches!(cuts, Cuts::Regular { len, .. } if *len > 0);
         let mut in_step = vec![self.grid.axes.iter().all(is_full); self.sources.len()];
         match &self.output {
@@ -41,7 +40,7 @@ impl Stage {
     }
 }
 
-/// Records that a source is read at the indices of the task's block, or elsewhere.
+/// Records a read of a source, which stays blockwise only if the read is.
 fn read_by(in_step: &mut [bool], read: &Read, keeps_places: bool) {
     if let Some(source) = in_step.get_mut(read.source as usize) {
         *source &= keeps_places && read.view.is_none();

@@ -1,5 +1,4 @@
-//! Estimates of what the tasks of a stage read and hold. They come from a few tasks, for which the same indices are
-//! worked out as when they run.
+//! Estimates the I/O and memory of a stage's tasks, by running the demand pass for a sample of them.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -10,19 +9,19 @@ use super::{Stage, StageOutput};
 use crate::grid::Spans;
 use crate::source::{BlockKey, SourceKind};
 
-/// The number of blocks that are looked at for an estimate.
+/// The number of blocks to sample.
 const SAMPLED_BLOCKS: usize = 512;
 
-/// The bytes of one task.
+/// The byte estimates of one task.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct TaskBytes {
     /// Read from files.
     pub(crate) read: usize,
-    /// The inputs from held arrays, but the largest one: the task runs where that is.
+    /// Fetched from other workers: all inputs but the largest, on whose worker the task runs.
     pub(crate) moved: usize,
     /// The output.
     pub(crate) kept: usize,
-    /// All that is in memory at the same time, at most.
+    /// The peak memory.
     pub(crate) memory: usize,
 }
 
@@ -41,7 +40,7 @@ fn size_of(dtype: DType, spans: &Spans) -> usize {
 }
 
 impl Stage {
-    /// Some tasks, evenly spread over all.
+    /// An evenly spaced sample of the tasks.
     pub(crate) fn sample(&self) -> Vec<usize> {
         let tasks = self.tasks();
         let run = if let StageOutput::Reduce(spec) = &self.output { spec.run } else { 1 };
@@ -78,7 +77,7 @@ impl Stage {
         let mut largest = 0;
         for block in self.blocks(task) {
             let demand = self.demand(block);
-            // Elements that are folded by group are first computed as a whole, and then sorted by group.
+            // A group-by reduction materializes its input, and then a copy sorted by group.
             let mut computed = match &self.output {
                 StageOutput::Reduce(spec) if spec.groups.is_some() => 2 * size_of(spec.dtype, &self.grid.spans(block)),
                 _ => 0,
@@ -86,7 +85,7 @@ impl Stage {
             for (number, source) in self.sources.iter().enumerate() {
                 let nbytes = demand.volume(number).saturating_mul(source.dtype.nbytes());
                 match source.kind {
-                    // Held blocks are not copied, as a rule.
+                    // Input blocks are usually not copied.
                     SourceKind::Blocks { .. } => {}
                     SourceKind::File { .. } => {
                         bytes.read += nbytes;
@@ -103,7 +102,7 @@ impl Stage {
         bytes
     }
 
-    /// The indices of a block, or of the result to which it is folded.
+    /// The spans of a block, or of its reduction's result.
     fn result_spans(&self, block: usize) -> Spans {
         let mut spans = self.grid.spans(block);
         if let StageOutput::Reduce(spec) = &self.output {

@@ -1,8 +1,8 @@
-//! A stage: the part of a plan that one kind of task computes, block by block. It consists of sources, and of an output
-//! that says what becomes of them.
+//! Stages: the fused parts of a plan, each computed blockwise by one kind of task. A stage consists of sources and an
+//! output, which stores them, reduces them or passes them to a closure.
 //!
-//! The client and the workers hold the same [`Stage`]. A task is named by its number alone. Both sides derive from it
-//! which blocks it computes, and which blocks of held arrays it needs.
+//! The client and the workers have the same [`Stage`]. A task is identified by its number, from which both sides derive
+//! the blocks that it computes and the input blocks that it needs.
 
 mod bands;
 mod build;
@@ -35,12 +35,12 @@ use crate::grid::Grid;
 use crate::source::places::{Area, area_of};
 use crate::source::{BlockKey, Demand, Fused, Read, Source, StageInput, check, is_valid};
 
-/// A part of a plan, in the form in which workers get it.
+/// A fused part of a plan, in the form that is sent to workers.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Stage {
-    /// The arrays that tasks compute for themselves. Each reads only those before it.
+    /// The intermediate arrays, in topological order.
     pub(crate) sources: Vec<Source>,
-    /// The held arrays of which tasks get blocks.
+    /// The materialized arrays whose blocks the tasks read.
     pub(crate) inputs: Vec<StageInput>,
     /// The blocks that tasks compute. They are those of the result, unless the output is a reduction.
     pub(crate) grid: Grid,
@@ -53,7 +53,7 @@ pub(crate) struct Stage {
     checked: OnceLock<()>,
 }
 
-/// The use that a stage makes of its sources.
+/// What a stage does with its computed elements.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum StageOutput {
     /// The elements are the result.
@@ -67,9 +67,9 @@ pub(crate) enum StageOutput {
 /// Reductions of the same elements along the same axes.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ReductionSpec {
-    /// The elements. There is one output for each reduction, or a single one if there are groups.
+    /// The values to reduce: one output per reduction, or a single output if there are groups.
     pub(crate) fused: Fused,
-    /// The groups into which the elements are folded, if these are several for each index of the other axes.
+    /// The groups, for a group-by reduction.
     pub(crate) groups: Option<Groups>,
     pub(crate) dtype: DType,
     pub(crate) reductions: Vec<Reduction>,
@@ -77,13 +77,13 @@ pub(crate) struct ReductionSpec {
     pub(crate) axes: Vec<bool>,
     /// The number of blocks that one task folds.
     pub(crate) run: usize,
-    /// True if each task has all elements of its result, so that it gives a block and not partial results.
+    /// True if one task covers all inputs of an output block, and so returns that block instead of partial results.
     pub(crate) finishes: bool,
-    /// True if such a block does not have the folded axes.
+    /// True if that block omits the reduced axes.
     pub(crate) drops_axes: bool,
 }
 
-/// The groups of the indices along the only axis that is folded.
+/// The group labels along the only reduced axis.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Groups {
     /// The group of each index, as `int64`.
@@ -109,7 +109,7 @@ impl Groups {
     }
 }
 
-/// The position of a number along each axis, if there are so many along each.
+/// NumPy's `unravel_index`: the position of a flat number in a grid of shape `counts`.
 pub(crate) fn position_of(counts: &[usize], mut number: usize) -> Dims {
     let mut position = Dims::from_elem(0, counts.len());
     for (at, count) in position.iter_mut().zip(counts).rev() {
@@ -119,7 +119,7 @@ pub(crate) fn position_of(counts: &[usize], mut number: usize) -> Dims {
     position
 }
 
-/// The number at a position.
+/// The inverse of [`position_of`].
 pub(crate) fn number_of(counts: &[usize], position: &[usize]) -> usize {
     counts.iter().zip(position).fold(0, |number, (count, at)| number * count + at)
 }
@@ -141,8 +141,8 @@ impl Stage {
         Stage { sources, inputs, grid, output, sides: Dims::new(), checked: OnceLock::new() }
     }
 
-    /// The number of tasks along each axis. Tasks are numbered in the order of these, the last axis fastest. With
-    /// several tasks for a block of the result, the last axis counts these.
+    /// The shape of the task grid, in which tasks are numbered in C order. For a reduction, an extra last axis counts
+    /// the tasks per output block.
     pub(crate) fn counts(&self) -> Dims {
         let mut counts = self.grid.counts();
         if let StageOutput::Reduce(spec) = &self.output {
@@ -194,8 +194,7 @@ impl Stage {
         Demand::of(&self.sources, self.reads(block))
     }
 
-    /// The held blocks that a task needs, in the order in which it gets them: first those that are whole, then those of
-    /// which it gets pieces.
+    /// The input blocks that a task needs, in argument order: unsplit blocks first, then split ones.
     pub(crate) fn needs(&self, task: usize) -> Vec<BlockKey> {
         let mut needs = Vec::new();
         if self.inputs.is_empty() {
@@ -222,7 +221,7 @@ impl Stage {
         self.sides.iter().product()
     }
 
-    /// The part of split blocks that a task takes. Tasks that need pieces of the same block have different ones.
+    /// The part of each split block that belongs to a task. Tasks that share a block have different parts.
     pub(crate) fn part_of(&self, task: usize) -> usize {
         let position = position_of(&self.counts(), task);
         let within: Dims = position.iter().zip(&self.sides).map(|(at, side)| at % (*side).max(1)).collect();
@@ -232,7 +231,7 @@ impl Stage {
     /// Checks a stage that came from another node.
     ///
     /// # Errors
-    /// If something refers to what does not exist.
+    /// If the stage is inconsistent.
     pub(crate) fn check(&self) -> Result<(), KernelError> {
         if self.checked.get().is_some() {
             return Ok(());

@@ -1,5 +1,5 @@
-//! Blocks that need no task, since a held block is the same. Arrays that are put together, or cut apart, between their
-//! blocks have such blocks.
+//! Detects pass-through blocks, which need no task because they equal an input block. They occur when arrays are
+//! concatenated or sliced at block boundaries.
 
 use super::{Stage, StageOutput};
 use crate::grid::Span;
@@ -7,7 +7,7 @@ use crate::source::SourceKind;
 use crate::source::places::{Places, area_of, behind};
 
 impl Stage {
-    /// True if the output of a task would be its only input as it is.
+    /// True if a task would return its only input unchanged.
     pub(crate) fn passes_on(&self, task: usize) -> bool {
         let StageOutput::Store { root } = &self.output else { return false };
         let (mut read, mut area) = (root, area_of(&self.grid.spans(task)));

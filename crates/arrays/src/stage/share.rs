@@ -1,8 +1,8 @@
-//! Decides what becomes of operations that several others need: whether they are computed again for each, once in each
-//! task, or once for all.
+//! The cost model for shared subexpressions. It decides whether a node with several consumers is recomputed for each,
+//! computed once per task, or materialized once for all tasks.
 //!
-//! The decision weighs the cost of computing an element again against that of keeping it. Cheap operations and leaves
-//! are computed again. So `x - x.mean(0)` reads a large file twice, and never holds all of it.
+//! It weighs the cost of recomputing an element against the cost of storing it. Leaves and cheap operations are
+//! recomputed, so `x - x.mean(0)` reads a large file twice and never has all of it in memory.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -14,36 +14,36 @@ use super::views::Views;
 use crate::node::rechunk::only_in_other_blocks;
 use crate::node::{Node, NodeKind, id_of, inputs_of};
 
-/// The cost of keeping an element and reading it again, in additions. It is that of writing 8 bytes to memory and of
-/// sending some of them to other workers.
+/// The cost of materializing an element and reading it back, in additions: writing 8 bytes to memory, and sending some
+/// of them to other workers.
 pub(crate) const KEPT_COST: usize = 16;
 
-/// The cost of a pass of its own over an element, within a task.
+/// The cost per element of a separate pass within a task.
 const APART_COST: usize = 8;
 
-/// The largest number of operations that are put into one program.
+/// The maximum number of operations fused into one program.
 const OPERATIONS_MAX: usize = 20_000;
 
-/// The largest number of uses of a node that are told from each other.
+/// The maximum number of distinct uses tracked per node.
 const USES_MAX: usize = 10;
 
-/// The nodes that are not computed where they are needed.
+/// The nodes that are not fused into their consumers.
 #[derive(Default)]
 pub(crate) struct Roles {
-    /// Nodes whose blocks are held until all have used them. Reductions, closures and algorithms are held anyway.
+    /// Nodes that are materialized until their last use. Reductions, closures and algorithms always are.
     kept: HashSet<usize>,
-    /// Operations that a task computes once, and not for each of its operations that needs them.
+    /// Task-local intermediates: nodes that a task computes once, instead of once per consumer.
     apart: HashSet<usize>,
 }
 
-/// A place where a node is needed.
+/// One use of a node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Use {
     /// The stage.
     stage: u32,
     /// The program, by the number of its result. Each result belongs to one stage.
     program: u32,
-    /// The view through which the program sees the node.
+    /// The interned view through which the program reads the node.
     view: u32,
 }
 
@@ -60,8 +60,7 @@ pub(crate) fn cost_of(op: Op) -> usize {
     }
 }
 
-/// The nodes of which some others are made, and these, each behind its inputs. Nodes for which `is_held` is true have
-/// no inputs here.
+/// Sorts `roots` and their transitive inputs topologically. Nodes for which `is_held` is true count as leaves.
 pub(crate) fn order_nodes<'a>(roots: &[&'a Arc<Node>], is_held: &dyn Fn(&Arc<Node>) -> bool) -> Vec<&'a Arc<Node>> {
     let mut ordered = Vec::new();
     let mut seen = HashSet::new();
@@ -88,7 +87,7 @@ pub(crate) fn order_nodes<'a>(roots: &[&'a Arc<Node>], is_held: &dyn Fn(&Arc<Nod
     ordered
 }
 
-/// The costs of computing an element of a node from what is held or generated, and the length of the program for that.
+/// The cost of computing one element of a node from the leaves, and the number of fused operations for that.
 #[derive(Clone, Copy, Default)]
 struct Price {
     cost: usize,
@@ -96,8 +95,8 @@ struct Price {
 }
 
 impl Roles {
-    /// Decides for all nodes behind `roots`, whose blocks are wanted. `is_held` says which ones the cluster has
-    /// already, and `cache_bytes` is the number of bytes that operations may take in its memory.
+    /// Decides for `roots` and all their inputs. `is_held` identifies the nodes that the cluster already has, and
+    /// `cache_bytes` is the memory budget for materializing others.
     pub(crate) fn of(roots: &[&Arc<Node>], is_held: &dyn Fn(&Arc<Node>) -> bool, cache_bytes: usize) -> Roles {
         let order = order_nodes(roots, is_held);
         let places: HashMap<usize, usize> = order.iter().enumerate().map(|(at, node)| (id_of(node), at)).collect();
@@ -142,7 +141,7 @@ impl Roles {
         self.apart.contains(&id_of(node))
     }
 
-    /// Has the blocks of a node held. Returns false if they are already.
+    /// Marks a node for materialization. Returns false if it already was.
     pub(crate) fn keep(&mut self, node: &Arc<Node>) -> bool {
         self.kept.insert(id_of(node))
     }
@@ -153,12 +152,12 @@ struct Sharing {
     roles: Roles,
     /// For each node, where it is needed.
     uses: Vec<Uses>,
-    /// The positions of the nodes in these lists.
+    /// The position of each node in the topological order.
     places: HashMap<usize, usize>,
     views: Views,
     /// The number of results that programs have so far.
     results: u32,
-    /// The results of reductions, by inputs and axes: one pass over the elements serves them all.
+    /// The result numbers of reductions by inputs and axes. Reductions with the same key share a pass.
     folds: HashMap<(Vec<usize>, Vec<bool>), u32>,
     cache_bytes: usize,
 }
@@ -198,7 +197,7 @@ impl Sharing {
         prices
     }
 
-    /// Decides for a node after all that need it, and tells its inputs where they are needed.
+    /// Decides for a node after all its consumers, and propagates its uses to its inputs.
     fn decide(&mut self, node: &Arc<Node>, price: Price) {
         let place = self.places.get(&id_of(node)).copied().unwrap_or_default();
         let mut uses = std::mem::take(&mut self.uses[place]);
@@ -233,7 +232,7 @@ impl Sharing {
                 uses.iter().for_each(|own| self.needed(input, *own));
             }
             NodeKind::Submitted { inputs, .. } => {
-                // Algorithms get blocks, whatever these are.
+                // Algorithms always take materialized inputs.
                 for input in inputs {
                     self.roles.keep(input);
                 }
@@ -253,7 +252,7 @@ impl Sharing {
         }
     }
 
-    /// Decides if an operation is held, or computed once in each task.
+    /// Decides whether an operation is materialized, or computed once per task.
     fn share(&mut self, node: &Arc<Node>, uses: &Uses, price: Price) {
         let stages = stages_of(uses);
         if stages.len() > 1 && price.cost > KEPT_COST && node.nbytes() <= self.cache_bytes {
@@ -269,7 +268,7 @@ impl Sharing {
         }
     }
 
-    /// The uses of an array of this shape by a new program in each of the stages.
+    /// Starts a new program in each stage of `uses`, and returns its uses of an array of this shape.
     fn begun(&mut self, uses: &Uses, shape: &[usize]) -> Uses {
         let view = self.views.whole(shape);
         let mut begun = Uses::new();

@@ -1,4 +1,4 @@
-//! The cuts between stages, and what a task computes for itself.
+//! Tests of stage boundaries, and of what is recomputed or materialized.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A stage as a line of text, for explanations and errors.
+//! Formats a stage as one line, for `explain` and error messages.
 
 use std::collections::HashSet;
 use std::fmt::Write;
@@ -15,7 +15,7 @@ const SHOWN_MAX: usize = 6;
 /// The longest text, in bytes.
 const BYTES_MAX: usize = 240;
 
-/// The text of a stage that is being written.
+/// Builds the description of a stage.
 #[derive(Default)]
 struct Text {
     /// The name of each source's result.

@@ -1,11 +1,11 @@
-//! Views by number. Most operations of a plan see their inputs through the same few views, so that a number stands for
-//! each, and putting two together costs nothing if one of them changes nothing.
+//! Interns views as numbers. Most operations in a plan read their inputs through the same few views, and composing with
+//! an identity view is free.
 
 use std::collections::HashMap;
 
 use crate::view::View;
 
-/// Views that were met, each once.
+/// The distinct views seen so far.
 #[derive(Default)]
 pub(super) struct Views {
     views: Vec<View>,
@@ -13,7 +13,7 @@ pub(super) struct Views {
 }
 
 impl Views {
-    /// The number of a view.
+    /// Interns a view.
     pub(super) fn number(&mut self, view: View) -> u32 {
         if let Some(number) = self.numbers.get(&view) {
             return *number;
@@ -24,17 +24,17 @@ impl Views {
         number
     }
 
-    /// The number of the view that shows an array of this shape as it is.
+    /// Interns the identity view of this shape.
     pub(super) fn whole(&mut self, shape: &[usize]) -> u32 {
         self.number(View::whole(shape))
     }
 
-    /// The view with this number, for an array of this shape; `None` if it shows that as it is.
+    /// The view with this number; `None` if it is the identity for the shape `base`.
     pub(super) fn get(&self, number: u32, behind: &[usize]) -> Option<&View> {
         self.views.get(number as usize).filter(|view| !view.is_whole(behind))
     }
 
-    /// The view of a view, as one of the array behind `inner`, which has the shape `behind`.
+    /// Composes `outer` with `inner`, whose base array has the shape `base`.
     pub(super) fn of(&mut self, outer: u32, inner: &View, behind: &[usize]) -> u32 {
         match self.views.get(outer as usize) {
             Some(view) if !inner.is_whole(behind) => self.number(view.of(inner)),
@@ -42,7 +42,7 @@ impl Views {
         }
     }
 
-    /// The view of an array that is repeated to a larger shape, as one of the array itself.
+    /// Composes `outer` with the broadcast from `from` to `to`.
     pub(super) fn of_repeated(&mut self, outer: u32, from: &[usize], to: &[usize]) -> u32 {
         if from == to {
             return outer;
@@ -50,7 +50,7 @@ impl Views {
         View::broadcast(from, to).map_or(outer, |inner| self.of(outer, &inner, from))
     }
 
-    /// True if several elements of the view are the same one of the array behind.
+    /// True if the view broadcasts, so that it reads some elements several times.
     pub(super) fn repeats(&self, number: u32) -> bool {
         let Some(view) = self.views.get(number as usize) else { return false };
         let is_counted = |own: usize| view.axes.iter().any(|axis| axis.axis == Some(own as u8) && axis.step != 0);

@@ -1,4 +1,4 @@
-//! Counts elements by their value: histograms. Each block counts its own, and the counts are added in a tree.
+//! `bincount`, `histogram` and `digitize`. Each block is counted separately, and the counts are summed in a tree.
 
 use std::cmp::Ordering;
 use std::ops::AddAssign;
@@ -70,7 +70,7 @@ impl<const N: usize> From<[f64; N]> for Bins {
 /// The counts of a histogram, and the edges of its bins.
 type Binned<A> = Result<(A, Vec<f64>), ArrayError>;
 
-/// Counting elements by their value.
+/// Histograms.
 impl AnyArray {
     /// The number of elements of each value from 0 to `bins - 1`, as `int64`. An element that is negative or at least
     /// `bins` fails the computation.
@@ -94,9 +94,8 @@ impl AnyArray {
         })
     }
 
-    /// The index of each element among ascending edges, as `int64`: the number of edges that are not larger. So 0
-    /// stands for elements before the first edge, and the number of edges for those from the last one on. NaN is behind
-    /// all.
+    /// The bin of each element for ascending edges, as `int64`: the number of edges that are not larger. Elements below
+    /// the first edge yield 0. Elements at or above the last edge, and NaN, yield the number of edges.
     ///
     /// ```no_run
     /// # fn run(income: starling_arrays::AnyArray) {
@@ -228,7 +227,7 @@ impl<T: Real> Array<T> {
     }
 }
 
-/// The edges of `count` bins of the same width. If `low` is `high`, they reach from half before it to half behind it.
+/// The edges of `count` equal bins. If `low` equals `high`, the range is widened by 0.5 on each side.
 fn edges_between(count: usize, low: f64, high: f64) -> Vec<f64> {
     let (low, high) = if low == high { (low - 0.5, high + 0.5) } else { (low, high) };
     let step = (high - low) / count as f64;
@@ -258,7 +257,7 @@ fn values(node: &Arc<Node>, are_places: bool) -> Result<Vec<Arc<Node>>, BuildErr
     Ok(vec![Arc::clone(node)])
 }
 
-/// The elements to count, and behind them their weights in the same blocks.
+/// Appends the weights to the inputs, rechunked like the values.
 fn with_weights(mut values: Vec<Arc<Node>>, weights: &Arc<Node>) -> Result<Vec<Arc<Node>>, BuildError> {
     check_real(weights)?;
     if let Some(values) = values.first().filter(|values| values.shape() != weights.shape()) {
@@ -297,7 +296,7 @@ async fn extent(array: &AnyArray) -> Result<(f64, f64), ArrayError> {
     )))
 }
 
-/// Counts elements. The second input has their weights, if they have some.
+/// Counts elements per bin. An optional second input has their weights.
 enum Count {
     /// Each element is the number of its bin.
     Places(usize),

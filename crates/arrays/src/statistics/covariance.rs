@@ -10,8 +10,7 @@ use crate::types::Real;
 /// Covariances. The last axis has the observations of each variable, so the rows of a matrix are variables, as in
 /// NumPy.
 impl AnyArray {
-    /// The covariance of each row with each other one: the mean of the products of their distances from their means,
-    /// with the sum divided by one less than the number of observations.
+    /// The sample covariance matrix of the rows, with the divisor `n - 1`.
     ///
     /// ```no_run
     /// # fn run(returns_by_share: starling_arrays::AnyArray) {
@@ -23,7 +22,7 @@ impl AnyArray {
         self.cov_with(1.0)
     }
 
-    /// As [`cov`](AnyArray::cov), with the sum divided by the number of observations less `correction`.
+    /// As [`cov`](AnyArray::cov), with the divisor `n - correction`.
     #[track_caller]
     pub fn cov_with(&self, correction: f64) -> AnyArray {
         let numbers = if self.dtype().is_inexact() { self.clone() } else { self.astype(DType::Float64) };
@@ -38,7 +37,7 @@ impl AnyArray {
         distances.matmul(&others).apply(Op::Div, &[&AnyArray::scalar(self.cluster(), divisor)])
     }
 
-    /// The correlation of each row with each other one, from -1 to 1. That of a row without variance is NaN.
+    /// The Pearson correlation matrix of the rows. A row with zero variance yields NaN.
     ///
     /// ```no_run
     /// # fn run(returns_by_share: starling_arrays::AnyArray) {

@@ -1,7 +1,7 @@
-//! Reductions of labelled elements along an axis, such as the mean of each month over many years.
+//! Group-by reductions along an axis, such as the mean of each month over many years.
 //!
-//! As other reductions, they end the stage that makes their elements: each task folds its own blocks into a table of all
-//! groups, and the tables meet in a tree.
+//! Like other reductions, they are fused into the stage before them: each task reduces its blocks into a table of all
+//! groups, and the tables are merged in a tree.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::sizes::{Blocks, bounded, grown_len};
 use crate::sorting::blocks::{only, with_cuts};
 use crate::types::{Number, Real};
 
-/// Up to this number, every task gets all labels. More are cut as the elements are.
+/// Up to this many labels are sent to every task. More are chunked like the values.
 const LABELS_TOGETHER: usize = 1 << 17;
 
 /// Reductions by group.
@@ -128,7 +128,7 @@ fn group_reduced(
         found => return Err(BuildError::DType { expected: DType::Int64, found }),
     };
     let dtype = reduction.result(node.dtype)?;
-    // Each task has a table of all groups, so the other axes are cut where these would be larger than blocks should be.
+    // Each task has a table of all groups, so split the other axes if that table would be too large.
     let grid = with_cuts(&node.grid, axis, Cuts::whole(groups));
     let grid = bounded(grid, &[axis], grown_len(&node.grid, dtype));
     let axes = (0..grid.axes.len()).map(|own| own == axis).collect();

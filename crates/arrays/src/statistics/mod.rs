@@ -23,13 +23,12 @@ use crate::typed_methods::known;
 use crate::types::{Float, Real};
 use crate::view::View;
 
-/// Quantiles, as `float32` for elements of `float32` and else as `float64`. Between two elements they are interpolated.
+/// Quantiles with linear interpolation, as `float32` for `float32` and as `float64` otherwise.
 ///
-/// They need all elements of a line together. If these do not fit into one block, many blocks are sorted, and the
-/// cluster finds the elements next to each quantile without bringing the others together.
+/// A quantile needs a complete lane. If a lane does not fit into one block, its blocks are sorted separately, and a
+/// distributed selection finds the elements next to each quantile.
 impl AnyArray {
-    /// The value below which the part `at` of the elements along `axes` lies: 0 stands for the smallest element, 0.5
-    /// for the median and 1 for the largest. It is NaN if an element is.
+    /// The quantile `at` along `axes`: 0 is the minimum, 0.5 the median and 1 the maximum. NaN propagates.
     ///
     /// ```no_run
     /// # use starling_arrays::{All, AnyArray};
@@ -69,7 +68,7 @@ impl AnyArray {
         self.then(&[], |node, _| quantiles(node, &axes, at, true))
     }
 
-    /// The [`quantile`](AnyArray::quantile) at `percent` hundredths.
+    /// The [`quantile`](AnyArray::quantile) at `percent / 100`.
     #[track_caller]
     pub fn percentile(&self, percent: f64, axes: impl Into<Axes>) -> AnyArray {
         self.single(percent / 100.0, axes.into(), false)
@@ -81,8 +80,7 @@ impl AnyArray {
         self.single(percent / 100.0, axes.into(), true)
     }
 
-    /// The middle element along `axes` in ascending order, or the mean of the two middle ones. It is NaN if an element
-    /// is.
+    /// The median along `axes`. NaN propagates.
     ///
     /// ```no_run
     /// # fn run(images: starling_arrays::AnyArray) {
@@ -137,7 +135,7 @@ fn quantiles(node: &Arc<Node>, axes: &Axes, at: &[f64], skips_nan: bool) -> Resu
     let (lines, axis) = match folded.as_slice() {
         [axis] => (Arc::clone(node), *axis),
         _ => {
-            // The axes are joined into a last one.
+            // Merge the reduced axes into one last axis.
             let order: Dims = others.iter().chain(&folded).copied().collect();
             let ordered = Arc::new(viewed(node, View::whole(&shape).permuted(&order)));
             let len: usize = folded.iter().map(|axis| shape[*axis]).product();

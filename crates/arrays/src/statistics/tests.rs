@@ -1,4 +1,4 @@
-//! Compares quantiles, histograms and reductions by group with plain Rust, under several blocks.
+//! Compares quantiles, histograms and group-by reductions with naive implementations, for several chunkings.
 
 use ndarray::{Array1, Array2, Array3, ArrayD, Axis, arr1, arr2};
 use starling_client::Cluster;
@@ -10,7 +10,7 @@ fn numbers() -> Array3<f64> {
     Array3::from_shape_fn((9, 4, 5), |(a, b, c)| ((a * 20 + b * 5 + c) * 47 % 101) as f64)
 }
 
-/// The quantile of a line, interpolated between its two nearest elements.
+/// The quantile of a lane, with linear interpolation.
 fn quantile(line: impl IntoIterator<Item = f64>, at: f64) -> f64 {
     let mut line: Vec<f64> = line.into_iter().collect();
     line.sort_by(f64::total_cmp);

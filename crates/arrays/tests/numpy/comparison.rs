@@ -3,14 +3,14 @@
 use starling_arrays::{Chunk, Complex64, DType, Element};
 use starling_kernels::with_element;
 
-/// The required nearness of a result.
+/// The tolerance for a result.
 #[derive(Clone, Debug)]
 pub(crate) enum Nearness {
-    /// It has the same bits. All NaN count as the same.
+    /// Bit-identical, except that all NaN are equal.
     Same,
-    /// It differs by at most so many units in the last place. Those of complex numbers are units of the larger part.
+    /// Within this many ULPs. For complex numbers, these are ULPs of the larger component.
     Ulps(f64),
-    /// Each element differs by at most so much.
+    /// Within an absolute tolerance per element.
     Within(Vec<f64>),
 }
 
@@ -34,7 +34,7 @@ fn has_same_bits(found: f64, expected: f64) -> bool {
     found.to_bits() == expected.to_bits() || (found.is_nan() && expected.is_nan())
 }
 
-/// The distance from a number to the next larger one of its type.
+/// One ULP: the distance from a number to the next larger one of its type.
 fn unit(x: f64, dtype: DType) -> f64 {
     match dtype.part() {
         DType::Float32 => f64::from((x as f32).next_up()) - x,
@@ -42,7 +42,7 @@ fn unit(x: f64, dtype: DType) -> f64 {
     }
 }
 
-/// Tells the first difference between a result and the expected one; `None` if there is none.
+/// Describes the first difference between a result and the expected one, if any.
 pub(crate) fn difference(found: &Chunk, expected: &Chunk, nearness: &Nearness) -> Option<String> {
     if found.dtype() != expected.dtype() || found.shape() != expected.shape() {
         return Some(format!("the result is {found:?}, not {expected:?}"));

@@ -10,7 +10,7 @@ use starling_actors::Cluster;
 use starling_arrays::{AnyArray, Array, ArrayError, Blocks, Chunk, Cuts, Element, Grid};
 use starling_kernels::with_element;
 
-/// The variable that sets the seed, to run a failed test again.
+/// The environment variable that sets the seed, to reproduce a failure.
 const SEED: &str = "STARLING_NUMPY_SEED";
 
 /// The seed of this run.
@@ -21,10 +21,10 @@ pub(crate) fn seed() -> u64 {
     seed
 }
 
-/// The things that expressions need beside their inputs.
+/// What expressions need besides their inputs.
 pub(crate) struct Context<'a> {
     pub(crate) cluster: &'a Cluster,
-    /// A place for files.
+    /// A temporary directory for files.
     pub(crate) folder: &'a Path,
     state: Cell<u64>,
 }
@@ -43,7 +43,7 @@ impl<'a> Context<'a> {
         ((mixed ^ (mixed >> 31)) % end.max(1) as u64) as usize
     }
 
-    /// A few blocks of any lengths.
+    /// A random grid with a few blocks.
     pub(crate) fn blocks(&self, shape: &[usize]) -> Blocks {
         let cuts = (3 / shape.len().max(1)).max(1);
         let axes = shape.iter().map(|len| {
@@ -58,7 +58,7 @@ impl<'a> Context<'a> {
         Blocks::Grid(Grid { axes: axes.collect() })
     }
 
-    /// An array of these elements. The client has them in either order, or the cluster has them already.
+    /// An array of these elements: local in C or Fortran order, or already on the cluster.
     pub(crate) async fn given(&self, elements: &Chunk) -> Result<AnyArray, ArrayError> {
         let (shape, elements) = (IxDyn(elements.shape()), elements.to_contiguous());
         let array = with_element!(elements.dtype(), T => {

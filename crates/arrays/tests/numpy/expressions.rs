@@ -28,7 +28,7 @@ pub(crate) enum Method {
     },
     Isclose,
     NanToNum,
-    // Views, and chosen elements.
+    // Views and indexing.
     Slice {
         parts: Vec<Part>,
     },
@@ -80,7 +80,7 @@ pub(crate) enum Method {
         axis: isize,
     },
     Argwhere,
-    // Other blocks and shapes.
+    // Rechunking and shape manipulation.
     Rechunk {
         blocks: Vec<usize>,
     },
@@ -117,7 +117,7 @@ pub(crate) enum Method {
         diagonal: isize,
     },
     Diag,
-    // Arrays put together, and one part of those taken apart.
+    // Joining and splitting. A split yields one of its parts.
     Concat {
         axis: isize,
     },
@@ -224,7 +224,7 @@ pub(crate) enum Method {
         is_right: bool,
     },
     Isin,
-    /// The values, how often they occur, or the place of each element among them.
+    /// The values, their counts, or the inverse indices.
     Unique {
         part: usize,
     },

@@ -1,4 +1,4 @@
-//! Random expressions. Their operations are exact, but for the last one. So the results of two systems stay comparable.
+//! Generates random expressions. All operations but the last are exact, so the results stay comparable with NumPy's.
 
 use starling_arrays::{AnyArray, DType, Fold, Op};
 
@@ -11,7 +11,7 @@ const ELEMENTS_MAX: usize = 5_000;
 /// Numbers that choose a method and its parameters.
 pub(crate) type Step = [u16; 3];
 
-/// An expression over the first input, with a method for each step. A step is left out if its array does not allow it.
+/// An expression over the first input, with one method per step. Steps that are invalid for their array are skipped.
 pub(crate) async fn grown(steps: &[Step], inputs: &[AnyArray], context: &Context<'_>) -> Expression {
     let (mut expression, mut array) = (Expression::Input(0), inputs[0].clone());
     for (number, step) in steps.iter().enumerate() {
@@ -31,11 +31,11 @@ fn call(method: Method, arguments: &[&Expression]) -> Expression {
     Expression::Call(method, arguments.iter().map(|argument| (*argument).clone()).collect())
 }
 
-/// An expression with a further method, whose results are exact.
+/// Appends a method whose results are exact.
 fn exact(step: Step, x: &Expression, array: &AnyArray) -> Expression {
     let [kind, a, b] = step.map(usize::from);
     let (shape, dtype, axes) = (array.shape(), array.dtype(), array.ndim());
-    // Without an axis, most methods are mistakes, and left out.
+    // Most methods are invalid for a zero-dimensional array, and are skipped.
     let place = a % axes.max(1);
     let (axis, len) = (place as isize, shape.get(place).copied().unwrap_or_default());
     let is_complex = dtype.part() != dtype;
@@ -82,7 +82,7 @@ fn exact(step: Step, x: &Expression, array: &AnyArray) -> Expression {
             return call(Method::Map { op: Op::Select }, &[&is_less, &neighbour, x]);
         }
         14 => {
-            // Numbers behind the point do not all fit into other types.
+            // Floats do not all fit into other dtypes.
             let targets: &[DType] = match dtype.is_inexact() {
                 true if is_complex => &[DType::Complex128],
                 true => &[DType::Float64, DType::Complex128],
@@ -101,7 +101,7 @@ fn exact(step: Step, x: &Expression, array: &AnyArray) -> Expression {
     call(method, &[x])
 }
 
-/// An expression with a last method, whose results may be rounded.
+/// Appends the last method, whose results may be rounded.
 fn rounded(step: Step, x: &Expression, array: &AnyArray) -> Expression {
     let [kind, a, _] = step.map(usize::from);
     let axis = (a % array.ndim().max(1)) as isize;

@@ -1,5 +1,4 @@
-//! Compares arrays with a NumPy that runs beside this test: random expressions, and files that each side writes for the
-//! other one.
+//! Differential tests against a NumPy subprocess: random expressions, and files that each side writes for the other.
 //!
 //! The Python environment lies in the target directory, and is made once. Without Python or a network these tests are
 //! skipped.
@@ -58,7 +57,7 @@ fn environment() -> io::Result<PathBuf> {
     Ok(python)
 }
 
-/// Runs a command to its end. The error has the last line that it printed.
+/// Runs a command to completion. The error has the last line that it printed.
 fn run(command: &mut Command) -> io::Result<()> {
     let output = command.stdin(Stdio::null()).output()?;
     if output.status.success() {
@@ -98,7 +97,7 @@ impl Numpy {
         let python = python()?;
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/numpy/live.py");
         let mut command = Command::new(python);
-        // The source directory stays as it is.
+        // Write no bytecode into the source directory.
         command.arg("-B").arg(script).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn().unwrap();
         let requests = process.stdin.take().unwrap();
@@ -106,7 +105,7 @@ impl Numpy {
         Some(Numpy { process, requests, answers })
     }
 
-    /// The answer to a request, and the elements of its arrays. `elements` are those of the request.
+    /// Sends a request with its `elements`. Returns the response and the elements of its arrays.
     fn ask(&mut self, request: &Request<'_>, elements: &[u8]) -> Result<(Answer, Bytes), String> {
         let mut request = json!(request);
         request["nbytes"] = json!(elements.len());
@@ -124,12 +123,12 @@ impl Numpy {
         }
     }
 
-    /// NumPy's result of an expression with one input, and how near ours must be.
+    /// NumPy's result for an expression with one input, and the tolerance for ours.
     fn evaluate(&mut self, expression: &Expression, input: &Chunk) -> Result<(Chunk, Nearness), String> {
         let mut elements = Vec::new();
         let inputs = vec![StoredArray::add(input, &mut elements)];
         let (answer, elements) = self.ask(&Request::Evaluate { expression, inputs }, &elements)?;
-        // Either zero may be the result of an operation before the last one.
+        // An intermediate operation may return either signed zero.
         let nearness = answer.near.map_or(Nearness::Ulps(0.0), |near| near.nearness(&elements));
         Ok((answer.array.unwrap().chunk(&elements), nearness))
     }
@@ -149,13 +148,13 @@ impl Numpy {
 
 impl Drop for Numpy {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// Small numbers, a third of them 0. Some are NaN or infinite, if the type has such.
+/// Small numbers, a third of them 0. Inexact dtypes include NaN and infinities.
 fn numbers(dtype: DType, shape: &[usize], context: &Context<'_>) -> Chunk {
     let number = || match context.below(48) {
         0 if dtype.is_inexact() => f64::NAN,

@@ -1,4 +1,4 @@
-//! Compares arrays with NumPy: with results that `record.py` has recorded, and with a NumPy that runs beside this test.
+//! Compares arrays with NumPy: with results that `record.py` has recorded, and with a NumPy subprocess.
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
 

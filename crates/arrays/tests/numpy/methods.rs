@@ -1,4 +1,4 @@
-//! Calls the methods of arrays that expressions name.
+//! Dispatches the methods in expressions to the array API.
 
 use std::fs;
 
@@ -97,7 +97,7 @@ impl Method {
         }
     }
 
-    /// The new array that a function makes.
+    /// Evaluates a constructor.
     fn made(&self, context: &Context<'_>) -> AnyArray {
         let cluster = context.cluster;
         let line = || [context.below(9) + 1];
@@ -150,7 +150,7 @@ impl Method {
         }
     }
 
-    /// The result of a method that computes nothing yet.
+    /// Evaluates a lazy method.
     fn described(&self, x: &AnyArray, others: &[AnyArray]) -> Result<AnyArray, ArrayError> {
         let all: Vec<&AnyArray> = others.iter().collect();
         Ok(match self {

@@ -28,7 +28,7 @@ struct Case {
 }
 
 impl Case {
-    /// Tells what is wrong with our result; `None` if it is right.
+    /// Describes how our result differs from NumPy's, if it does.
     async fn problem(&self, elements: &Bytes, context: &Context<'_>) -> Option<String> {
         let computed = async {
             let mut inputs = Vec::with_capacity(self.inputs.len());

@@ -1,4 +1,4 @@
-//! Arrays in JSON, whose elements lie apart: the format of `messages.py`.
+//! Arrays as JSON metadata with out-of-band data: the format of `messages.py`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -6,17 +6,17 @@ use starling_arrays::{Chunk, DType};
 
 use crate::comparison::Nearness;
 
-/// An array whose elements lie among those of others.
+/// An array whose data is in a shared buffer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct StoredArray {
     dtype: DType,
     shape: Vec<usize>,
-    /// The place of the first byte.
+    /// The offset of the first byte.
     start: usize,
 }
 
 impl StoredArray {
-    /// Adds the elements of an array to others.
+    /// Appends an array's data to the buffer.
     pub(crate) fn add(chunk: &Chunk, elements: &mut Vec<u8>) -> StoredArray {
         let start = elements.len();
         elements.extend_from_slice(&chunk.to_bytes());
@@ -29,7 +29,7 @@ impl StoredArray {
     }
 }
 
-/// The required nearness of a result, as `nearness.py` says it.
+/// The tolerance for a result, in the format of `nearness.py`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum StoredNearness {

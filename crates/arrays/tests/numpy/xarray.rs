@@ -73,7 +73,7 @@ async fn xarray_and_starling_read_each_others_stores() {
         let plain = Array::<f64>::from_zarr(&cluster, &format!("{store}/plain")).await.unwrap();
         plain.to_zarr_with_dimensions(&format!("{root}/shared/packed"), &["time", "x"], options.clone()).await.unwrap();
 
-        // These arrays have no names of dimensions, and different shapes in one group.
+        // These arrays have no dimension names, and have different shapes within one group.
         for (number, dtype) in DType::ALL.into_iter().enumerate() {
             let shape = vec![number + 1; number % 3];
             let zeros = Chunk::new::<u8>(&shape, vec![0; shape.iter().product()]).unwrap();

@@ -6,13 +6,13 @@ use super::*;
 pub(crate) struct TestRng(pub(crate) u64);
 
 impl TestRng {
-    /// A number from 0 to below `end`.
+    /// A number in `0..end`.
     pub(crate) fn below(&mut self, end: usize) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         ((self.0 >> 33) as usize) % end
     }
 
-    /// An element out of few, so that equal ones are frequent. Inexact types have NaN and zeros of both signs.
+    /// An element from a small set, so that duplicates are frequent. Inexact dtypes include NaN and signed zeros.
     fn element(&mut self, dtype: DType) -> Scalar {
         let special = [f64::NAN, -0.0, f64::INFINITY, f64::NEG_INFINITY];
         let number = |rng: &mut TestRng| match rng.below(12) {
@@ -27,7 +27,7 @@ impl TestRng {
         }
     }
 
-    /// A chunk whose elements lie one after the other.
+    /// A contiguous random chunk.
     pub(crate) fn dense(&mut self, dtype: DType, shape: &[usize]) -> Chunk {
         let count = shape.iter().product();
         with_element!(dtype, T => {
@@ -36,7 +36,7 @@ impl TestRng {
         })
     }
 
-    /// A random view: transposed, sliced by steps of both signs, and repeated. Some have no elements, some no axes.
+    /// A random view: transposed, sliced with positive and negative steps, and broadcast. It may be empty or 0-d.
     pub(crate) fn view(&mut self, dtype: DType) -> Chunk {
         let axes = self.below(4);
         let shape: Dims = (0..axes).map(|_| [0, 1, 2, 3, 5, 7, 40][self.below(7)]).collect();
@@ -62,7 +62,7 @@ impl TestRng {
     }
 }
 
-/// All indices of a shape in their order.
+/// All indices of a shape, in C order.
 pub(crate) fn places(shape: &[usize]) -> Vec<Dims> {
     let count = shape.iter().product::<usize>();
     let place = |mut number: usize| {
@@ -112,7 +112,7 @@ fn pieces_lie_at_their_places_and_the_last_one_stays() {
         let shape: Dims = (0..axes).map(|_| 1 + rng.below(40)).collect();
         let mut expected = vec![fill; shape.iter().product()];
         let mut pieces = Vec::new();
-        // Half of the blocks have no lists, so that many of them are written in one go.
+        // Half of the blocks have no index lists, so that many take the single-pass path.
         let lists = rng.below(2);
         for _ in 0..rng.below(4) {
             let mut own = Dims::new();

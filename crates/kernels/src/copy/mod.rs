@@ -1,7 +1,6 @@
-//! Copies of elements: views in the order of their indices, blocks from pieces of others, and chosen indices of an
-//! axis.
+//! Strided copies: making a view contiguous, assembling a block from pieces, and `take` along an axis.
 //!
-//! Elements are moved as plain memory, so that all types of the same size and alignment share their loops.
+//! Elements are copied as raw bits, so dtypes of the same size and alignment share their loops.
 
 mod weave;
 
@@ -15,25 +14,25 @@ use self::weave::woven;
 use crate::chunk::dense_strides;
 use crate::{Chunk, Complex32, Complex64, DType, Dims, Element, KernelError, Scalar, with_element};
 
-/// The indices of a piece along one axis of the whole.
+/// The destination indices of a piece along one axis of the block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// Indices one after the other, from this one on.
+    /// Consecutive indices, starting at this one.
     From(usize),
-    /// One index for each element of the piece. If an index occurs again, its last element stays.
+    /// One index per element of the piece. If an index is repeated, the last element wins.
     List(Arc<[usize]>),
 }
 
-/// A part of a block to be.
+/// A chunk and its destination in the block being assembled.
 #[derive(Clone, Debug)]
 pub struct Piece {
     /// The elements.
     pub chunk: Chunk,
-    /// Their indices, for each axis.
+    /// The destination indices along each axis.
     pub to: Vec<Target>,
 }
 
-/// Elements in memory that can be moved as those of another type with the same size and alignment.
+/// Maps a stored type to the type of the same size and alignment that it is copied as.
 pub(crate) trait Movable: Pod {
     type As: Pod;
 }
@@ -49,12 +48,12 @@ macro_rules! movable {
 movable!(u8 => u8, u16 => u16, u32 => u32, u64 => u64, i8 => u8, i16 => u16, i32 => u32, i64 => u64);
 movable!(f32 => u32, f64 => u64, Complex32 => Complex32, Complex64 => Complex64);
 
-/// The positions of elements along an axis, counted from the element at index 0 of the axis behind.
+/// Maps the indices along one axis to element offsets, relative to index 0.
 #[derive(Clone, Copy, Debug)]
 enum Along<'a> {
-    /// Positions with this distance from one to the next.
+    /// A constant stride.
     Step(isize),
-    /// The positions of a list of indices. Neighbouring indices lie this far from each other.
+    /// A list of indices, and the stride of the axis that they index.
     List(&'a [usize], isize),
 }
 
@@ -68,7 +67,7 @@ impl Along<'_> {
     }
 }
 
-/// An axis of a copy.
+/// One axis of a copy, with its source and destination offsets.
 #[derive(Clone, Copy, Debug)]
 struct Axis<'a> {
     len: usize,
@@ -77,7 +76,7 @@ struct Axis<'a> {
 }
 
 impl Axis<'_> {
-    /// The steps on both sides, if there are no lists.
+    /// The source and destination strides, unless one side is an index list.
     fn steps(self) -> Option<(isize, isize)> {
         match (self.from, self.to) {
             (Along::Step(from), Along::Step(to)) => Some((from, to)),
@@ -86,17 +85,17 @@ impl Axis<'_> {
     }
 }
 
-/// The indices at which a copy begins, and its axes, the last one innermost. No axis is empty.
+/// The loop nest of a copy: start offsets and axes, outermost first. No axis is empty.
 struct Route<'a> {
     from: isize,
     to: isize,
     axes: SmallVec<[Axis<'a>; 4]>,
-    /// True if the last two axes are to be copied in tiles: the source runs along the first of them.
+    /// True if the last two axes are copied in tiles, because the source is transposed relative to the destination.
     is_tiled: bool,
 }
 
 impl<'a> Route<'a> {
-    /// Joins axes whose elements follow each other, and drops those of length 1.
+    /// Coalesces contiguous axes, and drops axes of length 1.
     fn new(from: usize, to: usize, axes: impl IntoIterator<Item = Axis<'a>>) -> Route<'a> {
         let mut route = Route { from: from as isize, to: to as isize, axes: SmallVec::new(), is_tiled: false };
         for axis in axes {
@@ -118,7 +117,7 @@ impl<'a> Route<'a> {
         route
     }
 
-    /// Puts the axis along which the source runs before the last one, if they are not the same.
+    /// Enables tiling if an outer axis has a smaller source stride than the last axis, and makes it the second to last.
     fn tile(&mut self) {
         let step = |axis: &Axis<'_>| axis.steps().map(|(from, _)| from.unsigned_abs()).filter(|step| *step > 0);
         let Some((last, outer)) = self.axes.split_last() else { return };
@@ -132,13 +131,13 @@ impl<'a> Route<'a> {
         }
     }
 
-    /// Copies elements to their indices.
+    /// Copies the elements to their offsets in `target`.
     fn place<T: Pod>(&self, source: &[T], target: &mut [T]) {
         let mut tile = if self.is_tiled { vec![[T::zeroed(); TILE]; TILE] } else { Vec::new() };
         place(source, self.from, target, self.to, &self.axes, &mut tile);
     }
 
-    /// The elements one after the other, if the target is nothing else.
+    /// Copies the elements into a new vector. The destination must be contiguous and fully covered.
     fn gather<T: Pod>(&self, source: &[T], count: usize) -> Vec<T> {
         if self.is_tiled {
             let mut target = vec![T::zeroed(); count];
@@ -151,7 +150,7 @@ impl<'a> Route<'a> {
     }
 }
 
-/// Copies elements to their indices, the last two axes by way of `tile`, if it is not empty.
+/// Copies the elements to their offsets in `target`. If `tile` is not empty, it buffers the last two axes.
 fn place<T: Pod>(source: &[T], from: isize, target: &mut [T], to: isize, axes: &[Axis<'_>], tile: &mut [[T; TILE]]) {
     match axes {
         [] => target[to as usize] = source[from as usize],
@@ -186,8 +185,8 @@ fn place_row<T: Pod>(source: &[T], from: isize, target: &mut [T], to: isize, row
 /// The side of a tile, in elements.
 const TILE: usize = 64;
 
-/// Copies rows whose source runs across them. Each tile is read along the source and then written along the target, so
-/// that both use whole cache lines, even if their rows collide in the cache.
+/// Cache-blocked transpose. Each tile is read in source order and written in destination order, so both sides use full
+/// cache lines even if their rows map to the same cache sets.
 fn place_tiles<T: Pod>(
     source: &[T],
     from: isize,
@@ -245,14 +244,13 @@ fn append<T: Pod>(source: &[T], from: isize, target: &mut Vec<T>, axes: &[Axis<'
     }
 }
 
-/// The elements one after the other, in the order of their indices. Transposed ones are copied tile by tile, so that
-/// the cache is used.
+/// A C-contiguous copy. Transposed chunks are copied in tiles, for cache locality.
 pub fn contiguous(chunk: &Chunk) -> Chunk {
     with_element!(chunk.dtype(), T => to_vec::<T>(chunk).and_then(|elements| Chunk::new::<T>(chunk.shape(), elements)))
         .unwrap_or_else(|error| unreachable!("a chunk's elements lie in its memory: {error}"))
 }
 
-/// The elements of a chunk that has them one after the other, as [`Chunk::to_contiguous`] gives it.
+/// The elements of a contiguous chunk, as returned by [`Chunk::to_contiguous`].
 ///
 /// # Errors
 /// If the elements have another type.
@@ -261,7 +259,7 @@ pub(crate) fn in_order<T: Element>(chunk: &Chunk) -> Result<&[T::Stored], Kernel
     chunk.elements::<T>().ok_or(KernelError::Misaligned)
 }
 
-/// The elements in the order of their indices, in a vector of their own.
+/// Copies the elements into a vector, in C order.
 ///
 /// # Errors
 /// If the elements have another type.
@@ -269,7 +267,7 @@ pub(crate) fn to_vec<T: Element<Stored: Movable>>(chunk: &Chunk) -> Result<Vec<T
     gather::<T>(chunk, chunk.shape(), |axis| Along::Step(chunk.strides()[axis]))
 }
 
-/// Copies the elements that `along` names for each axis, in the order of the shape.
+/// Gathers the elements at the offsets that `along` returns for each axis, in C order.
 fn gather<'a, T: Element<Stored: Movable>>(
     chunk: &Chunk,
     shape: &[usize],
@@ -287,19 +285,19 @@ fn gather<'a, T: Element<Stored: Movable>>(
     Ok(cast_vec(route.gather::<<T::Stored as Movable>::As>(cast_slice(source), count)))
 }
 
-/// The number of elements of a shape, which may come from another node.
+/// The number of elements in a shape. It is checked, since the shape may come from another node.
 fn count(shape: &[usize]) -> Result<usize, KernelError> {
     let count = shape.iter().try_fold(1_usize, |count, len| count.checked_mul(*len));
-    // No type is larger than 16 bytes, and no vector than half of the address space.
+    // A dtype has at most 16 bytes, and a `Vec` at most `isize::MAX`.
     let count = count.filter(|count| *count <= isize::MAX as usize / 16);
     count.ok_or_else(|| KernelError::Argument(format!("an array of shape {shape:?} does not fit into memory")))
 }
 
-/// A block from pieces. Indices that no piece covers get the value `fill`. Where several pieces cover an index, the
-/// last one stays. A single piece that is the whole block is given as it is, uncopied.
+/// Assembles a block from pieces. Uncovered indices are set to `fill`; where pieces overlap, the last one wins. A
+/// single piece that covers the entire block is returned without a copy.
 ///
 /// # Errors
-/// If a piece has another type, or does not lie inside of the shape.
+/// If a piece has another dtype, or is out of bounds.
 pub fn assemble(dtype: DType, shape: &[usize], fill: Scalar, pieces: &[Piece]) -> Result<Chunk, KernelError> {
     for piece in pieces {
         piece.check(dtype, shape)?;
@@ -380,7 +378,7 @@ impl Piece {
     }
 }
 
-/// The elements at these indices of an axis, in their order. An index may occur several times.
+/// NumPy's `take`: the elements at the indices `places` along an axis. Indices may repeat.
 ///
 /// # Errors
 /// If the axis or an index does not exist.

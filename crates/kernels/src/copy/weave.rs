@@ -1,5 +1,5 @@
-//! Blocks from pieces that do not overlap, written once, from the first element to the last one. This saves filling the
-//! memory before, which takes as long as half of the copy.
+//! Fast path of `assemble`: writes non-overlapping pieces sequentially, in a single pass over the block. This avoids
+//! pre-filling the block, which costs half as much as the copy.
 
 use std::iter::repeat_n;
 
@@ -10,10 +10,10 @@ use super::{Along, Axis, Movable, Piece, Route, Target, append};
 use crate::chunk::{Dims, dense_strides};
 use crate::{Element, KernelError, Strides};
 
-/// The most pieces that are looked through again and again.
+/// The most pieces for the fast path, which scans them linearly many times.
 const PIECES_MAX: usize = 64;
 
-/// A piece in the block.
+/// A piece's buffer, strides and extent in the block.
 struct Strand<'a, T> {
     source: &'a [T],
     steps: &'a [isize],
@@ -21,20 +21,20 @@ struct Strand<'a, T> {
     lens: &'a [usize],
 }
 
-/// A piece that has elements at the current index of the outer axes, and the position of the first of them.
+/// A piece that intersects the current index of the outer axes: its number, and its source offset at that index.
 type Member = (usize, isize);
 
 struct Loom<'a, T> {
     shape: &'a [usize],
-    /// The number of elements between neighbours of each axis of the block.
+    /// The strides of the block.
     widths: Strides,
     fill: T,
     strands: SmallVec<[Strand<'a, T>; 4]>,
     target: Vec<T>,
 }
 
-/// The elements of a block; `None` if the pieces overlap or have lists of indices, or if a piece is transposed and so
-/// better copied in tiles. The pieces were checked, and none is empty.
+/// Assembles the block in one pass. Returns `None` if pieces overlap, have index lists, or are transposed (a tiled copy
+/// is then faster). The pieces must be validated and non-empty.
 pub(super) fn woven<T: Element<Stored: Movable>>(
     shape: &[usize],
     fill: T::Stored,
@@ -44,7 +44,7 @@ pub(super) fn woven<T: Element<Stored: Movable>>(
         return Ok(None);
     }
     if shape.contains(&0) {
-        // The steps over an empty axis are not 0, so that the axes before it would be filled.
+        // An empty axis has a non-zero stride, so the code below would write fill values for the outer axes.
         return Ok(Some(Vec::new()));
     }
     let mut strands = SmallVec::new();
@@ -87,12 +87,12 @@ impl<T: Pod> Strand<'_, T> {
 }
 
 impl<T: Pod> Loom<'_, T> {
-    /// Appends everything at the current index of the axes before `axis`.
+    /// Appends the sub-block at the current index of the axes before `axis`.
     fn weave(&mut self, axis: usize, members: &[Member]) {
         let (len, width) = (self.shape[axis], self.widths[axis] as usize);
         let mut place = 0;
         while place < len {
-            // Up to `end` the same pieces have elements.
+            // The set of active pieces is constant up to `end`.
             let mut end = len;
             let mut present: SmallVec<[Member; 4]> = SmallVec::new();
             for (number, first) in members {

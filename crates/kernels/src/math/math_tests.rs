@@ -1,12 +1,12 @@
 use super::*;
 use crate::copy::copy_tests::TestRng;
 
-/// Numbers between two others.
+/// Sample points in a range.
 fn between(rng: &mut TestRng, from: f64, to: f64) -> f64 {
     from + (to - from) * (rng.below(1 << 30) as f64 / (1_u64 << 30) as f64)
 }
 
-/// The distance of two numbers in units of the last place, where one NaN equals another.
+/// The distance between two numbers in ULPs. NaN equals NaN.
 fn distance_f64(one: f64, other: f64) -> u64 {
     let ordered = |x: f64| if x.is_sign_negative() { -((x.to_bits() << 1 >> 1) as i64) } else { x.to_bits() as i64 };
     if one.is_nan() || other.is_nan() {
@@ -39,7 +39,7 @@ fn angles() -> Vec<f64> {
     angles
 }
 
-/// Two correctly rounded functions may differ by one unit, and the platform's are not better than that.
+/// Two accurate implementations may differ by 1 ULP, and libm guarantees no more than that.
 #[test]
 fn functions_of_angles_are_within_a_unit_of_the_platforms() {
     for x in angles() {

@@ -1,18 +1,17 @@
-//! Sine, cosine, tangent, exponential and logarithm, without branches, so that a loop over them uses vector
-//! instructions when it runs inside pulp's dispatch.
+//! Branch-free `sin`, `cos`, `tan`, `exp` and `ln`, which auto-vectorize inside pulp's dispatch.
 //!
-//! All of them use the fused `mul_add` everywhere, so that the bits are the same on every machine. A CPU without
-//! such an instruction calls a slow function for it: there they are right, but many times slower.
+//! They always use fused multiply-add (FMA), so results are bit-identical on every machine. On a CPU without FMA,
+//! `mul_add` is emulated: results are the same, but many times slower.
 //!
-//! Results differ from the exact ones by less than one unit in the last place. The trigonometric functions take
-//! arguments up to [`TRIG_MAX`]; the functions for whole tiles pass larger ones to the platform's functions.
+//! The error is below 1 ULP. The scalar trigonometric functions accept magnitudes up to [`TRIG_MAX`]; the tile
+//! functions fall back to the platform's libm above that.
 
 use std::f64::consts::{FRAC_PI_2, LN_2, LOG2_E};
 
-/// The largest magnitude that the trigonometric functions for single elements take.
+/// The largest magnitude that the scalar trigonometric functions accept.
 pub(crate) const TRIG_MAX: f64 = 1.0e6;
 
-/// 1.5 * 2^52. A number below 2^51 that is added to it is rounded to an integer, which the last bits of the sum hold.
+/// 1.5 * 2^52. Adding it to a number below 2^51 rounds that number to an integer, stored in the sum's low bits.
 const ROUNDER: f64 = 6_755_399_441_055_744.0;
 
 /// Pi / 2 in three parts.
@@ -46,28 +45,28 @@ const COSINE: [f64; 6] = [
     -1.1359754949640869e-11,
 ];
 
-/// The value of a polynomial, whose coefficients begin with the constant one.
+/// Evaluates a polynomial by Horner's method. Coefficients are in ascending order of degree.
 #[inline(always)]
 fn polynomial(x: f64, coefficients: &[f64]) -> f64 {
     let Some((last, others)) = coefficients.split_last() else { return 0.0 };
     others.iter().rev().fold(*last, |sum, coefficient| sum.mul_add(x, *coefficient))
 }
 
-/// `value` with its sign turned around if bit 1 of `quarter` is set.
+/// Negates `value` if bit 1 of `quadrant` is set.
 #[inline(always)]
 fn signed(value: f64, quarter: u64) -> f64 {
     f64::from_bits(value.to_bits() ^ ((quarter & 2) << 62))
 }
 
-/// The sine and cosine of an angle by those of its rest, where the last bits of `quarter` count the quarter turns.
+/// Maps the sine and cosine of a reduced angle back to the quadrant in the low bits of `quadrant`.
 #[inline(always)]
 fn in_quarter(sine: f64, cosine: f64, quarter: u64) -> (f64, f64) {
     let (sine, cosine) = if quarter & 1 == 0 { (sine, cosine) } else { (cosine, sine) };
     (signed(sine, quarter), signed(cosine, quarter.wrapping_add(1)))
 }
 
-/// An angle without its whole quarter turns: the rest between -pi/4 and pi/4 in two parts, and the number of quarters
-/// in the last bits. The second part matters beside multiples of pi/2, where the first one has lost nearly all bits.
+/// Argument reduction modulo pi/2. Returns the remainder in [-pi/4, pi/4] as a high and a low part, and the quadrant in
+/// the low bits. The low part matters near multiples of pi/2, where cancellation is severe.
 #[inline(always)]
 fn quarters(x: f64) -> (f64, f64, u64) {
     let rounded = x.mul_add(1.0 / HALF_PI[0], ROUNDER);
@@ -84,7 +83,7 @@ fn quarters(x: f64) -> (f64, f64, u64) {
     (sum, small - (sum - rest), rounded.to_bits())
 }
 
-/// The sine of a rest in two parts: the sine itself, and what is lost by rounding it.
+/// The sine of a reduced angle, and its rounding error.
 #[inline(always)]
 fn sin_parts(rest: f64, small: f64) -> (f64, f64) {
     let square = rest * rest;
@@ -95,7 +94,7 @@ fn sin_parts(rest: f64, small: f64) -> (f64, f64) {
     (sine, (rest - sine) - below)
 }
 
-/// The cosine of a rest in two parts, as [`sin_parts`].
+/// The cosine of a reduced angle, and its rounding error.
 #[inline(always)]
 fn cos_parts(rest: f64, small: f64) -> (f64, f64) {
     let square = rest * rest;
@@ -135,7 +134,7 @@ pub(crate) fn tan_f64(x: f64) -> f64 {
     let (sine, cosine) = (sin_parts(rest, small), cos_parts(rest, small));
     let (above, below) = if quarter & 1 == 0 { (sine, cosine) } else { ((-cosine.0, -cosine.1), sine) };
     let quotient = above.0 / below.0;
-    // One step of division with the remainder, which also counts what the parts had lost.
+    // One refinement step of the division, which includes the low parts.
     let remainder = (-quotient).mul_add(below.0, above.0) + (above.1 - quotient * below.1);
     if x == 0.0 { x } else { quotient + remainder / below.0 }
 }
@@ -168,26 +167,26 @@ pub(crate) fn exp_f64(x: f64) -> f64 {
     );
     let sum = 1.0 + rest;
     let power = sum + (rest * rest).mul_add(higher, rest - (sum - 1.0));
-    // Two factors, since the result may be subnormal, or the power of two larger than any number. The shift works on a
-    // positive number: few CPUs have a vector instruction for others.
+    // Scale in two steps, since the result may be subnormal or the power of two may overflow. The shift is unsigned,
+    // because few CPUs have a SIMD instruction for the signed one.
     let biased = rounded.to_bits().wrapping_sub(ROUNDER.to_bits()).wrapping_add(2 * 1023);
     let half = biased >> 1;
     let result = power * f64::from_bits(half << 52) * f64::from_bits(biased.wrapping_sub(half) << 52);
     if x > MAX { f64::INFINITY } else { result }
 }
 
-/// A positive number as `(1 + f) * 2^exponent`, where `1 + f` lies between the roots of 1/2 and of 2. Gives `f` and the
-/// exponent. Subnormal numbers do not count.
+/// Decomposes a positive normal number as `(1 + f) * 2^exponent`, with `1 + f` between sqrt(1/2) and sqrt(2). Returns
+/// `f` and the exponent.
 #[inline(always)]
 fn mantissa(x: f64) -> (f64, f64) {
     const POWER_52: f64 = 4_503_599_627_370_496.0;
     let bits = x.to_bits().wrapping_add(1.0_f64.to_bits() - SQRT_HALF);
-    // The exponent becomes a float as the last bits of 2^52.
+    // Convert the exponent to a float by storing it in the low bits of 2^52.
     let exponent = f64::from_bits((bits >> 52) | POWER_52.to_bits()) - (POWER_52 + 1023.0);
     (f64::from_bits((bits & MANTISSA) + SQRT_HALF) - 1.0, exponent)
 }
 
-/// The logarithm where it is defined, and the limits and NaN elsewhere.
+/// Returns `ln` for positive finite `x`, and handles the special cases otherwise.
 #[inline(always)]
 fn ln_or_limit(x: f64, ln: f64) -> f64 {
     let limit = if x == 0.0 { f64::NEG_INFINITY } else { f64::NAN };
@@ -210,7 +209,7 @@ pub(crate) fn ln_normal(x: f64) -> f64 {
     ln_shifted(x, 0.0)
 }
 
-/// The natural logarithm of `x / 2^shift`, for such an `x`.
+/// The natural logarithm of `x / 2^shift`, for a positive normal `x`.
 #[inline(always)]
 fn ln_shifted(x: f64, shift: f64) -> f64 {
     let (f, exponent) = mantissa(x);
@@ -235,8 +234,7 @@ fn ln_shifted(x: f64, shift: f64) -> f64 {
     exponent.mul_add(LN_2_PARTS[0], f - below)
 }
 
-/// Sine and cosine of an angle that is given in whole turns, from 0 to 1. They are right to some 2 units in the last
-/// place of 1.
+/// Sine and cosine of `2 * pi * turns`, for `turns` from 0 to 1. The absolute error is about 2 ULP of 1.
 #[inline(always)]
 pub(crate) fn sin_cos_turns(turns: f64) -> (f64, f64) {
     let rounded = 4.0 * turns + ROUNDER;
@@ -247,7 +245,7 @@ pub(crate) fn sin_cos_turns(turns: f64) -> (f64, f64) {
     in_quarter(sine, cosine, rounded.to_bits())
 }
 
-/// Sine and cosine in double precision, right to some 34 bits, for magnitudes up to [`TRIG_MAX`].
+/// Sine and cosine in double precision, accurate to about 34 bits, for magnitudes up to [`TRIG_MAX`].
 #[inline(always)]
 fn sin_cos_short(x: f32) -> (f64, f64) {
     let x = f64::from(x);
@@ -327,8 +325,8 @@ pub(crate) fn ln_f32(x: f32) -> f32 {
     ln_or_limit(x, exponent.mul_add(LN_2, ratio * series)) as f32
 }
 
-/// Defines a function for tiles: elements that are too far from 0 for ours get the platform's result, whatever lies
-/// beside them.
+/// Defines a function over a tile. Elements above [`TRIG_MAX`] fall back to libm individually, so a result never
+/// depends on its neighbours.
 macro_rules! tile {
     ($(#[$doc:meta])* $tile:ident, $function:ident, $float:ident, $platform:expr) => {
         $(#[$doc])*
@@ -346,13 +344,13 @@ macro_rules! tile {
     };
 }
 
-/// True for numbers that our trigonometric functions do not take. They do take infinities and NaN, and give NaN.
+/// True for finite magnitudes above [`TRIG_MAX`]. Our functions handle infinities and NaN themselves, and return NaN.
 #[inline(always)]
 fn is_far(x: f64) -> bool {
     x.abs() > TRIG_MAX && x.abs() < f64::INFINITY
 }
 
-/// Puts the platform's results where `x` is far from 0.
+/// Overwrites the results for large arguments with libm's.
 #[cold]
 #[inline(never)]
 fn patch<T: Copy + Into<f64>>(out: &mut [T], x: &[T], platform: fn(T) -> T) {

@@ -1,45 +1,45 @@
-//! Memory that the CPU loads while loops compute.
+//! Software prefetching, interleaved with the compute loops.
 
 use super::Vectors;
 
-/// Elements that loops compute at once. The compiler knows this number, which saves checks.
+/// The number of elements per inner loop. A constant length lets the compiler omit bounds checks.
 pub(crate) const BLOCK: usize = 128;
 
-/// The size of a line of the CPU's cache.
+/// The size of a cache line, in bytes.
 const CACHE_LINE: usize = 64;
 
-/// Memory that will be read soon. The CPU's own guesses end with each tile, and it waits if it has to load much at
-/// once. So loops have it load a share with each block of elements.
+/// Prefetches the next tile's inputs. The hardware prefetcher stops at the end of a tile, and a burst of prefetches
+/// stalls the CPU, so loops prefetch a few cache lines with each block of elements.
 #[derive(Debug)]
 pub(crate) struct Ahead<'a> {
     pub(crate) vectors: Vectors,
-    /// The bytes that are loaded with a block.
+    /// The bytes to prefetch per block.
     share: usize,
-    /// The memory that is loaded now, from the first byte that was not loaded yet.
+    /// The rest of the range being prefetched.
     next: &'a [u8],
-    /// The memory behind it.
+    /// The ranges to prefetch afterwards.
     others: Vec<&'a [u8]>,
 }
 
 impl<'a> Ahead<'a> {
-    /// No memory yet. At least `share` bytes will be loaded with each block.
+    /// An empty prefetcher that will prefetch at least `bytes_per_block` with each block.
     pub(crate) fn new(share: usize) -> Ahead<'a> {
         let share = share.next_multiple_of(CACHE_LINE);
         Ahead { vectors: Vectors::detect(), share, next: &[], others: Vec::new() }
     }
 
-    /// Forgets what was not loaded yet.
+    /// Drops all pending ranges.
     pub(crate) fn clear(&mut self) {
         self.next = &[];
         self.others.clear();
     }
 
-    /// Adds memory.
+    /// Queues a range.
     pub(crate) fn push(&mut self, memory: &'a [u8]) {
         self.others.push(std::mem::replace(&mut self.next, memory));
     }
 
-    /// Loads the share of one block.
+    /// Issues the prefetches for one block.
     #[inline(always)]
     pub(crate) fn load(&mut self) {
         let (now, later) = self.next.split_at(self.share.min(self.next.len()));
@@ -47,7 +47,7 @@ impl<'a> Ahead<'a> {
         self.next = if later.is_empty() { self.others.pop().unwrap_or_default() } else { later };
     }
 
-    /// Loads the shares of all blocks of `len` elements, for loops that do not load by themselves.
+    /// Issues the prefetches for `len` elements at once, for loops that do not interleave them.
     pub(crate) fn load_all(&mut self, len: usize) {
         (0..len.div_ceil(BLOCK)).for_each(|_| self.load());
     }

@@ -1,5 +1,5 @@
-//! Functions of complex numbers, which keep their accuracy near their zeros and at their branch cuts, and the signs of
-//! zeros and infinities. The inverse functions follow W. Kahan, "Branch cuts for complex elementary functions".
+//! Complex elementary functions that stay accurate near zeros and branch cuts, and preserve the signs of zeros and
+//! infinities. The inverse functions follow W. Kahan, "Branch cuts for complex elementary functions".
 
 use std::f64::consts::{FRAC_PI_2, LOG2_E, LOG10_E};
 
@@ -9,7 +9,7 @@ use super::integer::power;
 
 type Function = fn(Complex64) -> Complex64;
 
-/// `exp(x) * factor`, also where only the exponential is too large.
+/// `exp(x) * factor`, even if `exp(x)` alone would overflow.
 fn exp_times(x: f64, factor: f64) -> f64 {
     if factor == 0.0 {
         factor
@@ -21,7 +21,7 @@ fn exp_times(x: f64, factor: f64) -> f64 {
     }
 }
 
-/// `-i * function(i * z)`, by which functions of angles follow from hyperbolic ones.
+/// `-i * function(i * z)`, which derives a trigonometric function from its hyperbolic counterpart.
 fn via_hyperbolic(function: Function, z: Complex64) -> Complex64 {
     let value = function(Complex64::new(-z.im, z.re));
     Complex64::new(value.im, -value.re)
@@ -39,7 +39,7 @@ pub(super) fn exp_m1(z: Complex64) -> Complex64 {
 pub(super) fn ln(z: Complex64) -> Complex64 {
     let length = z.norm();
     let re = if (0.5..2.0).contains(&length) {
-        // The square of the length is near 1, so what its parts lose to rounding counts.
+        // The squared modulus is near 1, so the rounding errors of the squares matter.
         let (large, small) = (z.re.abs().max(z.im.abs()), z.re.abs().min(z.im.abs()));
         let squares = [large * large, small * small];
         let lost = large.mul_add(large, -squares[0]) + small.mul_add(small, -squares[1]);
@@ -78,7 +78,7 @@ pub(super) fn sqrt(z: Complex64) -> Complex64 {
     Complex64::new(re, im.copysign(z.im))
 }
 
-/// `a` to the power of `b`. Small whole exponents give products, which are exact for whole numbers.
+/// `a` to the power of `b`. Small integer exponents use multiplication, which is exact for integers.
 pub(super) fn pow(a: Complex64, b: Complex64) -> Complex64 {
     if b.im == 0.0 && b.re.fract() == 0.0 && b.re.abs() < 100.0 {
         let product = power(a, b.re.abs() as u64, Complex64::new(1.0, 0.0), |a, b| a * b);

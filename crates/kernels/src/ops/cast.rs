@@ -1,4 +1,4 @@
-//! Conversions between the types of elements.
+//! Loops that cast between dtypes.
 
 use num_complex::{Complex32, Complex64};
 
@@ -7,7 +7,7 @@ use crate::{DType, Element, with_element};
 
 /// The loop that converts elements.
 pub(crate) fn cast(from: DType, to: DType) -> Loop {
-    // The bits of integers do not depend on the sign of the new type.
+    // An integer cast yields the same bits for a signed and an unsigned target.
     let to = if from.is_inexact() { to } else { unsigned(to) };
     match from {
         DType::Bool | DType::UInt8 => of_integer::<u8>(to),
@@ -25,7 +25,7 @@ pub(crate) fn cast(from: DType, to: DType) -> Loop {
     }
 }
 
-/// The unsigned integer of the same size; other types stand for themselves.
+/// The unsigned integer dtype of the same size. Other dtypes are returned unchanged.
 pub(crate) fn unsigned(dtype: DType) -> DType {
     match dtype {
         DType::Int8 => DType::UInt8,
@@ -60,7 +60,7 @@ fn convert<T: Element, U: Element>(ahead: &mut Ahead<'_>, out: &mut [u8], [a, _,
     );
 }
 
-/// Conversions that are rare, and so compiled only once.
+/// Complex casts are rare, so they are not compiled per instruction set.
 fn convert_complex<T: Element, U: Element>(ahead: &mut Ahead<'_>, out: &mut [u8], [a, _, _]: [&[u8]; 3]) {
     calls1(ahead, out, a, |a: T::Stored| T::of_stored(a).cast::<U>().to_stored());
 }

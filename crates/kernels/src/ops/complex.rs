@@ -1,4 +1,4 @@
-//! Loops over complex numbers.
+//! Elementwise loops for complex dtypes.
 
 use num_complex::{Complex32, Complex64};
 
@@ -69,7 +69,7 @@ macro_rules! complex {
                 $Complex::new(a.re as $Float, a.im as $Float)
             }
 
-            /// Divides by the larger part of `b` first, so that nothing overflows on the way (Smith's method).
+            /// Smith's method: scales by the larger component of `b`, to avoid intermediate overflow.
             #[inline(always)]
             pub(super) fn quotient(a: $Complex, b: $Complex) -> $Complex {
                 if b.re.abs() >= b.im.abs() {
@@ -86,7 +86,7 @@ macro_rules! complex {
                 }
             }
 
-            /// The number of length 1 in the same direction.
+            /// `a / |a|`.
             #[inline(always)]
             fn sign(a: $Complex) -> $Complex {
                 let length = a.norm();

@@ -1,4 +1,4 @@
-//! Loops over floating-point numbers, also those that do two operations at once.
+//! Elementwise loops for floating-point dtypes, including fused pairs of operations.
 
 use bytemuck::{Pod, cast_slice, cast_slice_mut};
 
@@ -9,8 +9,8 @@ pub(super) fn find(op: Op, dtype: DType) -> Option<Loop> {
     if dtype == DType::Float32 { single::find(op) } else { double::find(op) }
 }
 
-/// The loop for `second(first(a, b), c)`, or `second(c, first(a, b))` if `is_last`; `None` if there is none. The results
-/// are those of two separate loops. [`Op::Square`] has no `c`. `fixed` says whether `b` and `c` are constants.
+/// The fused loop for `second(first(a, b), c)`, or `second(c, first(a, b))` if `is_rhs`; `None` if there is none.
+/// Results equal those of two separate loops. [`Op::Square`] has no `c`. `is_constant` applies to `b` and `c`.
 pub(crate) fn joined(first: Op, second: Op, is_last: bool, dtype: DType, fixed: [bool; 2]) -> Option<Loop> {
     match dtype {
         DType::Float32 => single::joined(first, second, is_last, fixed),
@@ -28,7 +28,7 @@ pub(crate) fn sin_cos(dtype: DType) -> Option<PairLoop> {
     }
 }
 
-/// Makes a [`Loop`] of a function on whole tiles.
+/// Wraps a function over a tile as a [`Loop`].
 macro_rules! whole {
     ($function:path) => {{
         fn run(ahead: &mut Ahead<'_>, out: &mut [u8], [a, _, _]: [&[u8]; 3]) {
@@ -43,14 +43,14 @@ macro_rules! whole {
     }};
 }
 
-/// The value of a constant, with which the memory is filled.
+/// Reads a constant from the register that is filled with it.
 #[inline(always)]
 fn constant<T: Pod>(memory: &[u8]) -> T {
     cast_slice(memory)[0]
 }
 
-/// Makes the [`Loop`] of a function on three elements. `$fixed` says whether the second and the third one are constants:
-/// these stay in registers of the CPU, which otherwise loads more than it computes.
+/// Defines the [`Loop`] for a ternary function. `$is_constant` applies to `b` and `c`: constants stay in CPU registers,
+/// since the loop would otherwise be bound by loads.
 macro_rules! pair {
     ($Float:ident, $fixed:expr, |$a:ident, $b:ident, $c:ident| $body:expr) => {
         match $fixed {
@@ -100,7 +100,7 @@ macro_rules! pair {
     };
 }
 
-/// Makes the loops for each first operation of a pair, whose result is `$x` in the second one.
+/// Selects the fused loop by its first operation, whose result is `$x` in the second.
 macro_rules! first {
     ($Float:ident, $first:expr, $fixed:expr, |$x:ident, $c:ident| $second:expr) => {
         match $first {
@@ -205,8 +205,7 @@ macro_rules! float {
                 );
             }
 
-            /// The quotient, rounded down, and the remainder with the sign of `b`, so that both fit each other as in
-            /// Python.
+            /// Python's `divmod`: the floored quotient, and the remainder with the sign of `b`.
             #[inline(always)]
             fn divided(a: $Float, b: $Float) -> ($Float, $Float) {
                 let rest = a % b;
@@ -226,7 +225,7 @@ macro_rules! float {
                     return a / b;
                 }
                 let quotient = divided(a, b).0;
-                // The division may have left a number beside the whole one.
+                // The division may be slightly off the exact integer.
                 if quotient == 0.0 { (0.0 as $Float).copysign(a / b) } else { quotient.round_ties_even() }
             }
 
@@ -235,7 +234,7 @@ macro_rules! float {
                 if b == 0.0 { $Float::NAN } else { divided(a, b).1 }
             }
 
-            /// Small exponents are worth a test: the platform's function takes many times longer.
+            /// Special-cases common exponents, since `powf` is many times slower.
             #[inline(always)]
             fn power(a: $Float, b: $Float) -> $Float {
                 if b == 2.0 {

@@ -1,4 +1,4 @@
-//! Loops over integers. Sums and products wrap around.
+//! Elementwise loops for integer dtypes. Sums and products wrap around.
 
 use super::{Ahead, Loop, calls, each};
 use crate::{DType, Op};
@@ -17,7 +17,7 @@ pub(super) fn find(op: Op, dtype: DType) -> Option<Loop> {
     }
 }
 
-/// Operations whose results depend on the sign.
+/// Operations that depend on signedness.
 macro_rules! ordered {
     ($op:expr, $Int:ident, $Bits:ident) => {
         match $op {

@@ -1,4 +1,4 @@
-//! Loops that take NaN for elements that are missing. A complex number is missing if one of its parts is NaN.
+//! Loops that treat NaN as a missing value. A complex number is missing if either component is NaN.
 
 use num_complex::{Complex32, Complex64};
 
@@ -36,7 +36,7 @@ pub(crate) fn filled(dtype: DType, filler: Filler) -> Loop {
     }
 }
 
-/// The loop that tells which elements of an inexact type are there.
+/// The loop for `!isnan(a)`, for inexact dtypes.
 pub(crate) fn is_there(dtype: DType) -> Loop {
     match dtype {
         DType::Float32 => each!(|a: f32| u8::from(!a.is_nan())),
@@ -46,7 +46,7 @@ pub(crate) fn is_there(dtype: DType) -> Loop {
     }
 }
 
-/// The loop that tells which elements of an inexact type are there and not 0.
+/// The loop that tests for elements that are neither NaN nor 0, for inexact dtypes.
 pub(crate) fn is_nonzero(dtype: DType) -> Loop {
     match dtype {
         DType::Float32 => each!(|a: f32| u8::from(a.abs() > 0.0)),

@@ -1,9 +1,9 @@
-//! Loops over tiles: short runs of elements that stay in the CPU's first cache. [`find`] names the loop for an
-//! operation and a type, and a program calls one loop after the other.
+//! Elementwise inner loops, like NumPy's ufunc loops. Each runs over one tile: a short run of elements that fits in the
+//! L1 cache. [`find_loop`] selects the loop for an operation and a dtype.
 //!
-//! Loops see elements as bytes, so that values of all types share their memory. They are plain scalar code, which the
-//! compiler turns into vector instructions. It never contracts or reorders operations on floating-point numbers, so that
-//! `+ - * / sqrt` give the same bits everywhere, and the same as NumPy.
+//! Loops take byte slices, so registers can hold any dtype. They are scalar code that the compiler auto-vectorizes. It
+//! never contracts or reorders floating-point operations, so `+ - * / sqrt` are bit-identical on every machine, and to
+//! NumPy.
 
 mod ahead;
 mod analytic;
@@ -29,10 +29,10 @@ pub(crate) use missing::{Filler, filled, is_nonzero, is_there};
 pub(crate) use register::Register;
 pub(crate) use transpose::{columns, transpose};
 
-/// The vector instructions that loops may use.
+/// The SIMD instruction set that loops may use.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Vectors {
-    /// The instructions that every CPU of this kind has.
+    /// The baseline of the target architecture.
     Common,
     /// AVX2 and FMA.
     #[cfg(target_arch = "x86_64")]
@@ -40,7 +40,7 @@ pub(crate) enum Vectors {
 }
 
 impl Vectors {
-    /// The instructions of this CPU. AVX-512 is not used: it would make a third copy of every loop.
+    /// Detects the instruction set at run time. AVX-512 is not used: it would add a third copy of every loop.
     pub(crate) fn detect() -> Vectors {
         #[cfg(target_arch = "x86_64")]
         if let Some(v3) = pulp::x86::V3::try_new() {
@@ -49,7 +49,7 @@ impl Vectors {
         Vectors::Common
     }
 
-    /// Calls `work`, which is compiled once for each set of instructions. It and all that it calls must be inlined.
+    /// Calls `work`, which is compiled once per instruction set. It and everything it calls must be inlined.
     #[inline(always)]
     pub(crate) fn run<R>(self, work: impl FnOnce() -> R) -> R {
         match self {
@@ -59,7 +59,7 @@ impl Vectors {
         }
     }
 
-    /// Has the CPU load memory that will be read soon.
+    /// Prefetches `memory` into the cache.
     #[inline(always)]
     pub(crate) fn prefetch(self, memory: &[u8]) {
         #[cfg(target_arch = "x86_64")]
@@ -73,14 +73,14 @@ impl Vectors {
     }
 }
 
-/// A loop that computes the elements of the first slice from those of the arguments. The slices are the memory of
-/// elements; arguments may be longer. Meanwhile the loop loads memory ahead.
+/// An inner loop: computes the output slice from up to three argument slices, and prefetches as it runs. The slices are
+/// raw element bytes; arguments may be longer than the output.
 pub(crate) type Loop = fn(&mut Ahead<'_>, &mut [u8], [&[u8]; 3]);
 
 /// A loop with two results.
 pub(crate) type PairLoop = fn(&mut Ahead<'_>, [&mut [u8]; 2], &[u8]);
 
-/// Makes a [`Loop`] of a small function on one, two or three elements.
+/// Defines a vectorized [`Loop`] for a cheap function of one, two or three elements.
 macro_rules! each {
     (|$a:ident: $A:ty| $body:expr) => {{
         fn run(ahead: &mut Ahead<'_>, out: &mut [u8], [a, _, _]: [&[u8]; 3]) {
@@ -124,7 +124,7 @@ macro_rules! each {
 }
 use each;
 
-/// Makes a [`Loop`] of a function that takes so long, or has so many branches, that vector instructions do not help.
+/// Defines a scalar [`Loop`] for a function that is too expensive or branchy to benefit from SIMD.
 macro_rules! calls {
     (|$a:ident: $A:ty| $body:expr) => {{
         fn run(ahead: &mut Ahead<'_>, out: &mut [u8], [a, _, _]: [&[u8]; 3]) {
@@ -159,7 +159,7 @@ fn calls2<A: Pod, B: Pod, R: Pod>(ahead: &mut Ahead<'_>, out: &mut [u8], a: &[u8
     }
 }
 
-/// The blocks of as many elements as a result has, and the rest.
+/// Splits the first `len` elements into full blocks and a remainder.
 #[inline(always)]
 fn blocks<T: Pod>(memory: &[u8], len: usize) -> (&[[T; BLOCK]], &[T]) {
     cast_slice::<u8, T>(memory)[..len].as_chunks()
@@ -256,10 +256,10 @@ fn compute3<A: Copy, B: Copy, C: Copy, R>(out: &mut [R], a: &[A], b: &[B], c: &[
     }
 }
 
-/// The loop of an operation on elements of type `dtype`; `None` if there is none. `bool`s are taken as `uint8`.
+/// The loop for an operation on `dtype`; `None` if there is none. `bool` is treated as `uint8`.
 ///
-/// There are no loops for operations that another one stands for: those that change nothing, `>` and `>=`, and on signed
-/// integers those that give the same bits as on unsigned ones.
+/// Operations that the optimizer rewrites have no loop: identities, `>` and `>=`, and signed integer operations that
+/// yield the same bits as unsigned ones.
 pub(crate) fn find(op: Op, dtype: DType) -> Option<Loop> {
     if let Op::Cast(to) = op {
         return Some(cast(dtype, to));
@@ -275,7 +275,7 @@ pub(crate) fn find(op: Op, dtype: DType) -> Option<Loop> {
     }
 }
 
-/// Runs `$body` with `$Bits` as a type whose values are the bits of elements of a type.
+/// Runs `$body` with `$Bits` as an unsigned type with the size and alignment of `$dtype`.
 macro_rules! with_bits {
     ($dtype:expr, $Bits:ident => $body:expr) => {
         match $dtype {
@@ -283,7 +283,7 @@ macro_rules! with_bits {
             DType::Int16 | DType::UInt16 => $crate::ops::with_bits!(@ u16, $Bits => $body),
             DType::Int32 | DType::UInt32 | DType::Float32 => $crate::ops::with_bits!(@ u32, $Bits => $body),
             DType::Int64 | DType::UInt64 | DType::Float64 => $crate::ops::with_bits!(@ u64, $Bits => $body),
-            // Complex numbers need not be better aligned than their parts.
+            // Complex numbers are only aligned like their components.
             DType::Complex64 => $crate::ops::with_bits!(@ [u32; 2], $Bits => $body),
             DType::Complex128 => $crate::ops::with_bits!(@ [u64; 2], $Bits => $body),
         }
@@ -295,7 +295,7 @@ macro_rules! with_bits {
 }
 pub(crate) use with_bits;
 
-/// Chooses between elements.
+/// The loop for NumPy's `where`.
 fn select(dtype: DType) -> Loop {
     with_bits!(dtype, Bits => each!(|mask: u8, yes: Bits, no: Bits| if mask != 0 { yes } else { no }))
 }

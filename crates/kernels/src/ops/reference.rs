@@ -1,4 +1,4 @@
-//! The result of each operation for one element, written as plainly as possible, for tests.
+//! Naive scalar reference implementations of all operations, for tests.
 
 use num_complex::Complex64;
 
@@ -220,7 +220,7 @@ fn complex(op: Op, a: Complex64, b: Complex64) -> Scalar {
     })
 }
 
-/// True if two numbers are the same up to `ulps` of the larger one. NaN is the same as NaN.
+/// True if two numbers agree within `ulps`, relative to the larger component. NaN equals NaN.
 pub(crate) fn is_near(found: Scalar, expected: Scalar, ulps: f64) -> bool {
     let epsilon = match found.dtype().part() {
         DType::Float32 => f64::from(f32::EPSILON),

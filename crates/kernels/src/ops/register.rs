@@ -1,14 +1,14 @@
-//! Memory for tiles.
+//! Registers: cache-aligned scratch buffers that hold one tile of an intermediate value.
 
-/// The size of a page of memory, and the distance of registers within theirs.
+/// The page size, and the spacing of the registers' offsets within a page.
 const PAGE: usize = 4096;
 const APART: usize = PAGE / 4;
 
-/// Memory for the elements of a tile. It starts at a line of the CPU's cache.
+/// A buffer for one tile, aligned to a cache line.
 ///
-/// Until a store is done, CPUs take a load from the same place of another page for one of the same memory, and wait.
-/// So registers that loops use together have different numbers, which put them far apart within their pages. None lies
-/// where large blocks of memory begin, shortly after the start of a page.
+/// A load stalls behind a pending store to the same offset in another page (4K aliasing). Registers that a loop uses
+/// together therefore have different numbers, which give them distant page offsets. None is near the start of a page,
+/// where large allocations begin.
 #[derive(Debug, Default)]
 pub(crate) struct Register {
     memory: Vec<u8>,
@@ -17,7 +17,7 @@ pub(crate) struct Register {
 }
 
 impl Register {
-    /// Memory of `len` bytes for the register with this number.
+    /// Allocates `len` bytes for the register with this number.
     pub(crate) fn new(len: usize, number: usize) -> Register {
         let memory = vec![0; len + PAGE];
         let place = (number % (PAGE / APART - 1) + 1) * APART;
@@ -25,7 +25,7 @@ impl Register {
         Register { memory, start, len }
     }
 
-    /// Makes the register larger if it has less than `len` bytes, and returns `len` bytes. The earlier content is lost.
+    /// Returns `len` bytes, and grows the register if necessary. Growing discards the contents.
     pub(crate) fn room(&mut self, len: usize) -> &mut [u8] {
         if self.len < len {
             *self = Register::new(len, 0);

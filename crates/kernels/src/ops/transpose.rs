@@ -1,21 +1,20 @@
-//! Exchanges rows and columns.
+//! Transposition of tiles.
 
 use bytemuck::{Pod, cast_slice, cast_slice_mut};
 
 use super::{Vectors, with_bits};
 use crate::DType;
 
-/// Copies rows that lie `step` elements apart in memory, so that each becomes a column of `out`, which has `cols` columns.
-/// The rows behind them are loaded ahead.
+/// Transposes rows that are `step` elements apart into the `cols` columns of `out`, and prefetches the following rows.
 pub(crate) fn transpose(vectors: Vectors, dtype: DType, memory: &[u8], step: usize, cols: usize, out: &mut [u8]) {
     with_bits!(dtype, Bits => transpose_bits::<Bits>(vectors, cast_slice(memory), step, cols, cast_slice_mut(out)));
 }
 
 fn transpose_bits<T: Pod>(vectors: Vectors, memory: &[T], step: usize, cols: usize, out: &mut [T]) {
-    /// Rows that are read at once, so that the columns are written in longer pieces.
+    /// Rows per batch, so that each write to `out` covers several elements.
     const TOGETHER: usize = 8;
-    /// The distance to the rows that are loaded. With many more, those whose distance is a power of two would drive each
-    /// other out of the cache before they are read.
+    /// The prefetch distance, in rows. If it were much larger, rows with a power-of-two stride would evict each other
+    /// from the cache before they are read.
     const AHEAD: usize = 2 * TOGETHER;
     let len = out.len() / cols;
     let row = |number: usize| memory.get(number * step..).unwrap_or_default();
@@ -37,8 +36,7 @@ fn transpose_bits<T: Pod>(vectors: Vectors, memory: &[T], step: usize, cols: usi
     }
 }
 
-/// Puts the first elements of all rows of `cols` elements one after the other, then all second ones and so on. The rows
-/// lie together and are short.
+/// Converts short, contiguous rows of `cols` elements to column-major order.
 pub(crate) fn columns(dtype: DType, rows: &[u8], cols: usize, out: &mut [u8]) {
     with_bits!(dtype, Bits => columns_bits::<Bits>(cast_slice(rows), cols, cast_slice_mut(out)));
 }

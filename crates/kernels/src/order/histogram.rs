@@ -1,13 +1,12 @@
-//! Counts of elements by their value.
+//! `bincount` and `histogram`.
 
 use crate::copy::in_order;
 use crate::{Chunk, DType, Element, KernelError, Kind, with_element};
 
-/// The number of times that each integer from 0 to below `bins` occurs, as `int64`. With weights, the result has the
-/// sums of the weights, as `float64`.
+/// NumPy's `bincount`: the count of each integer in `0..bins` as `int64`, or the sum of its weights as `float64`.
 ///
 /// # Errors
-/// If an element is not an integer, or lies outside of the bins, or the weights have another shape or are complex.
+/// If an element is not an integer or is out of range, or the weights have another shape or are complex.
 pub fn count_bins(places: &Chunk, weights: Option<&Chunk>, bins: usize) -> Result<Chunk, KernelError> {
     if !places.dtype().is_integer() && places.dtype() != DType::Bool {
         return Err(KernelError::NoReduction { reduction: "bincount", dtype: places.dtype() });
@@ -24,9 +23,8 @@ pub fn count_bins(places: &Chunk, weights: Option<&Chunk>, bins: usize) -> Resul
     })
 }
 
-/// The number of elements between each edge and the next one, as `int64`; with weights the sums of their weights, as
-/// `float64`. The left edge belongs to a bin, the right one only to the last bin. Elements outside of the edges, and
-/// NaN, are left out.
+/// NumPy's `histogram`: the count in each bin as `int64`, or the sum of its weights as `float64`. Bins include their
+/// left edge; the last also includes its right edge. NaN and elements outside the edges are ignored.
 ///
 /// # Errors
 /// If the edges are fewer than two or not in ascending order, or the elements are complex, or the weights are complex
@@ -45,7 +43,7 @@ pub fn histogram(values: &Chunk, edges: &[f64], weights: Option<&Chunk>) -> Resu
         if !(first <= value && value <= last) {
             return None;
         }
-        // Edges mostly lie evenly, so the first guess is mostly right.
+        // Edges are usually evenly spaced, so try linear interpolation before a binary search.
         let guess = (((value - first) * scale) as usize).min(bins - 1);
         if edges[guess] <= value && value < edges[guess + 1] {
             return Some(guess);

@@ -1,12 +1,12 @@
-//! The order of elements: NaN is larger than every number, and both zeros are equal. Complex numbers are ordered by
-//! their real part, then by their imaginary part; those with a NaN come last.
+//! Sort keys, in NumPy's order: NaN is larger than every number, and -0.0 equals 0.0. Complex numbers are ordered by
+//! real part, then by imaginary part; those with a NaN come last.
 
 use bytemuck::cast_slice_mut;
 
 use crate::copy::Movable;
 use crate::{Complex32, Complex64, Element};
 
-/// An element whose index in the order is that of its key.
+/// An element type with a totally ordered sort key.
 pub(crate) trait Ordered: Element<Stored: Movable> {
     /// Equal elements have equal keys.
     type Key: Copy + Ord;
@@ -16,10 +16,10 @@ pub(crate) trait Ordered: Element<Stored: Movable> {
     /// True for NaN, and for complex numbers with a NaN.
     fn is_nan(stored: Self::Stored) -> bool;
 
-    /// The same of all equal elements, or of all NaN.
+    /// The canonical representative among equal elements: one zero and one NaN.
     fn plain(stored: Self::Stored) -> Self::Stored;
 
-    /// Sorts elements in ascending order. `has_runs` says that they consist of sorted runs, which is then faster.
+    /// Sorts in ascending order. Set `has_runs` if the input consists of sorted runs, to use a merge sort.
     fn sort(elements: &mut [Self::Stored], has_runs: bool);
 }
 

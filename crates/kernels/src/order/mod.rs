@@ -36,14 +36,13 @@ pub fn sort(chunk: &Chunk, axis: usize, is_descending: bool) -> Result<Chunk, Ke
     })
 }
 
-/// The indices along an axis in the order of their elements, as `int64`. Equal elements keep their order, also in
-/// descending order.
+/// The indices that sort an axis, as `int64`. The sort is stable, also in descending order.
 ///
 /// # Errors
 /// If the axis does not exist.
 pub fn argsort(chunk: &Chunk, axis: usize, is_descending: bool) -> Result<Chunk, KernelError> {
     let lanes = Lanes::new(chunk, axis)?;
-    // Descending order is ascending order turned around, in which equal elements must lie the other way.
+    // Descending order reverses the ascending one, so ties must first be sorted by descending index.
     let turned = |place: i64| if is_descending { !place } else { place };
     with_element!(chunk.dtype(), T => {
         let elements = lanes.chunk.to_contiguous();
@@ -63,7 +62,7 @@ pub fn argsort(chunk: &Chunk, axis: usize, is_descending: bool) -> Result<Chunk,
     })
 }
 
-/// The `count` largest elements along an axis, in descending order; all of them if there are fewer.
+/// Top-k: the `count` largest elements along an axis in descending order, or all if there are fewer.
 ///
 /// # Errors
 /// If the axis does not exist.
@@ -86,10 +85,10 @@ pub fn largest(chunk: &Chunk, axis: usize, count: usize) -> Result<Chunk, Kernel
     })
 }
 
-/// One sorted chunk from several ones with one axis, each in ascending order.
+/// Merges one-dimensional chunks that are sorted in ascending order.
 ///
 /// # Errors
-/// If there is no part, or one has several axes or another type.
+/// If `parts` is empty, or a part is not one-dimensional or has another dtype.
 pub fn merge_sorted(parts: &[&Chunk]) -> Result<Chunk, KernelError> {
     let Some(first) = parts.first() else {
         return Err(KernelError::Argument("there are no sorted parts to merge".to_owned()));
@@ -105,8 +104,8 @@ pub fn merge_sorted(parts: &[&Chunk]) -> Result<Chunk, KernelError> {
     })
 }
 
-/// The index for each value at which it would be inserted into a sorted chunk with one axis, as `int64`: before equal
-/// elements, or behind them if `is_right`.
+/// NumPy's `searchsorted`: the insertion index of each value in a sorted one-dimensional chunk, as `int64`. It is
+/// before equal elements, or after them if `is_right`.
 ///
 /// # Errors
 /// If the chunks have different types, or the sorted one has several axes.
@@ -127,7 +126,7 @@ pub fn search_sorted(sorted: &Chunk, values: &Chunk, is_right: bool) -> Result<C
     })
 }
 
-/// The elements where a mask of the same shape is true, in the order of their indices, with one axis.
+/// Boolean indexing: the elements where a mask of the same shape is true, flattened in C order.
 ///
 /// # Errors
 /// If the shapes differ, or the mask is not of `bool`.
@@ -146,8 +145,8 @@ pub fn compress(chunk: &Chunk, mask: &Chunk) -> Result<Chunk, KernelError> {
 
 /// The elements where the mask is not 0.
 fn chosen<S: Pod>(elements: &[S], mask: &[u8]) -> Vec<S> {
-    // Every element is written, and the next one in its place if it is not chosen. A branch would be guessed wrongly
-    // half of the time.
+    // Branch-free, since a branch would often be mispredicted: every element is written, and an unselected one is
+    // overwritten by the next.
     let count = mask.iter().filter(|mask| **mask != 0).count();
     let mut chosen = vec![S::zeroed(); count + 1];
     let mut place = 0;
@@ -159,9 +158,9 @@ fn chosen<S: Pod>(elements: &[S], mask: &[u8]) -> Vec<S> {
     chosen
 }
 
-/// A chunk whose lanes along one axis lie one after the other.
+/// A chunk viewed as one-dimensional lanes along one axis.
 struct Lanes {
-    /// The chunk with that axis as the last one.
+    /// The chunk with that axis moved to the end.
     chunk: Chunk,
     axis: usize,
 }
@@ -176,7 +175,7 @@ impl Lanes {
         Ok(Lanes { chunk: chunk.permuted(&order)?, axis })
     }
 
-    /// The length of the lanes, but 1 if they are empty: then there are no elements to cut into lanes.
+    /// The length of a lane, or 1 if lanes are empty, so that it is a valid argument for `chunks`.
     fn len(&self) -> usize {
         self.chunk.shape().last().map_or(1, |len| (*len).max(1))
     }
@@ -186,7 +185,7 @@ impl Lanes {
         self.chunk.shape().iter().rev().skip(1).product()
     }
 
-    /// The chunk with these elements, lane by lane, and the axes in their first order. The lanes have the length `len`.
+    /// Builds the result from consecutive lanes of length `len`, and restores the original axis order.
     fn finish<T: Element>(&self, len: usize, elements: Vec<T::Stored>) -> Result<Chunk, KernelError> {
         let last = self.chunk.shape().len() - 1;
         let mut shape: Dims = self.chunk.shape().into();

@@ -4,7 +4,7 @@ use super::*;
 use crate::copy::copy_tests::{TestRng, places, scalars};
 use crate::{Complex64, DType, Kind, Scalar};
 
-/// The order of NumPy, by plain comparisons.
+/// NumPy's sort order, implemented naively.
 fn order(one: &Scalar, other: &Scalar) -> Ordering {
     let part = |one: f64, other: f64| one.partial_cmp(&other).unwrap_or(one.is_nan().cmp(&other.is_nan()));
     match one.dtype().kind() {
@@ -26,7 +26,7 @@ fn elements<T: Element>(chunk: &Chunk) -> Vec<T::Stored> {
     chunk.to_contiguous().elements::<T>().unwrap().to_vec()
 }
 
-/// The elements of the lane through `place`.
+/// The elements of the lane through `index`.
 fn lane(chunk: &Chunk, axis: usize, place: &Dims) -> Vec<Scalar> {
     let mut place = place.clone();
     let at = |at| {
@@ -160,7 +160,7 @@ fn quantiles_lie_between_the_nearest_elements() {
     let found = quantiles(&values, 1, &[0.5, 0.0, 1.0, 0.1], false).unwrap();
     assert_eq!((found.shape(), elements::<f64>(&found)[..4].to_vec()), (&[2, 4][..], vec![3.0, 1.0, 5.0, 1.4]));
     assert_eq!(elements::<f64>(&quantiles(&values, 0, &[0.25], false).unwrap())[..2], [16.25, 3.25]);
-    // Many parts are found in sorted lanes, few by selection.
+    // Many quantiles take the sorting path, and few take quickselect.
     let mut rng = TestRng(10);
     let lane = floats(&(0..81).map(|_| rng.below(1000) as f64).collect::<Vec<_>>());
     let parts: Vec<f64> = (0..=16).map(|part| f64::from(part) / 16.0).collect();

@@ -5,16 +5,16 @@ use super::keys::ordered_i64;
 use crate::copy::in_order;
 use crate::{Chunk, DType, Element, KernelError, Kind, with_element};
 
-/// The number of quantiles from which on a lane is sorted, not only searched.
+/// With at least this many quantiles, a lane is fully sorted instead of using quickselect.
 const SORTED_FROM: usize = 8;
 
-/// The values below which the parts `at` of the elements along an axis lie, each between 0 and 1, interpolated between
-/// the two nearest elements. The axis gets the length of `at`. The result is `float32` for `float32`, else `float64`.
+/// The quantiles `at`, each between 0 and 1, along an axis, with linear interpolation. The axis gets the length of
+/// `at`. The result is `float32` for `float32`, else `float64`.
 ///
-/// A lane with a NaN has only NaN, unless `skips_nan`; so has a lane without elements.
+/// An empty lane yields NaN, as does a lane that contains NaN unless `skips_nan`.
 ///
 /// # Errors
-/// If the axis does not exist, the elements are complex, or a part is not between 0 and 1.
+/// If the axis does not exist, the elements are complex, or a quantile is not between 0 and 1.
 pub fn quantiles(chunk: &Chunk, axis: usize, at: &[f64], skips_nan: bool) -> Result<Chunk, KernelError> {
     if chunk.dtype().kind() == Kind::Complex {
         return Err(KernelError::NoReduction { reduction: "quantile", dtype: chunk.dtype() });
@@ -50,11 +50,11 @@ pub fn quantiles(chunk: &Chunk, axis: usize, at: &[f64], skips_nan: bool) -> Res
 /// The elements of a lane without NaN.
 #[derive(Default)]
 struct Lane {
-    /// The bits of the elements as integers of the same order.
+    /// The elements as order-preserving integer keys.
     keys: Vec<i64>,
     has_nan: bool,
-    /// Keys before this index are not larger than those behind. The last one of them is at its index in the order, and
-    /// so are those that were asked for.
+    /// The keys are partitioned at this index: none before it exceeds one after it. The last key before it, and every
+    /// rank selected so far, is in its sorted position.
     settled: usize,
 }
 
@@ -71,7 +71,7 @@ impl Lane {
         }
     }
 
-    /// The quantile at a part that is not below that of the last call.
+    /// The quantile `q`, which must not be below that of the previous call.
     fn quantile(&mut self, part: f64) -> f64 {
         let place = part * (self.keys.len() - 1) as f64;
         let below = place.floor();
@@ -83,8 +83,8 @@ impl Lane {
         if low == high {
             return low;
         }
-        // The result is computed from the nearer element, so that it never passes the other one. If one element is
-        // infinite, it is computed from the finite one.
+        // Interpolate from the nearer element, so that the result never overshoots the other. If one element is
+        // infinite, interpolate from the finite one.
         let distance = high - low;
         if low.is_finite() && (weight < 0.5 || high.is_infinite()) {
             low + distance * weight
@@ -93,7 +93,7 @@ impl Lane {
         }
     }
 
-    /// The element with this index in the order.
+    /// The element with this rank.
     fn nth(&mut self, place: usize) -> f64 {
         if place >= self.settled {
             self.keys[self.settled..].select_nth_unstable(place - self.settled);

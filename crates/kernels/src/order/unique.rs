@@ -1,11 +1,10 @@
-//! Different elements, and how often they occur.
+//! Unique values and their counts.
 
 use super::keys::Ordered;
 use crate::copy::{in_order, to_vec};
 use crate::{Chunk, KernelError, with_element};
 
-/// The different elements in ascending order, and how often each of them occurs, as `int64`. All NaN count as one
-/// element, and so do both zeros.
+/// The unique values in ascending order, and their counts as `int64`. All NaN are equal, and so are -0.0 and 0.0.
 ///
 /// # Errors
 /// None that a chunk can cause.
@@ -20,10 +19,10 @@ pub fn unique(chunk: &Chunk) -> Result<(Chunk, Chunk), KernelError> {
     })
 }
 
-/// The results of [`unique`] for several chunks as that for all of them together.
+/// Merges the results of [`unique`] for several chunks.
 ///
 /// # Errors
-/// If there is no part, or the parts have different types, or other than one count for each element.
+/// If `parts` is empty, the parts have different dtypes, or values and counts differ in length.
 pub fn merge_unique(parts: &[(&Chunk, &Chunk)]) -> Result<(Chunk, Chunk), KernelError> {
     let Some((first, _)) = parts.first() else {
         return Err(KernelError::Argument("there are no parts with unique elements to merge".to_owned()));
@@ -38,7 +37,7 @@ pub fn merge_unique(parts: &[(&Chunk, &Chunk)]) -> Result<(Chunk, Chunk), Kernel
             let (values, counts) = (values.to_contiguous(), counts.to_contiguous());
             entries.extend(in_order::<T>(&values)?.iter().copied().zip(in_order::<i64>(&counts)?.iter().copied()));
         }
-        // Each part is sorted, which this sort makes use of.
+        // The stable sort exploits that each part is already sorted.
         entries.sort_by_key(|(value, _)| <T as Ordered>::key(*value));
         let equal = entries.chunk_by(|(one, _), (next, _)| <T as Ordered>::key(*one) == <T as Ordered>::key(*next));
         let sums = equal.map(|equal| (equal[0].0, equal.iter().map(|(_, count)| count).sum::<i64>()));

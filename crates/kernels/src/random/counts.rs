@@ -1,17 +1,17 @@
-//! Distributions of integers.
+//! Samplers for discrete distributions.
 
 use super::philox::{Run, part};
 use super::tries::fill_by_tries;
 use crate::math::{exp_f64, ln_f64, ln_normal};
 
-/// Means from which on candidates are tried. Below, the probabilities of all integers fit into a [`Table`].
+/// The smallest mean for rejection sampling. Below it, the cumulative distribution fits into a [`Table`].
 const TRIED_FROM: f64 = 10.0;
 
-/// Fills a run with integers from `low` to below `high`.
+/// Samples uniformly from `low..high`.
 #[inline(always)]
 pub(super) fn integers(run: Run, (low, high): (i64, i64), out: &mut [i64]) {
-    // The upper half of word * range is the result. Some results would be likelier by one word, so words with a lower
-    // half below `surplus` do not count.
+    // The result is the high half of `word * range`. To avoid bias, words are rejected if the low half is below
+    // `surplus`.
     let range = high.wrapping_sub(low) as u64;
     let surplus = range.wrapping_neg().checked_rem(range).unwrap_or(0);
     let product = |word: u64| u128::from(word) * u128::from(range);
@@ -33,7 +33,7 @@ pub(super) fn integers(run: Run, (low, high): (i64, i64), out: &mut [i64]) {
     }
 }
 
-/// Fills a run with numbers of the geometric distribution.
+/// Samples from the geometric distribution.
 #[inline(always)]
 pub(super) fn geometric(run: Run, chance: f64, out: &mut [i64]) {
     let scale = 1.0 / ln_1p(-chance);
@@ -44,13 +44,13 @@ pub(super) fn geometric(run: Run, chance: f64, out: &mut [i64]) {
     );
 }
 
-/// The number of trials up to the first success, if `scale` is one over the logarithm of a failure's probability.
+/// The number of trials up to the first success, where `scale` is `1 / ln(1 - p)`.
 #[inline(always)]
 fn trials_up_to(word: u64, scale: f64) -> i64 {
     (ln_normal(1.0 - part(word)) * scale).ceil().max(1.0) as i64
 }
 
-/// Fills a run with numbers of the Poisson distribution.
+/// Samples from the Poisson distribution.
 #[inline(always)]
 pub(super) fn poisson(run: Run, mean: f64, out: &mut [i64]) {
     if mean < TRIED_FROM {
@@ -74,10 +74,10 @@ pub(super) fn poisson(run: Run, mean: f64, out: &mut [i64]) {
     );
 }
 
-/// Fills a run with numbers of the binomial distribution.
+/// Samples from the binomial distribution.
 #[inline(always)]
 pub(super) fn binomial(run: Run, (trials, chance): (i64, f64), out: &mut [i64]) {
-    // The rarer one of success and failure is counted.
+    // Count the rarer outcome.
     let rare = chance.min(1.0 - chance);
     let (count, often) = (trials as f64, 1.0 - rare);
     let mean = count * rare;
@@ -109,13 +109,13 @@ pub(super) fn binomial(run: Run, (trials, chance): (i64, f64), out: &mut [i64]) 
     }
 }
 
-/// The logarithm of the probability of a count of the Poisson distribution.
+/// The log probability mass of the Poisson distribution.
 #[inline(always)]
 fn poisson_log_chance(count: f64, mean: f64) -> f64 {
     -deviance(count, mean) - factorial_rest(count)
 }
 
-/// The logarithm of the probability of a count of the binomial distribution, without the part that all counts share.
+/// The log probability mass of the binomial distribution, up to an additive constant.
 #[inline(always)]
 fn binomial_log_chance(successes: f64, trials: f64, chance: f64) -> f64 {
     let failures = trials - successes;
@@ -123,11 +123,11 @@ fn binomial_log_chance(successes: f64, trials: f64, chance: f64) -> f64 {
     -deviances - factorial_rest(successes) - factorial_rest(failures)
 }
 
-/// The probabilities that a number is at most 0, 1 and so on, up to where they are 1.
+/// The cumulative distribution function at 0, 1 and so on, for sampling by inversion.
 struct Table([f64; 64]);
 
 impl Table {
-    /// Begins with the probability of 0; `ratio` gives that of a number by that of the one before.
+    /// `first` is `P(0)`, and `ratio(k)` is `P(k) / P(k - 1)`.
     #[inline(always)]
     fn new(mean: f64, first: f64, ratio: impl Fn(f64) -> f64) -> Table {
         let mut sums = [f64::INFINITY; 64];
@@ -162,20 +162,20 @@ impl Table {
     }
 }
 
-/// The curve above a distribution of counts, from which candidates come, after Hoermann ("The transformed rejection
-/// method for generating Poisson random variables" and "The generation of binomial random variates", 1993).
+/// The hat function for rejection sampling of counts, after Hoermann ("The transformed rejection method for generating
+/// Poisson random variables" and "The generation of binomial random variates", 1993).
 struct Hat {
     center: f64,
     width: f64,
-    /// The amount by which the curve becomes wider towards its ends.
+    /// The weight of the tails.
     tail: f64,
     height: f64,
-    /// The part of the candidates near the center that always fits.
+    /// The squeeze: candidates near the center and below this height are always accepted.
     inner: f64,
 }
 
 impl Hat {
-    /// Fills a run with counts of at most `max`, whose probabilities have the logarithms `log_chance`.
+    /// Samples counts of at most `max`, with the log probability mass `log_pmf`.
     #[inline(always)]
     fn fill(&self, run: Run, out: &mut [i64], max: f64, log_chance: impl Fn(f64) -> f64) {
         let mut counts = [0.0; 64];
@@ -197,7 +197,7 @@ impl Hat {
         }
     }
 
-    /// Makes a count, or NaN if it does not fit.
+    /// Draws one candidate. Returns NaN if it is rejected.
     #[inline(always)]
     fn attempt(&self, a: u64, b: u64, max: f64, log_chance: &impl Fn(f64) -> f64) -> f64 {
         let (place, height) = (part(a) - 0.5, part(b));
@@ -253,7 +253,7 @@ fn factorial_rest(count: f64) -> f64 {
     0.5 * ln_f64(std::f64::consts::TAU * count) + series / count
 }
 
-/// `ln(1 + x)`, right for small `x`, too.
+/// `ln(1 + x)`, accurate for small `x`.
 #[inline(always)]
 fn ln_1p(x: f64) -> f64 {
     let sum = 1.0 + x;

@@ -1,9 +1,8 @@
-//! Random numbers as functions of a seed and of an element's number in its array. So an array has the same elements
-//! however it is cut into blocks, and any of them can be computed alone.
+//! Counter-based random numbers: each is a function of the seed and the element's flat index. An array's elements
+//! therefore do not depend on its chunking, and each can be computed independently.
 //!
-//! Words come from the generator Philox. Distributions that need one or two words for two elements, such as the normal
-//! one, share them between the numbers `2n` and `2n + 1`; those that try until a candidate fits have words of their own
-//! for each element.
+//! Random words come from Philox. Distributions with a fixed cost, such as the normal one, share two words between the
+//! indices `2n` and `2n + 1`. Rejection samplers use separate streams for each element.
 
 mod counts;
 mod philox;
@@ -24,7 +23,7 @@ use crate::{DType, KernelError};
 /// The distribution of random numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Distribution {
-    /// Numbers from 0 to below 1, multiples of 2^-53.
+    /// Uniform on `[0, 1)`, in multiples of 2^-53.
     Uniform,
     /// The normal distribution with the mean 0 and the variance 1.
     Normal,
@@ -35,19 +34,19 @@ pub enum Distribution {
         /// The shape, which is also the mean.
         shape: f64,
     },
-    /// Integers from `low` to below `high`, all equally likely.
+    /// Uniform on the integers `low..high`.
     Integers {
         /// The smallest integer.
         low: i64,
-        /// The end, which is never drawn.
+        /// The exclusive upper bound.
         high: i64,
     },
-    /// The number of events in a time in which there are `mean` on average.
+    /// The Poisson distribution.
     Poisson {
         /// The mean.
         mean: f64,
     },
-    /// The number of successes.
+    /// The binomial distribution.
     Binomial {
         /// The number of trials.
         trials: i64,
@@ -61,7 +60,7 @@ pub enum Distribution {
     },
 }
 
-/// The largest mean of a Poisson distribution whose numbers surely fit into 64 bits.
+/// The largest Poisson mean whose samples safely fit into an `int64`.
 const POISSON_MAX: f64 = 9.2e18;
 
 impl Distribution {
@@ -81,7 +80,7 @@ impl Distribution {
     /// Checks the parameters.
     ///
     /// # Errors
-    /// If there is no such distribution.
+    /// If a parameter is out of range.
     pub fn check(self) -> Result<(), KernelError> {
         let problem = match self {
             Distribution::Gamma { shape } if !(shape >= 0.0 && shape.is_finite()) => {
@@ -108,26 +107,26 @@ impl Distribution {
     }
 }
 
-/// Random elements of an array or of a part of it. The element at a place has the number `start + sum(steps * place)`,
-/// which wraps around.
+/// A strided view of a random array. The element at `index` has the counter `start + sum(steps * index)`, with wrapping
+/// arithmetic.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Source {
     /// The seed.
     pub seed: u64,
     /// The distribution.
     pub distribution: Distribution,
-    /// The number of the first element.
+    /// The counter of the first element.
     pub start: u64,
-    /// The step of the number along each axis.
+    /// The counter's stride along each axis.
     pub steps: SmallVec<[i64; 4]>,
 }
 
-/// Fills a run with the elements `number`, `number + step` and so on. The distribution was checked, and is one of
-/// floats.
+/// Generates the elements with the counters `number`, `number + step` and so on. The distribution must be validated,
+/// and have dtype `float64`.
 pub(crate) fn fill_f64(source: &Source, number: u64, step: i64, out: &mut [f64]) {
     let (run, distribution) = (Run { seed: source.seed, number, step }, source.distribution);
-    // Taking `out` itself makes a closure that can only be called once. Others are called by way of a function that is
-    // not inlined, and so not compiled for vectors.
+    // Moving `out` makes the closure `FnOnce`. Other closures are called through a shim that is not inlined, and so not
+    // vectorized.
     Vectors::detect().run(
         #[inline(always)]
         move || {
@@ -137,8 +136,7 @@ pub(crate) fn fill_f64(source: &Source, number: u64, step: i64, out: &mut [f64])
     );
 }
 
-/// Fills a run with the elements `number`, `number + step` and so on. The distribution was checked, and is one of
-/// integers.
+/// Like [`fill_f64`], for distributions with dtype `int64`.
 pub(crate) fn fill_i64(source: &Source, number: u64, step: i64, out: &mut [i64]) {
     let (run, distribution) = (Run { seed: source.seed, number, step }, source.distribution);
     Vectors::detect().run(
@@ -197,13 +195,13 @@ fn integers(run: Run, distribution: Distribution, out: &mut [i64]) {
     }
 }
 
-/// A number of the exponential distribution.
+/// A sample of the exponential distribution.
 #[inline(always)]
 fn waiting_time(word: u64) -> f64 {
     -ln_normal(1.0 - part(word))
 }
 
-/// Two numbers of the normal distribution, by the method of Box and Muller.
+/// Two samples of the normal distribution, by the Box-Muller transform.
 #[inline(always)]
 fn normals([a, b]: [u64; 2]) -> (f64, f64) {
     let radius = (-2.0 * ln_normal(1.0 - part(a))).sqrt();

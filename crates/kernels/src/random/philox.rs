@@ -1,15 +1,14 @@
-//! The generator Philox4x32-10 of Salmon and others ("Parallel random numbers: as easy as 1, 2, 3", 2011), and runs of
-//! elements that are made from its words.
+//! The counter-based generator Philox4x32-10 (Salmon et al., "Parallel random numbers: as easy as 1, 2, 3", 2011), and
+//! loops that fill slices from it.
 
-/// The number of pairs that [`Run::fill_by_pairs`] makes in one loop.
+/// The batch size of [`Run::fill_by_pairs`], in pairs.
 const PAIRS: usize = 64;
 
-/// Two random words for an index. Streams of the same seed are independent of each other.
+/// Two random words for a counter. Streams with the same seed are independent.
 #[inline(always)]
 pub(super) fn philox(place: u64, stream: u64, seed: u64) -> (u64, u64) {
     const LOW: u64 = 0xFFFF_FFFF;
-    // Each number of 32 bits has a word of its own, whose upper half does not matter. So vector instructions multiply
-    // the numbers where they are, and need not move them.
+    // Each 32-bit value is kept in a `u64` whose high half is ignored, so SIMD multiplications need no shuffles.
     let (mut a, mut b, mut c, mut d) = (place, place >> 32, stream, stream >> 32);
     let (mut key, mut other_key) = (seed as u32, (seed >> 32) as u32);
     for _ in 0..10 {
@@ -22,35 +21,35 @@ pub(super) fn philox(place: u64, stream: u64, seed: u64) -> (u64, u64) {
     (word(a, b), word(c, d))
 }
 
-/// The word as a number from 0 to below 1.
+/// Maps a word to `[0, 1)`.
 #[inline(always)]
 pub(super) fn part(word: u64) -> f64 {
     (word >> 11) as f64 * (1.0 / (1_u64 << 53) as f64)
 }
 
-/// Elements whose numbers lie in even steps.
+/// The evenly spaced counters of a run of elements.
 #[derive(Clone, Copy)]
 pub(super) struct Run {
     pub(super) seed: u64,
-    /// The number of the first element.
+    /// The counter of the first element.
     pub(super) number: u64,
     pub(super) step: i64,
 }
 
 impl Run {
-    /// The run without its first elements.
+    /// Skips `count` elements.
     #[inline(always)]
     pub(super) fn after(self, count: usize) -> Run {
         Run { number: self.number.wrapping_add_signed(self.step.wrapping_mul(count as i64)), ..self }
     }
 
-    /// Two random words for the first element alone. Stream 0 belongs to pairs of elements.
+    /// Two random words that only the first element uses. Stream 0 is reserved for pairs of elements.
     #[inline(always)]
     pub(super) fn words(self, stream: u64) -> (u64, u64) {
         philox(self.number, stream, self.seed)
     }
 
-    /// Makes the elements. `pair` gives those with the numbers `2n` and `2n + 1` by the two words of `n`.
+    /// Fills `out`. `pair` maps the two words of counter `n` to the elements `2n` and `2n + 1`.
     #[inline(always)]
     pub(super) fn fill_by_pairs<T: Copy + Default>(self, out: &mut [T], pair: impl Fn(u64, u64) -> (T, T)) {
         if self.step != 1 {
@@ -59,7 +58,7 @@ impl Run {
         let (head, rest) = out.split_at_mut(out.len().min((self.number & 1) as usize));
         self.fill_apart(head, &pair);
         let mut place = self.after(head.len()).number >> 1;
-        // Separate loops, since one that did everything would need too many registers to use vectors.
+        // A single combined loop would need too many registers to vectorize.
         let (mut words, mut other_words) = ([0; PAIRS], [0; PAIRS]);
         let (mut evens, mut odds) = ([T::default(); PAIRS], [T::default(); PAIRS]);
         for out in rest.chunks_mut(2 * PAIRS) {
@@ -83,7 +82,7 @@ impl Run {
         }
     }
 
-    /// Makes the elements as [`Run::fill_by_pairs`] does, but each by itself, so that they may lie apart.
+    /// Like [`Run::fill_by_pairs`], but one element at a time, so that any step works.
     #[inline(always)]
     fn fill_apart<T: Copy>(mut self, out: &mut [T], pair: &impl Fn(u64, u64) -> (T, T)) {
         for out in out {

@@ -34,7 +34,7 @@ const INTEGERS: [Distribution; 8] = [
     Distribution::Geometric { chance: 1.0 },
 ];
 
-/// The answers that the authors of the generator publish with it.
+/// The known-answer vectors published with the generator.
 #[test]
 fn words_are_those_of_the_published_generator() {
     let words = |(a, b): (u64, u64)| [a as u32, (a >> 32) as u32, b as u32, (b >> 32) as u32];
@@ -95,8 +95,7 @@ fn floats_have_their_moments() {
     assert!(floats(Distribution::Uniform, 0, 1, 100_000).iter().all(|value| (0.0..1.0).contains(value)));
 }
 
-/// Compares how often each count occurs with its probability. `ratio` gives that by the probability of the count
-/// before.
+/// Compares the frequency of each count with its probability. `ratio(k)` is `P(k) / P(k - 1)`.
 fn check_counts(distribution: Distribution, first: f64, ratio: impl Fn(f64) -> f64) {
     let draws = 200_000;
     let mut found = vec![0_u32; 200];
@@ -108,7 +107,7 @@ fn check_counts(distribution: Distribution, first: f64, ratio: impl Fn(f64) -> f
         chance *= if count > 0 { ratio(count as f64) } else { 1.0 };
         sum += chance;
         found_sum += f64::from(*found) / draws as f64;
-        // The limit of Kolmogorov and Smirnov for one wrong alarm in some 10,000.
+        // The Kolmogorov-Smirnov threshold for a false-positive rate of about 1 in 10,000.
         let limit = 2.2 / (draws as f64).sqrt();
         assert!((sum - found_sum).abs() < limit, "{distribution:?}: at most {count} in {found_sum}, not {sum}");
     }
@@ -155,7 +154,7 @@ fn integers_are_equally_likely_in_their_range() {
         assert!(count.abs_diff(10_000) < 500, "{expected} occurs {count} times");
     }
     assert!(values.iter().all(|value| (-3..4).contains(value)));
-    // A third of all words is drawn again for this range, and none of them may be lost.
+    // A third of all words are rejected for this range, and each must be redrawn.
     let range = Distribution::Integers { low: i64::MIN, high: i64::MIN / 4 };
     let values: Vec<f64> =
         integers(range, 0, 1, 50_000).iter().map(|value| *value as f64 / -(i64::MIN as f64)).collect();
@@ -181,7 +180,7 @@ fn impossible_distributions_are_refused() {
     assert!(FLOATS.iter().chain(&INTEGERS).all(|distribution| distribution.check().is_ok()));
 }
 
-/// A seed that somebody has written down gives the same numbers in later versions and on every machine.
+/// A seed must yield the same numbers in later versions and on every machine.
 #[test]
 fn numbers_never_change() {
     let all: Vec<f64> = FLOATS.into_iter().flat_map(|distribution| floats(distribution, 1, 1, 2)).collect();

@@ -1,19 +1,19 @@
-//! Distributions that try until a candidate fits.
+//! Rejection sampling, and the gamma distribution.
 
 use super::normals;
 use super::philox::{Run, part};
 use crate::math::{exp_f64, ln_f64, ln_normal};
 
-/// The number of elements that are tried together.
+/// The batch size for first attempts.
 const BLOCK: usize = 64;
 
-/// Makes the elements of a run. `attempt` gives a candidate by four random words, or NaN if it does not fit. Every
-/// element has words of its own, as many as it needs.
+/// Fills `out` by rejection sampling. `attempt` maps four random words to a sample, or to NaN if it is rejected. Each
+/// element has its own streams of words.
 #[inline(always)]
 pub(super) fn fill_by_tries(mut run: Run, out: &mut [f64], attempt: impl Fn([u64; 4]) -> f64) {
     let [mut a, mut b, mut c, mut d] = [[0; BLOCK]; 4];
     for out in out.chunks_mut(BLOCK) {
-        // The first attempts are made together, in loops that use vectors.
+        // First attempts run in vectorized loops.
         fill_words(run, 1, &mut a, &mut b);
         fill_words(run, 2, &mut c, &mut d);
         for ((((out, a), b), c), d) in out.iter_mut().zip(&a).zip(&b).zip(&c).zip(&d) {
@@ -21,7 +21,7 @@ pub(super) fn fill_by_tries(mut run: Run, out: &mut [f64], attempt: impl Fn([u64
         }
         for out in out {
             let mut stream = 3;
-            // The end is only reached if the distribution does not exist and was not checked.
+            // The limit is only reached with invalid parameters.
             while out.is_nan() && stream < 10_000 {
                 let ((a, b), (c, d)) = (run.words(stream), run.words(stream + 1));
                 *out = attempt([a, b, c, d]);
@@ -40,11 +40,11 @@ fn fill_words(mut run: Run, stream: u64, a: &mut [u64; BLOCK], b: &mut [u64; BLO
     }
 }
 
-/// Makes a number of the gamma distribution, by the method of Marsaglia and Tsang ("A simple method for generating
-/// gamma variables", 2000).
+/// One attempt at a gamma sample, by the method of Marsaglia and Tsang ("A simple method for generating gamma
+/// variables", 2000).
 #[inline(always)]
 pub(super) fn gamma(shape: f64, [a, b, c, d]: [u64; 4]) -> f64 {
-    // Shapes below 1 take the number for the next shape, made smaller by a power of a further one.
+    // For a shape below 1, sample with `shape + 1` and scale by `uniform^(1 / shape)`.
     let (shape, power) = if shape < 1.0 { (shape + 1.0, (1.0 / shape).min(f64::MAX)) } else { (shape, 0.0) };
     let most = shape - 1.0 / 3.0;
     let normal = normals([a, b]).0;
@@ -52,6 +52,6 @@ pub(super) fn gamma(shape: f64, [a, b, c, d]: [u64; 4]) -> f64 {
     let cube = root * root * root;
     let limit = 0.5 * normal * normal + most * (1.0 - cube + ln_f64(cube));
     let smaller = if power > 0.0 { exp_f64(ln_normal(1.0 - part(d)) * power) } else { 1.0 };
-    // The limit of a negative cube is NaN, and nothing is below it.
+    // A negative cube makes the limit NaN, which rejects the candidate.
     if ln_normal(1.0 - part(c)) < limit { most * cube * smaller } else { f64::NAN }
 }

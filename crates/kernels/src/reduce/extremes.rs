@@ -1,4 +1,4 @@
-//! The smallest and largest values, and their indices.
+//! Accumulators for `min`, `max`, `argmin` and `argmax`.
 
 use bytemuck::{Pod, cast_slice};
 use smallvec::{SmallVec, smallvec};
@@ -7,17 +7,17 @@ use super::fold::{Span, States, column};
 use crate::ops::{Ahead, BLOCK, Vectors};
 use crate::{Chunk, Element, KernelError};
 
-/// The index of the extreme of no elements.
+/// The index that marks an accumulator without elements.
 pub(super) const NONE: i64 = -1;
 
-/// Values that are compared side by side.
+/// The number of SIMD lanes.
 const LANES: usize = 32;
 
-/// Numbers that have an order, of which NaN is not a part.
+/// A numeric type that is totally ordered, apart from NaN.
 pub(super) trait Ranked: Element<Stored = Self> + Pod + PartialOrd {
     const LOWEST: Self;
     const HIGHEST: Self;
-    /// The value of no elements, when NaN is left out.
+    /// The identity if NaN is skipped.
     const NOTHING: Option<Self>;
 
     fn is_nan(self) -> bool;
@@ -51,12 +51,12 @@ macro_rules! integers {
 
 integers!(i64 u64);
 
-/// The rule that says which of two values stays. NaN stays, unless it is left out.
+/// The comparison for a minimum or maximum. NaN propagates unless it is skipped.
 #[derive(Clone, Copy)]
 pub(super) struct Rule<const IS_MAX: bool, const SKIPS_NAN: bool>;
 
 impl<const IS_MAX: bool, const SKIPS_NAN: bool> Rule<IS_MAX, SKIPS_NAN> {
-    /// The value that every other one replaces.
+    /// The identity, which any other value replaces.
     fn nothing<T: Ranked>() -> T {
         let worst = if IS_MAX { T::LOWEST } else { T::HIGHEST };
         if SKIPS_NAN { T::NOTHING.unwrap_or(worst) } else { worst }
@@ -141,7 +141,7 @@ impl<T: Ranked, const IS_MAX: bool, const SKIPS_NAN: bool> States for Extremes<T
     }
 }
 
-/// The smallest or largest values with their indices. Of equal values the one with the first index stays.
+/// The smallest or largest values with their indices. On a tie, the lowest index wins.
 pub(super) struct Places<T, const IS_MAX: bool, const SKIPS_NAN: bool> {
     values: Vec<T>,
     places: Vec<i64>,
@@ -153,7 +153,7 @@ impl<T: Ranked, const IS_MAX: bool, const SKIPS_NAN: bool> Places<T, IS_MAX, SKI
     }
 }
 
-/// Keeps the better one of two values and its index. Has no branches, so that a loop over it uses vector instructions.
+/// Keeps the better of two values, with its index. Branch-free, so that loops over it vectorize.
 #[inline(always)]
 fn keep<T: Ranked, const IS_MAX: bool, const SKIPS_NAN: bool>(best: &mut T, best_place: &mut i64, next: T, place: i64) {
     let (is_nan, was_nan) = (next.is_nan(), best.is_nan());

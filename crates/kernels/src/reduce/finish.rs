@@ -1,4 +1,4 @@
-//! Makes results of the states of reductions.
+//! Finalization: converts the partial state of a reduction to its result.
 
 use std::borrow::Cow;
 
@@ -12,7 +12,7 @@ use crate::{Chunk, Complex64, DType, Element, KernelError, Kind, with_element};
 /// The result of a reduction of elements of type `dtype`.
 ///
 /// # Errors
-/// If there were no elements and the reduction needs one, or an integer does not fit.
+/// If the input was empty and the reduction has no identity, or an integer overflows.
 pub(super) fn finish(reduction: Reduction, dtype: DType, partial: &Partial) -> Result<Chunk, KernelError> {
     let first = partial.0.first().ok_or(KernelError::Program("a partial result has no parts"))?;
     let state = State { chunks: &partial.0, shape: first.shape(), to: reduction.result(dtype)? };
@@ -20,7 +20,7 @@ pub(super) fn finish(reduction: Reduction, dtype: DType, partial: &Partial) -> R
         Fold::Sum | Fold::Prod if !dtype.is_inexact() => state.integers(reduction),
         Fold::Sum | Fold::Prod | Fold::CountNonzero => state.converted(first),
         Fold::Any | Fold::All => {
-            // The elements that are true, or those that are false.
+            // `any` counts true elements, and `all` false ones.
             let counts = state.column::<i64>(0)?;
             let is_any = reduction.fold == Fold::Any;
             state.values::<bool>(counts.iter().map(|count| u8::from((*count != 0) == is_any)).collect())
@@ -30,7 +30,7 @@ pub(super) fn finish(reduction: Reduction, dtype: DType, partial: &Partial) -> R
             if !counts.contains(&0) {
                 return state.converted(first);
             }
-            // A group without elements has no extreme, but the others have.
+            // An empty group yields NaN, as long as another group has elements.
             if dtype.kind() != Kind::Float || counts.iter().all(|count| *count == 0) {
                 return Err(KernelError::Empty(reduction.name()));
             }
@@ -47,7 +47,7 @@ pub(super) fn finish(reduction: Reduction, dtype: DType, partial: &Partial) -> R
         }
         Fold::Mean if dtype.kind() == Kind::Complex => {
             let (sums, counts) = (state.column::<Complex64>(0)?, state.column::<i64>(1)?);
-            // NumPy takes the count as a complex number, whose imaginary part makes NaN of an infinite sum's other part.
+            // NumPy divides by a complex count, so one infinite component turns the other into NaN.
             let means = sums.iter().zip(counts.iter()).map(|(sum, count)| quotient(*sum, (*count as f64).into()));
             state.values::<Complex64>(means.collect())
         }
@@ -84,7 +84,7 @@ impl State<'_> {
         column::<T>(self.chunks, at, self.shape.iter().product())
     }
 
-    /// The result with these values.
+    /// Builds the result from these values.
     fn values<T: Element>(&self, values: Vec<T::Stored>) -> Result<Chunk, KernelError> {
         self.converted(&Chunk::new::<T>(self.shape, values)?)
     }

@@ -1,4 +1,4 @@
-//! Folds tiles into one state for each element of the result.
+//! Accumulates tiles into one reduction state per output element.
 
 use std::borrow::Cow;
 
@@ -12,46 +12,46 @@ use super::{Fold, Partial, Reduction};
 use crate::ops::{self, Ahead, Filler, Loop, Register, Vectors, columns};
 use crate::{Chunk, Complex64, DType, Element, KernelError, Kind};
 
-/// The rows and columns of a tile, and the indices of their results.
+/// The shape of a tile, and the output elements that it accumulates into.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Span {
     pub(crate) rows: usize,
     pub(crate) cols: usize,
-    /// The result of the first element.
+    /// The output offset of the first element.
     pub(crate) at: usize,
-    /// The distance between the results of neighbouring rows; 0 if they are folded together.
+    /// The output stride between rows; 0 if the rows are reduced.
     pub(crate) row_step: usize,
-    /// The first element's number among all that are folded into its result, and the steps to the next row and column.
-    /// Only [`Fold::ArgMin`] and [`Fold::ArgMax`] need it.
+    /// The flat index of the first element over the reduced axes, and its row and column strides. Only [`Fold::ArgMin`]
+    /// and [`Fold::ArgMax`] use them.
     pub(crate) place: i64,
     pub(crate) place_steps: (i64, i64),
 }
 
-/// The states of a fold, one for each element of the result.
+/// The state of a reduction, with one entry per output element.
 pub(super) trait States {
-    /// Folds each row into one state, and loads memory ahead.
+    /// Reduces each row into one state, and prefetches.
     fn fold_cols(&mut self, ahead: &mut Ahead<'_>, values: &[u8], span: &Span);
 
-    /// Folds the rows into the states of their columns. [`settle`](States::settle) ends a run of such rows.
+    /// Accumulates rows into the states of their columns. Call [`flush_rows`](States::flush_rows) after a run of rows.
     fn fold_rows(&mut self, vectors: Vectors, values: &[u8], span: &Span);
 
-    /// Ends the rows of the `cols` columns from `at` on.
+    /// Merges the buffered rows into the `cols` states that start at `at`.
     fn settle(&mut self, _vectors: Vectors, _at: usize, _cols: usize) {}
 
-    /// Joins the states with those of another part, which are the first of `chunks`. Returns the number of these.
+    /// Merges a partial state from the front of `chunks`. Returns the number of chunks consumed.
     ///
     /// # Errors
-    /// If the chunks are others.
+    /// If the chunks have the wrong dtype or length.
     fn absorb(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError>;
 
-    /// The states as chunks of this shape. `folded` has the number of elements that were folded into each state.
+    /// Converts the state to chunks of this shape. `folded` holds the element count of each state.
     ///
     /// # Errors
-    /// If the shape is another one.
+    /// If the shape does not match.
     fn chunks(self: Box<Self>, shape: &[usize], folded: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError>;
 }
 
-/// The elements of a chunk of a partial result. Partials come from other nodes, so everything is checked.
+/// The elements of one chunk of a partial result. It is validated, since partials come from other nodes.
 ///
 /// # Errors
 /// If there is no such chunk, or it has another type or length.
@@ -64,24 +64,24 @@ pub(super) fn column<T: Element>(chunks: &[Chunk], at: usize, len: usize) -> Res
     })
 }
 
-/// The rows that are folded before their sums join those of earlier rows. So the error does not grow with their number.
+/// Rows are summed in batches of this size, so that the rounding error does not grow with the number of rows.
 pub(crate) const FOLDED_ROWS: usize = 64;
 
-/// Rows of fewer elements are not worth a run of their own.
+/// Tiles with shorter rows than this are transposed first.
 const SHORT: usize = 16;
 
-/// A reduction on its way over a block.
+/// A reduction of one block, in progress.
 pub(crate) struct BlockReduction {
     parts: SmallVec<[Part; 2]>,
-    /// Memory for what the loops of the parts make.
+    /// Scratch buffers for the preprocessing loops.
     scratch: [Register; 2],
 }
 
-/// States of a reduction, and the values that are folded into them.
+/// An accumulator, and the preprocessing of its input.
 struct Part {
-    /// The loops that make the values, and the types that they give.
+    /// The preprocessing loops, with their output dtypes.
     loops: SmallVec<[(Loop, DType); 2]>,
-    /// The type of the values. States without one do not look at values.
+    /// The dtype of the input; `None` if the accumulator reads no values.
     dtype: Option<DType>,
     states: Box<dyn States>,
 }
@@ -98,13 +98,13 @@ impl BlockReduction {
         let cast = (dtype != wide).then(|| (ops::cast(dtype, wide), wide));
         let filled = |filler: Filler| skips_nan.then(|| (ops::filled(wide, filler), wide));
         let flags = |code: Loop| Some((code, DType::Bool));
-        // For each of the states up to two loops.
+        // Up to two preprocessing loops per accumulator.
         let loops = match reduction.fold {
             Fold::Sum => [[cast, filled(Filler::Zero)], [None; 2]],
             Fold::Prod => [[cast, filled(Filler::One)], [None; 2]],
             Fold::Any | Fold::CountNonzero if skips_nan => [[flags(ops::is_nonzero(dtype)), None], [None; 2]],
             Fold::Mean if skips_nan => [[cast, filled(Filler::Zero)], [flags(ops::is_there(dtype)), None]],
-            // One part that is NaN takes the other one out, too.
+            // A NaN in one component must exclude the other as well.
             Fold::Var { .. } | Fold::Std { .. } if wide == DType::Complex128 => {
                 [[cast, filled(Filler::Nan)], [None; 2]]
             }
@@ -119,8 +119,8 @@ impl BlockReduction {
         Ok(BlockReduction { parts: parts.collect(), scratch: Default::default() })
     }
 
-    /// Folds a tile, whose values lie row by row. If `folds_cols`, each row has one result, else each column. `is_last`
-    /// says that no other rows of the same columns follow directly.
+    /// Accumulates a row-major tile. If `folds_cols`, each row has one result, else each column. `is_last` is true
+    /// unless more rows of the same columns follow directly.
     pub(crate) fn fold(&mut self, ahead: &mut Ahead<'_>, values: &[u8], span: &Span, folds_cols: bool, is_last: bool) {
         let vectors = ahead.vectors;
         for part in &mut self.parts {
@@ -140,12 +140,12 @@ impl BlockReduction {
             let (row_place, col_place) = span.place_steps;
             let transposed = Span { rows: span.cols, cols: span.rows, place_steps: (col_place, row_place), ..*span };
             if is_narrow && folds_cols && span.row_step == 1 {
-                // Many short rows are folded side by side.
+                // Transpose many short rows, to vectorize across them.
                 let values = transpose(dtype, values, span, spare);
                 part.states.fold_rows(vectors, values, &transposed);
                 part.states.settle(vectors, span.at, span.rows);
             } else if is_narrow && !folds_cols && span.row_step == 0 {
-                // Few long columns are folded one after the other.
+                // Transpose a few long columns, to vectorize along them.
                 let values = transpose(dtype, values, span, spare);
                 part.states.fold_cols(ahead, values, &Span { row_step: 1, ..transposed });
             } else if folds_cols {
@@ -165,7 +165,7 @@ impl BlockReduction {
         }
     }
 
-    /// The state of the reduction. `folded` has the number of elements that were folded into each result.
+    /// Returns the partial result. `folded` holds the element count of each output element.
     ///
     /// # Errors
     /// If the shape does not have as many elements as there are results.
@@ -178,7 +178,7 @@ impl BlockReduction {
     }
 }
 
-/// The values column by column.
+/// The tile in column-major order.
 fn transpose<'a>(dtype: DType, values: &[u8], span: &Span, out: &'a mut Register) -> &'a [u8] {
     let out = out.room(values.len());
     columns(dtype, values, span.cols, out);
@@ -210,7 +210,7 @@ pub(super) fn merge(reduction: Reduction, partials: &[&Partial]) -> Result<Parti
     folding.finish(first.shape(), first)
 }
 
-/// The type in which values are folded.
+/// The dtype of the accumulator.
 fn wide(fold: Fold, dtype: DType) -> DType {
     match (fold, dtype.kind()) {
         (Fold::Any | Fold::All | Fold::CountNonzero, _) => DType::Bool,
@@ -227,10 +227,10 @@ fn boxed(states: impl States + 'static) -> Box<dyn States> {
 
 type AllStates = SmallVec<[Box<dyn States>; 2]>;
 
-/// The states of a reduction of values of type `wide`. States that merge partial results add up the counts in them.
+/// Creates the accumulators for values of dtype `wide`. If `merges`, they sum the counts of partial results.
 ///
 /// # Errors
-/// If there are none for the type.
+/// If the dtype is not supported.
 fn states(reduction: Reduction, wide: DType, len: usize, merges: bool) -> Result<AllStates, KernelError> {
     let counts = |counted| boxed(Counts::new(len, if merges { Counted::True } else { counted }));
     let is_complex = wide == DType::Complex128;
@@ -262,7 +262,7 @@ fn states(reduction: Reduction, wide: DType, len: usize, merges: bool) -> Result
     })
 }
 
-/// The states of extremes, or of their indices.
+/// Creates the accumulator for `min` or `max`, or for `argmin` or `argmax`.
 fn ranked<const IS_MAX: bool>(wide: DType, skips_nan: bool, has_places: bool, len: usize) -> Box<dyn States> {
     fn of<T: Ranked, const IS_MAX: bool, const SKIPS_NAN: bool>(has_places: bool, len: usize) -> Box<dyn States> {
         match has_places {

@@ -1,4 +1,4 @@
-//! Reductions of groups of elements along an axis.
+//! Group-by reductions along an axis.
 
 use super::fold::{BlockReduction, FOLDED_ROWS, Span};
 use super::{Fold, Partial, Reduction};
@@ -9,12 +9,12 @@ use crate::{Chunk, Dims, KernelError, Region};
 /// The elements that are folded at once.
 const TILE: usize = 512;
 
-/// Folds the elements with the same label into one. `labels` has a label for each index along `axis`, from 0 to below
-/// `groups`; elements with a negative one are left out. The axis gets the length `groups`. `region` is the position of
-/// the values in their whole array.
+/// Reduces each group of elements with the same label. `labels` has one label in `0..groups` per index along `axis`;
+/// elements with a negative label are skipped. The axis gets the length `groups`. `region` locates `values` in the full
+/// array.
 ///
 /// # Errors
-/// If the reduction does not take the values, or the labels do not fit the axis and the groups.
+/// If the reduction does not support the dtype, or the labels do not match the axis and the groups.
 pub fn grouped(
     values: &Chunk,
     labels: &[i64],
@@ -71,7 +71,7 @@ pub fn grouped(
     let counts = Chunk::new::<i64>(&one_axis, counts)?.broadcast(&grouped)?;
     let mut partial = folding.finish(&grouped, &counts)?;
     if let (Fold::ArgMin | Fold::ArgMax, Some(found)) = (reduction.fold, partial.0.get_mut(1)) {
-        // They are indices among the sorted elements.
+        // Map indices into the sorted elements back to indices into the array.
         let found_places = found.elements::<i64>().unwrap_or_default().iter().map(|place| {
             let place = usize::try_from(*place).ok().and_then(|place| places.get(place));
             place.map_or(super::extremes::NONE, |place| first.saturating_add(*place) as i64)
@@ -81,8 +81,7 @@ pub fn grouped(
     Ok(partial)
 }
 
-/// The indices of all elements that have a group, one group after the other and in order within each, and where each
-/// group ends.
+/// Stable counting sort by label. Returns the indices of all labelled elements, and the end offset of each group.
 fn sorted(labels: &[i64], groups: usize) -> Result<(Vec<usize>, Vec<usize>), KernelError> {
     let mut ends = vec![0; groups];
     for label in labels.iter().filter(|label| **label >= 0) {

@@ -1,7 +1,7 @@
-//! Sums, extremes and moments along axes. Each block gives a [`Partial`]; partials are merged in a tree, and the last one
-//! becomes the result. Every block's share is exact enough that the cut into blocks does not matter.
+//! Reductions along axes. Each block yields a [`Partial`]; partials are merged in a tree, and the last is finalized.
+//! Partials are accurate enough that the chunking does not matter.
 //!
-//! Elements are folded as `int64`, `uint64`, `float64` or `complex128`, whichever holds all values of their type.
+//! Elements are accumulated as `int64`, `uint64`, `float64` or `complex128`, whichever holds all values of their dtype.
 
 mod extremes;
 mod finish;
@@ -19,7 +19,7 @@ pub use groups::grouped;
 
 pub(crate) use fold::{BlockReduction, FOLDED_ROWS, Span};
 
-/// A way to make one value of many.
+/// The aggregate function of a reduction.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Fold {
     /// The sum.
@@ -42,10 +42,9 @@ pub enum Fold {
     ArgMax,
     /// The mean.
     Mean,
-    /// The mean of the squared distances from the mean.
+    /// The variance.
     Var {
-        /// The number that is subtracted from the number of elements before the sum is divided by it. With 1, the
-        /// result estimates the variance of the population from which the elements are a sample.
+        /// NumPy's `ddof`: the divisor is `n - correction`. Use 1 for the sample variance.
         correction: f64,
     },
     /// The square root of the variance.
@@ -55,22 +54,22 @@ pub enum Fold {
     },
 }
 
-/// A fold, and its way with NaN.
+/// An aggregate function and its NaN policy.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Reduction {
     /// The fold.
     pub fold: Fold,
-    /// True if NaN is left out. If false, one NaN makes the result NaN.
+    /// True if NaN is skipped. Otherwise NaN propagates.
     pub skips_nan: bool,
 }
 
-/// The state of a reduction over a part of the elements. The chunks have the shape of the result, in which reduced axes
-/// have the length 1. The reduction alone knows what they are.
+/// The partial result of a reduction. The chunks have the result's shape, with reduced axes of length 1 (`keepdims`).
+/// Their meaning depends on the reduction.
 #[derive(Clone, Debug)]
 pub struct Partial(pub Vec<Chunk>);
 
 impl Reduction {
-    /// A reduction in which NaN counts.
+    /// A reduction that propagates NaN.
     pub fn new(fold: Fold) -> Reduction {
         Reduction { fold, skips_nan: false }
     }
@@ -117,7 +116,7 @@ impl Reduction {
         }
     }
 
-    /// Merges the states of parts, which are given in the order of their blocks.
+    /// Merges partial results, which must be in block order.
     ///
     /// # Errors
     /// If there are no parts, or they do not have the same shape and reduction.
@@ -128,7 +127,7 @@ impl Reduction {
     /// The result for elements of type `dtype`.
     ///
     /// # Errors
-    /// If there were no elements and the reduction needs one, or an integer does not fit.
+    /// If the input was empty and the reduction has no identity, or an integer overflows.
     pub fn finish(self, dtype: DType, partial: &Partial) -> Result<Chunk, KernelError> {
         finish::finish(self, dtype, partial)
     }

@@ -1,8 +1,7 @@
-//! Means and squared distances from them, in one pass.
+//! Single-pass accumulator for the variance: count, mean and sum of squared deviations.
 //!
-//! A run of elements gives the sums of their differences from one of them, and of the squares of these. The mean and the
-//! squares of the run are then joined with those of earlier runs by the formula of Chan, Golub and LeVeque. So nothing is
-//! lost when the mean is large and the distances are small.
+//! Each run of elements is shifted by one of its elements before it is summed and squared. Runs are then merged by the
+//! formula of Chan, Golub and LeVeque. This avoids cancellation when the mean is large and the variance small.
 
 use bytemuck::cast_slice;
 use smallvec::{SmallVec, smallvec};
@@ -12,16 +11,17 @@ use super::sums::numbers;
 use crate::ops::{Ahead, BLOCK, Vectors};
 use crate::{Chunk, Complex64, KernelError};
 
-/// Sums that run side by side, always as many, so that every CPU adds in the same order.
+/// The number of partial sums. It is fixed, so that every CPU adds in the same order.
 const LANES: usize = 16;
 
-/// The moments of numbers of `PARTS` parts, 2 for complex ones. Each part has its own, and either both are NaN or none.
+/// The moments of numbers with `PARTS` components (2 if complex), per component. Either both components are NaN or
+/// neither.
 pub(super) struct Moments<const PARTS: usize, const SKIPS_NAN: bool> {
     counts: Vec<f64>,
     means: Vec<f64>,
-    /// The sums of the squared distances from the means.
+    /// The sums of squared deviations from the means.
     squares: Vec<f64>,
-    /// The results of the last rows for each column.
+    /// The per-column sums of the rows since the last flush.
     rows: Rows,
 }
 
@@ -37,7 +37,7 @@ struct Rows {
     squares: Vec<f64>,
 }
 
-/// The number of elements, their mean, and the sum of the squared distances from it.
+/// A count, a mean, and the sum of squared deviations from the mean.
 #[derive(Clone, Copy, Debug, Default)]
 struct Moment {
     count: f64,
@@ -51,7 +51,7 @@ impl Moment {
     fn new(count: f64, origin: f64, sum: f64, square: f64) -> Moment {
         let mean = sum / if count > 0.0 { count } else { 1.0 };
         let squares = square - sum * mean;
-        // Rounding may leave less than nothing.
+        // Rounding can make the sum slightly negative.
         Moment { count, mean: origin + mean, squares: if squares < 0.0 { 0.0 } else { squares } }
     }
 
@@ -60,7 +60,7 @@ impl Moment {
         let count = self.count + other.count;
         let share = other.count / if count > 0.0 { count } else { 1.0 };
         let distance = if other.count > 0.0 { other.mean - self.mean } else { 0.0 };
-        // In this order a large distance from the mean of nothing does not overflow.
+        // This order of factors avoids overflow if one side is empty and the distance is large.
         let between = distance * share * self.count * distance;
         Moment { count, mean: self.mean + distance * share, squares: self.squares + other.squares + between }
     }
@@ -79,7 +79,7 @@ impl<const PARTS: usize, const SKIPS_NAN: bool> Moments<PARTS, SKIPS_NAN> {
         (self.counts[at], self.means[at], self.squares[at]) = (joined.count, joined.mean, joined.squares);
     }
 
-    /// The moments of the first parts, the second ones and so on.
+    /// The moments of each component.
     #[inline(always)]
     fn of(ahead: &mut Ahead<'_>, values: &[f64]) -> [Moment; PARTS] {
         let origins: [f64; PARTS] = std::array::from_fn(|part| {
@@ -92,7 +92,7 @@ impl<const PARTS: usize, const SKIPS_NAN: bool> Moments<PARTS, SKIPS_NAN> {
         for rows in rows.chunks(BLOCK / LANES) {
             ahead.load();
             for values in rows {
-                // One loop for each sum: in a single one the compiler does not find the vectors.
+                // One loop per sum: the compiler does not vectorize a combined loop.
                 let is_there: [bool; LANES] = std::array::from_fn(|lane| !SKIPS_NAN || !values[lane].is_nan());
                 let distances: [f64; LANES] =
                     std::array::from_fn(|lane| if is_there[lane] { values[lane] - origins[lane] } else { 0.0 });
@@ -199,7 +199,7 @@ impl<const PARTS: usize, const SKIPS_NAN: bool> States for Moments<PARTS, SKIPS_
 }
 
 impl Rows {
-    /// Makes room for `cols` columns, and takes the first row as their origins if it is the first one.
+    /// At the start of a run of rows, resets the sums of `cols` columns and uses the first row as their origins.
     fn begin(&mut self, cols: usize, first: &[f64]) {
         if self.len == 0 {
             for zeros in [&mut self.counts, &mut self.sums, &mut self.squares] {
@@ -219,7 +219,7 @@ impl Rows {
         for ((((sum, square), origin), count), value) in columns {
             let is_there = !SKIPS_NAN || !value.is_nan();
             if SKIPS_NAN {
-                // The first element that is none may come later.
+                // The origin is the first element that is not NaN.
                 *origin = if *count == 0.0 { *value } else { *origin };
                 *count += f64::from(u8::from(is_there));
             }

@@ -1,4 +1,4 @@
-//! Products.
+//! Accumulators for `prod`.
 
 use std::ops::MulAssign;
 
@@ -51,8 +51,8 @@ impl<T: Element<Stored = T> + Pod + MulAssign> States for Products<T> {
     }
 }
 
-/// Products of integers, as sizes and signs. The sign 0 says that the size did not fit. A later 0 still makes the product
-/// 0, so the order of the blocks does not matter.
+/// Integer products, as magnitudes and signs. Sign 0 marks an overflow. A later factor of 0 still yields 0, so the
+/// order of the blocks does not matter.
 pub(super) struct IntegerProducts {
     sizes: Vec<u64>,
     signs: Vec<i8>,
@@ -80,7 +80,7 @@ impl IntegerProducts {
     }
 }
 
-/// The product with this size and sign; `None` if it did not fit.
+/// The product with this magnitude and sign; `None` if it overflowed.
 pub(super) fn value(size: u64, sign: i8) -> Option<i128> {
     (sign != 0).then(|| i128::from(size) * i128::from(sign))
 }

@@ -21,7 +21,7 @@ const FOLDS: [Fold; 12] = [
     Fold::Std { correction: 0.0 },
 ];
 
-/// Folds a chunk, which lies in an array at these indices.
+/// The partial result of a chunk at this position in its array.
 fn partial(chunk: &Chunk, reduction: Reduction, axes: &[bool], region: &Region) -> Partial {
     let mut program = ProgramBuilder::new();
     let x = program.input(chunk.dtype()).unwrap();
@@ -34,14 +34,14 @@ fn whole(shape: &[usize]) -> Region {
     Region { starts: Dims::from_elem(0, shape.len()), shape: shape.into() }
 }
 
-/// A chunk folded along all axes.
+/// Reduces a chunk along all axes.
 fn folded(chunk: &Chunk, fold: Fold) -> Result<Scalar, KernelError> {
     let (reduction, axes) = (Reduction::new(fold), vec![true; chunk.shape().len()]);
     let partial = partial(chunk, reduction, &axes, &whole(chunk.shape()));
     Ok(scalars(&reduction.finish(chunk.dtype(), &partial)?)[0])
 }
 
-/// The result for elements in their order; `None` if there is none.
+/// The reference result for these elements; `None` if it is undefined.
 fn expected(reduction: Reduction, dtype: DType, elements: &[Scalar]) -> Option<Scalar> {
     let is_nan = |element: &Scalar| {
         let value = element.get::<Complex64>();
@@ -79,7 +79,7 @@ fn expected(reduction: Reduction, dtype: DType, elements: &[Scalar]) -> Option<S
     Some(result.cast(reduction.result(dtype).unwrap()))
 }
 
-/// The elements that are folded into the result at `place`, in their order.
+/// The elements that are reduced into the result at `index`, in order.
 fn elements(chunk: &Chunk, axes: &[bool], place: &[usize]) -> Vec<Scalar> {
     let mut part = chunk.clone();
     for (axis, _) in axes.iter().enumerate().filter(|(_, is_folded)| !**is_folded) {
@@ -164,7 +164,7 @@ proptest! {
             let result = expected(reduction, dtype, &elements);
             match reduction.fold {
                 Fold::ArgMin | Fold::ArgMax => result.map(|place| Scalar::new(members[place.get::<i64>() as usize] as i64)),
-                // Groups without elements are NaN, as long as there is another one.
+                // Empty groups yield NaN, as long as another group has elements.
                 Fold::Min | Fold::Max if dtype.kind() == Kind::Float && labels.iter().any(|label| *label >= 0) => {
                     result.or(Some(Scalar::new(f64::NAN).cast(dtype)))
                 }

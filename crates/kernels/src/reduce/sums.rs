@@ -1,4 +1,4 @@
-//! Sums and counts.
+//! Accumulators for sums and counts.
 
 use bytemuck::cast_slice;
 use smallvec::{SmallVec, smallvec};
@@ -7,16 +7,15 @@ use super::fold::{Span, States, column};
 use crate::ops::{Ahead, BLOCK, Vectors};
 use crate::{Chunk, Complex64, KernelError};
 
-/// Sums that run side by side, always as many, so that every CPU adds in the same order.
+/// The number of partial sums. It is fixed, so that every CPU adds in the same order.
 const LANES: usize = 32;
 
-/// Sums of numbers of `PARTS` parts, 2 for complex ones. The error of each addition to a state is kept, so the error of
-/// the whole stays near that of one tile.
+/// Compensated sums of numbers with `PARTS` components (2 if complex). The total error stays near that of one tile.
 pub(super) struct Sums<const PARTS: usize> {
     sums: Vec<f64>,
-    /// The parts that were lost to rounding when values were added to the sums.
+    /// The accumulated rounding error of each sum.
     lost: Vec<f64>,
-    /// The sums of the last rows.
+    /// The per-column sums of the rows since the last flush.
     rows: Vec<f64>,
 }
 
@@ -98,7 +97,7 @@ impl<const PARTS: usize> States for Sums<PARTS> {
     }
 }
 
-/// The chunk of numbers whose parts lie one after the other.
+/// Builds a real or complex chunk from interleaved components.
 pub(super) fn numbers<const PARTS: usize>(shape: &[usize], parts: Vec<f64>) -> Result<Chunk, KernelError> {
     match PARTS {
         1 => Chunk::new::<f64>(shape, parts),
@@ -106,7 +105,7 @@ pub(super) fn numbers<const PARTS: usize>(shape: &[usize], parts: Vec<f64>) -> R
     }
 }
 
-/// Adds a number to a sum, and what is rounded off to `lost`.
+/// Two-sum: adds `value` to `sum`, and the rounding error to `compensation`.
 #[inline(always)]
 fn add(sum: &mut f64, lost: &mut f64, value: f64) {
     let total = *sum + value;
@@ -115,7 +114,7 @@ fn add(sum: &mut f64, lost: &mut f64, value: f64) {
     *sum = total;
 }
 
-/// The sums of all first parts, all second ones and so on.
+/// The sum of each component.
 #[inline(always)]
 fn sum<const PARTS: usize>(ahead: &mut Ahead<'_>, values: &[f64]) -> [f64; PARTS] {
     let mut sums = [0.0; PARTS];
@@ -162,7 +161,7 @@ fn add_side_by_side(lanes: &mut [f64; LANES], values: &[f64]) {
 /// Exact sums of integers of 64 bits, in two halves: `high * 2^32 + low`.
 pub(super) struct IntegerSums {
     high: Vec<i64>,
-    /// At least 0 and below 2^32, once the rows are settled.
+    /// In `0..2^32` after a flush.
     low: Vec<i64>,
     is_signed: bool,
 }
@@ -181,7 +180,7 @@ fn high(value: i64, is_signed: bool) -> i64 {
     if is_signed { value >> LOW_BITS } else { (value as u64 >> LOW_BITS) as i64 }
 }
 
-/// Moves what the low half has too much to the high one.
+/// Propagates the carry from the low half to the high half.
 #[inline(always)]
 fn carry(high: &mut i64, low: &mut i64) {
     *high = high.wrapping_add(*low >> LOW_BITS);
@@ -254,11 +253,11 @@ pub(super) enum Counted {
     True,
     /// The values that are false.
     False,
-    /// All values, without a look at them.
+    /// All values, which need not be read.
     All,
 }
 
-/// Numbers of booleans.
+/// Counts of booleans.
 pub(super) struct Counts {
     trues: Vec<i64>,
     counted: Counted,
@@ -280,7 +279,7 @@ impl States for Counts {
             #[inline(always)]
             || {
                 for (row, values) in values.chunks_exact(span.cols).enumerate() {
-                    // Bytes are 0 or 1, so eight of them are counted by their bits.
+                    // Bytes are 0 or 1, so a popcount counts eight at once.
                     let mut words = values.chunks_exact(8);
                     let mut trues = 0;
                     for word in &mut words {

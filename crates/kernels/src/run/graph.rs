@@ -1,5 +1,5 @@
-//! The operations of a program, made fewer: those that change nothing fall away, and neighbours are joined into one loop.
-//! No rule here changes a bit of a result.
+//! Optimizes a program: removes identities and dead code, and fuses pairs of operations into one loop. Every rewrite is
+//! bit-exact.
 
 use std::collections::HashMap;
 
@@ -12,7 +12,7 @@ pub(super) enum Value {
     Input(usize),
     Constant(usize),
     Node(usize),
-    /// The cosine beside the sine that the node gives.
+    /// The second output of a `SinCos` node.
     Cosine(usize),
 }
 
@@ -36,17 +36,17 @@ pub(super) enum Operation {
         second: Op,
         is_last: bool,
     },
-    /// The sine, the cosine, or both: whatever is used.
+    /// The sine, the cosine or both, depending on which are used.
     SinCos,
 }
 
-/// The operations of a program in their order.
+/// The operations of a program, in topological order.
 #[derive(Debug, Default)]
 pub(super) struct Graph {
     pub(super) nodes: Vec<Node>,
     pub(super) constants: Vec<Scalar>,
     pub(super) outputs: Vec<(Value, DType)>,
-    /// The number of uses of each value that is used at all, by outputs or by nodes that are used themselves.
+    /// The use count of each live value.
     pub(super) uses: HashMap<Value, usize>,
     /// The nodes for sines and cosines, by their argument.
     angles: HashMap<(Value, DType), usize>,
@@ -82,7 +82,7 @@ impl Graph {
         self.uses.contains_key(&Value::Node(number)) || self.uses.contains_key(&Value::Cosine(number))
     }
 
-    /// The value of an operation on `dtype`: that of a new node, or an older one with the same bits.
+    /// Adds an operation on `dtype` and returns its value, or simplifies it to an existing value.
     fn push(&mut self, op: Op, dtype: DType, result: DType, [a, b, c]: [Value; 3]) -> Value {
         use Op::*;
         let kind = dtype.kind();
@@ -156,7 +156,7 @@ impl Graph {
         }
     }
 
-    /// Moves values that a single operation needs into the loop of that operation.
+    /// Fuses single-use values into the loop of their consumer.
     fn join(&mut self) {
         for number in 0..self.nodes.len() {
             let joined = (0..2).find_map(|place| self.joined(number, place));
@@ -167,7 +167,7 @@ impl Graph {
         }
     }
 
-    /// The node joined with that of its argument at `place`, and the value that is not needed any more.
+    /// Tries to fuse a node with its argument at `position`. Returns the eliminated value and the fused node.
     fn joined(&self, number: usize, place: usize) -> Option<(Value, Node)> {
         let node = &self.nodes[number];
         let Operation::Single(second) = node.operation else { return None };

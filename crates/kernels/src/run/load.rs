@@ -1,4 +1,4 @@
-//! The elements of a program's inputs, tile by tile: read where they lie if that is possible, else copied together or made.
+//! Loads a program's inputs tile by tile: borrowed from the operand if contiguous, else gathered or generated.
 
 use bytemuck::{Pod, cast_slice, cast_slice_mut};
 
@@ -11,7 +11,7 @@ use crate::{Chunk, DType, KernelError, random, with_element};
 pub(super) struct Inputs<'a>(Vec<Input<'a>>);
 
 impl<'a> Inputs<'a> {
-    /// The inputs, and the line of each over the axes of the run. `dtypes` has their types, and whether they are used.
+    /// Returns the inputs and their strided layouts. `dtypes` has each input's dtype, and whether it is used.
     ///
     /// # Errors
     /// If an operand is missing, or has another shape or type.
@@ -38,25 +38,25 @@ impl<'a> Inputs<'a> {
         Ok((Inputs(inputs), lines))
     }
 
-    /// The inputs that lie in memory.
+    /// The inputs that are backed by a buffer.
     pub(super) fn stored(&self) -> Vec<Stored> {
         let stored = self.0.iter().enumerate().filter(|(_, input)| matches!(input.source, Source::Memory(_)));
         stored.map(|(line, input)| Stored { line, nbytes: input.nbytes }).collect()
     }
 
-    /// Shares of the inputs' memory, so that `passes` loops over a tile load the whole next one.
+    /// A prefetcher that spreads the next tile over `passes` loops.
     pub(super) fn ahead(&self, passes: usize) -> Ahead<'a> {
         let block = self.stored().iter().map(|stored| stored.nbytes * BLOCK).sum::<usize>();
         Ahead::new(block / passes.max(1))
     }
 
-    /// Makes the elements of a tile ready. Those of the next one are loaded ahead.
+    /// Loads the current tile, and queues the next one for prefetching.
     pub(super) fn prepare(&mut self, ahead: &mut Ahead<'a>, tile: &Tile<'_>) {
         ahead.clear();
         self.0.iter_mut().enumerate().for_each(|(line, input)| input.prepare(ahead, tile, line));
     }
 
-    /// The elements that were made ready.
+    /// The current tile of an input.
     #[inline(always)]
     pub(super) fn get(&self, number: usize) -> &[u8] {
         let input = &self.0[number];
@@ -76,17 +76,17 @@ struct Input<'a> {
     dtype: DType,
     /// The size of an element.
     nbytes: usize,
-    /// The elements of the tile, if they do not lie together in memory.
+    /// The gathered tile, if it is not contiguous in the operand.
     copied: Register,
-    /// The run and the size that `copied` was made for.
+    /// The cache key of `copied`: start, rows and columns.
     copy_of: Option<(i64, usize, usize)>,
-    /// The elements of the panel, if their neighbours in memory lie along its rows.
+    /// The transposed panel, if the operand is column-major.
     panel: Register,
-    /// The elements of the tile.
+    /// The location of the current tile.
     now: Elements,
 }
 
-/// Elements that were made ready, from the byte `start` on.
+/// The byte range that holds a loaded tile.
 #[derive(Clone, Copy, Debug)]
 struct Elements {
     place: Storage,
@@ -110,10 +110,10 @@ enum Source<'a> {
 }
 
 impl<'a> Input<'a> {
-    /// The input and its line over the axes of the run.
+    /// Returns the input and its strided layout.
     ///
     /// # Errors
-    /// If the operand does not have the shape and the type, or is drawn from a distribution that does not exist.
+    /// If the operand has the wrong shape or dtype, or an invalid distribution.
     fn new(shape: &[usize], dtype: DType, operand: &'a Operand) -> Result<(Input<'a>, Line), KernelError> {
         let found = match operand {
             Operand::Chunk(chunk) => chunk.dtype(),
@@ -154,7 +154,7 @@ impl<'a> Input<'a> {
         if let Source::Memory(memory) = self.source { memory } else { &[] }
     }
 
-    /// Makes the elements of a tile ready.
+    /// Loads a tile.
     fn prepare(&mut self, ahead: &mut Ahead<'a>, tile: &Tile<'_>, line: usize) {
         if let Source::Unused = self.source {
             return;
@@ -168,14 +168,14 @@ impl<'a> Input<'a> {
             ahead.push(&memory[..len.min(memory.len())]);
             Elements { place: Storage::Memory, start: run.start as usize * self.nbytes, len }
         } else if is_stored && run.row_step != 0 && run.row_step.unsigned_abs() < run.col_step.unsigned_abs() {
-            // Neighbours in memory lie along the rows, so the whole panel is read at once.
+            // The operand is column-major, so transpose the entire panel at once.
             if tile.begins_panel() {
                 let len = tile.panel.1 * tile.cols * self.nbytes;
                 self.source.load(ahead.vectors, self.dtype, &run, tile.cols, self.panel.room(len));
             }
             Elements { place: Storage::Panel, start: (tile.row - tile.panel.0) * tile.cols * self.nbytes, len }
         } else {
-            // Many tiles of one row need the same elements of a shorter operand.
+            // Consecutive tiles often need the same elements of a broadcast operand.
             let copy = (run.start, tile.rows, tile.cols);
             if self.copy_of != Some(copy) {
                 if is_stored && run.col_step == 1 {
@@ -191,8 +191,8 @@ impl<'a> Input<'a> {
 }
 
 impl Input<'_> {
-    /// Copies the rows of a tile, `len` bytes, and has the CPU load those of the next tile. They may lie in other
-    /// pages of the memory, where it does not load ahead by itself.
+    /// Copies the rows of a tile (`len` bytes), and prefetches those of the next. They may be in other pages, which the
+    /// hardware prefetcher does not reach.
     fn copy_rows(&mut self, vectors: Vectors, tile: &Tile<'_>, line: usize, len: usize) {
         let (memory, nbytes, run) = (self.memory(), self.nbytes, tile.run(line));
         let next = Run { start: tile.lines[line].at(tile.next.0, tile.next.1), ..run };
@@ -212,7 +212,7 @@ fn in_memory<'a>(shape: &[usize], chunk: &'a Chunk) -> Result<(Source<'a>, Line)
     let memory = with_element!(chunk.dtype(), T => cast_slice(chunk.buffer::<T>()?));
     let line =
         Line { start: chunk.offset() as i64, steps: chunk.strides().iter().map(|stride| *stride as i64).collect() };
-    // Nothing below has to check indices again.
+    // Check the bounds once, so that the loops need not.
     let reach = shape.iter().zip(&line.steps).map(|(len, step)| i128::from(*step) * (*len as i128 - 1));
     let (before, behind) = reach.fold((0, 0), |(before, behind), reach| (before + reach.min(0), behind + reach.max(0)));
     let start = i128::from(line.start);
@@ -221,7 +221,7 @@ fn in_memory<'a>(shape: &[usize], chunk: &'a Chunk) -> Result<(Source<'a>, Line)
 }
 
 impl Source<'_> {
-    /// Puts the elements of all rows that `out` has room for one after the other.
+    /// Fills `out` with rows of `cols` elements.
     fn load(&self, vectors: Vectors, dtype: DType, run: &Run, cols: usize, out: &mut [u8]) {
         match self {
             Source::Memory(memory) if run.row_step == 1 && run.col_step > 1 => {
@@ -254,7 +254,7 @@ impl Source<'_> {
     }
 }
 
-/// Copies the elements of a run that do not lie together.
+/// Gathers strided elements.
 fn gather<T: Pod>(memory: &[T], run: &Run, cols: usize, out: &mut [T]) {
     for (row, out) in out.chunks_mut(cols).enumerate() {
         let from = run.at(row, 0);

@@ -1,4 +1,4 @@
-//! Turns a program into steps over tiles, in which each value has a register until its last use.
+//! Lowers a program to a list of inner loops, with register allocation by last use.
 
 use std::collections::HashMap;
 
@@ -6,18 +6,18 @@ use super::graph::{Graph, Value};
 use crate::ops::{self, Loop, PairLoop};
 use crate::{DType, KernelError, Program, Scalar};
 
-/// The memory of a value while a tile is computed.
+/// The location of a value while a tile is computed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Slot {
     Input(usize),
     Register(usize),
 }
 
-/// A loop over a tile.
+/// One inner loop with its operands.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Step {
     pub(super) code: Code,
-    /// The register of the result, which is none of the arguments'.
+    /// The output register, which never aliases an argument.
     pub(super) out: usize,
     pub(super) args: [Slot; 3],
 }
@@ -29,16 +29,16 @@ pub(super) enum Code {
     Two(PairLoop, usize),
 }
 
-/// A value that a program gives.
+/// An output of a program.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Output {
     pub(super) slot: Slot,
     pub(super) dtype: DType,
-    /// The value, if all elements have the same one.
+    /// The value, if the output is constant.
     pub(super) constant: Option<Scalar>,
 }
 
-/// A program in the form that is run.
+/// A program in executable form.
 #[derive(Clone, Debug)]
 pub(super) struct Steps {
     /// The types of the inputs, and whether they are used at all.
@@ -46,7 +46,7 @@ pub(super) struct Steps {
     pub(super) steps: Vec<Step>,
     /// The size of an element in bytes, for each register.
     pub(super) registers: Vec<usize>,
-    /// The registers whose elements have the same value all the time.
+    /// The registers that hold constants.
     pub(super) constants: Vec<(usize, Scalar)>,
     pub(super) outputs: Vec<Output>,
 }
@@ -101,20 +101,20 @@ impl Steps {
         Ok(Steps { inputs, steps, registers: registers.nbytes, constants, outputs })
     }
 
-    /// The number of loops over a tile, with those that take the outputs.
+    /// The number of loops per tile, including those that consume the outputs.
     pub(super) fn passes(&self) -> usize {
         self.steps.len() + self.outputs.len()
     }
 }
 
-/// The registers while steps are made.
+/// Assigns registers during lowering.
 #[derive(Default)]
 struct Registers {
     /// The size of an element, for each register.
     nbytes: Vec<usize>,
     /// The registers that hold no value, by the size of an element.
     free: HashMap<usize, Vec<usize>>,
-    /// The registers of the values that are still needed.
+    /// The registers of the live values.
     holds: HashMap<Value, usize>,
 }
 

@@ -1,4 +1,4 @@
-//! Runs the steps of a program over one tile after the other.
+//! The interpreter, which runs a lowered program on one tile at a time.
 
 use super::load::Inputs;
 use super::lower::{Code, Output, Slot, Step, Steps};
@@ -6,8 +6,7 @@ use super::tiles::Tile;
 use crate::ops::{Ahead, Register};
 use crate::{Element, with_element};
 
-/// The memory of the widest value of a tile. More makes values fall out of the CPU's first cache, less makes the
-/// calls of the loops cost too much.
+/// The tile size of the widest value. Larger tiles spill from the L1 cache; smaller ones add call overhead.
 const TILE_BYTES: usize = 4096;
 
 /// The registers of a run.
@@ -46,7 +45,7 @@ impl<'a> Machine<'a> {
         inputs.prepare(ahead, tile);
         let len = tile.len();
         for step in self.steps {
-            // A register that is written to leaves its place, so that the others can be read.
+            // Move the output register out, so that the others can be borrowed.
             let mut out = std::mem::take(&mut self.registers[step.out]);
             let bytes = &mut out.bytes_mut()[..len * self.nbytes[step.out]];
             match step.code {

@@ -1,7 +1,7 @@
-//! Runs programs over whole blocks.
+//! Executes fused programs on blocks.
 //!
-//! A [`Kernel`] computes tile after tile: all operations on one tile, then all on the next one. So a chain of operations
-//! reads its inputs from memory once, and writes nothing between its operations.
+//! A [`Kernel`] runs all operations on one tile before it moves to the next. A chain of operations therefore reads its
+//! inputs once, and materializes no intermediate arrays.
 
 mod graph;
 mod load;
@@ -19,7 +19,7 @@ use self::tiles::{Line, Space};
 use crate::chunk::dense_strides;
 use crate::{Chunk, Dims, KernelError, Program, random};
 
-/// The position of a block in its whole array, and that array's shape.
+/// The position of a block in its array, and the array's shape.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Region {
     /// The first index of the block along each axis.
@@ -33,7 +33,7 @@ pub struct Region {
 pub enum Operand {
     /// Elements in memory, in the shape of the run. Broadcast axes have the stride 0.
     Chunk(Chunk),
-    /// `int64` numbers: `start`, and `step` times the index along `axis` of the run.
+    /// A generated `int64` index ramp: `start + step * i`, where `i` is the index along `axis`.
     Place {
         /// The axis.
         axis: usize,
@@ -46,14 +46,14 @@ pub enum Operand {
     Random(random::Source),
 }
 
-/// A program that was checked and made ready to run over many blocks.
+/// A validated and lowered program, reusable for many blocks.
 #[derive(Clone, Debug)]
 pub struct Kernel {
     steps: Steps,
 }
 
 impl Kernel {
-    /// Makes a program ready.
+    /// Validates and lowers a program.
     ///
     /// # Errors
     /// If the program is not valid.
@@ -61,7 +61,7 @@ impl Kernel {
         Ok(Kernel { steps: Steps::new(program)? })
     }
 
-    /// Computes the program's outputs, one chunk each. An output that is an input is that chunk, uncopied.
+    /// Computes one chunk per output. An output that is just an input is returned without a copy.
     ///
     /// # Errors
     /// If the operands do not have the program's types, or the shape.
@@ -93,7 +93,7 @@ impl Kernel {
     }
 }
 
-/// An output that needs no computation: an input, or the same value everywhere.
+/// An output that needs no computation: an input or a constant.
 fn known(output: &Output, shape: &[usize], operands: &[Operand]) -> Option<Chunk> {
     if let Some(value) = output.constant {
         return Some(Chunk::full(shape, value));

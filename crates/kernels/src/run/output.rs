@@ -1,15 +1,15 @@
-//! The elements that a program gives, put together tile by tile.
+//! Collects a program's output tiles into chunks.
 
 use bytemuck::cast_slice;
 
 use super::tiles::Tile;
 use crate::{Chunk, DType, Element, KernelError, with_element};
 
-/// A chunk that grows.
+/// Builds a chunk from tiles.
 pub(super) trait Growing {
-    /// Adds the elements of a tile behind all others.
+    /// Appends a tile.
     fn push(&mut self, tile: &[u8]);
-    /// Puts the rows of a tile where the line of the output says. Memory between them is filled later.
+    /// Writes the rows of a tile at the offsets given by the output's layout. Gaps are filled later.
     fn place(&mut self, tile: &Tile<'_>, line: usize, elements: &[u8]);
     /// The chunk.
     ///
@@ -20,7 +20,7 @@ pub(super) trait Growing {
 
 struct Elements<T: Element>(Vec<T::Stored>);
 
-/// A chunk with room for the elements of a shape, and without any.
+/// An empty builder with capacity for `shape`.
 pub(super) fn growing(dtype: DType, shape: &[usize]) -> Box<dyn Growing> {
     with_element!(dtype, T => Box::new(Elements::<T>(Vec::with_capacity(shape.iter().product()))))
 }

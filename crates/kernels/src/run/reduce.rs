@@ -1,4 +1,4 @@
-//! Folds the outputs of a program along axes, while their tiles are still in the CPU's cache.
+//! Fuses reductions into a kernel: each output tile is reduced while it is still in the cache.
 
 use std::cmp::Reverse;
 
@@ -10,8 +10,8 @@ use crate::reduce::{BlockReduction, Fold, Partial, Span};
 use crate::{Chunk, Dims, KernelError, Reduction, Scalar};
 
 impl Kernel {
-    /// Computes the program's outputs, and folds output `n` by `reductions[n]` along the axes for which `axes` is true.
-    /// `region` is the position of the operands in their whole arrays.
+    /// Computes the program's outputs, and reduces output `n` by `reductions[n]` along the axes for which `axes` is
+    /// true. `region` locates the operands in their arrays.
     ///
     /// # Errors
     /// If the operands do not have the program's types or the shape, or a reduction does not take its output.
@@ -57,7 +57,7 @@ impl Kernel {
 
         let folded = shape.iter().zip(axes).filter(|(_, is_folded)| **is_folded).map(|(len, _)| len).product::<usize>();
         let kept = shape.iter().zip(axes).map(|(len, is_folded)| if *is_folded { 1 } else { *len }).collect::<Dims>();
-        // The results lie in the order of the walk.
+        // The results are in iteration order.
         let walked = in_order(&kept, &order);
         let mut back = Dims::from_elem(0, order.len());
         order.iter().enumerate().for_each(|(at, axis)| back[*axis] = at);
@@ -70,13 +70,13 @@ impl Kernel {
     }
 }
 
-/// The rows and columns of a tile, with the lines of their results and indices.
+/// Maps a tile to its output offsets and argmin/argmax indices.
 fn span(tile: &Tile<'_>, results: usize, places: usize) -> Span {
     let (result, place) = (tile.run(results), tile.run(places));
     let is_one_row =
         [result.row_step, result.col_step] == [0; 2] && place.row_step == place.col_step * tile.cols as i64;
     Span {
-        // If all elements go to the same result, one after the other, they are one long row.
+        // If all elements go to the same result with consecutive indices, treat them as one long row.
         rows: if is_one_row { 1 } else { tile.rows },
         cols: if is_one_row { tile.len() } else { tile.cols },
         at: result.start as usize,
@@ -86,8 +86,8 @@ fn span(tile: &Tile<'_>, results: usize, places: usize) -> Span {
     }
 }
 
-/// The order in which the axes are walked, the last one fastest: that of the memory of the first operand that has
-/// elements of its own everywhere. Only the rounding of results depends on it.
+/// The iteration order of the axes, outermost first: the memory order of the first operand that is not broadcast. It
+/// only affects rounding.
 fn order<'a>(shape: &[usize], mut stored: impl Iterator<Item = &'a Line>) -> Dims {
     let mut order = (0..shape.len()).collect::<Dims>();
     if let Some(line) = stored.find(|line| shape.iter().zip(&line.steps).all(|(len, step)| *len == 1 || *step != 0)) {
@@ -100,7 +100,7 @@ fn in_order(shape: &[usize], order: &[usize]) -> Dims {
     order.iter().map(|axis| shape[*axis]).collect()
 }
 
-/// The number of each element's result, and the number of results. They lie in the order of the walk.
+/// The layout of the results, in iteration order, and their number.
 fn results_line(shape: &[usize], axes: &[bool], order: &[usize]) -> (Line, usize) {
     let mut line = Line::flat(shape.len());
     let mut len = 1;
@@ -111,10 +111,10 @@ fn results_line(shape: &[usize], axes: &[bool], order: &[usize]) -> (Line, usize
     (line, len)
 }
 
-/// The number of each element among those of the whole array that have the same result.
+/// The layout of the flat index over the reduced axes of the full array, for argmin and argmax.
 ///
 /// # Errors
-/// If the block lies outside of the array, or the numbers do not fit.
+/// If the block is out of bounds, or the indices overflow.
 fn places_line(shape: &[usize], axes: &[bool], region: &Region) -> Result<Line, KernelError> {
     const OUTSIDE: KernelError = KernelError::Program("a block lies outside of its array");
     let mut line = Line::flat(axes.len());
@@ -126,7 +126,7 @@ fn places_line(shape: &[usize], axes: &[bool], region: &Region) -> Result<Line, 
         }
         let len = i64::try_from(whole).ok().and_then(|whole| step.checked_mul(whole)).ok_or(OUTSIDE)?;
         line.steps[axis] = step;
-        // The start is not behind the end, so this is at most the number of elements.
+        // `start <= len`, so this cannot exceed the number of elements.
         line.start += step * start as i64;
         step = len;
     }

@@ -15,7 +15,7 @@ const OPS: [Op; 60] = [
     IsInf, SignBit, Select,
 ];
 
-/// Numbers between which operations differ most.
+/// Edge-case inputs, on which operations differ most.
 fn numbers(dtype: DType) -> Vec<Scalar> {
     let reals = [0.0, 1.0, 2.0, 3.0, 0.5, 7.5, 100.0, -0.0, -1.0, -2.0, -3.5, -100.0, 1e5, 4e9, -4e9, 1e19];
     let special = [f64::INFINITY, f64::NEG_INFINITY, f64::NAN];
@@ -32,12 +32,12 @@ fn numbers(dtype: DType) -> Vec<Scalar> {
     numbers
 }
 
-/// The largest error of an operation, in units of the last place.
+/// The error tolerance of an operation, in ULPs.
 fn ulps(op: Op, dtype: DType) -> f64 {
     let is_exact = matches!(op, Add | Sub | Mul | Neg | Square | Conj | Real | Imag | Min | Max | CopySign | FloorDiv);
     match dtype.kind() {
         _ if is_exact || op.result(dtype) == Ok(DType::Bool) => 0.0,
-        // The definitions themselves lose some bits.
+        // The reference implementations lose some precision themselves.
         Kind::Complex => 32.0,
         _ if matches!(op, Div | Rem | Sqrt) => 0.0,
         _ => 2.0,
@@ -73,7 +73,7 @@ fn every_operation_has_the_value_of_its_definition_for_every_type() {
             pairs.retain(|(a, b)| match (a.get::<f64>(), b.get::<f64>()) {
                 // The branch cuts have a test of their own.
                 _ if is_inverse => a.get::<Complex64>().re != 0.0 && a.get::<Complex64>().im != 0.0,
-                // The definition multiplies that often.
+                // The reference multiplies once per unit of the exponent.
                 (_, b) if op == Pow => b.abs() < 128.0,
                 (a, b) if op == FloorDiv && dtype.kind() == Kind::Float => a.is_finite() && b.is_finite() && b != 0.0,
                 _ => true,
@@ -135,7 +135,7 @@ fn functions_of_complex_numbers_are_right_at_their_branch_cuts_and_zeros() {
     }
 }
 
-/// A random view with this shape: its axes lie in any order, backwards, apart from each other or not at all.
+/// A random view of this shape, whose axes may be permuted, reversed, strided or broadcast.
 pub(crate) fn view(rng: &mut TestRng, dtype: DType, shape: &[usize]) -> Chunk {
     let mut order: Dims = (0..shape.len()).collect();
     (1..shape.len()).for_each(|axis| order.swap(axis, rng.below(axis + 1)));
@@ -169,7 +169,7 @@ pub(crate) const SHAPES: [&[usize]; 13] = [
     &[9, 2, 2, 40],
 ];
 
-/// A random program. Its operations give the same bits however they are computed.
+/// A random program of bit-exact operations.
 fn program(rng: &mut TestRng, inputs: &[DType]) -> Program {
     const EXACT: [Op; 28] = [
         Add, Sub, Mul, Add, Sub, Mul, Div, Min, Max, CopySign, And, Or, Xor, Shl, Eq, Ne, Lt, Le, Gt, Ge, Neg, Abs,

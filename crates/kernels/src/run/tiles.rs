@@ -1,17 +1,15 @@
-//! The order in which a run visits the elements of its shape: tile by tile, so that values between the operations stay in
-//! the CPU's first cache.
+//! Loop tiling: the order in which a kernel visits a block, so that intermediate values stay in the L1 cache.
 //!
-//! A tile spans two axes, its rows and its columns; the columns are always along the last axis. Axes that lie dense in
-//! all operands are one axis here, so most runs have a single long row. Tiles come in panels of several rows, one panel
-//! after the other. That matters where an operand's neighbours in memory lie along the rows, and where rows are folded.
+//! A tile spans two axes, its rows and its columns; columns are always along the last axis. Axes that are contiguous in
+//! all operands are coalesced, so most blocks become one long row. Tiles are grouped into panels of several rows, which
+//! matters for column-major operands and for reductions over rows.
 
 use smallvec::SmallVec;
 
 use crate::Dims;
 use crate::reduce::FOLDED_ROWS;
 
-/// A number for each place: `start + sum(place * steps)`. It may be the position of an operand's element in memory, or of
-/// its result.
+/// An affine map from an index to `start + sum(index * steps)`: the offset of an operand's element, or of its result.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Line {
     pub(super) start: i64,
@@ -19,18 +17,18 @@ pub(super) struct Line {
 }
 
 impl Line {
-    /// The same number, 0, at all indices of `axes` axes.
+    /// The layout that maps every index to 0.
     pub(super) fn flat(axes: usize) -> Line {
         Line { start: 0, steps: SmallVec::from_elem(0, axes) }
     }
 
-    /// The line over the axes in another order.
+    /// The layout with permuted axes.
     pub(super) fn in_order(&self, order: &[usize]) -> Line {
         Line { start: self.start, steps: order.iter().map(|axis| self.steps[*axis]).collect() }
     }
 }
 
-/// The axes of a run, and the lines over them.
+/// The iteration space of a kernel, and the layouts of its operands.
 #[derive(Debug)]
 pub(super) struct Space {
     lens: Dims,
@@ -46,7 +44,7 @@ pub(super) struct Cut {
     pub(super) cols: usize,
 }
 
-/// An operand in memory.
+/// An operand that is backed by a buffer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stored {
     pub(super) line: usize,
@@ -54,14 +52,14 @@ pub(super) struct Stored {
     pub(super) nbytes: usize,
 }
 
-/// Neighbours in memory that share a line of the CPU's cache, in bytes.
+/// The size of a cache line, in bytes.
 const CACHE_LINE: u64 = 64;
 
-/// Columns of a panel whose operands lie along its rows.
+/// The width of a panel for column-major operands.
 const PANEL_COLS: usize = 64;
 
 impl Space {
-    /// The space of a shape. Axes of length 1 fall away, and neighbours that all lines walk evenly become one axis.
+    /// Drops axes of length 1, and coalesces adjacent axes that are contiguous in all layouts.
     pub(super) fn new(shape: &[usize], lines: Vec<Line>) -> Space {
         let mut space = Space {
             lens: Dims::new(),
@@ -90,7 +88,7 @@ impl Space {
         space
     }
 
-    /// The cut into tiles of at most `limit` elements. `folded` is the line of the results if rows or columns are folded.
+    /// Chooses tiles of at most `limit` elements. For a reduction, `folded` is the number of the results' layout.
     pub(super) fn cut(&self, limit: usize, stored: &[Stored], folded: Option<usize>) -> Cut {
         let last = self.lens.len() - 1;
         let cols = self.lens[last];
@@ -98,7 +96,7 @@ impl Space {
             let panel_rows = (256 / nbytes).max(32);
             return Cut { row_axis, panel_rows, rows: (limit / PANEL_COLS).clamp(1, panel_rows), cols: PANEL_COLS };
         }
-        // Tiles of short rows have several of them.
+        // A tile holds several short rows.
         let is_short = cols < limit / 4;
         let rows = if is_short { limit / cols.max(1) } else { 1 };
         let even = cols.div_ceil(cols.div_ceil(limit).max(1)).next_multiple_of(32).min(limit);
@@ -109,14 +107,13 @@ impl Space {
             let row_axis = (0..last).rev().find(|axis| folds(*axis)).unwrap_or(last - 1);
             return Cut { row_axis, panel_rows: rows.max(FOLDED_ROWS), ..cut };
         }
-        // If there are too few rows to fill a tile, another axis has more.
+        // If there are too few rows to fill a tile, use the longest axis for the rows.
         let longest = (0..last).rev().max_by_key(|axis| self.lens[*axis]).unwrap_or_default();
         let is_filled = !is_short || self.lens[last - 1] >= rows / 4;
         Cut { row_axis: if is_filled { last - 1 } else { longest }, ..cut }
     }
 
-    /// The axis along which an operand's neighbours lie in memory, if that is not the last axis, and the size of an
-    /// element.
+    /// If an operand is contiguous along another axis than the last, returns that axis and the element size.
     fn crossing(&self, Stored { line, nbytes }: Stored) -> Option<(usize, usize)> {
         const SHORT: usize = 8;
         let last = self.lens.len() - 1;
@@ -127,7 +124,7 @@ impl Space {
         is_crossing.then_some((near, nbytes))
     }
 
-    /// True if tiles follow each other in the order of their elements.
+    /// True if the tiles are visited in C order.
     pub(super) fn is_in_order(&self, cut: &Cut) -> bool {
         let last = self.lens.len() - 1;
         cut.row_axis == last - 1 && (cut.panel_rows == 1 || cut.cols >= self.lens[last])
@@ -181,7 +178,7 @@ fn plane(cut: &Cut, (rows, cols): (usize, usize), lines: &[Run], visit: &mut imp
     }
 }
 
-/// A line over the rows and columns of a plane.
+/// A layout restricted to the rows and columns of a plane.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Run {
     pub(super) start: i64,
@@ -197,10 +194,10 @@ impl Run {
     }
 }
 
-/// A part of a plane.
+/// A rectangle within a plane.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tile<'a> {
-    /// The lines of the plane.
+    /// The operands' layouts in the plane.
     pub(super) lines: &'a [Run],
     pub(super) row: usize,
     pub(super) col: usize,
@@ -217,7 +214,7 @@ impl Tile<'_> {
         self.rows * self.cols
     }
 
-    /// The line from the tile's first element on.
+    /// A layout that starts at the tile's first element.
     pub(super) fn run(&self, line: usize) -> Run {
         let run = self.lines[line];
         Run { start: run.at(self.row, self.col), ..run }

@@ -1,4 +1,4 @@
-//! Running sums, products and extremes along an axis.
+//! Cumulative sums, products, minima and maxima along an axis.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,7 @@ use crate::copy::{in_order, to_vec};
 use crate::order::Ordered;
 use crate::{Chunk, Complex32, Complex64, DType, Dims, Element, KernelError, Kind, with_element};
 
-/// An operation that runs along an axis: each result takes in all elements up to its own index.
+/// The operation of an inclusive scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Scan {
     /// The sum.
@@ -29,8 +29,8 @@ impl Scan {
         }
     }
 
-    /// The type of the results: that of the elements, but for sums and products of integers and `bool`s `int64` or
-    /// `uint64`.
+    /// The result's dtype. Sums and products widen integers and `bool` to `int64` or `uint64`; other dtypes are
+    /// unchanged.
     ///
     /// # Errors
     /// For extremes of complex numbers.
@@ -44,12 +44,12 @@ impl Scan {
     }
 }
 
-/// Runs along an axis. `before` has the results at the last place of the block before, and so an axis of length 1: they
-/// are taken in first. With `skips_nan`, NaN counts as if it were not there.
+/// Scans along an axis. `before` is the carry: the last results of the previous block, with length 1 along the axis.
+/// With `skips_nan`, NaN is ignored.
 ///
 /// # Errors
-/// If the axis does not exist, `before` does not fit, a sum or product of integers does not fit into 64 bits, or the
-/// elements are complex and have no order.
+/// If the axis does not exist, `before` has the wrong shape, an integer sum or product overflows 64 bits, or a minimum
+/// or maximum of complex numbers is requested.
 pub fn scan(
     chunk: &Chunk,
     axis: usize,
@@ -70,7 +70,7 @@ pub fn scan(
     }
 }
 
-/// A type in which sums and products run. Each result comes with the answer whether it did not fit.
+/// The accumulator type of a sum or product. Each operation also returns an overflow flag.
 trait Total: Ordered<Stored = Self> {
     const ONE: Self;
 
@@ -120,7 +120,7 @@ fn totals<T: Total>(
     });
     let is_sum = scan == Scan::Sum;
     if skips_nan {
-        // NaN is replaced by the value that changes no result.
+        // Replace NaN by the identity.
         let nothing = if is_sum { T::default() } else { T::ONE };
         elements.iter_mut().filter(|element| T::is_nan(**element)).for_each(|element| *element = nothing);
     }
@@ -150,7 +150,7 @@ fn extremes<T: Ordered>(
     })
 }
 
-/// Puts an operation between the elements along an axis.
+/// Scans along an axis with a binary operation.
 fn run<T: Element>(
     shape: &[usize],
     axis: usize,
@@ -167,7 +167,7 @@ fn run<T: Element>(
         return Err(KernelError::Argument(text));
     }
     let before = before.as_ref().map(in_order::<T>).transpose()?;
-    // The elements at one index of the axis lie together, `width` of them.
+    // Each index of the axis covers `width` contiguous elements.
     let width = shape[axis + 1..].iter().product::<usize>();
     if elements.is_empty() {
         return Chunk::new::<T>(shape, elements);

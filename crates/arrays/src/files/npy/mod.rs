@@ -1,5 +1,5 @@
-//! NumPy's format `.npy`: one array in a file, a header before its elements. Versions 1 to 3 are read, in either order
-//! of bytes and axes, and version 1 is written.
+//! NumPy's `.npy` format. Versions 1 to 3 are read, in either byte order and in C or Fortran order. Version 1 is
+//! written.
 
 mod order;
 #[cfg(test)]
@@ -30,11 +30,11 @@ use crate::view::View;
 const HEADERS_AT_ONCE: usize = 32;
 
 impl<T: Element> Array<T> {
-    /// An array in an `.npy` file, as `np.save` writes it. Each task reads its own places.
+    /// Opens an `.npy` file, as written by `np.save`. Each task reads only its own block.
     ///
-    /// Each worker must have the file under this path, which starts from the client's working directory if it is
-    /// relative. A path with `*`, `?`, `[..]` or `**` names several files, whose arrays follow each other along the
-    /// first axis, in the order of their names, `2.npy` before `10.npy`. URLs are described at [`files`](crate::files).
+    /// Every worker must see the file under this path; a relative path is resolved against the client's working
+    /// directory. A glob with `*`, `?`, `[..]` or `**` concatenates several files along the first axis, in natural
+    /// order of their names (`2.npy` before `10.npy`). For URLs, see [`files`](crate::files).
     ///
     /// ```no_run
     /// use starling_arrays::Array;
@@ -46,8 +46,7 @@ impl<T: Element> Array<T> {
     /// ```
     ///
     /// # Errors
-    /// If there is no such file, it cannot be read, or it has elements of another type. Also if the arrays of several
-    /// files do not fit each other.
+    /// If the file is missing, cannot be read or has another dtype, or if several files have incompatible shapes.
     pub async fn from_npy(cluster: &Cluster, path: &str) -> Result<Array<T>, ArrayError> {
         typed(AnyArray::from_npy(cluster, path).await?, path)
     }
@@ -100,7 +99,7 @@ impl AnyArray {
     }
 }
 
-/// The arrays in the files of a path, pattern or URL, each with its file's name.
+/// Opens the files that match a path, glob or URL. Returns each file's name and node.
 async fn found(cluster: &Cluster, path: &str) -> Result<Vec<(String, Node)>, ArrayError> {
     let name = if is_url(path) { path.to_owned() } else { absolute(path) };
     let files = cluster.submit(find::task(name)).result().await?;
@@ -114,7 +113,7 @@ async fn found(cluster: &Cluster, path: &str) -> Result<Vec<(String, Node)>, Arr
     Ok(sources.into_iter().flatten().map(node).collect())
 }
 
-/// The files of a path, pattern or URL, in the order of their names and of the numbers in these.
+/// Lists the files that match a path, glob or URL, in natural order.
 #[task(crate = starling_runtime, json = false)]
 fn find(name: &str) -> Result<Vec<FoundFile>, ReadError> {
     let mut files = FoundFile::find(name)?;
@@ -122,7 +121,7 @@ fn find(name: &str) -> Result<Vec<FoundFile>, ReadError> {
     Ok(files)
 }
 
-/// The arrays in files.
+/// Reads the header of each file.
 #[task(crate = starling_runtime, json = false)]
 fn read_headers(files: Vec<FoundFile>) -> Result<Vec<NpySource>, ArrayError> {
     files.into_iter().map(NpySource::open).collect()
@@ -136,7 +135,7 @@ fn with_first_axis(node: Node) -> Node {
     Node { dtype, grid, kind: NodeKind::View { input: Arc::new(node), view } }
 }
 
-/// The arrays one after the other along the first axis.
+/// Concatenates the files' arrays along the first axis.
 fn joined(cluster: &Cluster, mut arrays: Vec<(String, Node)>, path: &str) -> Result<AnyArray, ArrayError> {
     let node = if arrays.len() == 1 {
         arrays.remove(0).1

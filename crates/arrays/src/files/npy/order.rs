@@ -1,6 +1,6 @@
-//! The order of several files.
+//! Natural sort order of file names.
 
-/// A string whose order among others is that of the name as people count: `2.npy` comes before `10.npy`.
+/// A key that sorts the numbers in a name numerically: `2.npy` comes before `10.npy`.
 pub(super) fn sort_key(name: &str) -> String {
     let mut key = String::with_capacity(name.len() + 8);
     let mut rest = name;

@@ -22,7 +22,7 @@ fn spans<const N: usize>(spans: [(usize, usize); N]) -> Spans {
     spans.into_iter().map(|(start, len)| Span { start, len }).collect()
 }
 
-/// Writes a file as NumPy does, with the array in one piece.
+/// Writes an array to a file as NumPy does.
 fn save(path: &Path, chunk: &Chunk) {
     fs::write(path, [&written(chunk.dtype(), chunk.shape())[..], &chunk.to_bytes()].concat()).unwrap();
 }

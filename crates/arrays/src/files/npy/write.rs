@@ -27,16 +27,15 @@ use crate::node::rechunk::in_grid;
 use crate::run::Run;
 use crate::sizes::auto_grid_over;
 
-/// If blocks would be written in shorter pieces than this, whole rows are made first.
+/// If a block's contiguous writes would be shorter than this, the array is first rechunked into complete rows.
 const PIECE_BYTES_MIN: usize = 4 << 10;
 
 impl AnyArray {
-    /// Writes the array to one `.npy` file, which `np.load` reads. The file replaces an earlier one once it is whole.
+    /// Writes the array to one `.npy` file, for `np.load`. An existing file is replaced once the new one is complete.
     /// Missing directories are created.
     ///
-    /// The path is one of the client's. If all workers see the same directory, as on one machine or a shared disk, they
-    /// write their blocks to the file at the same time. Otherwise the blocks go to the client, a few at a time, and it
-    /// writes them.
+    /// The path is on the client. If all workers see the same directory, as on one machine or a shared disk, they write
+    /// their blocks in parallel. Otherwise the client fetches a few blocks at a time and writes them itself.
     ///
     /// ```no_run
     /// # async fn run(anomaly: starling_arrays::Array<f64>) -> Result<(), starling_arrays::ArrayError> {
@@ -46,7 +45,7 @@ impl AnyArray {
     /// ```
     ///
     /// # Errors
-    /// If the array cannot be computed, or the file cannot be written. Then there is no part of it.
+    /// If the array cannot be computed, or the file cannot be written. No partial file is left.
     pub async fn to_npy(&self, path: &str) -> Result<(), ArrayError> {
         let node = self.node()?;
         if is_url(path) {
@@ -79,7 +78,7 @@ impl AnyArray {
     }
 }
 
-/// The array in blocks whose pieces in the file are not too short.
+/// Rechunks the array if its blocks would cause short writes.
 fn in_long_pieces(node: &Arc<Node>) -> Arc<Node> {
     let Some(last) = node.grid.axes.last() else { return Arc::clone(node) };
     if last.count() == 1 || last.longest() * node.dtype.nbytes() >= PIECE_BYTES_MIN {
@@ -93,7 +92,7 @@ fn in_long_pieces(node: &Arc<Node>) -> Arc<Node> {
     in_grid(node, auto_grid_over(&shape, node.dtype, &Grid::regular(&shape, &unit)))
 }
 
-/// Creates the file beside its place, under a hidden name, with its header and room for `nbytes` of elements.
+/// Creates a hidden temporary file next to `path`, with the header and space for `nbytes` of data.
 fn begin(path: &str, header: &[u8], nbytes: u64) -> io::Result<NamedTempFile> {
     let path = Path::new(path);
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
@@ -112,19 +111,19 @@ fn begin(path: &str, header: &[u8], nbytes: u64) -> io::Result<NamedTempFile> {
     Ok(file)
 }
 
-/// The file that is being written.
+/// The destination of the writes: a temporary file and its layout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Place {
-    /// Its hidden path.
+    /// The path of the temporary file.
     part: String,
-    /// The place of the first element.
+    /// The byte offset of the first element.
     start: u64,
     /// The shape of the array.
     shape: Dims,
 }
 
 impl Place {
-    /// Writes the elements of a box.
+    /// Writes one block.
     fn write(&self, chunk: &Chunk, spans: &Spans) -> Result<(), ArrayError> {
         let written =
             OpenOptions::new().write(true).open(&self.part).and_then(|file| self.write_to(&file, chunk, spans));

@@ -1,4 +1,4 @@
-//! Enters a new array into the consolidated metadata of the groups above it, if they have any.
+//! Adds a new array to the consolidated metadata of its parent groups, if they have any.
 //!
 //! xarray reads only that copy. If it were stale, xarray would miss a new array, and decode a replaced one with the old
 //! type and scale.
@@ -11,7 +11,7 @@ use crate::formats::zarr::json::{read_for_edit, write_edited};
 use crate::formats::zarr::metadata::{Found, inspect_folder};
 use crate::formats::zarr::options::ZarrVersion;
 
-/// Arrays that a process writes at the same time must not lose each other's entries.
+/// Serializes updates within a process, so that concurrent writes do not lose each other's entries.
 static EDITING: Mutex<()> = Mutex::new(());
 
 pub(super) fn update(array: &str, version: ZarrVersion) -> Result<(), ArrayError> {

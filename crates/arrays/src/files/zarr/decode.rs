@@ -1,6 +1,6 @@
 //! Masks and scales stored values by the CF conventions, with the results of xarray's `mask_and_scale`.
 //!
-//! Decoding consists of ordinary operations on elements, so it is fused with those that follow.
+//! Decoding consists of ordinary elementwise operations, so it is fused with the operations that follow.
 
 use serde_json::{Map, Value};
 use starling_kernels::{Complex64, DType, Kind, Op, Scalar};
@@ -8,7 +8,7 @@ use starling_kernels::{Complex64, DType, Kind, Op, Scalar};
 use crate::formats::zarr::fill_value::{FILL_VALUE, parse_element, parse_float};
 use crate::handle::AnyArray;
 
-/// The steps from stored values to those that they stand for.
+/// How to decode stored values.
 pub(super) struct Decoding {
     stored: DType,
     /// The stored type with the sign that `_Unsigned` gives it.

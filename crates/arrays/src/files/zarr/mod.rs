@@ -1,7 +1,7 @@
-//! Zarr: arrays in chunks, each in a file of its own, on disks or in stores. Versions 2 and 3 are read and written.
+//! Zarr arrays on disk or in object stores. Versions 2 and 3 are read and written.
 //!
-//! The crate `zarrs` knows the codecs. Here it gets its files from the functions by which bags read theirs, on the
-//! thread of the task, so that it needs neither threads nor keys of its own.
+//! The `zarrs` crate provides the codecs. Its I/O goes through the same functions as that of bags, on the task's
+//! thread, so it needs no threads or credentials of its own.
 
 mod consolidated;
 mod decode;
@@ -175,15 +175,15 @@ fn root_of(path: &str) -> String {
     root.trim_end_matches('/').to_owned()
 }
 
-/// The outcome of opening an array. The error of a task reaches the client as a string, which does not tell a missing
-/// array from others.
+/// The outcome of opening an array. It is not a `Result`, because a task's error reaches the client as a string, which
+/// would not distinguish a missing array from other errors.
 #[derive(Clone, Serialize, Deserialize)]
 enum Opened {
-    /// The array, the shape of the parts that are read as a whole, and the attributes as JSON.
+    /// The array, the shape of its read unit (a chunk or subchunk), and its attributes as JSON.
     Array(Box<ZarrSource>, Dims, String),
     /// There is no array at this path or URL.
     Missing(String),
-    /// This path or URL cannot be read as a part of an array, and the reason.
+    /// The path or URL that cannot be read, and the reason.
     Unread(String, String),
 }
 

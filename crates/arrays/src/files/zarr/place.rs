@@ -1,4 +1,4 @@
-//! The place of a new Zarr array: checks that it is free, and puts the array there once it is whole.
+//! The destination of a new Zarr array: checks that it can be written, and commits the array once it is complete.
 
 use std::fs;
 use std::io;
@@ -16,7 +16,7 @@ use crate::formats::errors::refused;
 use crate::formats::zarr::metadata::{Described, Found, group_file, inspect_folder};
 use crate::formats::zarr::options::ZarrVersion;
 
-/// The groups that an array is in: the folders above it, from the one whose name ends in `.zarr` on.
+/// The parent groups of an array: its ancestor directories, starting at the first whose name ends in `.zarr`.
 fn groups_above(target: &str) -> Vec<&str> {
     // In a URL the host is not a folder.
     let begin = if is_url(target) { target.match_indices('/').nth(2).map_or(target.len(), |(at, _)| at) } else { 0 };
@@ -24,7 +24,7 @@ fn groups_above(target: &str) -> Vec<&str> {
     folders.skip_while(|folder| !folder.ends_with(".zarr")).collect()
 }
 
-/// Fails if a new array cannot be put at `target`. Returns true if something there is to be replaced.
+/// Fails if a new array cannot be written to `target`. Returns true if existing data must be replaced.
 pub(super) fn check(target: &str, version: ZarrVersion, overwrite: bool) -> Result<bool, ArrayError> {
     blobs::check_writable(target)?;
     for above in groups_above(target) {
@@ -69,7 +69,7 @@ fn is_chunk(name: &str) -> bool {
     name == "c" || !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
 }
 
-/// Makes the folders above an array groups, unless they are already.
+/// Writes group metadata to the parent directories that lack it.
 fn write_groups(target: &str, version: ZarrVersion) -> Result<(), ArrayError> {
     for above in groups_above(target) {
         if inspect_folder(above)? == Found::Nothing {
@@ -86,7 +86,7 @@ fn write_files(root: &str, files: &[Described]) -> Result<(), ArrayError> {
     Ok(())
 }
 
-/// Makes a hidden folder beside `target`, with the description of the array. It is removed when it is dropped.
+/// Creates a hidden temporary directory next to `target`, with the array's metadata. It is removed on drop.
 pub(super) fn begin(target: &str, files: &[Described]) -> Result<TempDir, ArrayError> {
     let made = || -> io::Result<TempDir> {
         let path = Path::new(target);
@@ -101,14 +101,14 @@ pub(super) fn begin(target: &str, files: &[Described]) -> Result<TempDir, ArrayE
     Ok(folder)
 }
 
-/// Gives the folder of a whole array its name, in place of an earlier one.
+/// Renames the complete array to `target`, replacing any existing array.
 pub(super) fn put_in_place(
     folder: &TempDir,
     target: &str,
     version: ZarrVersion,
     overwrite: bool,
 ) -> Result<(), ArrayError> {
-    // Somebody else may have written to this place meanwhile.
+    // Another writer may have used the destination in the meantime.
     check(target, version, overwrite)?;
     write_groups(target, version)?;
     replace(folder.path(), Path::new(target)).map_err(|error| refused(target, error.to_string()))?;
@@ -116,7 +116,7 @@ pub(super) fn put_in_place(
 }
 
 fn replace(new: &Path, target: &Path) -> io::Result<()> {
-    // A folder with files in it cannot be replaced at once.
+    // A non-empty directory cannot be replaced atomically.
     let earlier = target.exists().then(|| new.with_extension("old"));
     if let Some(earlier) = &earlier {
         fs::rename(target, earlier)?;
@@ -132,7 +132,7 @@ fn replace(new: &Path, target: &Path) -> io::Result<()> {
     earlier.map_or(Ok(()), fs::remove_dir_all)
 }
 
-/// Makes the chunks in a store an array.
+/// Writes the metadata, which turns the chunks in an object store into an array.
 pub(super) fn describe(target: &str, files: &[Described], version: ZarrVersion) -> Result<(), ArrayError> {
     write_groups(target, version)?;
     write_files(target, files)?;

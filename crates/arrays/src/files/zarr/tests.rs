@@ -21,7 +21,7 @@ fn options(version: ZarrVersion, compression: ZarrCompression) -> ZarrOptions {
     ZarrOptions { chunks: Some(vec![2, 3]), version, compression, ..ZarrOptions::default() }
 }
 
-/// Writes an array of version 2 without compression, of which only the first chunk is there.
+/// Writes an uncompressed version 2 array with only its first chunk.
 fn save_first_chunk(root: &Path, dtype: &str, fill: Value, chunk: &[u8]) {
     let array = json!({
         "zarr_format": 2, "shape": [4], "chunks": [3], "dtype": dtype, "compressor": null, "fill_value": fill,
@@ -84,7 +84,7 @@ async fn a_missing_array_is_an_error_of_its_own() {
 async fn an_array_that_cannot_be_read_is_not_a_missing_one() {
     let cluster = Cluster::local(1).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
-    // The description is not a file.
+    // The metadata path is not a file.
     fs::create_dir_all(folder.path().join("zarr.json")).unwrap();
     let error = AnyArray::from_zarr(&cluster, folder.path().to_str().unwrap()).await.unwrap_err();
     assert!(matches!(&error, ArrayError::File { .. }) && error.to_string().contains("zarr.json"), "{error}");
@@ -101,13 +101,13 @@ async fn an_array_comes_back_from_its_chunks() {
         let path = folder.path().join(format!("{number}.zarr")).display().to_string();
         for dtype in DType::ALL {
             let chunk = numbers(dtype, &[5, 7]);
-            // Blocks do not end where chunks do.
+            // The blocks are not aligned to the chunks.
             let array = spread(&cluster, &chunk, Grid::regular(&[5, 7], &[3, 4])).await;
             array.to_zarr(&format!("{path}/{dtype}"), options(version, compression)).await.unwrap();
             let back = AnyArray::from_zarr(&cluster, &format!("{path}/{dtype}")).await.unwrap();
             assert_eq!(chunk_of(&back).await.unwrap(), chunk, "{version:?} {compression:?}");
         }
-        // The folder with the extension is a group, and nothing else is left in it.
+        // The `.zarr` directory is a group, and has no leftover files.
         let mark = if version == ZarrVersion::V2 { ".zgroup" } else { "zarr.json" };
         assert!(Path::new(&path).join(mark).exists());
         assert_eq!(fs::read_dir(&path).unwrap().count(), DType::ALL.len() + 1);
@@ -164,7 +164,7 @@ async fn an_array_is_replaced_only_on_request() {
 
 #[test]
 fn parts_of_a_chunk_are_read_from_a_shard() {
-    // Two chunks in one shard, with the places of both behind them.
+    // A shard with two chunks, followed by its index.
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path().join("a");
     let codec = |name: &str, configuration: Value| json!({ "name": name, "configuration": configuration });
@@ -188,7 +188,7 @@ fn parts_of_a_chunk_are_read_from_a_shard() {
     }
 }
 
-/// Serves the whole files of a folder on the loopback address, until the process ends. Returns the URL.
+/// Serves a directory on loopback, without range requests, until the process exits. Returns the URL.
 fn served(folder: PathBuf) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -201,7 +201,7 @@ fn served(folder: PathBuf) -> String {
             let (status, body) = file.map_or(("404 Not Found", Vec::new()), |body| ("200 OK", body));
             let head = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
             let body = if request[0].starts_with("HEAD") { &[][..] } else { &body };
-            // The client may have gone.
+            // The client may have disconnected.
             let _ = stream.write_all(&[head.as_bytes(), body].concat());
         }
     });

@@ -1,8 +1,8 @@
 //! Writes an array as Zarr.
 //!
 //! ```text
-//! path:  a hidden folder with the description -> its chunks -> the folder gets its name
-//! URL:   the chunks -> the description, which makes them an array
+//! path:  temporary directory with the metadata -> chunks -> rename
+//! URL:   chunks -> metadata, which commits the array
 //! ```
 
 use std::sync::Arc;
@@ -36,16 +36,16 @@ use crate::sizes::{auto_grid, auto_grid_over, auto_len};
 impl AnyArray {
     /// Writes the array as a Zarr array, which zarr-python and others read. Each task writes whole chunks.
     ///
-    /// `path` is a folder of the client's, or a URL of an object store. If all workers see the folder, they write to
-    /// it at the same time; otherwise the blocks go to the client, and it writes them. The folder gets its name once
-    /// the array is whole. In a store the chunks become an array once all of them are there.
+    /// `path` is a directory on the client, or the URL of an object store. If all workers see the directory, they write
+    /// in parallel; otherwise the client fetches the blocks and writes them. The directory is renamed to `path` once
+    /// the array is complete. In an object store, the metadata is written after all chunks.
     ///
-    /// If the name of a folder above ends in `.zarr`, as in `t.zarr/2026/wind`, it and those below it become groups. If
-    /// a group has consolidated metadata, the array is entered there. xarray opens only groups. It gets names like
-    /// `dim_0_100` for the axes, unless you call [`to_zarr_with_dimensions`](AnyArray::to_zarr_with_dimensions).
+    /// If a parent directory's name ends in `.zarr`, as in `t.zarr/2026/wind`, it and the directories below it become
+    /// groups. Consolidated metadata of these groups is updated. xarray opens only groups. Dimensions get names like
+    /// `dim_0_100`, unless you call [`to_zarr_with_dimensions`](AnyArray::to_zarr_with_dimensions).
     ///
-    /// An existing array is replaced only if the options say so. In a store it is removed before the new one is
-    /// written, and after that has been computed.
+    /// An existing array is replaced only with the option `overwrite`. In an object store it is removed after the new
+    /// array is computed, and before that is written.
     ///
     /// ```no_run
     /// use starling_arrays::files::ZarrOptions;
@@ -57,7 +57,7 @@ impl AnyArray {
     /// ```
     ///
     /// # Errors
-    /// If something is at this place already, the chunks do not fit the array, or the array cannot be computed or
+    /// If the destination exists, the chunks do not match the array's shape, or the array cannot be computed or
     /// written.
     pub async fn to_zarr(&self, path: &str, options: ZarrOptions) -> Result<(), ArrayError> {
         let dimensions = implied_dimensions(&self.node()?.shape(), &options.attributes);
@@ -155,7 +155,7 @@ impl AnyArray {
     }
 }
 
-/// Held while a worker writes the description of one of this client's arrays.
+/// Held while a worker writes the metadata of one of this client's arrays.
 #[derive(Default)]
 struct DescribeLock(tokio::sync::Mutex<()>);
 
@@ -198,7 +198,7 @@ fn chunk_shape(node: &Node, chunks: Option<&[usize]>) -> Result<Dims, String> {
     Ok(grid.axes.iter().map(|cuts| cuts.longest().max(1)).collect())
 }
 
-/// The array in blocks that are made of whole chunks, so that no two tasks write the same one.
+/// Rechunks so that blocks are aligned to the stored chunks, and no two tasks write the same chunk.
 fn over_chunks(node: &Arc<Node>, chunk: &[usize]) -> Arc<Node> {
     let is_over = |(cuts, chunk): (&Cuts, &usize)| match cuts {
         Cuts::Regular { len, block } => block >= len || block.is_multiple_of(*chunk),
@@ -216,14 +216,14 @@ fn over_chunks(node: &Arc<Node>, chunk: &[usize]) -> Arc<Node> {
 struct ChunkWriter {
     /// The folder or URL that gets the chunks.
     root: String,
-    /// The array's description, without attributes.
+    /// The array's metadata, without attributes.
     metadata: String,
     /// The shape of each chunk.
     chunk: Dims,
 }
 
 impl ChunkWriter {
-    /// Writes the chunks of a block, which begins where a chunk does.
+    /// Writes the chunks of a block, which must start at a chunk boundary.
     fn write(&self, block: &Chunk, spans: &Spans) -> Result<(), ArrayError> {
         let fits = spans.len() == self.chunk.len()
             && spans.iter().map(|span| &span.len).eq(block.shape())
@@ -255,7 +255,7 @@ impl ChunkWriter {
         Ok(())
     }
 
-    /// A part of the block as a chunk. At the end of an axis zeros fill it up.
+    /// Extracts one chunk from the block, zero-padded at the end of an axis.
     fn whole_chunk(&self, block: &Chunk, part: &Spans) -> Result<Chunk, KernelError> {
         let mut chunk = block.clone();
         for (axis, span) in part.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Files of NumPy with any content.
+//! Fuzz target for the `.npy` reader.
 
 use starling_files::plain::FoundFile;
 use starling_fuzzing::decoder;

@@ -6,16 +6,16 @@ use starling_kernels::{DType, Dims};
 
 const MAGIC: &[u8; 6] = b"\x93NUMPY";
 
-/// The number of bytes from which [`extent`] finds the header.
+/// The length of the prefix from which [`header_range`] locates the header.
 pub(crate) const BEGINNING: usize = 12;
 
-/// The largest header that is read. NumPy's own have some 100 bytes.
+/// The maximum header size. NumPy writes about 100 bytes.
 const HEADER_BYTES_MAX: usize = 1 << 20;
 
-/// Elements begin at multiples of this number of bytes.
+/// The alignment of the data in the file, in bytes.
 const ALIGNMENT: usize = 64;
 
-/// The code of each type in NumPy's descriptions, without the order of its bytes.
+/// NumPy's type code for each dtype, without the byte order.
 const CODES: [(DType, &str); 13] = [
     (DType::Bool, "b1"),
     (DType::Int8, "i1"),
@@ -36,17 +36,17 @@ const CODES: [(DType, &str); 13] = [
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) dtype: DType,
-    /// True if the bytes of numbers are in the other order than this machine's.
+    /// True if the byte order is not the native one.
     pub(crate) is_swapped: bool,
-    /// True if the first axis is the fastest.
+    /// True for Fortran order.
     pub(crate) is_fortran: bool,
     pub(crate) shape: Dims,
 }
 
-/// The place of the header's text in a file that begins with `beginning`. The elements follow it.
+/// The byte range of the header in a file that starts with `prefix`. The data follows it.
 ///
 /// # Errors
-/// The reason why this is no such file.
+/// If this is not a valid `.npy` file.
 pub(crate) fn extent(beginning: &[u8; BEGINNING]) -> Result<Range<usize>, String> {
     let [m0, m1, m2, m3, m4, m5, major, _, a, b, c, d] = *beginning;
     if [m0, m1, m2, m3, m4, m5] != *MAGIC {
@@ -95,7 +95,7 @@ impl Header {
     }
 }
 
-/// The type with this description, and whether its bytes are in the other order than this machine's.
+/// Parses a `descr`: the dtype, and whether its byte order is not the native one.
 fn element(descr: &str) -> Option<(DType, bool)> {
     let (order, code) = descr.split_at_checked(1)?;
     let (dtype, _) = CODES.into_iter().find(|(_, known)| *known == code)?;
@@ -108,13 +108,12 @@ fn element(descr: &str) -> Option<(DType, bool)> {
     Some((dtype, is_swapped && dtype.nbytes() > 1))
 }
 
-/// The code of a type in NumPy's descriptions. In a file the order of the type's bytes stands before the code, or `|`
-/// if the type has only one byte.
+/// NumPy's type code for a dtype. In a file it is preceded by the byte order, or by `|` for one-byte types.
 pub(crate) fn code(dtype: DType) -> &'static str {
     CODES.into_iter().find(|(known, _)| *known == dtype).map_or("", |(_, code)| code)
 }
 
-/// The beginning of a file for elements in this machine's order of bytes, the last axis fastest.
+/// Encodes the header for data in native byte order and C order.
 pub(crate) fn written(dtype: DType, shape: &[usize]) -> Vec<u8> {
     let order = match dtype.nbytes() {
         1 => '|',
@@ -136,7 +135,7 @@ pub(crate) fn written(dtype: DType, shape: &[usize]) -> Vec<u8> {
     [&MAGIC[..], &[1, 0], &(len as u16).to_le_bytes(), text.as_bytes()].concat()
 }
 
-/// A value in Python's notation, as far as headers have them.
+/// The subset of Python literals that headers use.
 enum Literal<'a> {
     Text(&'a str),
     Number(usize),
@@ -146,12 +145,12 @@ enum Literal<'a> {
     Dict(Vec<(Literal<'a>, Literal<'a>)>),
 }
 
-/// Reads literals from a string.
+/// A recursive-descent parser for literals.
 struct Literals<'a> {
     rest: &'a str,
 }
 
-/// The largest depth of values within each other.
+/// The maximum nesting depth.
 const DEPTH_MAX: usize = 8;
 
 impl<'a> Literals<'a> {
@@ -191,7 +190,7 @@ impl<'a> Literals<'a> {
         }
     }
 
-    /// The elements up to a closing bracket. The text begins with the opening one.
+    /// Parses a bracketed list. The remaining text must start with the opening bracket.
     fn list<T>(&mut self, close: char, mut element: impl FnMut(&mut Literals<'a>) -> Option<T>) -> Option<Vec<T>> {
         self.rest = &self.rest[1..];
         let mut elements = Vec::new();
@@ -205,7 +204,7 @@ impl<'a> Literals<'a> {
         Some(elements)
     }
 
-    /// Passes over a character; `None` if another one follows.
+    /// Consumes a character; `None` if the next one differs.
     fn take(&mut self, wanted: char) -> Option<()> {
         self.rest = self.rest.trim_start().strip_prefix(wanted)?;
         Some(())

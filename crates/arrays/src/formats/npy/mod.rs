@@ -1,4 +1,4 @@
-//! NumPy's format `.npy`: a header, and the elements behind it.
+//! The `.npy` format: a header, followed by the raw elements.
 
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;

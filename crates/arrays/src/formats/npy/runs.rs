@@ -1,24 +1,24 @@
-//! The elements of a box as runs that lie one after the other in a file.
+//! Decomposes a rectangular region of a C-order array into contiguous runs.
 
 use starling_kernels::chunk::dense_strides;
 
 use crate::grid::Spans;
 
-/// Runs of the same length. The box has them in this order.
+/// Contiguous runs of equal length, in the region's C order.
 pub(crate) struct Runs<S> {
     /// The number of elements in each run.
     pub(crate) len: usize,
-    /// The number of elements from the start of a run to that of the next one, as long as both lie in the same row.
+    /// The stride between consecutive runs in the same row, in elements.
     pub(crate) step: usize,
-    /// The number of the first element of each run in the file.
+    /// The element offset of each run in the file.
     pub(crate) starts: S,
 }
 
-/// The runs of a box that has elements, in a file that has an array of this shape, the last axis fastest.
+/// The runs of a non-empty region in a C-order array of this shape.
 pub(crate) fn runs(shape: &[usize], spans: &Spans) -> Runs<impl Iterator<Item = usize>> {
     let strides: Vec<usize> = dense_strides(shape).iter().map(|stride| stride.unsigned_abs()).collect();
     let whole = spans.iter().zip(shape).rev().take_while(|(span, len)| span.len == **len).count();
-    // A run crosses all axes that are taken whole, and goes along the last one that is not.
+    // A run covers all fully selected trailing axes, and the last partly selected axis.
     let outer = (spans.len() - whole).saturating_sub(1);
     let len: usize = spans[outer..].iter().map(|span| span.len).product();
     let step = if outer == 0 { len } else { strides[outer - 1] };

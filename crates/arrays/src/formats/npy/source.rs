@@ -1,4 +1,4 @@
-//! Reads the elements of a box from an `.npy` file.
+//! Reads a region from an `.npy` file.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -19,11 +19,11 @@ pub(crate) struct NpySource {
     file: FoundFile,
     pub(crate) dtype: DType,
     pub(crate) shape: Dims,
-    /// True if the bytes of numbers are in the other order than this machine's.
+    /// True if the byte order is not the native one.
     is_swapped: bool,
-    /// True if the first axis is the fastest.
+    /// True for Fortran order.
     is_fortran: bool,
-    /// The place of the first element in the file.
+    /// The byte offset of the first element.
     start: u64,
 }
 
@@ -68,13 +68,13 @@ impl NpySource {
         self.file.path()
     }
 
-    /// Blocks that lie in one piece of the file, as far as their size allows it.
+    /// The default blocks, which are contiguous in the file as far as their size allows.
     pub(crate) fn grid(&self) -> Grid {
         let mut order: Vec<usize> = (0..self.shape.len()).collect();
         if self.is_fortran {
             order.reverse();
         }
-        // The slowest axes are cut, down to the first one whose places are small enough.
+        // Split the outermost axes, down to the first whose slices fit into a block.
         let mut inner = self.shape.iter().fold(1_usize, |count, len| count.saturating_mul(*len));
         let mut units = Dims::from_elem(0, self.shape.len());
         for axis in order {
@@ -87,7 +87,7 @@ impl NpySource {
         auto_grid_over(&self.shape, self.dtype, &Grid::regular(&self.shape, &units))
     }
 
-    /// Reads the elements in a box that lies in the array and has elements.
+    /// Reads a non-empty region that is within bounds.
     pub(crate) fn read(&self, spans: &Spans) -> Result<Chunk, ArrayError> {
         if !self.is_fortran {
             return self.read_rows(&self.shape, spans);
@@ -117,13 +117,13 @@ impl NpySource {
     }
 }
 
-/// Short runs that lie close to each other are read together, since each access to a file costs as much as many bytes.
+/// A read-ahead buffer. It coalesces short, nearby runs, since each read has a high fixed cost.
 struct Window<'a> {
     file: &'a FoundFile,
     open: &'a OpenFile<'a>,
-    /// The number of bytes that are read at once; 0 if each run is read by itself.
+    /// The read-ahead size in bytes; 0 to read each run separately.
     ahead: u64,
-    /// The place of `bytes` in the file.
+    /// The file offset of `bytes`.
     start: u64,
     bytes: Vec<u8>,
 }
@@ -131,7 +131,7 @@ struct Window<'a> {
 impl<'a> Window<'a> {
     /// `step` is the distance of the runs in bytes.
     fn new(file: &'a FoundFile, open: &'a OpenFile<'a>, step: u64) -> Window<'a> {
-        // An access to a store takes as long as some megabytes, and one to a disk as some kilobytes.
+        // A request to an object store costs as much as reading megabytes; a disk read as much as kilobytes.
         let ahead: u64 = if is_url(file.path()) { 8 << 20 } else { 1 << 20 };
         let ahead = if !file.has_ranges() {
             file.nbytes()
@@ -162,7 +162,7 @@ impl<'a> Window<'a> {
     }
 }
 
-/// Brings the bytes of each number into the other order. The two parts of a complex number are numbers of their own.
+/// Swaps the byte order in place. The components of a complex number are swapped separately.
 fn swap(bytes: &mut [u8], dtype: DType) {
     fn each<const N: usize>(bytes: &mut [u8]) {
         bytes.as_chunks_mut::<N>().0.iter_mut().for_each(|number| number.reverse());

@@ -13,7 +13,7 @@ use super::json::float_value;
 
 pub(crate) const FILL_VALUE: &str = "_FillValue";
 
-/// A float in any of its notations.
+/// Parses a float from a JSON number, a decimal string or Base64.
 pub(crate) fn parse_float(value: &Value) -> Option<f64> {
     let Value::String(text) = value else { return value.as_f64() };
     text.parse().ok().or_else(|| decode_float(text))
@@ -23,7 +23,7 @@ pub(super) fn decode_float(base64: &str) -> Option<f64> {
     Some(f64::from_le_bytes(BASE64_STANDARD.decode(base64).ok()?.try_into().ok()?))
 }
 
-/// The element that an attribute names; `None` if no element of this type is equal to it.
+/// Parses an attribute as a scalar; `None` if the dtype cannot represent it.
 pub(crate) fn parse_element(value: &Value, dtype: DType) -> Option<Scalar> {
     let wide = match (dtype.kind(), value) {
         (Kind::Bool, _) => Scalar::new(value.as_bool()?),

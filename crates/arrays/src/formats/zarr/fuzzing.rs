@@ -1,4 +1,4 @@
-//! The metadata of Zarr arrays, with any content.
+//! Fuzz target for Zarr metadata.
 
 use serde_json::{Value, json};
 use starling_fuzzing::decoder;

@@ -1,4 +1,4 @@
-//! The JSON files that describe Zarr arrays and groups.
+//! The JSON metadata of Zarr arrays and groups.
 //!
 //! ```text
 //! version 3:   zarr.json
@@ -17,17 +17,17 @@ use crate::error::ArrayError;
 use crate::formats::errors::refused;
 use crate::formats::npy::header::code;
 
-/// The content of a folder or of a part of a store.
+/// The kind of Zarr node in a directory or under a store prefix.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Found {
-    /// An array with this description, which is JSON without the user's attributes.
+    /// An array, with its JSON metadata but without the user's attributes.
     Array(String),
     Group(ZarrVersion),
     /// Neither an array nor a group.
     Nothing,
 }
 
-/// Looks into a folder.
+/// Detects the kind of node in a directory.
 pub(crate) fn inspect_folder(root: &str) -> Result<Found, ArrayError> {
     if let Some(mut json) = read_object(&format!("{root}/zarr.json"))? {
         json.remove("attributes");
@@ -73,10 +73,10 @@ pub(crate) fn user_attributes(root: &str) -> Result<Option<Map<String, Value>>, 
     Ok(Some(attributes))
 }
 
-/// A new file that describes something: its name, and its text.
+/// A metadata file to write: its name and contents.
 pub(crate) type Described = (String, String);
 
-/// The description of a new array, without its attributes.
+/// The metadata of a new array, without its attributes.
 pub(crate) fn array(dtype: DType, shape: &[usize], chunk: &[usize], options: &ZarrOptions) -> Value {
     let missing = missing_element(dtype, options);
     match options.version {
@@ -128,7 +128,7 @@ fn missing_element(dtype: DType, options: &ZarrOptions) -> Option<Scalar> {
     parse_element(options.attributes.get(FILL_VALUE)?, dtype)
 }
 
-/// The files of a new array with this description. The last one makes it an array.
+/// The metadata files of a new array. Writing the last one commits the array.
 pub(crate) fn array_files(
     mut array: Value,
     dtype: DType,
@@ -159,7 +159,7 @@ pub(crate) fn array_files(
     }
 }
 
-/// The file of a new group.
+/// The metadata file of a new group.
 pub(crate) fn group_file(version: ZarrVersion) -> Described {
     match version {
         ZarrVersion::V3 => {

@@ -1,4 +1,4 @@
-//! The format Zarr: descriptions in JSON, and a file for each chunk.
+//! The Zarr format: JSON metadata, and one file per chunk.
 
 pub(crate) mod fill_value;
 #[cfg(any(test, feature = "fuzzing"))]

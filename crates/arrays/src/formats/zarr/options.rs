@@ -45,14 +45,14 @@ impl Default for ZarrCompression {
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct ZarrOptions {
-    /// The shape of the stored chunks; 0 stands for the whole axis. By default they are the array's blocks, as far as
-    /// these are regular and not very large.
+    /// The shape of the stored chunks; 0 means the whole axis. It defaults to the array's blocks, if they are regular
+    /// and not very large.
     pub chunks: Option<Vec<usize>>,
     /// The version of the format.
     pub version: ZarrVersion,
     /// The compression of the chunks.
     pub compression: ZarrCompression,
-    /// True to replace an array that is at this place.
+    /// True to replace an existing array.
     pub overwrite: bool,
     /// The user's attributes of the array. `_FillValue` names the value of missing elements, and is stored as xarray
     /// expects it. No attribute changes the elements that are written.

@@ -1,4 +1,4 @@
-//! Reads the elements of a box from a Zarr array.
+//! Reads a region from a Zarr array.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -26,18 +26,18 @@ use crate::sizes::auto_len;
 pub(crate) struct ZarrSource {
     /// The path or URL, without a slash at the end.
     root: String,
-    /// The array's description, as [`inspect_folder`] gives it.
+    /// The array's metadata, as returned by [`inspect_folder`].
     metadata: String,
     pub(crate) dtype: DType,
     pub(crate) shape: Dims,
 }
 
-/// Options with which `zarrs` does the work of a task on the task's own thread.
+/// Options that make `zarrs` run on the calling thread only.
 pub(crate) fn on_this_thread() -> CodecOptions {
     CodecOptions::default().with_concurrent_target(1).with_chunk_concurrent_minimum(1)
 }
 
-/// The array with this description.
+/// Creates a `zarrs` array from its metadata.
 pub(crate) fn stored_array(store: &Arc<Store>, root: &str, metadata: &str) -> Result<StoredArray<Store>, ArrayError> {
     let described = || {
         let metadata: Value = serde_json::from_str(metadata)?;
@@ -71,7 +71,7 @@ impl ZarrSource {
             Found::Nothing => return Err(ArrayError::Missing { path: shown_url(root) }),
         };
         let store = Arc::new(Store::new(root));
-        // This reads the description again, and refuses parts of it that a reader must understand.
+        // This reads the metadata again, and rejects unknown fields marked `must_understand`.
         let array = StoredArray::open(Arc::clone(&store), "/").map_err(|error| unsupported_error(root, &error))?;
         let dtype = DType::named(&array.data_type().name_v3().unwrap_or_default()).ok_or_else(|| {
             let known = DType::ALL.map(DType::name).join(", ");
@@ -95,7 +95,7 @@ impl ZarrSource {
         &self.root
     }
 
-    /// Reads the elements in a box that lies in the array and has elements. Missing chunks have the fill value.
+    /// Reads a non-empty region that is within bounds. Missing chunks have the fill value.
     pub(crate) fn read(&self, spans: &Spans) -> Result<Chunk, ArrayError> {
         let store = Arc::new(Store::new(&self.root));
         let array = stored_array(&store, &self.root, &self.metadata)?;
@@ -103,7 +103,7 @@ impl ZarrSource {
         let read = array.retrieve_array_subset_opt::<ArrayBytes<'static>>(&subset, &on_this_thread());
         let read = read.and_then(|bytes| Ok(bytes.into_fixed()?));
         let last = store.last();
-        // If the whole array is gone, its chunks must not be taken for missing ones.
+        // If the array was deleted, its chunks must not be mistaken for missing ones.
         if read.is_err() || store.has_gaps() || !is_url(&self.root) {
             self.check()?;
         }
@@ -130,7 +130,7 @@ impl ZarrSource {
     }
 }
 
-/// The shape of the parts that are read as a whole. They are the chunks, or the parts of very large ones.
+/// The shape of the read unit: the chunks, or the subchunks of very large shards.
 fn chunk_shape(array: &StoredArray<Store>, dtype: DType, shape: &[usize]) -> Dims {
     let lengths = |chunk: Vec<NonZeroU64>| -> Dims { chunk.iter().map(|len| len.get() as usize).collect() };
     let Ok(chunk) = array.chunk_shape(&vec![0; shape.len()]).map(lengths) else {
@@ -143,7 +143,7 @@ fn chunk_shape(array: &StoredArray<Store>, dtype: DType, shape: &[usize]) -> Dim
     array.effective_subchunk_shape().map_or(chunk, lengths)
 }
 
-/// The reason why a group cannot be opened as an array, with the names in it.
+/// The message for opening a group as an array, which lists the group's members.
 fn group_of(root: &str) -> String {
     let mut names = blobs::names(root).unwrap_or_default();
     names.retain(|name| name.ends_with('/') && !name.starts_with('.'));

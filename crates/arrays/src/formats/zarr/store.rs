@@ -1,4 +1,4 @@
-//! The files of one array, as the crate `zarrs` reads and writes them: by their names below the array's folder or URL.
+//! The storage adapter through which `zarrs` reads and writes the files below one array's path or URL.
 
 use std::error::Error;
 use std::ops::Range;
@@ -20,20 +20,20 @@ use zarrs::storage::{
 use super::fill_value::with_complex_default;
 use super::json::quote_non_finite;
 
-/// Ranges of a file are read at once if no more bytes than this lie between them, or no more than are wanted.
+/// Byte ranges are coalesced if the gaps between them total at most this, or at most the requested bytes.
 const GAP_BYTES_MAX: u64 = 256 << 10;
 
-/// The folder of an array, or the part of a store that has it. Each task has its own.
+/// The directory or store prefix of an array. Each task has its own instance.
 pub(crate) struct Store {
     /// The path or URL, without a slash at the end.
     root: String,
     /// The file that was used last, for errors.
     last: Mutex<String>,
-    /// True once a file did not exist.
+    /// True once a requested file was missing.
     has_gaps: AtomicBool,
 }
 
-/// The text of an error and of those that caused it.
+/// An error's message, followed by those of its sources.
 pub(crate) fn with_sources(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -48,7 +48,7 @@ fn failed(error: ReadError) -> StorageError {
     StorageError::Other(with_sources(&error))
 }
 
-/// A JSON file in a form that `zarrs` accepts, unless it is damaged.
+/// Rewrites JSON metadata into a form that `zarrs` accepts, unless it is corrupt.
 fn normalize_metadata(text: &[u8]) -> Bytes {
     let text = quote_non_finite(text, "");
     serde_json::from_slice(&text).map_or(text.into(), |json| with_complex_default(json).to_string().into())
@@ -64,12 +64,12 @@ impl Store {
         self.last.lock().clone()
     }
 
-    /// True if a file did not exist that was to be read.
+    /// True if a requested file was missing.
     pub(crate) fn has_gaps(&self) -> bool {
         self.has_gaps.load(Ordering::Relaxed)
     }
 
-    /// The path or URL of a file that is about to be used.
+    /// Resolves a key to a path or URL, and records it for error messages.
     fn place(&self, key: &StoreKey) -> String {
         stop_if_cancelled();
         let place = format!("{}/{key}", self.root);
@@ -85,7 +85,7 @@ impl Store {
         Ok(bytes)
     }
 
-    /// The ranges in numbers; `None` if there is no such file. Its size is asked for only if a range depends on it.
+    /// Resolves the ranges to offsets; `None` if the file is missing. Its size is requested only if a range needs it.
     fn bounds(&self, place: &str, ranges: &[ByteRange]) -> Result<Option<Vec<Range<u64>>>, StorageError> {
         let mut size = 0;
         if ranges.iter().any(|range| !matches!(range, ByteRange::FromStart(_, Some(_)))) {
@@ -154,7 +154,7 @@ impl ReadableStorageTraits for Store {
 impl WritableStorageTraits for Store {
     fn set(&self, key: &StoreKey, value: Bytes) -> Result<(), StorageError> {
         let place = self.place(key);
-        // The folder goes when the writing ends, and must not come back.
+        // The temporary directory is removed when the write ends, and must not be recreated.
         if !is_url(&self.root) && !Path::new(&self.root).is_dir() {
             return Err(StorageError::Other("the write of the array has ended".to_owned()));
         }

@@ -9,7 +9,7 @@ pub(super) const DIMENSIONS: &str = "_ARRAY_DIMENSIONS";
 
 const ENCODING: [&str; 5] = [FILL_VALUE, "missing_value", "scale_factor", "add_offset", "_Unsigned"];
 
-/// The answer of [`zarr_variable`](crate::files::zarr_variable).
+/// The result of [`zarr_variable`](crate::files::zarr_variable).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ZarrVariable {
@@ -26,7 +26,7 @@ impl ZarrVariable {
     pub(super) fn new(array: &Value, shape: &[usize], mut attributes: Map<String, Value>) -> ZarrVariable {
         let of_attribute = attributes.remove(DIMENSIONS);
         let fill = &array["fill_value"];
-        // Writers that do not know xarray have 0 as their default, and mean a number by it.
+        // Writers other than xarray default to a fill value of 0, which does not mark missing data.
         if array["zarr_format"] == 2 && !fill.is_null() && (of_attribute.is_some() || !is_zero(fill)) {
             attributes.insert(FILL_VALUE.to_owned(), fill.clone());
         }
@@ -42,12 +42,12 @@ fn is_zero(fill: &Value) -> bool {
     *fill == 0.0 || *fill == false || fill.as_array().is_some_and(|parts| parts.iter().all(is_zero))
 }
 
-/// The names have the lengths in them, since xarray refuses a group in which one name has two lengths.
+/// The default names include the lengths, since xarray rejects a group in which one name has two lengths.
 pub(super) fn default_dimensions(shape: &[usize]) -> Vec<String> {
     shape.iter().enumerate().map(|(axis, len)| format!("dim_{axis}_{len}")).collect()
 }
 
-/// The names of a new array for which the user gave none, except perhaps among its attributes.
+/// The dimension names of a new array without explicit ones: from its attributes, or else the defaults.
 pub(crate) fn implied_dimensions(shape: &[usize], attributes: &Map<String, Value>) -> Vec<String> {
     if let Some(given) = attributes.get(DIMENSIONS) {
         match serde_json::from_value::<Vec<String>>(given.clone()) {

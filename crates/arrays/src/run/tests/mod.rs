@@ -1,5 +1,5 @@
-//! Runs plans of random expressions in this thread, by the tasks that workers would run, and compares the results with
-//! those of a plain evaluation. A few run on an embedded cluster.
+//! Runs the tasks of random plans on this thread, as workers would, and compares the results with a naive evaluation. A
+//! few tests use an embedded cluster.
 
 mod stencils;
 
@@ -50,12 +50,12 @@ fn reduced(input: &Arc<Node>, fold: Fold, axes: &[bool]) -> Arc<Node> {
     node(Grid { axes: cuts.collect() }, NodeKind::Reduce { input, reduction, axes })
 }
 
-/// A closure that returns what it gets, so that its input has to be held.
+/// An identity closure, which forces its input to be materialized.
 fn same_block() -> FnRef {
     starling_macros::task_closure!(crate = starling_runtime, |block: &Block<i64>| block.clone()).reference().unwrap()
 }
 
-/// Elements that differ from each other, in blocks of any kind.
+/// A leaf of distinct elements with random blocks.
 fn leaf(rng: &mut TestRng, shape: &[usize]) -> Arc<Node> {
     let grid = grid(rng, shape);
     let mut sum = node(grid.clone(), NodeKind::Full(Scalar::new(rng.below(50) as i64)));
@@ -167,7 +167,7 @@ fn arranged(
     node(grid(rng, &shape), NodeKind::Arranged { input: Arc::clone(input), axes, fill })
 }
 
-/// The elements of nodes, computed one by one.
+/// A naive elementwise evaluator of nodes.
 #[derive(Default)]
 struct Evaluated(HashMap<usize, Arc<Vec<i64>>>);
 
@@ -251,7 +251,7 @@ fn arg(value: &impl Data) -> Arg {
     Arg::Value(Encoded::of(value).unwrap())
 }
 
-/// Runs one of the tasks of arrays as a worker does.
+/// Runs one array task as a worker does.
 fn run_task(name: &str, args: &[Arg], inputs: Vec<Value>) -> Value {
     let name = format!("starling_arrays::tasks::{name}");
     let kind = Tasks::linked().infos().into_iter().find(|info| info.name == name).unwrap().kind;
@@ -262,8 +262,8 @@ fn run_task(name: &str, args: &[Arg], inputs: Vec<Value>) -> Value {
     }
 }
 
-/// Runs all tasks of a plan that are needed, and returns the elements of its results. Every other output is encoded, as
-/// if another worker had it.
+/// Runs all needed tasks of a plan, and returns its results. Every second output is encoded, as if it came from another
+/// worker.
 fn run(plan: &Plan<'_>, roots: &[&Arc<Node>]) -> Vec<Vec<i64>> {
     let uses = plan.uses(usize::MAX);
     let mut outputs: Vec<BTreeMap<usize, Value>> = vec![BTreeMap::new(); plan.steps.len()];
@@ -423,7 +423,7 @@ async fn a_cluster_computes_what_the_plan_says() {
                 assert_eq!(element, expected[number_of(&root.shape(), &first)], "seed {seed}");
             }
         }
-        // An array that was asked for once is not computed again.
+        // An array is computed only once per run.
         assert_eq!(run.held(&root).await.unwrap().blocks[0].task(), held.blocks[0].task());
     }
 }

@@ -1,4 +1,4 @@
-//! Stencils over arrays whose ends meet, sweep after sweep.
+//! Tests of repeated stencil sweeps with periodic boundaries.
 
 use std::sync::Arc;
 
@@ -13,14 +13,14 @@ use crate::run::{Plan, PlanConfig, Step, plan};
 use crate::stage::StageOutput;
 use crate::test_rng::TestRng;
 
-/// The same array, whose blocks are held.
+/// The same array, materialized.
 fn held(input: Arc<Node>) -> Arc<Node> {
     let overlap = input.shape().iter().map(|_| 0).collect();
     let (grid, function, name) = (input.grid.clone(), same_block(), "same".to_owned());
     node(grid, NodeKind::Blocks { inputs: vec![input], function, name, overlap, trims: false })
 }
 
-/// The elements moved along an axis. Those that leave it at the end come in at the start.
+/// Shifts the elements circularly along an axis.
 fn rolled(input: &Arc<Node>, shift: usize, axis: usize) -> Arc<Node> {
     let len = input.shape()[axis];
     let runs = [AxisRun { len: shift, from: Some((len - shift, 1)) }, AxisRun { len: len - shift, from: Some((0, 1)) }];
@@ -45,7 +45,7 @@ fn large() -> Arc<Node> {
     swept(held(node(Grid::regular(&[8192, 8192], &[2048, 2048]), NodeKind::Place { axis: 0 })), 10)
 }
 
-/// The largest number of elements that the first task of a plan's last stage computes of one of its sources.
+/// The largest area, in elements, that the first task of a plan's last stage computes of any source.
 fn most_computed(root: &Arc<Node>) -> Option<usize> {
     let plan = planned(root, 1);
     let Some(Step::Stage { stage, .. }) = plan.steps.last() else { return None };

@@ -1,5 +1,5 @@
-//! Chains: a few ascending runs, as wanted at the ends of an axis whose elements were rolled. Shifted chains are joined
-//! to one in which each of them is a single run of positions, so that none is copied.
+//! Chains: selections of a few contiguous ranges, as a `roll` produces at the ends of an axis. Shifted chains are
+//! merged into one that contains each of them as a contiguous slice, so that none needs a copy.
 
 use smallvec::SmallVec;
 
@@ -7,12 +7,12 @@ use super::{CHAINED_MAX, Places, place};
 use crate::view::Steps;
 
 impl Places {
-    /// True if these are a few ascending runs without gaps.
+    /// True if the selection consists of a few ranges with step 1.
     pub(in crate::source) fn is_chain(&self) -> bool {
         self.0.len() <= CHAINED_MAX && self.0.iter().all(|run| run.step == 1)
     }
 
-    /// The runs of `len` indices from position `start` on.
+    /// The runs of the `len` indices from position `start` on.
     fn cut(&self, start: usize, len: usize) -> SmallVec<[Steps; 2]> {
         let (mut skipped, mut left) = (start, len);
         let mut runs = SmallVec::new();
@@ -28,8 +28,7 @@ impl Places {
         runs
     }
 
-    /// The chain that begins with this one and goes on with another, which begins within it; `None` if they differ
-    /// where both have indices.
+    /// Extends this chain by another that starts within it; `None` if they disagree where they overlap.
     pub(super) fn continued(&self, other: &Places) -> Option<Places> {
         let first = other.0.first()?.start;
         let mut before = 0;

@@ -1,7 +1,8 @@
-//! The indices that a task wants along one axis of an array, and the blocks in which they lie.
+//! Selections: the indices that a task needs along each axis, and their mapping to blocks.
 //!
-//! Indices are kept as runs. A slice is one run however long it is, and a list of indices takes one run for each of
-//! them. Client and workers call the same functions, so that both know which blocks a task needs, and in which order.
+//! Indices are stored as strided runs: a slice of any length is one run, and an irregular index list needs up to one
+//! run per index. The client and the workers use the same functions, so they agree on which blocks a task needs, and in
+//! which order.
 
 mod chain;
 
@@ -16,45 +17,45 @@ use crate::axis_map::AxisMap;
 use crate::grid::{Cuts, Span, Spans};
 use crate::view::{Steps, View, ViewAxis};
 
-/// Indices along one axis, in the order in which their elements are wanted: runs, one behind the other. No run is
-/// empty, and a run of one index has the step 1.
+/// An ordered selection of indices along one axis, as a sequence of strided runs. No run is empty, and a run of one
+/// index has step 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Places(SmallVec<[Steps; 1]>);
 
-/// The wanted indices along each axis of an array.
+/// A selection along each axis of an array (outer indexing).
 pub(crate) type Area = SmallVec<[Places; 4]>;
 
-/// The wanted elements that lie in one block, along one axis.
+/// The part of an axis selection that falls into one block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Part {
     /// The position of the block.
     pub(crate) block: usize,
     /// The indices in the block.
     pub(crate) from: Places,
-    /// The positions among the wanted indices.
+    /// The positions within the selection.
     pub(crate) to: Target,
 }
 
 /// The parts of one axis.
 pub(crate) type Parts = SmallVec<[Part; 2]>;
 
-/// The origin of the elements along one axis: an [`AxisMap`] in which an index is found quickly.
+/// An [`AxisMap`] with cumulative run ends, for binary search.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Origin {
-    /// Each element is at its own index.
+    /// The identity.
     Same,
-    /// Runs of elements, one behind the other.
+    /// Consecutive runs.
     Runs(Arc<[OriginRun]>),
-    /// The index of each element.
+    /// One input index per element.
     List(Arc<[usize]>),
 }
 
 /// A run of an [`Origin`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OriginRun {
-    /// The index behind the last element of the run.
+    /// The exclusive end of the run.
     pub(crate) end: usize,
-    /// The origin of the first element, and the step to that of each further one; `None` if the elements are filled.
+    /// The first input index and the step; `None` if the run has the fill value.
     pub(crate) from: Option<(usize, isize)>,
 }
 
@@ -79,7 +80,7 @@ fn place(run: &Steps, number: usize) -> usize {
     run.start.wrapping_add_signed(run.step.wrapping_mul(number as isize))
 }
 
-/// The number of indices of a run, from number `at` on, that lie in a span. The first one does.
+/// The number of a run's indices, from number `at` on, that are in `span`. Index number `at` must be in it.
 fn staying(run: &Steps, at: usize, span: Span) -> usize {
     let left = run.len - at;
     let here = place(run, at);
@@ -91,7 +92,7 @@ fn staying(run: &Steps, at: usize, span: Span) -> usize {
     left.min(further.saturating_add(1))
 }
 
-/// The positions of a piece among the wanted indices. They are a list only if they do not follow each other.
+/// Converts positions to a copy target, which is a list only if they are not consecutive.
 fn target(positions: &Places) -> Target {
     match positions.single() {
         Some(run) if run.step == 1 => Target::From(run.start),
@@ -99,10 +100,10 @@ fn target(positions: &Places) -> Target {
     }
 }
 
-/// The largest number of runs of a chain. Others are not searched run by run.
+/// The maximum number of runs in a chain. Longer selections are not searched run by run.
 const CHAINED_MAX: usize = 8;
 
-/// The number of elements that may be computed instead of `count`, so that none of them need to be copied.
+/// `count` plus the duplicates that may be computed to avoid a copy.
 pub(super) fn with_repeated(count: usize) -> usize {
     count.saturating_add(count / 16)
 }
@@ -122,7 +123,7 @@ impl Places {
         Places::run(span.start, 1, span.len)
     }
 
-    /// The indices of these runs, one run behind the other. Runs that continue each other become one.
+    /// Concatenates runs, and merges those that continue each other.
     pub(crate) fn of_runs(runs: impl IntoIterator<Item = Steps>) -> Places {
         let mut joined: SmallVec<[Steps; 1]> = SmallVec::new();
         for run in runs.into_iter().filter(|run| run.len > 0) {
@@ -134,7 +135,7 @@ impl Places {
                     *last = Steps { start: last.start, step, len: last.len + run.len };
                     continue;
                 }
-                // The second of two indices belongs to the run behind it: 9, 0 and 1, 2, 3 are 9 and 0 to 3.
+                // Move the second of two indices to the next run: `[9, 0], [1, 2, 3]` becomes `[9], [0, 1, 2, 3]`.
                 let second = place(last, 1);
                 if last.len == 2 && run.len > 1 && run.step == 1 && second.wrapping_add(1) == run.start {
                     *last = Steps { start: last.start, step: 1, len: 1 };
@@ -176,7 +177,7 @@ impl Places {
         spans.reduce(both).unwrap_or(Span { start: 0, len: 0 })
     }
 
-    /// The indices behind these ones of a view.
+    /// Maps indices of a view to indices of its base array.
     fn behind(&self, axis: &ViewAxis) -> Places {
         let behind = |run: &Steps| Steps {
             start: axis.start.wrapping_add_signed((run.start as isize).wrapping_mul(axis.step)),
@@ -186,7 +187,7 @@ impl Places {
         Places(self.0.iter().map(behind).collect())
     }
 
-    /// The origins of the elements at these indices, and the positions of those that have one, or `None` if all have.
+    /// Maps the indices through `origin`. Also returns the positions of the mapped ones, or `None` if all are mapped.
     pub(crate) fn through(&self, origin: &Origin) -> (Places, Option<Target>) {
         let runs = match origin {
             Origin::Same => return (self.clone(), None),
@@ -220,7 +221,7 @@ impl Places {
         (found, has_gaps.then(|| target(&positions)))
     }
 
-    /// The blocks that have some of the indices, in their order, and what is wanted of each.
+    /// Splits the selection by block, in block order.
     pub(crate) fn parts(&self, cuts: &Cuts) -> Parts {
         let mut found: SmallVec<[(usize, Steps, Steps); 2]> = SmallVec::new();
         let mut position = 0;
@@ -258,7 +259,7 @@ impl Places {
         self.0.iter().enumerate().map(part).collect()
     }
 
-    /// The positions of these indices among others; `None` unless each run lies in one of a few runs of those.
+    /// The positions of these indices within `others`; `None` unless `others` has few runs and each run is within one.
     fn among(&self, others: &Places) -> Option<Places> {
         if self == others {
             return Some(Places::run(0, 1, self.len()));
@@ -267,7 +268,7 @@ impl Places {
         if count > CHAINED_MAX {
             return None;
         }
-        // An index may occur several times. Runs that follow each other here are first looked for where they do there.
+        // An index may occur several times, so first try the run after the previous match.
         let mut next = 0;
         let runs = self.0.iter().map(|run| {
             let mut candidates = (0..count).map(|at| (next + at) % count);
@@ -279,8 +280,8 @@ impl Places {
         runs.collect::<Option<Vec<Steps>>>().map(Places::of_runs)
     }
 
-    /// Indices that have all of both: a chain that has both as they are and repeats few indices, or a single run in
-    /// ascending order, which may have many others. `None` if there are neither.
+    /// A selection that contains both: a chain with few duplicates, or a single ascending run, which may include many
+    /// other indices. `None` if there is neither.
     fn joined(&self, other: &Places) -> Option<Places> {
         let (Some(one), Some(two)) = (self.single(), other.single()) else {
             if !self.is_chain() || !other.is_chain() {
@@ -314,7 +315,7 @@ fn within(run: &Steps, whole: &Steps) -> Option<Steps> {
     };
     let (first, last) = (number(run.start)?, number(place(run, run.len - 1))?);
     let step = if run.len == 1 { 1 } else { (last as isize - first as isize) / (run.len as isize - 1) };
-    // If the step does not fit, the indices between the ends are none of the others.
+    // If the steps do not match, the indices between the ends are not in `whole`.
     (run.len == 1 || step * whole.step == run.step).then_some(Steps { start: first, step, len: run.len })
 }
 
@@ -328,12 +329,12 @@ pub(crate) fn lens(area: &Area) -> Dims {
     area.iter().map(Places::len).collect()
 }
 
-/// The indices of a box.
+/// The area of a rectangular region.
 pub(crate) fn area_of(spans: &Spans) -> Area {
     spans.iter().map(|span| Places::of_span(*span)).collect()
 }
 
-/// The indices behind an area of a view. [`View::apply`] gives their elements the shape of the area.
+/// Maps an area of a view to its base array. [`View::apply`] gives those elements the shape of the area.
 pub(crate) fn behind(view: &View, area: &Area) -> Area {
     let along = |axis: &ViewAxis| match axis.axis.and_then(|own| area.get(usize::from(own))) {
         Some(places) if axis.step != 0 => places.behind(axis),
@@ -348,15 +349,15 @@ pub(crate) fn among(area: &Area, others: &Area) -> Option<Area> {
     area.iter().zip(others).map(|(own, others)| own.among(others)).collect()
 }
 
-/// One area that has both; `None` if it would be hardly smaller than both together. So the shifted slices of a stencil
-/// are read once, and slices far from each other by themselves.
+/// Merges two areas; `None` unless that saves a quarter of their elements. The shifted slices of a stencil are thus
+/// read once, and distant slices separately.
 pub(crate) fn joined(one: &Area, other: &Area) -> Option<Area> {
     let joined: Area = one.iter().zip(other).map(|(one, other)| one.joined(other)).collect::<Option<_>>()?;
     let apart = volume(one).saturating_add(volume(other));
     (volume(&joined) <= apart - apart / 4).then_some(joined)
 }
 
-/// The elements at these indices of a chunk.
+/// Selects these indices of a chunk, as a view where possible.
 ///
 /// # Errors
 /// If one of them does not exist.
@@ -371,8 +372,8 @@ pub(crate) fn pick<'a>(chunk: &Chunk, places: impl IntoIterator<Item = &'a Place
     Ok(picked)
 }
 
-/// Calls `visit` with each combination of one part along each axis, in the order of the blocks. An array without axes
-/// has one combination, of none.
+/// Calls `visit` for the Cartesian product of the parts along each axis, in block order. A zero-dimensional array has
+/// one empty combination.
 ///
 /// # Errors
 /// The first error of `visit`.
@@ -383,7 +384,7 @@ pub(crate) fn combined<E>(axes: &[Parts], mut visit: impl FnMut(&[&Part]) -> Res
     let mut position = Dims::from_elem(0, axes.len());
     loop {
         visit(&chosen)?;
-        // The last axis that has a further part moves on, and those behind it begin again.
+        // Advance the last axis that has another part, and reset the axes after it.
         let Some(axis) = (0..axes.len()).rev().find(|axis| position[*axis] + 1 < axes[*axis].len()) else {
             return Ok(());
         };
