@@ -18,36 +18,36 @@ fn main() -> Result<(), KernelError> {
     let numbers = (0..(SIDE * SIDE) as u64).map(|at| at.wrapping_mul(0x9E37_79B9_7F4A_7C15) as f64 / u64::MAX as f64);
     let numbers = numbers.collect::<Vec<_>>();
     let vectors = pulp::Arch::new();
-    let floor = best(|| {
+    let baseline = best_time(|| {
         vectors.dispatch(
             #[inline(always)]
             || sum(&numbers, |x| x),
         )
     });
-    let by_hand = best(|| {
+    let by_hand = best_time(|| {
         vectors.dispatch(
             #[inline(always)]
             || sum(&numbers, |x| (x * 2.0 + 1.0) * x - 0.5),
         )
     });
     println!("{SIDE} x {SIDE} float64 numbers: milliseconds, and the speed as a part of that of the first line");
-    let say = |name: &str, time: f64| println!("{name:<36}{:>8.2}{:>6.0}%", time * 1e3, floor / time * 100.0);
-    say("sum, by hand", floor);
-    say("(x * 2 + 1) * x - 0.5, sum, by hand", by_hand);
+    let report = |name: &str, time: f64| println!("{name:<36}{:>8.2}{:>6.0}%", time * 1e3, baseline / time * 100.0);
+    report("sum, by hand", baseline);
+    report("(x * 2 + 1) * x - 0.5, sum, by hand", by_hand);
 
     let x = Chunk::new::<f64>(&[SIDE, SIDE], numbers)?;
     let [sum, mean, std] = [Fold::Sum, Fold::Mean, Fold::Std { correction: 0.0 }].map(Reduction::new);
-    say("sum", reduced(&x, |_, [x, _]| Ok(x), &[sum], [true, true])?);
-    say("(x * 2 + 1) * x - 0.5, sum", reduced(&x, chain, &[sum], [true, true])?);
-    say("sin(x)^2 + cos(x)^2, sum", reduced(&x, circle, &[sum], [true, true])?);
-    say("x + x.T, mean", reduced(&x, |program, args| program.push(Op::Add, &args), &[mean], [true, true])?);
-    say("mean and std along axis 0", reduced(&x, |_, [x, _]| Ok(x), &[mean, std], [true, false])?);
-    say("mean and std along axis 1", reduced(&x, |_, [x, _]| Ok(x), &[mean, std], [false, true])?);
+    report("sum", time_reduction(&x, |_, [x, _]| Ok(x), &[sum], [true, true])?);
+    report("(x * 2 + 1) * x - 0.5, sum", time_reduction(&x, polynomial, &[sum], [true, true])?);
+    report("sin(x)^2 + cos(x)^2, sum", time_reduction(&x, sin_cos_identity, &[sum], [true, true])?);
+    report("x + x.T, mean", time_reduction(&x, |program, args| program.push(Op::Add, &args), &[mean], [true, true])?);
+    report("mean and std along axis 0", time_reduction(&x, |_, [x, _]| Ok(x), &[mean, std], [true, false])?);
+    report("mean and std along axis 1", time_reduction(&x, |_, [x, _]| Ok(x), &[mean, std], [false, true])?);
     Ok(())
 }
 
 /// The shortest time of several runs, in seconds.
-fn best<R>(mut run: impl FnMut() -> R) -> f64 {
+fn best_time<R>(mut run: impl FnMut() -> R) -> f64 {
     let times = (0..RUNS).map(|_| {
         let start = Instant::now();
         black_box(run());
@@ -67,7 +67,7 @@ fn sum(numbers: &[f64], function: impl Fn(f64) -> f64) -> f64 {
     sums.iter().sum()
 }
 
-fn chain(program: &mut ProgramBuilder, [x, _]: [Src; 2]) -> Result<Src, KernelError> {
+fn polynomial(program: &mut ProgramBuilder, [x, _]: [Src; 2]) -> Result<Src, KernelError> {
     let [two, one, half] = [2.0, 1.0, 0.5].map(|value| program.constant(Scalar::new(value)));
     let double = program.push(Op::Mul, &[x, two?])?;
     let more = program.push(Op::Add, &[double, one?])?;
@@ -75,14 +75,14 @@ fn chain(program: &mut ProgramBuilder, [x, _]: [Src; 2]) -> Result<Src, KernelEr
     program.push(Op::Sub, &[product, half?])
 }
 
-fn circle(program: &mut ProgramBuilder, [x, _]: [Src; 2]) -> Result<Src, KernelError> {
+fn sin_cos_identity(program: &mut ProgramBuilder, [x, _]: [Src; 2]) -> Result<Src, KernelError> {
     let (sin, cos) = (program.push(Op::Sin, &[x])?, program.push(Op::Cos, &[x])?);
     let (sin, cos) = (program.push(Op::Square, &[sin])?, program.push(Op::Square, &[cos])?);
     program.push(Op::Add, &[sin, cos])
 }
 
 /// Times a reduction of an expression over `x` and its transpose.
-fn reduced(
+fn time_reduction(
     x: &Chunk,
     make: fn(&mut ProgramBuilder, [Src; 2]) -> Result<Src, KernelError>,
     reductions: &[Reduction],
@@ -96,5 +96,5 @@ fn reduced(
     let region = Region { starts: [0, 0].into_iter().collect(), shape: x.shape().into() };
     let run = || kernel.reduce(x.shape(), &operands, reductions, &axes, &region);
     run()?;
-    Ok(best(run))
+    Ok(best_time(run))
 }

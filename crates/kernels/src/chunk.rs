@@ -29,9 +29,9 @@ pub struct Chunk {
 }
 
 /// Lets a `Vec` back a [`Bytes`] without a copy.
-struct Owned<T>(Vec<T>);
+struct VecOwner<T>(Vec<T>);
 
-impl<T: Pod> AsRef<[u8]> for Owned<T> {
+impl<T: Pod> AsRef<[u8]> for VecOwner<T> {
     fn as_ref(&self) -> &[u8] {
         bytemuck::cast_slice(&self.0)
     }
@@ -61,7 +61,7 @@ impl Chunk {
             shape: shape.into(),
             strides: dense_strides(shape),
             offset: 0,
-            data: Bytes::from_owner(Owned(elements)),
+            data: Bytes::from_owner(VecOwner(elements)),
         })
     }
 
@@ -81,7 +81,7 @@ impl Chunk {
             type Stored = <T as Element>::Stored;
             match bytemuck::try_cast_slice::<u8, Stored>(&data) {
                 Ok(_) => data,
-                Err(_) => Bytes::from_owner(Owned(bytemuck::pod_collect_to_vec::<u8, Stored>(&data))),
+                Err(_) => Bytes::from_owner(VecOwner(bytemuck::pod_collect_to_vec::<u8, Stored>(&data))),
             }
         });
         Ok(Chunk { dtype, shape: shape.into(), strides: dense_strides(shape), offset: 0, data })
@@ -89,7 +89,7 @@ impl Chunk {
 
     /// A chunk filled with `value`, stored as one broadcast element.
     pub fn full(shape: &[usize], value: Scalar) -> Chunk {
-        let data = with_element!(value.dtype(), T => Bytes::from_owner(Owned(vec![value.get::<T>().to_stored()])));
+        let data = with_element!(value.dtype(), T => Bytes::from_owner(VecOwner(vec![value.get::<T>().to_stored()])));
         let strides = Strides::from_elem(0, shape.len());
         Chunk { dtype: value.dtype(), shape: shape.into(), strides, offset: 0, data }
     }
@@ -260,14 +260,14 @@ impl Chunk {
     /// # Errors
     /// If the shapes are incompatible.
     pub fn broadcast(&self, shape: &[usize]) -> Result<Chunk, KernelError> {
-        let unfit = || KernelError::Broadcast { from: self.shape.clone(), to: shape.into() };
-        let added = shape.len().checked_sub(self.shape.len()).ok_or_else(unfit)?;
+        let mismatch = || KernelError::Broadcast { from: self.shape.clone(), to: shape.into() };
+        let added = shape.len().checked_sub(self.shape.len()).ok_or_else(mismatch)?;
         let mut strides = Strides::from_elem(0, shape.len());
         for (axis, len) in self.shape.iter().enumerate() {
             if *len == shape[added + axis] {
                 strides[added + axis] = self.strides[axis];
             } else if *len != 1 {
-                return Err(unfit());
+                return Err(mismatch());
             }
         }
         Ok(Chunk { shape: shape.into(), strides, ..self.clone() })
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn views_share_memory_and_have_the_right_elements() {
+    fn views_share_memory_and_select_the_right_elements() {
         let whole = numbers(&[3, 4]);
         assert_eq!(elements(&whole.select(1, 3, -2, 2).unwrap()), [3, 1, 7, 5, 11, 9]);
         assert_eq!(elements(&whole.permuted(&[1, 0]).unwrap()), [0, 4, 8, 1, 5, 9, 2, 6, 10, 3, 7, 11]);
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_an_error() {
+    fn invalid_arguments_are_errors() {
         let whole = numbers(&[3, 4]);
         assert!(whole.select(0, 2, 1, 2).is_err());
         assert!(whole.select(0, 0, -1, 2).is_err());
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_come_back_as_the_same_elements_whatever_their_alignment() {
+    fn bytes_round_trip_at_any_alignment() {
         let whole = numbers(&[5]);
         let bytes = whole.select(0, 1, 1, 3).unwrap().to_bytes();
         assert_eq!(elements(&Chunk::of_bytes(DType::Int64, &[3], bytes.clone()).unwrap()), [1, 2, 3]);

@@ -221,7 +221,7 @@ impl Program {
     pub fn types(&self) -> Result<Vec<DType>, KernelError> {
         let mut types = Vec::with_capacity(self.code.len());
         for instr in &self.code {
-            types.push(self.typed(&types, instr)?);
+            types.push(self.infer_dtype(&types, instr)?);
         }
         for output in &self.outputs {
             self.dtype_in(&types, *output)?;
@@ -229,7 +229,7 @@ impl Program {
         Ok(types)
     }
 
-    fn typed(&self, types: &[DType], instr: &Instr) -> Result<DType, KernelError> {
+    fn infer_dtype(&self, types: &[DType], instr: &Instr) -> Result<DType, KernelError> {
         let [a, b, c] = instr.args;
         let (a, b, c) = (self.dtype_in(types, a)?, self.dtype_in(types, b)?, self.dtype_in(types, c)?);
         let (dtype, is_alike) = match instr.op.arity() {
@@ -304,7 +304,7 @@ impl ProgramBuilder {
         if let Some(known) = self.values.get(&instr) {
             return Ok(*known);
         }
-        let dtype = self.program.typed(&self.types, &instr)?;
+        let dtype = self.program.infer_dtype(&self.types, &instr)?;
         let value = Src::Value(number(self.program.code.len())?);
         self.program.code.push(instr);
         self.types.push(dtype);

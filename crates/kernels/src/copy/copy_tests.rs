@@ -63,22 +63,22 @@ impl TestRng {
 }
 
 /// All indices of a shape, in C order.
-pub(crate) fn places(shape: &[usize]) -> Vec<Dims> {
+pub(crate) fn all_indices(shape: &[usize]) -> Vec<Dims> {
     let count = shape.iter().product::<usize>();
-    let place = |mut number: usize| {
-        let mut place = Dims::from_elem(0, shape.len());
+    let index = |mut number: usize| {
+        let mut index = Dims::from_elem(0, shape.len());
         for axis in (0..shape.len()).rev() {
-            place[axis] = number % shape[axis];
+            index[axis] = number % shape[axis];
             number /= shape[axis];
         }
-        place
+        index
     };
-    (0..count).map(place).collect()
+    (0..count).map(index).collect()
 }
 
 /// The elements in the order of their indices, one by one.
 pub(crate) fn scalars(chunk: &Chunk) -> Vec<Scalar> {
-    places(chunk.shape()).iter().map(|place| chunk.get(place).unwrap()).collect()
+    all_indices(chunk.shape()).iter().map(|index| chunk.get(index).unwrap()).collect()
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn large_transposed_chunks_are_copied_in_tiles() {
 }
 
 #[test]
-fn pieces_lie_at_their_places_and_the_last_one_stays() {
+fn assemble_positions_pieces_and_the_last_one_wins() {
     let mut rng = TestRng(2);
     for round in 0..400 {
         let dtype = DType::ALL[round % DType::ALL.len()];
@@ -130,15 +130,15 @@ fn pieces_lie_at_their_places_and_the_last_one_stays() {
                 _ => rng.dense(dtype, &own),
             };
             let piece = Piece { chunk, to };
-            for place in places(&own) {
+            for index in all_indices(&own) {
                 let number = shape.iter().enumerate().fold(0, |number, (axis, len)| {
                     number * len
                         + match &piece.to[axis] {
-                            Target::From(start) => start + place[axis],
-                            Target::List(places) => places[place[axis]],
+                            Target::From(start) => start + index[axis],
+                            Target::List(indices) => indices[index[axis]],
                         }
                 });
-                expected[number] = piece.chunk.get(&place).unwrap();
+                expected[number] = piece.chunk.get(&index).unwrap();
             }
             pieces.push(piece);
         }
@@ -156,7 +156,7 @@ fn a_piece_that_is_the_whole_block_is_not_copied() {
 }
 
 #[test]
-fn a_block_without_elements_has_none_however_many_pieces_it_has() {
+fn an_empty_block_is_empty_for_any_number_of_pieces() {
     let piece = |start| Piece {
         chunk: Chunk::new::<f64>(&[1, 0], Vec::new()).unwrap(),
         to: vec![Target::From(start), Target::From(0)],
@@ -181,18 +181,18 @@ fn pieces_outside_of_the_block_are_refused() {
 }
 
 #[test]
-fn places_are_taken_along_any_axis() {
+fn take_works_along_any_axis() {
     let mut rng = TestRng(3);
     for round in 0..400 {
         let view = rng.view(DType::ALL[round % DType::ALL.len()]);
         for (axis, len) in view.shape().iter().enumerate() {
             let chosen: Vec<usize> = (0..rng.below(6) * len.min(&1)).map(|_| rng.below(*len)).collect();
             let taken = take(&view, axis, &chosen).unwrap();
-            let expected: Vec<Scalar> = places(taken.shape())
+            let expected: Vec<Scalar> = all_indices(taken.shape())
                 .into_iter()
-                .map(|mut place| {
-                    place[axis] = chosen[place[axis]];
-                    view.get(&place).unwrap()
+                .map(|mut index| {
+                    index[axis] = chosen[index[axis]];
+                    view.get(&index).unwrap()
                 })
                 .collect();
             assert_eq!(scalars(&taken), expected, "round {round}, axis {axis}");

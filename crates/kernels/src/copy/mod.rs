@@ -2,7 +2,7 @@
 //!
 //! Elements are copied as raw bits, so dtypes of the same size and alignment share their loops.
 
-mod weave;
+mod single_pass;
 
 use std::iter::repeat_n;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytemuck::{Pod, cast_slice, cast_slice_mut, cast_vec};
 use smallvec::SmallVec;
 
-use self::weave::woven;
+use self::single_pass::assemble_single_pass;
 use crate::chunk::dense_strides;
 use crate::{Chunk, Complex32, Complex64, DType, Dims, Element, KernelError, Scalar, with_element};
 
@@ -33,13 +33,13 @@ pub struct Piece {
 }
 
 /// Maps a stored type to the type of the same size and alignment that it is copied as.
-pub(crate) trait Movable: Pod {
+pub(crate) trait BitCopy: Pod {
     type As: Pod;
 }
 
 macro_rules! movable {
     ($($stored:ty => $moved:ty),*) => {
-        $(impl Movable for $stored {
+        $(impl BitCopy for $stored {
             type As = $moved;
         })*
     };
@@ -50,19 +50,19 @@ movable!(f32 => u32, f64 => u64, Complex32 => Complex32, Complex64 => Complex64)
 
 /// Maps the indices along one axis to element offsets, relative to index 0.
 #[derive(Clone, Copy, Debug)]
-enum Along<'a> {
+enum AxisOffsets<'a> {
     /// A constant stride.
     Step(isize),
     /// A list of indices, and the stride of the axis that they index.
     List(&'a [usize], isize),
 }
 
-impl Along<'_> {
+impl AxisOffsets<'_> {
     #[inline(always)]
-    fn at(self, place: usize) -> isize {
+    fn at(self, index: usize) -> isize {
         match self {
-            Along::Step(step) => place as isize * step,
-            Along::List(places, step) => places[place] as isize * step,
+            AxisOffsets::Step(step) => index as isize * step,
+            AxisOffsets::List(indices, step) => indices[index] as isize * step,
         }
     }
 }
@@ -71,22 +71,22 @@ impl Along<'_> {
 #[derive(Clone, Copy, Debug)]
 struct Axis<'a> {
     len: usize,
-    from: Along<'a>,
-    to: Along<'a>,
+    from: AxisOffsets<'a>,
+    to: AxisOffsets<'a>,
 }
 
 impl Axis<'_> {
     /// The source and destination strides, unless one side is an index list.
     fn steps(self) -> Option<(isize, isize)> {
         match (self.from, self.to) {
-            (Along::Step(from), Along::Step(to)) => Some((from, to)),
+            (AxisOffsets::Step(from), AxisOffsets::Step(to)) => Some((from, to)),
             _ => None,
         }
     }
 }
 
 /// The loop nest of a copy: start offsets and axes, outermost first. No axis is empty.
-struct Route<'a> {
+struct CopyPlan<'a> {
     from: isize,
     to: isize,
     axes: SmallVec<[Axis<'a>; 4]>,
@@ -94,31 +94,31 @@ struct Route<'a> {
     is_tiled: bool,
 }
 
-impl<'a> Route<'a> {
+impl<'a> CopyPlan<'a> {
     /// Coalesces contiguous axes, and drops axes of length 1.
-    fn new(from: usize, to: usize, axes: impl IntoIterator<Item = Axis<'a>>) -> Route<'a> {
-        let mut route = Route { from: from as isize, to: to as isize, axes: SmallVec::new(), is_tiled: false };
+    fn new(from: usize, to: usize, axes: impl IntoIterator<Item = Axis<'a>>) -> CopyPlan<'a> {
+        let mut plan = CopyPlan { from: from as isize, to: to as isize, axes: SmallVec::new(), is_tiled: false };
         for axis in axes {
             if axis.len == 1 {
-                route.from += axis.from.at(0);
-                route.to += axis.to.at(0);
+                plan.from += axis.from.at(0);
+                plan.to += axis.to.at(0);
                 continue;
             }
             let len = axis.len as isize;
-            let joined = route.axes.last_mut().filter(|outer| {
+            let joined = plan.axes.last_mut().filter(|outer| {
                 outer.steps().zip(axis.steps()).is_some_and(|(outer, axis)| outer == (axis.0 * len, axis.1 * len))
             });
             match joined {
                 Some(outer) => *outer = Axis { len: outer.len * axis.len, ..axis },
-                None => route.axes.push(axis),
+                None => plan.axes.push(axis),
             }
         }
-        route.tile();
-        route
+        plan.enable_tiling();
+        plan
     }
 
     /// Enables tiling if an outer axis has a smaller source stride than the last axis, and makes it the second to last.
-    fn tile(&mut self) {
+    fn enable_tiling(&mut self) {
         let step = |axis: &Axis<'_>| axis.steps().map(|(from, _)| from.unsigned_abs()).filter(|step| *step > 0);
         let Some((last, outer)) = self.axes.split_last() else { return };
         let nearest = (0..outer.len()).filter(|at| step(&outer[*at]).is_some()).min_by_key(|at| step(&outer[*at]));
@@ -132,16 +132,16 @@ impl<'a> Route<'a> {
     }
 
     /// Copies the elements to their offsets in `target`.
-    fn place<T: Pod>(&self, source: &[T], target: &mut [T]) {
+    fn copy_into<T: Pod>(&self, source: &[T], target: &mut [T]) {
         let mut tile = if self.is_tiled { vec![[T::zeroed(); TILE]; TILE] } else { Vec::new() };
-        place(source, self.from, target, self.to, &self.axes, &mut tile);
+        copy_into(source, self.from, target, self.to, &self.axes, &mut tile);
     }
 
     /// Copies the elements into a new vector. The destination must be contiguous and fully covered.
     fn gather<T: Pod>(&self, source: &[T], count: usize) -> Vec<T> {
         if self.is_tiled {
             let mut target = vec![T::zeroed(); count];
-            self.place(source, &mut target);
+            self.copy_into(source, &mut target);
             return target;
         }
         let mut target = Vec::with_capacity(count);
@@ -151,20 +151,27 @@ impl<'a> Route<'a> {
 }
 
 /// Copies the elements to their offsets in `target`. If `tile` is not empty, it buffers the last two axes.
-fn place<T: Pod>(source: &[T], from: isize, target: &mut [T], to: isize, axes: &[Axis<'_>], tile: &mut [[T; TILE]]) {
+fn copy_into<T: Pod>(
+    source: &[T],
+    from: isize,
+    target: &mut [T],
+    to: isize,
+    axes: &[Axis<'_>],
+    tile: &mut [[T; TILE]],
+) {
     match axes {
         [] => target[to as usize] = source[from as usize],
-        [row] => place_row(source, from, target, to, *row),
-        [outer, row] if !tile.is_empty() => place_tiles(source, from, target, to, [*outer, *row], tile),
+        [row] => copy_row(source, from, target, to, *row),
+        [outer, row] if !tile.is_empty() => copy_tiled(source, from, target, to, [*outer, *row], tile),
         [outer, inner @ ..] => {
             for at in 0..outer.len {
-                place(source, from + outer.from.at(at), target, to + outer.to.at(at), inner, tile);
+                copy_into(source, from + outer.from.at(at), target, to + outer.to.at(at), inner, tile);
             }
         }
     }
 }
 
-fn place_row<T: Pod>(source: &[T], from: isize, target: &mut [T], to: isize, row: Axis<'_>) {
+fn copy_row<T: Pod>(source: &[T], from: isize, target: &mut [T], to: isize, row: Axis<'_>) {
     let (start, first) = (from as usize, to as usize);
     match row.steps() {
         Some((1, 1)) => target[first..first + row.len].copy_from_slice(&source[start..start + row.len]),
@@ -187,7 +194,7 @@ const TILE: usize = 64;
 
 /// Cache-blocked transpose. Each tile is read in source order and written in destination order, so both sides use full
 /// cache lines even if their rows map to the same cache sets.
-fn place_tiles<T: Pod>(
+fn copy_tiled<T: Pod>(
     source: &[T],
     from: isize,
     target: &mut [T],
@@ -201,13 +208,13 @@ fn place_tiles<T: Pod>(
             let width = TILE.min(row.len - left);
             let from = from + outer.from.at(top) + row.from.at(left);
             for (x, line) in tile[..width].iter_mut().enumerate() {
-                let along = Axis { len: height, from: outer.from, to: Along::Step(1) };
-                place_row(source, from + row.from.at(x), line, 0, along);
+                let along = Axis { len: height, from: outer.from, to: AxisOffsets::Step(1) };
+                copy_row(source, from + row.from.at(x), line, 0, along);
             }
             let to = to + outer.to.at(top) + row.to.at(left);
             for y in 0..height {
                 let start = (to + outer.to.at(y)) as usize;
-                if let Along::Step(1) = row.to {
+                if let AxisOffsets::Step(1) = row.to {
                     for (element, line) in target[start..start + width].iter_mut().zip(&*tile) {
                         *element = line[y];
                     }
@@ -227,13 +234,13 @@ fn append<T: Pod>(source: &[T], from: isize, target: &mut Vec<T>, axes: &[Axis<'
     match axes {
         [] => target.push(source[start]),
         [row] => match row.from {
-            Along::Step(1) => target.extend_from_slice(&source[start..start + row.len]),
-            Along::Step(0) => target.extend(repeat_n(source[start], row.len)),
-            Along::Step(step) => {
+            AxisOffsets::Step(1) => target.extend_from_slice(&source[start..start + row.len]),
+            AxisOffsets::Step(0) => target.extend(repeat_n(source[start], row.len)),
+            AxisOffsets::Step(step) => {
                 target.extend((0..row.len).map(|at| source[(from + at as isize * step) as usize]));
             }
-            Along::List(places, step) => {
-                target.extend(places.iter().map(|place| source[(from + *place as isize * step) as usize]));
+            AxisOffsets::List(indices, step) => {
+                target.extend(indices.iter().map(|index| source[(from + *index as isize * step) as usize]));
             }
         },
         [outer, inner @ ..] => {
@@ -254,7 +261,7 @@ pub fn contiguous(chunk: &Chunk) -> Chunk {
 ///
 /// # Errors
 /// If the elements have another type.
-pub(crate) fn in_order<T: Element>(chunk: &Chunk) -> Result<&[T::Stored], KernelError> {
+pub(crate) fn contiguous_slice<T: Element>(chunk: &Chunk) -> Result<&[T::Stored], KernelError> {
     chunk.buffer::<T>()?;
     chunk.elements::<T>().ok_or(KernelError::Misaligned)
 }
@@ -263,30 +270,30 @@ pub(crate) fn in_order<T: Element>(chunk: &Chunk) -> Result<&[T::Stored], Kernel
 ///
 /// # Errors
 /// If the elements have another type.
-pub(crate) fn to_vec<T: Element<Stored: Movable>>(chunk: &Chunk) -> Result<Vec<T::Stored>, KernelError> {
-    gather::<T>(chunk, chunk.shape(), |axis| Along::Step(chunk.strides()[axis]))
+pub(crate) fn to_vec<T: Element<Stored: BitCopy>>(chunk: &Chunk) -> Result<Vec<T::Stored>, KernelError> {
+    gather::<T>(chunk, chunk.shape(), |axis| AxisOffsets::Step(chunk.strides()[axis]))
 }
 
 /// Gathers the elements at the offsets that `along` returns for each axis, in C order.
-fn gather<'a, T: Element<Stored: Movable>>(
+fn gather<'a, T: Element<Stored: BitCopy>>(
     chunk: &Chunk,
     shape: &[usize],
-    along: impl Fn(usize) -> Along<'a>,
+    along: impl Fn(usize) -> AxisOffsets<'a>,
 ) -> Result<Vec<T::Stored>, KernelError> {
     let source = chunk.buffer::<T>()?;
-    let count = count(shape)?;
+    let count = element_count(shape)?;
     if count == 0 {
         return Ok(Vec::new());
     }
     let targets = dense_strides(shape);
     let axes =
-        (0..shape.len()).map(|axis| Axis { len: shape[axis], from: along(axis), to: Along::Step(targets[axis]) });
-    let route = Route::new(chunk.offset(), 0, axes);
-    Ok(cast_vec(route.gather::<<T::Stored as Movable>::As>(cast_slice(source), count)))
+        (0..shape.len()).map(|axis| Axis { len: shape[axis], from: along(axis), to: AxisOffsets::Step(targets[axis]) });
+    let plan = CopyPlan::new(chunk.offset(), 0, axes);
+    Ok(cast_vec(plan.gather::<<T::Stored as BitCopy>::As>(cast_slice(source), count)))
 }
 
 /// The number of elements in a shape. It is checked, since the shape may come from another node.
-fn count(shape: &[usize]) -> Result<usize, KernelError> {
+fn element_count(shape: &[usize]) -> Result<usize, KernelError> {
     let count = shape.iter().try_fold(1_usize, |count, len| count.checked_mul(*len));
     // A dtype has at most 16 bytes, and a `Vec` at most `isize::MAX`.
     let count = count.filter(|count| *count <= isize::MAX as usize / 16);
@@ -308,16 +315,16 @@ pub fn assemble(dtype: DType, shape: &[usize], fill: Scalar, pieces: &[Piece]) -
     {
         return Ok(piece.chunk.clone());
     }
-    let count = count(shape)?;
+    let count = element_count(shape)?;
     let pieces: SmallVec<[&Piece; 4]> = pieces.iter().filter(|piece| !piece.chunk.is_empty()).collect();
     with_element!(dtype, T => {
         let fill = fill.get::<T>().to_stored();
-        let elements = match woven::<T>(shape, fill, &pieces)? {
+        let elements = match assemble_single_pass::<T>(shape, fill, &pieces)? {
             Some(elements) => elements,
             None => {
                 let mut elements = vec![fill; count];
                 for piece in pieces {
-                    piece.place::<T>(&mut elements, shape)?;
+                    piece.copy_into::<T>(&mut elements, shape)?;
                 }
                 elements
             }
@@ -343,11 +350,11 @@ impl Piece {
                     let end = start.saturating_add(own[axis]);
                     (own[axis] > 0 && end > *len).then(|| end - 1)
                 }
-                Target::List(places) if places.len() != own[axis] => {
-                    let text = format!("{} indices do not fit {} elements along axis {axis}", places.len(), own[axis]);
+                Target::List(indices) if indices.len() != own[axis] => {
+                    let text = format!("{} indices do not fit {} elements along axis {axis}", indices.len(), own[axis]);
                     return Err(KernelError::Argument(text));
                 }
-                Target::List(places) => places.iter().copied().find(|place| place >= len),
+                Target::List(indices) => indices.iter().copied().find(|index| index >= len),
             };
             if let Some(index) = outside {
                 return Err(KernelError::Index { index: index as i64, axis, len: *len });
@@ -357,41 +364,45 @@ impl Piece {
     }
 
     /// Copies the elements into a block of this shape. The piece was checked, and is not empty.
-    fn place<T: Element<Stored: Movable>>(&self, block: &mut [T::Stored], shape: &[usize]) -> Result<(), KernelError> {
+    fn copy_into<T: Element<Stored: BitCopy>>(
+        &self,
+        block: &mut [T::Stored],
+        shape: &[usize],
+    ) -> Result<(), KernelError> {
         let steps = dense_strides(shape);
         let mut first = 0;
         let axes = self.to.iter().enumerate().map(|(axis, target)| {
             let to = match target {
                 Target::From(start) => {
                     first += start * steps[axis] as usize;
-                    Along::Step(steps[axis])
+                    AxisOffsets::Step(steps[axis])
                 }
-                Target::List(places) => Along::List(places, steps[axis]),
+                Target::List(indices) => AxisOffsets::List(indices, steps[axis]),
             };
-            Axis { len: self.chunk.shape()[axis], from: Along::Step(self.chunk.strides()[axis]), to }
+            Axis { len: self.chunk.shape()[axis], from: AxisOffsets::Step(self.chunk.strides()[axis]), to }
         });
         let axes: SmallVec<[Axis<'_>; 4]> = axes.collect();
         let source = self.chunk.buffer::<T>()?;
-        let route = Route::new(self.chunk.offset(), first, axes);
-        route.place::<<T::Stored as Movable>::As>(cast_slice(source), cast_slice_mut(block));
+        let plan = CopyPlan::new(self.chunk.offset(), first, axes);
+        plan.copy_into::<<T::Stored as BitCopy>::As>(cast_slice(source), cast_slice_mut(block));
         Ok(())
     }
 }
 
-/// NumPy's `take`: the elements at the indices `places` along an axis. Indices may repeat.
+/// NumPy's `take`: the elements at the indices `indices` along an axis. Indices may repeat.
 ///
 /// # Errors
 /// If the axis or an index does not exist.
-pub fn take(chunk: &Chunk, axis: usize, places: &[usize]) -> Result<Chunk, KernelError> {
+pub fn take(chunk: &Chunk, axis: usize, indices: &[usize]) -> Result<Chunk, KernelError> {
     let len = *chunk.shape().get(axis).ok_or(KernelError::Axis { axis, axes: chunk.shape().len() })?;
-    if let Some(outside) = places.iter().find(|place| **place >= len) {
+    if let Some(outside) = indices.iter().find(|index| **index >= len) {
         return Err(KernelError::Index { index: *outside as i64, axis, len });
     }
     let mut shape: Dims = chunk.shape().into();
-    shape[axis] = places.len();
+    shape[axis] = indices.len();
     let along = |at: usize| match chunk.strides()[at] {
-        step if at == axis => Along::List(places, step),
-        step => Along::Step(step),
+        step if at == axis => AxisOffsets::List(indices, step),
+        step => AxisOffsets::Step(step),
     };
     with_element!(chunk.dtype(), T => Chunk::new::<T>(&shape, gather::<T>(chunk, &shape, along)?))
 }

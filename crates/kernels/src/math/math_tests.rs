@@ -41,7 +41,7 @@ fn angles() -> Vec<f64> {
 
 /// Two accurate implementations may differ by 1 ULP, and libm guarantees no more than that.
 #[test]
-fn functions_of_angles_are_within_a_unit_of_the_platforms() {
+fn trigonometric_functions_are_within_one_ulp_of_libm() {
     for x in angles() {
         let (sine, cosine) = sin_cos_f64(x);
         assert!(distance_f64(sine, x.sin()) <= 1, "sin({x:e}) = {sine:e}, not {:e}", x.sin());
@@ -60,7 +60,7 @@ fn functions_of_angles_are_within_a_unit_of_the_platforms() {
 }
 
 #[test]
-fn exponentials_and_logarithms_are_within_a_unit_of_the_platforms() {
+fn exp_and_ln_are_within_one_ulp_of_libm() {
     let mut rng = TestRng(6);
     let mut exponents =
         vec![0.0, -0.0, f64::NAN, f64::INFINITY, f64::NEG_INFINITY, 709.78, 709.79, -745.13, -745.14, -1e9];
@@ -84,7 +84,7 @@ fn exponentials_and_logarithms_are_within_a_unit_of_the_platforms() {
 }
 
 #[test]
-fn angles_far_from_zero_do_not_change_their_neighbours() {
+fn large_angles_do_not_affect_other_elements() {
     let tile = [1.0, 1e9, f64::NAN, -3e300, 2.5];
     let (mut sine, mut cosine, mut tangent) = ([0.0; 5], [0.0; 5], [0.0; 5]);
     sin_cos_tile_f64(&mut sine, &mut cosine, &tile);

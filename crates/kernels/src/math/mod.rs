@@ -47,28 +47,28 @@ const COSINE: [f64; 6] = [
 
 /// Evaluates a polynomial by Horner's method. Coefficients are in ascending order of degree.
 #[inline(always)]
-fn polynomial(x: f64, coefficients: &[f64]) -> f64 {
+fn eval_polynomial(x: f64, coefficients: &[f64]) -> f64 {
     let Some((last, others)) = coefficients.split_last() else { return 0.0 };
     others.iter().rev().fold(*last, |sum, coefficient| sum.mul_add(x, *coefficient))
 }
 
 /// Negates `value` if bit 1 of `quadrant` is set.
 #[inline(always)]
-fn signed(value: f64, quarter: u64) -> f64 {
-    f64::from_bits(value.to_bits() ^ ((quarter & 2) << 62))
+fn apply_sign(value: f64, quadrant: u64) -> f64 {
+    f64::from_bits(value.to_bits() ^ ((quadrant & 2) << 62))
 }
 
 /// Maps the sine and cosine of a reduced angle back to the quadrant in the low bits of `quadrant`.
 #[inline(always)]
-fn in_quarter(sine: f64, cosine: f64, quarter: u64) -> (f64, f64) {
-    let (sine, cosine) = if quarter & 1 == 0 { (sine, cosine) } else { (cosine, sine) };
-    (signed(sine, quarter), signed(cosine, quarter.wrapping_add(1)))
+fn map_to_quadrant(sine: f64, cosine: f64, quadrant: u64) -> (f64, f64) {
+    let (sine, cosine) = if quadrant & 1 == 0 { (sine, cosine) } else { (cosine, sine) };
+    (apply_sign(sine, quadrant), apply_sign(cosine, quadrant.wrapping_add(1)))
 }
 
 /// Argument reduction modulo pi/2. Returns the remainder in [-pi/4, pi/4] as a high and a low part, and the quadrant in
 /// the low bits. The low part matters near multiples of pi/2, where cancellation is severe.
 #[inline(always)]
-fn quarters(x: f64) -> (f64, f64, u64) {
+fn reduce_angle(x: f64) -> (f64, f64, u64) {
     let rounded = x.mul_add(1.0 / HALF_PI[0], ROUNDER);
     let count = rounded - ROUNDER;
     let near = (-count).mul_add(HALF_PI[0], x); // exact
@@ -87,7 +87,7 @@ fn quarters(x: f64) -> (f64, f64, u64) {
 #[inline(always)]
 fn sin_parts(rest: f64, small: f64) -> (f64, f64) {
     let square = rest * rest;
-    let higher = polynomial(square, &SINE[1..]);
+    let higher = eval_polynomial(square, &SINE[1..]);
     let cube = square * rest;
     let below = cube.mul_add(-SINE[0], square * (0.5 * small - cube * higher) - small);
     let sine = rest - below;
@@ -98,7 +98,7 @@ fn sin_parts(rest: f64, small: f64) -> (f64, f64) {
 #[inline(always)]
 fn cos_parts(rest: f64, small: f64) -> (f64, f64) {
     let square = rest * rest;
-    let higher = polynomial(square, &COSINE);
+    let higher = eval_polynomial(square, &COSINE);
     let half = 0.5 * square;
     let most = 1.0 - half;
     let below = ((1.0 - most) - half) + (square * (square * higher) - rest * small);
@@ -121,18 +121,18 @@ pub(crate) fn cos_f64(x: f64) -> f64 {
 /// Sine and cosine, for magnitudes up to [`TRIG_MAX`].
 #[inline(always)]
 pub(crate) fn sin_cos_f64(x: f64) -> (f64, f64) {
-    let (rest, small, quarter) = quarters(x);
+    let (rest, small, quadrant) = reduce_angle(x);
     let ((sine, _), (cosine, _)) = (sin_parts(rest, small), cos_parts(rest, small));
-    let (sine, cosine) = in_quarter(sine, cosine, quarter);
+    let (sine, cosine) = map_to_quadrant(sine, cosine, quadrant);
     (if x == 0.0 { x } else { sine }, cosine)
 }
 
 /// The tangent, for magnitudes up to [`TRIG_MAX`].
 #[inline(always)]
 pub(crate) fn tan_f64(x: f64) -> f64 {
-    let (rest, small, quarter) = quarters(x);
+    let (rest, small, quadrant) = reduce_angle(x);
     let (sine, cosine) = (sin_parts(rest, small), cos_parts(rest, small));
-    let (above, below) = if quarter & 1 == 0 { (sine, cosine) } else { ((-cosine.0, -cosine.1), sine) };
+    let (above, below) = if quadrant & 1 == 0 { (sine, cosine) } else { ((-cosine.0, -cosine.1), sine) };
     let quotient = above.0 / below.0;
     // One refinement step of the division, which includes the low parts.
     let remainder = (-quotient).mul_add(below.0, above.0) + (above.1 - quotient * below.1);
@@ -150,7 +150,7 @@ pub(crate) fn exp_f64(x: f64) -> f64 {
     let exponent = rounded - ROUNDER;
     let most = (-exponent).mul_add(LN_2_PARTS[0], near); // exact
     let rest = (-exponent).mul_add(LN_2_PARTS[1], most);
-    let higher = polynomial(
+    let higher = eval_polynomial(
         rest,
         &[
             0.5000000000000012,
@@ -178,7 +178,7 @@ pub(crate) fn exp_f64(x: f64) -> f64 {
 /// Decomposes a positive normal number as `(1 + f) * 2^exponent`, with `1 + f` between sqrt(1/2) and sqrt(2). Returns
 /// `f` and the exponent.
 #[inline(always)]
-fn mantissa(x: f64) -> (f64, f64) {
+fn split_float(x: f64) -> (f64, f64) {
     const POWER_52: f64 = 4_503_599_627_370_496.0;
     let bits = x.to_bits().wrapping_add(1.0_f64.to_bits() - SQRT_HALF);
     // Convert the exponent to a float by storing it in the low bits of 2^52.
@@ -212,12 +212,12 @@ pub(crate) fn ln_normal(x: f64) -> f64 {
 /// The natural logarithm of `x / 2^shift`, for a positive normal `x`.
 #[inline(always)]
 fn ln_shifted(x: f64, shift: f64) -> f64 {
-    let (f, exponent) = mantissa(x);
+    let (f, exponent) = split_float(x);
     let exponent = exponent - shift;
     let ratio = f / (2.0 + f);
     let square = ratio * ratio;
     let higher = square
-        * polynomial(
+        * eval_polynomial(
             square,
             &[
                 0.6666666666666734,
@@ -240,9 +240,9 @@ pub(crate) fn sin_cos_turns(turns: f64) -> (f64, f64) {
     let rounded = 4.0 * turns + ROUNDER;
     let rest = (4.0 * turns - (rounded - ROUNDER)) * HALF_PI[0];
     let square = rest * rest;
-    let sine = (rest * square).mul_add(polynomial(square, &SINE), rest);
-    let cosine = (square * square).mul_add(polynomial(square, &COSINE), 1.0 - 0.5 * square);
-    in_quarter(sine, cosine, rounded.to_bits())
+    let sine = (rest * square).mul_add(eval_polynomial(square, &SINE), rest);
+    let cosine = (square * square).mul_add(eval_polynomial(square, &COSINE), 1.0 - 0.5 * square);
+    map_to_quadrant(sine, cosine, rounded.to_bits())
 }
 
 /// Sine and cosine in double precision, accurate to about 34 bits, for magnitudes up to [`TRIG_MAX`].
@@ -253,16 +253,16 @@ fn sin_cos_short(x: f32) -> (f64, f64) {
     let count = rounded - ROUNDER;
     let rest = (-count).mul_add(HALF_PI[1], (-count).mul_add(HALF_PI[0], x));
     let square = rest * rest;
-    let sine = polynomial(
+    let sine = eval_polynomial(
         square,
         &[-0.16666666641617742, 0.008333329384795673, -0.00019839334471740175, 2.718307944880311e-06],
     );
     let sine = (rest * square).mul_add(sine, rest);
-    let cosine = polynomial(
+    let cosine = eval_polynomial(
         square,
         &[1.0, -0.49999999725260896, 0.0416666233329444, -0.0013886763910153591, 2.4390451971538383e-05],
     );
-    in_quarter(sine, cosine, rounded.to_bits())
+    map_to_quadrant(sine, cosine, rounded.to_bits())
 }
 
 /// The sine, for magnitudes up to [`TRIG_MAX`].
@@ -299,7 +299,7 @@ pub(crate) fn exp_f32(x: f32) -> f32 {
     let near = if near < -110.0 { -110.0 } else { near };
     let rounded = near.mul_add(LOG2_E, ROUNDER);
     let rest = (-(rounded - ROUNDER)).mul_add(LN_2, near);
-    let power = polynomial(
+    let power = eval_polynomial(
         rest,
         &[
             1.0,
@@ -319,9 +319,9 @@ pub(crate) fn exp_f32(x: f32) -> f32 {
 #[inline(always)]
 pub(crate) fn ln_f32(x: f32) -> f32 {
     let x = f64::from(x);
-    let (f, exponent) = mantissa(x);
+    let (f, exponent) = split_float(x);
     let ratio = f / (2.0 + f);
-    let series = polynomial(ratio * ratio, &[2.0, 0.6666677633993742, 0.399775429378456, 0.298717577036243]);
+    let series = eval_polynomial(ratio * ratio, &[2.0, 0.6666677633993742, 0.399775429378456, 0.298717577036243]);
     ln_or_limit(x, exponent.mul_add(LN_2, ratio * series)) as f32
 }
 
@@ -332,13 +332,13 @@ macro_rules! tile {
         $(#[$doc])*
         #[inline(always)]
         pub(crate) fn $tile(out: &mut [$float], x: &[$float]) {
-            let mut has_far = false;
+            let mut has_large = false;
             for (out, x) in out.iter_mut().zip(x) {
-                has_far |= is_far((*x).into());
+                has_large |= is_large_angle((*x).into());
                 *out = $function(*x);
             }
-            if has_far {
-                patch(out, x, $platform);
+            if has_large {
+                patch_large_angles(out, x, $platform);
             }
         }
     };
@@ -346,15 +346,15 @@ macro_rules! tile {
 
 /// True for finite magnitudes above [`TRIG_MAX`]. Our functions handle infinities and NaN themselves, and return NaN.
 #[inline(always)]
-fn is_far(x: f64) -> bool {
+fn is_large_angle(x: f64) -> bool {
     x.abs() > TRIG_MAX && x.abs() < f64::INFINITY
 }
 
 /// Overwrites the results for large arguments with libm's.
 #[cold]
 #[inline(never)]
-fn patch<T: Copy + Into<f64>>(out: &mut [T], x: &[T], platform: fn(T) -> T) {
-    for (out, x) in out.iter_mut().zip(x).filter(|(_, x)| is_far((**x).into())) {
+fn patch_large_angles<T: Copy + Into<f64>>(out: &mut [T], x: &[T], platform: fn(T) -> T) {
+    for (out, x) in out.iter_mut().zip(x).filter(|(_, x)| is_large_angle((**x).into())) {
         *out = platform(*x);
     }
 }
@@ -390,14 +390,14 @@ macro_rules! sin_cos_tile {
         /// The sines and cosines of a tile.
         #[inline(always)]
         pub(crate) fn $tile(sin: &mut [$float], cos: &mut [$float], x: &[$float]) {
-            let mut has_far = false;
+            let mut has_large = false;
             for ((sin, cos), x) in sin.iter_mut().zip(cos.iter_mut()).zip(x) {
-                has_far |= is_far((*x).into());
+                has_large |= is_large_angle((*x).into());
                 (*sin, *cos) = $function(*x);
             }
-            if has_far {
-                patch(sin, x, $float::sin);
-                patch(cos, x, $float::cos);
+            if has_large {
+                patch_large_angles(sin, x, $float::sin);
+                patch_large_angles(cos, x, $float::cos);
             }
         }
     };

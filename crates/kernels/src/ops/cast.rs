@@ -2,7 +2,7 @@
 
 use num_complex::{Complex32, Complex64};
 
-use super::{Ahead, Loop, calls1, each1};
+use super::{Loop, Prefetcher, scalar_unary, simd_unary};
 use crate::{DType, Element, with_element};
 
 /// The loop that converts elements.
@@ -50,9 +50,9 @@ fn of_integer<T: Element>(to: DType) -> Loop {
     }
 }
 
-fn convert<T: Element, U: Element>(ahead: &mut Ahead<'_>, out: &mut [u8], [a, _, _]: [&[u8]; 3]) {
-    each1(
-        ahead,
+fn convert<T: Element, U: Element>(prefetcher: &mut Prefetcher<'_>, out: &mut [u8], [a, _, _]: [&[u8]; 3]) {
+    simd_unary(
+        prefetcher,
         out,
         a,
         #[inline(always)]
@@ -61,6 +61,6 @@ fn convert<T: Element, U: Element>(ahead: &mut Ahead<'_>, out: &mut [u8], [a, _,
 }
 
 /// Complex casts are rare, so they are not compiled per instruction set.
-fn convert_complex<T: Element, U: Element>(ahead: &mut Ahead<'_>, out: &mut [u8], [a, _, _]: [&[u8]; 3]) {
-    calls1(ahead, out, a, |a: T::Stored| T::of_stored(a).cast::<U>().to_stored());
+fn convert_complex<T: Element, U: Element>(prefetcher: &mut Prefetcher<'_>, out: &mut [u8], [a, _, _]: [&[u8]; 3]) {
+    scalar_unary(prefetcher, out, a, |a: T::Stored| T::of_stored(a).cast::<U>().to_stored());
 }

@@ -2,11 +2,11 @@
 
 use num_complex::{Complex32, Complex64};
 
-use super::{Ahead, Loop, analytic, calls, each};
+use super::{Loop, Prefetcher, analytic, scalar_loop, simd_loop};
 use crate::{DType, Op};
 
-pub(super) fn find(op: Op, dtype: DType) -> Option<Loop> {
-    if dtype == DType::Complex64 { single::find(op) } else { double::find(op) }
+pub(super) fn find_loop(op: Op, dtype: DType) -> Option<Loop> {
+    if dtype == DType::Complex64 { single::find_loop(op) } else { double::find_loop(op) }
 }
 
 /// The quotient, as the loop of [`Op::Div`] gives it.
@@ -19,53 +19,53 @@ macro_rules! complex {
         mod $module {
             use super::*;
 
-            pub(super) fn find(op: Op) -> Option<Loop> {
+            pub(super) fn find_loop(op: Op) -> Option<Loop> {
                 Some(match op {
-                    Op::Add => each!(|a: $Complex, b: $Complex| a + b),
-                    Op::Sub => each!(|a: $Complex, b: $Complex| a - b),
-                    Op::Mul => each!(|a: $Complex, b: $Complex| a * b),
-                    Op::Div => calls!(|a: $Complex, b: $Complex| quotient(a, b)),
-                    Op::Pow => calls!(|a: $Complex, b: $Complex| rounded(analytic::pow(exact(a), exact(b)))),
-                    Op::Eq => each!(|a: $Complex, b: $Complex| u8::from(a == b)),
-                    Op::Ne => each!(|a: $Complex, b: $Complex| u8::from(a != b)),
-                    Op::Neg => each!(|a: $Complex| -a),
-                    Op::Abs => calls!(|a: $Complex| a.norm()),
-                    Op::Sign => calls!(|a: $Complex| sign(a)),
-                    Op::Square => each!(|a: $Complex| a * a),
-                    Op::Sqrt => calls!(|a: $Complex| rounded(analytic::sqrt(exact(a)))),
-                    Op::Exp => calls!(|a: $Complex| rounded(analytic::exp(exact(a)))),
-                    Op::Expm1 => calls!(|a: $Complex| rounded(analytic::exp_m1(exact(a)))),
-                    Op::Log => calls!(|a: $Complex| rounded(analytic::ln(exact(a)))),
-                    Op::Log1p => calls!(|a: $Complex| rounded(analytic::ln_1p(exact(a)))),
-                    Op::Log2 => calls!(|a: $Complex| rounded(analytic::log2(exact(a)))),
-                    Op::Log10 => calls!(|a: $Complex| rounded(analytic::log10(exact(a)))),
-                    Op::Sin => calls!(|a: $Complex| rounded(analytic::sin(exact(a)))),
-                    Op::Cos => calls!(|a: $Complex| rounded(analytic::cos(exact(a)))),
-                    Op::Tan => calls!(|a: $Complex| rounded(analytic::tan(exact(a)))),
-                    Op::Asin => calls!(|a: $Complex| rounded(analytic::asin(exact(a)))),
-                    Op::Acos => calls!(|a: $Complex| rounded(analytic::acos(exact(a)))),
-                    Op::Atan => calls!(|a: $Complex| rounded(analytic::atan(exact(a)))),
-                    Op::Sinh => calls!(|a: $Complex| rounded(analytic::sinh(exact(a)))),
-                    Op::Cosh => calls!(|a: $Complex| rounded(analytic::cosh(exact(a)))),
-                    Op::Tanh => calls!(|a: $Complex| rounded(analytic::tanh(exact(a)))),
-                    Op::Asinh => calls!(|a: $Complex| rounded(analytic::asinh(exact(a)))),
-                    Op::Acosh => calls!(|a: $Complex| rounded(analytic::acosh(exact(a)))),
-                    Op::Atanh => calls!(|a: $Complex| rounded(analytic::atanh(exact(a)))),
-                    Op::Conj => each!(|a: $Complex| a.conj()),
-                    Op::Real => each!(|a: $Complex| a.re),
-                    Op::Imag => each!(|a: $Complex| a.im),
-                    Op::IsNan => each!(|a: $Complex| u8::from(a.re.is_nan() || a.im.is_nan())),
-                    Op::IsFinite => each!(|a: $Complex| u8::from(a.re.is_finite() && a.im.is_finite())),
-                    Op::IsInf => each!(|a: $Complex| u8::from(a.re.is_infinite() || a.im.is_infinite())),
+                    Op::Add => simd_loop!(|a: $Complex, b: $Complex| a + b),
+                    Op::Sub => simd_loop!(|a: $Complex, b: $Complex| a - b),
+                    Op::Mul => simd_loop!(|a: $Complex, b: $Complex| a * b),
+                    Op::Div => scalar_loop!(|a: $Complex, b: $Complex| quotient(a, b)),
+                    Op::Pow => scalar_loop!(|a: $Complex, b: $Complex| narrow(analytic::pow(widen(a), widen(b)))),
+                    Op::Eq => simd_loop!(|a: $Complex, b: $Complex| u8::from(a == b)),
+                    Op::Ne => simd_loop!(|a: $Complex, b: $Complex| u8::from(a != b)),
+                    Op::Neg => simd_loop!(|a: $Complex| -a),
+                    Op::Abs => scalar_loop!(|a: $Complex| a.norm()),
+                    Op::Sign => scalar_loop!(|a: $Complex| sign(a)),
+                    Op::Square => simd_loop!(|a: $Complex| a * a),
+                    Op::Sqrt => scalar_loop!(|a: $Complex| narrow(analytic::sqrt(widen(a)))),
+                    Op::Exp => scalar_loop!(|a: $Complex| narrow(analytic::exp(widen(a)))),
+                    Op::Expm1 => scalar_loop!(|a: $Complex| narrow(analytic::exp_m1(widen(a)))),
+                    Op::Log => scalar_loop!(|a: $Complex| narrow(analytic::ln(widen(a)))),
+                    Op::Log1p => scalar_loop!(|a: $Complex| narrow(analytic::ln_1p(widen(a)))),
+                    Op::Log2 => scalar_loop!(|a: $Complex| narrow(analytic::log2(widen(a)))),
+                    Op::Log10 => scalar_loop!(|a: $Complex| narrow(analytic::log10(widen(a)))),
+                    Op::Sin => scalar_loop!(|a: $Complex| narrow(analytic::sin(widen(a)))),
+                    Op::Cos => scalar_loop!(|a: $Complex| narrow(analytic::cos(widen(a)))),
+                    Op::Tan => scalar_loop!(|a: $Complex| narrow(analytic::tan(widen(a)))),
+                    Op::Asin => scalar_loop!(|a: $Complex| narrow(analytic::asin(widen(a)))),
+                    Op::Acos => scalar_loop!(|a: $Complex| narrow(analytic::acos(widen(a)))),
+                    Op::Atan => scalar_loop!(|a: $Complex| narrow(analytic::atan(widen(a)))),
+                    Op::Sinh => scalar_loop!(|a: $Complex| narrow(analytic::sinh(widen(a)))),
+                    Op::Cosh => scalar_loop!(|a: $Complex| narrow(analytic::cosh(widen(a)))),
+                    Op::Tanh => scalar_loop!(|a: $Complex| narrow(analytic::tanh(widen(a)))),
+                    Op::Asinh => scalar_loop!(|a: $Complex| narrow(analytic::asinh(widen(a)))),
+                    Op::Acosh => scalar_loop!(|a: $Complex| narrow(analytic::acosh(widen(a)))),
+                    Op::Atanh => scalar_loop!(|a: $Complex| narrow(analytic::atanh(widen(a)))),
+                    Op::Conj => simd_loop!(|a: $Complex| a.conj()),
+                    Op::Real => simd_loop!(|a: $Complex| a.re),
+                    Op::Imag => simd_loop!(|a: $Complex| a.im),
+                    Op::IsNan => simd_loop!(|a: $Complex| u8::from(a.re.is_nan() || a.im.is_nan())),
+                    Op::IsFinite => simd_loop!(|a: $Complex| u8::from(a.re.is_finite() && a.im.is_finite())),
+                    Op::IsInf => simd_loop!(|a: $Complex| u8::from(a.re.is_infinite() || a.im.is_infinite())),
                     _ => return None,
                 })
             }
 
-            fn exact(a: $Complex) -> Complex64 {
+            fn widen(a: $Complex) -> Complex64 {
                 Complex64::new(a.re.into(), a.im.into())
             }
 
-            fn rounded(a: Complex64) -> $Complex {
+            fn narrow(a: Complex64) -> $Complex {
                 $Complex::new(a.re as $Float, a.im as $Float)
             }
 

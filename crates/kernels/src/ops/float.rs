@@ -2,19 +2,19 @@
 
 use bytemuck::{Pod, cast_slice, cast_slice_mut};
 
-use super::{Ahead, Loop, PairLoop, calls, each, each1, each2};
+use super::{Loop, PairLoop, Prefetcher, scalar_loop, simd_binary, simd_loop, simd_unary};
 use crate::{DType, Op, math};
 
-pub(super) fn find(op: Op, dtype: DType) -> Option<Loop> {
-    if dtype == DType::Float32 { single::find(op) } else { double::find(op) }
+pub(super) fn find_loop(op: Op, dtype: DType) -> Option<Loop> {
+    if dtype == DType::Float32 { single::find_loop(op) } else { double::find_loop(op) }
 }
 
 /// The fused loop for `second(first(a, b), c)`, or `second(c, first(a, b))` if `is_rhs`; `None` if there is none.
 /// Results equal those of two separate loops. [`Op::Square`] has no `c`. `is_constant` applies to `b` and `c`.
-pub(crate) fn joined(first: Op, second: Op, is_last: bool, dtype: DType, fixed: [bool; 2]) -> Option<Loop> {
+pub(crate) fn fused_loop(first: Op, second: Op, is_rhs: bool, dtype: DType, is_constant: [bool; 2]) -> Option<Loop> {
     match dtype {
-        DType::Float32 => single::joined(first, second, is_last, fixed),
-        DType::Float64 => double::joined(first, second, is_last, fixed),
+        DType::Float32 => single::fused_loop(first, second, is_rhs, is_constant),
+        DType::Float64 => double::fused_loop(first, second, is_rhs, is_constant),
         _ => None,
     }
 }
@@ -29,12 +29,12 @@ pub(crate) fn sin_cos(dtype: DType) -> Option<PairLoop> {
 }
 
 /// Wraps a function over a tile as a [`Loop`].
-macro_rules! whole {
+macro_rules! tile_loop {
     ($function:path) => {{
-        fn run(ahead: &mut Ahead<'_>, out: &mut [u8], [a, _, _]: [&[u8]; 3]) {
+        fn run(prefetcher: &mut Prefetcher<'_>, out: &mut [u8], [a, _, _]: [&[u8]; 3]) {
             let (out, a) = (cast_slice_mut(out), cast_slice(a));
-            ahead.load_all(out.len());
-            ahead.vectors.run(
+            prefetcher.prefetch_all(out.len());
+            prefetcher.simd.run(
                 #[inline(always)]
                 || $function(out, a),
             );
@@ -51,15 +51,15 @@ fn constant<T: Pod>(memory: &[u8]) -> T {
 
 /// Defines the [`Loop`] for a ternary function. `$is_constant` applies to `b` and `c`: constants stay in CPU registers,
 /// since the loop would otherwise be bound by loads.
-macro_rules! pair {
-    ($Float:ident, $fixed:expr, |$a:ident, $b:ident, $c:ident| $body:expr) => {
-        match $fixed {
-            [false, false] => each!(|$a: $Float, $b: $Float, $c: $Float| $body),
+macro_rules! ternary_loop {
+    ($Float:ident, $is_constant:expr, |$a:ident, $b:ident, $c:ident| $body:expr) => {
+        match $is_constant {
+            [false, false] => simd_loop!(|$a: $Float, $b: $Float, $c: $Float| $body),
             [true, false] => {
-                fn run(ahead: &mut Ahead<'_>, out: &mut [u8], [a, b, c]: [&[u8]; 3]) {
+                fn run(prefetcher: &mut Prefetcher<'_>, out: &mut [u8], [a, b, c]: [&[u8]; 3]) {
                     let $b: $Float = constant(b);
-                    each2(
-                        ahead,
+                    simd_binary(
+                        prefetcher,
                         out,
                         a,
                         c,
@@ -70,10 +70,10 @@ macro_rules! pair {
                 run as Loop
             }
             [false, true] => {
-                fn run(ahead: &mut Ahead<'_>, out: &mut [u8], [a, b, c]: [&[u8]; 3]) {
+                fn run(prefetcher: &mut Prefetcher<'_>, out: &mut [u8], [a, b, c]: [&[u8]; 3]) {
                     let $c: $Float = constant(c);
-                    each2(
-                        ahead,
+                    simd_binary(
+                        prefetcher,
                         out,
                         a,
                         b,
@@ -84,10 +84,10 @@ macro_rules! pair {
                 run as Loop
             }
             [true, true] => {
-                fn run(ahead: &mut Ahead<'_>, out: &mut [u8], [a, b, c]: [&[u8]; 3]) {
+                fn run(prefetcher: &mut Prefetcher<'_>, out: &mut [u8], [a, b, c]: [&[u8]; 3]) {
                     let ($b, $c): ($Float, $Float) = (constant(b), constant(c));
-                    each1(
-                        ahead,
+                    simd_unary(
+                        prefetcher,
                         out,
                         a,
                         #[inline(always)]
@@ -102,17 +102,17 @@ macro_rules! pair {
 
 /// Selects the fused loop by its first operation, whose result is `$x` in the second.
 macro_rules! first {
-    ($Float:ident, $first:expr, $fixed:expr, |$x:ident, $c:ident| $second:expr) => {
+    ($Float:ident, $first:expr, $is_constant:expr, |$x:ident, $c:ident| $second:expr) => {
         match $first {
-            Op::Add => pair!($Float, $fixed, |a, b, $c| {
+            Op::Add => ternary_loop!($Float, $is_constant, |a, b, $c| {
                 let $x = a + b;
                 $second
             }),
-            Op::Sub => pair!($Float, $fixed, |a, b, $c| {
+            Op::Sub => ternary_loop!($Float, $is_constant, |a, b, $c| {
                 let $x = a - b;
                 $second
             }),
-            Op::Mul => pair!($Float, $fixed, |a, b, $c| {
+            Op::Mul => ternary_loop!($Float, $is_constant, |a, b, $c| {
                 let $x = a * b;
                 $second
             }),
@@ -126,80 +126,80 @@ macro_rules! float {
         mod $module {
             use super::*;
 
-            pub(super) fn find(op: Op) -> Option<Loop> {
+            pub(super) fn find_loop(op: Op) -> Option<Loop> {
                 Some(match op {
-                    Op::Add => each!(|a: $Float, b: $Float| a + b),
-                    Op::Sub => each!(|a: $Float, b: $Float| a - b),
-                    Op::Mul => each!(|a: $Float, b: $Float| a * b),
-                    Op::Div => each!(|a: $Float, b: $Float| a / b),
-                    Op::FloorDiv => calls!(|a: $Float, b: $Float| floor_div(a, b)),
-                    Op::Rem => calls!(|a: $Float, b: $Float| remainder(a, b)),
-                    Op::Pow => calls!(|a: $Float, b: $Float| power(a, b)),
-                    Op::Min => each!(|a: $Float, b: $Float| if a < b || a.is_nan() { a } else { b }),
-                    Op::Max => each!(|a: $Float, b: $Float| if a > b || a.is_nan() { a } else { b }),
-                    Op::Atan2 => calls!(|a: $Float, b: $Float| a.atan2(b)),
-                    Op::Hypot => calls!(|a: $Float, b: $Float| a.hypot(b)),
-                    Op::CopySign => each!(|a: $Float, b: $Float| a.copysign(b)),
-                    Op::LogAddExp => calls!(|a: $Float, b: $Float| log_add_exp(a, b)),
-                    Op::Eq => each!(|a: $Float, b: $Float| u8::from(a == b)),
-                    Op::Ne => each!(|a: $Float, b: $Float| u8::from(a != b)),
-                    Op::Lt => each!(|a: $Float, b: $Float| u8::from(a < b)),
-                    Op::Le => each!(|a: $Float, b: $Float| u8::from(a <= b)),
-                    Op::Neg => each!(|a: $Float| -a),
-                    Op::Abs => each!(|a: $Float| a.abs()),
-                    Op::Sign => each!(|a: $Float| if a.is_nan() {
+                    Op::Add => simd_loop!(|a: $Float, b: $Float| a + b),
+                    Op::Sub => simd_loop!(|a: $Float, b: $Float| a - b),
+                    Op::Mul => simd_loop!(|a: $Float, b: $Float| a * b),
+                    Op::Div => simd_loop!(|a: $Float, b: $Float| a / b),
+                    Op::FloorDiv => scalar_loop!(|a: $Float, b: $Float| floor_div(a, b)),
+                    Op::Rem => scalar_loop!(|a: $Float, b: $Float| remainder(a, b)),
+                    Op::Pow => scalar_loop!(|a: $Float, b: $Float| power(a, b)),
+                    Op::Min => simd_loop!(|a: $Float, b: $Float| if a < b || a.is_nan() { a } else { b }),
+                    Op::Max => simd_loop!(|a: $Float, b: $Float| if a > b || a.is_nan() { a } else { b }),
+                    Op::Atan2 => scalar_loop!(|a: $Float, b: $Float| a.atan2(b)),
+                    Op::Hypot => scalar_loop!(|a: $Float, b: $Float| a.hypot(b)),
+                    Op::CopySign => simd_loop!(|a: $Float, b: $Float| a.copysign(b)),
+                    Op::LogAddExp => scalar_loop!(|a: $Float, b: $Float| log_add_exp(a, b)),
+                    Op::Eq => simd_loop!(|a: $Float, b: $Float| u8::from(a == b)),
+                    Op::Ne => simd_loop!(|a: $Float, b: $Float| u8::from(a != b)),
+                    Op::Lt => simd_loop!(|a: $Float, b: $Float| u8::from(a < b)),
+                    Op::Le => simd_loop!(|a: $Float, b: $Float| u8::from(a <= b)),
+                    Op::Neg => simd_loop!(|a: $Float| -a),
+                    Op::Abs => simd_loop!(|a: $Float| a.abs()),
+                    Op::Sign => simd_loop!(|a: $Float| if a.is_nan() {
                         a
                     } else {
                         (a > 0.0) as u8 as $Float - (a < 0.0) as u8 as $Float
                     }),
-                    Op::Square => each!(|a: $Float| a * a),
-                    Op::Sqrt => each!(|a: $Float| a.sqrt()),
-                    Op::Exp => each!(|a: $Float| math::$exp(a)),
-                    Op::Expm1 => calls!(|a: $Float| a.exp_m1()),
-                    Op::Log => each!(|a: $Float| math::$ln(a)),
-                    Op::Log1p => calls!(|a: $Float| a.ln_1p()),
-                    Op::Log2 => calls!(|a: $Float| a.log2()),
-                    Op::Log10 => calls!(|a: $Float| a.log10()),
-                    Op::Sin => whole!(math::$sin),
-                    Op::Cos => whole!(math::$cos),
-                    Op::Tan => whole!(math::$tan),
-                    Op::Asin => calls!(|a: $Float| a.asin()),
-                    Op::Acos => calls!(|a: $Float| a.acos()),
-                    Op::Atan => calls!(|a: $Float| a.atan()),
-                    Op::Sinh => calls!(|a: $Float| a.sinh()),
-                    Op::Cosh => calls!(|a: $Float| a.cosh()),
-                    Op::Tanh => calls!(|a: $Float| a.tanh()),
-                    Op::Asinh => calls!(|a: $Float| asinh(a)),
-                    Op::Acosh => calls!(|a: $Float| acosh(a)),
-                    Op::Atanh => calls!(|a: $Float| atanh(a)),
-                    Op::Floor => each!(|a: $Float| a.floor()),
-                    Op::Ceil => each!(|a: $Float| a.ceil()),
-                    Op::Trunc => each!(|a: $Float| a.trunc()),
-                    Op::Round => each!(|a: $Float| a.round_ties_even()),
-                    Op::IsNan => each!(|a: $Float| u8::from(a.is_nan())),
-                    Op::IsFinite => each!(|a: $Float| u8::from(a.is_finite())),
-                    Op::IsInf => each!(|a: $Float| u8::from(a.is_infinite())),
-                    Op::SignBit => each!(|a: $Float| u8::from(a.is_sign_negative())),
+                    Op::Square => simd_loop!(|a: $Float| a * a),
+                    Op::Sqrt => simd_loop!(|a: $Float| a.sqrt()),
+                    Op::Exp => simd_loop!(|a: $Float| math::$exp(a)),
+                    Op::Expm1 => scalar_loop!(|a: $Float| a.exp_m1()),
+                    Op::Log => simd_loop!(|a: $Float| math::$ln(a)),
+                    Op::Log1p => scalar_loop!(|a: $Float| a.ln_1p()),
+                    Op::Log2 => scalar_loop!(|a: $Float| a.log2()),
+                    Op::Log10 => scalar_loop!(|a: $Float| a.log10()),
+                    Op::Sin => tile_loop!(math::$sin),
+                    Op::Cos => tile_loop!(math::$cos),
+                    Op::Tan => tile_loop!(math::$tan),
+                    Op::Asin => scalar_loop!(|a: $Float| a.asin()),
+                    Op::Acos => scalar_loop!(|a: $Float| a.acos()),
+                    Op::Atan => scalar_loop!(|a: $Float| a.atan()),
+                    Op::Sinh => scalar_loop!(|a: $Float| a.sinh()),
+                    Op::Cosh => scalar_loop!(|a: $Float| a.cosh()),
+                    Op::Tanh => scalar_loop!(|a: $Float| a.tanh()),
+                    Op::Asinh => scalar_loop!(|a: $Float| asinh(a)),
+                    Op::Acosh => scalar_loop!(|a: $Float| acosh(a)),
+                    Op::Atanh => scalar_loop!(|a: $Float| atanh(a)),
+                    Op::Floor => simd_loop!(|a: $Float| a.floor()),
+                    Op::Ceil => simd_loop!(|a: $Float| a.ceil()),
+                    Op::Trunc => simd_loop!(|a: $Float| a.trunc()),
+                    Op::Round => simd_loop!(|a: $Float| a.round_ties_even()),
+                    Op::IsNan => simd_loop!(|a: $Float| u8::from(a.is_nan())),
+                    Op::IsFinite => simd_loop!(|a: $Float| u8::from(a.is_finite())),
+                    Op::IsInf => simd_loop!(|a: $Float| u8::from(a.is_infinite())),
+                    Op::SignBit => simd_loop!(|a: $Float| u8::from(a.is_sign_negative())),
                     _ => return None,
                 })
             }
 
-            pub(super) fn joined(first: Op, second: Op, is_last: bool, fixed: [bool; 2]) -> Option<Loop> {
-                Some(match (second, is_last) {
-                    (Op::Add, _) => first!($Float, first, fixed, |x, c| x + c),
-                    (Op::Mul, _) => first!($Float, first, fixed, |x, c| x * c),
-                    (Op::Sub, false) => first!($Float, first, fixed, |x, c| x - c),
-                    (Op::Sub, true) => first!($Float, first, fixed, |x, c| c - x),
-                    (Op::Div, false) => first!($Float, first, fixed, |x, c| x / c),
-                    (Op::Square, _) => first!($Float, first, fixed, |x, _c| x * x),
+            pub(super) fn fused_loop(first: Op, second: Op, is_rhs: bool, is_constant: [bool; 2]) -> Option<Loop> {
+                Some(match (second, is_rhs) {
+                    (Op::Add, _) => first!($Float, first, is_constant, |x, c| x + c),
+                    (Op::Mul, _) => first!($Float, first, is_constant, |x, c| x * c),
+                    (Op::Sub, false) => first!($Float, first, is_constant, |x, c| x - c),
+                    (Op::Sub, true) => first!($Float, first, is_constant, |x, c| c - x),
+                    (Op::Div, false) => first!($Float, first, is_constant, |x, c| x / c),
+                    (Op::Square, _) => first!($Float, first, is_constant, |x, _c| x * x),
                     _ => return None,
                 })
             }
 
-            pub(super) fn sin_cos(ahead: &mut Ahead<'_>, [sin, cos]: [&mut [u8]; 2], a: &[u8]) {
+            pub(super) fn sin_cos(prefetcher: &mut Prefetcher<'_>, [sin, cos]: [&mut [u8]; 2], a: &[u8]) {
                 let (sin, cos, a) = (cast_slice_mut(sin), cast_slice_mut(cos), cast_slice(a));
-                ahead.load_all(sin.len());
-                ahead.vectors.run(
+                prefetcher.prefetch_all(sin.len());
+                prefetcher.simd.run(
                     #[inline(always)]
                     || math::$sin_cos(sin, cos, a),
                 );
@@ -207,7 +207,7 @@ macro_rules! float {
 
             /// Python's `divmod`: the floored quotient, and the remainder with the sign of `b`.
             #[inline(always)]
-            fn divided(a: $Float, b: $Float) -> ($Float, $Float) {
+            fn div_mod(a: $Float, b: $Float) -> ($Float, $Float) {
                 let rest = a % b;
                 let quotient = (a - rest) / b;
                 if rest == 0.0 {
@@ -224,14 +224,14 @@ macro_rules! float {
                 if b == 0.0 {
                     return a / b;
                 }
-                let quotient = divided(a, b).0;
+                let quotient = div_mod(a, b).0;
                 // The division may be slightly off the exact integer.
                 if quotient == 0.0 { (0.0 as $Float).copysign(a / b) } else { quotient.round_ties_even() }
             }
 
             #[inline(always)]
             fn remainder(a: $Float, b: $Float) -> $Float {
-                if b == 0.0 { $Float::NAN } else { divided(a, b).1 }
+                if b == 0.0 { $Float::NAN } else { div_mod(a, b).1 }
             }
 
             /// Special-cases common exponents, since `powf` is many times slower.

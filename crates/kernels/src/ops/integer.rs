@@ -1,9 +1,9 @@
 //! Elementwise loops for integer dtypes. Sums and products wrap around.
 
-use super::{Ahead, Loop, calls, each};
+use super::{Loop, Prefetcher, scalar_loop, simd_loop};
 use crate::{DType, Op};
 
-pub(super) fn find(op: Op, dtype: DType) -> Option<Loop> {
+pub(super) fn find_loop(op: Op, dtype: DType) -> Option<Loop> {
     match dtype {
         DType::Int8 => signed_i8(op),
         DType::Int16 => signed_i16(op),
@@ -21,11 +21,11 @@ pub(super) fn find(op: Op, dtype: DType) -> Option<Loop> {
 macro_rules! ordered {
     ($op:expr, $Int:ident, $Bits:ident) => {
         match $op {
-            Op::Min => each!(|a: $Int, b: $Int| a.min(b)),
-            Op::Max => each!(|a: $Int, b: $Int| a.max(b)),
-            Op::Lt => each!(|a: $Int, b: $Int| u8::from(a < b)),
-            Op::Le => each!(|a: $Int, b: $Int| u8::from(a <= b)),
-            Op::Shr => each!(|a: $Int, b: $Int| {
+            Op::Min => simd_loop!(|a: $Int, b: $Int| a.min(b)),
+            Op::Max => simd_loop!(|a: $Int, b: $Int| a.max(b)),
+            Op::Lt => simd_loop!(|a: $Int, b: $Int| u8::from(a < b)),
+            Op::Le => simd_loop!(|a: $Int, b: $Int| u8::from(a <= b)),
+            Op::Shr => simd_loop!(|a: $Int, b: $Int| {
                 let all = $Int::BITS as $Bits;
                 if (b as $Bits) < all { a >> (b as $Bits) } else { a >> (all / 2) >> (all / 2 - 1) >> 1 }
             }),
@@ -38,21 +38,21 @@ macro_rules! unsigned {
     ($($name:ident $Int:ident;)*) => {
         $(fn $name(op: Op) -> Option<Loop> {
             Some(match op {
-                Op::Add => each!(|a: $Int, b: $Int| a.wrapping_add(b)),
-                Op::Sub => each!(|a: $Int, b: $Int| a.wrapping_sub(b)),
-                Op::Mul => each!(|a: $Int, b: $Int| a.wrapping_mul(b)),
-                Op::Neg => each!(|a: $Int| a.wrapping_neg()),
-                Op::And => each!(|a: $Int, b: $Int| a & b),
-                Op::Or => each!(|a: $Int, b: $Int| a | b),
-                Op::Xor => each!(|a: $Int, b: $Int| a ^ b),
-                Op::Not => each!(|a: $Int| !a),
-                Op::Shl => each!(|a: $Int, b: $Int| if b < $Int::BITS as $Int { a << b } else { 0 }),
-                Op::Eq => each!(|a: $Int, b: $Int| u8::from(a == b)),
-                Op::Ne => each!(|a: $Int, b: $Int| u8::from(a != b)),
-                Op::FloorDiv => calls!(|a: $Int, b: $Int| a.checked_div(b).unwrap_or(0)),
-                Op::Rem => calls!(|a: $Int, b: $Int| a.checked_rem(b).unwrap_or(0)),
-                Op::Pow => calls!(|a: $Int, b: $Int| power(a, b.into(), 1, $Int::wrapping_mul)),
-                Op::Sign => each!(|a: $Int| a.min(1)),
+                Op::Add => simd_loop!(|a: $Int, b: $Int| a.wrapping_add(b)),
+                Op::Sub => simd_loop!(|a: $Int, b: $Int| a.wrapping_sub(b)),
+                Op::Mul => simd_loop!(|a: $Int, b: $Int| a.wrapping_mul(b)),
+                Op::Neg => simd_loop!(|a: $Int| a.wrapping_neg()),
+                Op::And => simd_loop!(|a: $Int, b: $Int| a & b),
+                Op::Or => simd_loop!(|a: $Int, b: $Int| a | b),
+                Op::Xor => simd_loop!(|a: $Int, b: $Int| a ^ b),
+                Op::Not => simd_loop!(|a: $Int| !a),
+                Op::Shl => simd_loop!(|a: $Int, b: $Int| if b < $Int::BITS as $Int { a << b } else { 0 }),
+                Op::Eq => simd_loop!(|a: $Int, b: $Int| u8::from(a == b)),
+                Op::Ne => simd_loop!(|a: $Int, b: $Int| u8::from(a != b)),
+                Op::FloorDiv => scalar_loop!(|a: $Int, b: $Int| a.checked_div(b).unwrap_or(0)),
+                Op::Rem => scalar_loop!(|a: $Int, b: $Int| a.checked_rem(b).unwrap_or(0)),
+                Op::Pow => scalar_loop!(|a: $Int, b: $Int| power(a, b.into(), 1, $Int::wrapping_mul)),
+                Op::Sign => simd_loop!(|a: $Int| a.min(1)),
                 _ => ordered!(op, $Int, $Int),
             })
         })*
@@ -70,27 +70,27 @@ macro_rules! signed {
     ($($name:ident $Int:ident $Bits:ident;)*) => {
         $(fn $name(op: Op) -> Option<Loop> {
             Some(match op {
-                Op::FloorDiv => calls!(|a: $Int, b: $Int| if b == 0 {
+                Op::FloorDiv => scalar_loop!(|a: $Int, b: $Int| if b == 0 {
                     0
                 } else {
                     let quotient = a.wrapping_div(b);
                     let rest = a.wrapping_rem(b);
                     quotient.wrapping_sub((rest != 0 && (rest < 0) != (b < 0)).into())
                 }),
-                Op::Rem => calls!(|a: $Int, b: $Int| if b == 0 {
+                Op::Rem => scalar_loop!(|a: $Int, b: $Int| if b == 0 {
                     0
                 } else {
                     let rest = a.wrapping_rem(b);
                     if rest != 0 && (rest < 0) != (b < 0) { rest + b } else { rest }
                 }),
-                Op::Pow => calls!(|a: $Int, b: $Int| match (a, u64::try_from(b)) {
+                Op::Pow => scalar_loop!(|a: $Int, b: $Int| match (a, u64::try_from(b)) {
                     (_, Ok(exponent)) => power(a, exponent, 1, $Int::wrapping_mul),
                     (1, Err(_)) => 1,
                     (-1, Err(_)) => 1 - 2 * (b & 1),
                     (_, Err(_)) => 0,
                 }),
-                Op::Abs => each!(|a: $Int| a.wrapping_abs()),
-                Op::Sign => each!(|a: $Int| a.signum()),
+                Op::Abs => simd_loop!(|a: $Int| a.wrapping_abs()),
+                Op::Sign => simd_loop!(|a: $Int| a.signum()),
                 _ => ordered!(op, $Int, $Bits),
             })
         })*

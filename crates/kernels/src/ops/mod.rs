@@ -5,13 +5,13 @@
 //! never contracts or reorders floating-point operations, so `+ - * / sqrt` are bit-identical on every machine, and to
 //! NumPy.
 
-mod ahead;
 mod analytic;
 mod cast;
 mod complex;
 mod float;
 mod integer;
 mod missing;
+mod prefetch;
 #[cfg(test)]
 pub(crate) mod reference;
 mod register;
@@ -21,17 +21,17 @@ use bytemuck::{Pod, cast_slice, cast_slice_mut};
 
 use crate::{DType, Kind, Op};
 
-pub(crate) use ahead::{Ahead, BLOCK};
 pub(crate) use cast::{cast, unsigned};
 pub(crate) use complex::quotient;
-pub(crate) use float::{joined, sin_cos};
-pub(crate) use missing::{Filler, filled, is_nonzero, is_there};
+pub(crate) use float::{fused_loop, sin_cos};
+pub(crate) use missing::{FillValue, fill_nan_loop, nonzero_loop, not_nan_loop};
+pub(crate) use prefetch::{BLOCK, Prefetcher};
 pub(crate) use register::Register;
-pub(crate) use transpose::{columns, transpose};
+pub(crate) use transpose::{to_column_major, transpose};
 
 /// The SIMD instruction set that loops may use.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Vectors {
+pub(crate) enum SimdLevel {
     /// The baseline of the target architecture.
     Common,
     /// AVX2 and FMA.
@@ -39,23 +39,23 @@ pub(crate) enum Vectors {
     V3(pulp::x86::V3),
 }
 
-impl Vectors {
+impl SimdLevel {
     /// Detects the instruction set at run time. AVX-512 is not used: it would add a third copy of every loop.
-    pub(crate) fn detect() -> Vectors {
+    pub(crate) fn detect() -> SimdLevel {
         #[cfg(target_arch = "x86_64")]
         if let Some(v3) = pulp::x86::V3::try_new() {
-            return Vectors::V3(v3);
+            return SimdLevel::V3(v3);
         }
-        Vectors::Common
+        SimdLevel::Common
     }
 
     /// Calls `work`, which is compiled once per instruction set. It and everything it calls must be inlined.
     #[inline(always)]
     pub(crate) fn run<R>(self, work: impl FnOnce() -> R) -> R {
         match self {
-            Vectors::Common => work(),
+            SimdLevel::Common => work(),
             #[cfg(target_arch = "x86_64")]
-            Vectors::V3(v3) => v3.vectorize(work),
+            SimdLevel::V3(v3) => v3.vectorize(work),
         }
     }
 
@@ -63,7 +63,7 @@ impl Vectors {
     #[inline(always)]
     pub(crate) fn prefetch(self, memory: &[u8]) {
         #[cfg(target_arch = "x86_64")]
-        if let Vectors::V3(v3) = self {
+        if let SimdLevel::V3(v3) = self {
             for line in memory.chunks(64) {
                 v3.sse._mm_prefetch::<3>(line.as_ptr().cast());
             }
@@ -75,17 +75,17 @@ impl Vectors {
 
 /// An inner loop: computes the output slice from up to three argument slices, and prefetches as it runs. The slices are
 /// raw element bytes; arguments may be longer than the output.
-pub(crate) type Loop = fn(&mut Ahead<'_>, &mut [u8], [&[u8]; 3]);
+pub(crate) type Loop = fn(&mut Prefetcher<'_>, &mut [u8], [&[u8]; 3]);
 
 /// A loop with two results.
-pub(crate) type PairLoop = fn(&mut Ahead<'_>, [&mut [u8]; 2], &[u8]);
+pub(crate) type PairLoop = fn(&mut Prefetcher<'_>, [&mut [u8]; 2], &[u8]);
 
 /// Defines a vectorized [`Loop`] for a cheap function of one, two or three elements.
-macro_rules! each {
+macro_rules! simd_loop {
     (|$a:ident: $A:ty| $body:expr) => {{
-        fn run(ahead: &mut Ahead<'_>, out: &mut [u8], [a, _, _]: [&[u8]; 3]) {
-            $crate::ops::each1(
-                ahead,
+        fn run(prefetcher: &mut Prefetcher<'_>, out: &mut [u8], [a, _, _]: [&[u8]; 3]) {
+            $crate::ops::simd_unary(
+                prefetcher,
                 out,
                 a,
                 #[inline(always)]
@@ -95,9 +95,9 @@ macro_rules! each {
         run as Loop
     }};
     (|$a:ident: $A:ty, $b:ident: $B:ty| $body:expr) => {{
-        fn run(ahead: &mut Ahead<'_>, out: &mut [u8], [a, b, _]: [&[u8]; 3]) {
-            $crate::ops::each2(
-                ahead,
+        fn run(prefetcher: &mut Prefetcher<'_>, out: &mut [u8], [a, b, _]: [&[u8]; 3]) {
+            $crate::ops::simd_binary(
+                prefetcher,
                 out,
                 a,
                 b,
@@ -108,9 +108,9 @@ macro_rules! each {
         run as Loop
     }};
     (|$a:ident: $A:ty, $b:ident: $B:ty, $c:ident: $C:ty| $body:expr) => {{
-        fn run(ahead: &mut Ahead<'_>, out: &mut [u8], [a, b, c]: [&[u8]; 3]) {
-            $crate::ops::each3(
-                ahead,
+        fn run(prefetcher: &mut Prefetcher<'_>, out: &mut [u8], [a, b, c]: [&[u8]; 3]) {
+            $crate::ops::simd_ternary(
+                prefetcher,
                 out,
                 a,
                 b,
@@ -122,38 +122,44 @@ macro_rules! each {
         run as Loop
     }};
 }
-use each;
+use simd_loop;
 
 /// Defines a scalar [`Loop`] for a function that is too expensive or branchy to benefit from SIMD.
-macro_rules! calls {
+macro_rules! scalar_loop {
     (|$a:ident: $A:ty| $body:expr) => {{
-        fn run(ahead: &mut Ahead<'_>, out: &mut [u8], [a, _, _]: [&[u8]; 3]) {
-            $crate::ops::calls1(ahead, out, a, |$a: $A| $body);
+        fn run(prefetcher: &mut Prefetcher<'_>, out: &mut [u8], [a, _, _]: [&[u8]; 3]) {
+            $crate::ops::scalar_unary(prefetcher, out, a, |$a: $A| $body);
         }
         run as Loop
     }};
     (|$a:ident: $A:ty, $b:ident: $B:ty| $body:expr) => {{
-        fn run(ahead: &mut Ahead<'_>, out: &mut [u8], [a, b, _]: [&[u8]; 3]) {
-            $crate::ops::calls2(ahead, out, a, b, |$a: $A, $b: $B| $body);
+        fn run(prefetcher: &mut Prefetcher<'_>, out: &mut [u8], [a, b, _]: [&[u8]; 3]) {
+            $crate::ops::scalar_binary(prefetcher, out, a, b, |$a: $A, $b: $B| $body);
         }
         run as Loop
     }};
 }
-use calls;
+use scalar_loop;
 
 #[inline(never)]
-fn calls1<A: Pod, R: Pod>(ahead: &mut Ahead<'_>, out: &mut [u8], a: &[u8], function: fn(A) -> R) {
+fn scalar_unary<A: Pod, R: Pod>(prefetcher: &mut Prefetcher<'_>, out: &mut [u8], a: &[u8], function: fn(A) -> R) {
     let (out, a) = (cast_slice_mut::<u8, R>(out), cast_slice::<u8, A>(a));
-    ahead.load_all(out.len());
+    prefetcher.prefetch_all(out.len());
     for (out, a) in out.iter_mut().zip(a) {
         *out = function(*a);
     }
 }
 
 #[inline(never)]
-fn calls2<A: Pod, B: Pod, R: Pod>(ahead: &mut Ahead<'_>, out: &mut [u8], a: &[u8], b: &[u8], function: fn(A, B) -> R) {
+fn scalar_binary<A: Pod, B: Pod, R: Pod>(
+    prefetcher: &mut Prefetcher<'_>,
+    out: &mut [u8],
+    a: &[u8],
+    b: &[u8],
+    function: fn(A, B) -> R,
+) {
     let (out, a, b) = (cast_slice_mut::<u8, R>(out), cast_slice::<u8, A>(a), cast_slice::<u8, B>(b));
-    ahead.load_all(out.len());
+    prefetcher.prefetch_all(out.len());
     for ((out, a), b) in out.iter_mut().zip(a).zip(b) {
         *out = function(*a, *b);
     }
@@ -166,18 +172,18 @@ fn blocks<T: Pod>(memory: &[u8], len: usize) -> (&[[T; BLOCK]], &[T]) {
 }
 
 #[inline(always)]
-fn each1<A: Pod, R: Pod>(ahead: &mut Ahead<'_>, out: &mut [u8], a: &[u8], function: impl Fn(A) -> R) {
+fn simd_unary<A: Pod, R: Pod>(prefetcher: &mut Prefetcher<'_>, out: &mut [u8], a: &[u8], function: impl Fn(A) -> R) {
     let out = cast_slice_mut::<u8, R>(out);
     let (a, a_rest) = blocks::<A>(a, out.len());
     let (out, out_rest) = out.as_chunks_mut::<BLOCK>();
-    ahead.vectors.run(
+    prefetcher.simd.run(
         #[inline(always)]
         || {
             for (out, a) in out.iter_mut().zip(a) {
-                ahead.load();
+                prefetcher.prefetch_block();
                 compute1(out, a, &function);
             }
-            ahead.load();
+            prefetcher.prefetch_block();
             compute1(out_rest, a_rest, &function);
         },
     );
@@ -191,8 +197,8 @@ fn compute1<A: Copy, R>(out: &mut [R], a: &[A], function: &impl Fn(A) -> R) {
 }
 
 #[inline(always)]
-fn each2<A: Pod, B: Pod, R: Pod>(
-    ahead: &mut Ahead<'_>,
+fn simd_binary<A: Pod, B: Pod, R: Pod>(
+    prefetcher: &mut Prefetcher<'_>,
     out: &mut [u8],
     a: &[u8],
     b: &[u8],
@@ -202,14 +208,14 @@ fn each2<A: Pod, B: Pod, R: Pod>(
     let (a, a_rest) = blocks::<A>(a, out.len());
     let (b, b_rest) = blocks::<B>(b, out.len());
     let (out, out_rest) = out.as_chunks_mut::<BLOCK>();
-    ahead.vectors.run(
+    prefetcher.simd.run(
         #[inline(always)]
         || {
             for ((out, a), b) in out.iter_mut().zip(a).zip(b) {
-                ahead.load();
+                prefetcher.prefetch_block();
                 compute2(out, a, b, &function);
             }
-            ahead.load();
+            prefetcher.prefetch_block();
             compute2(out_rest, a_rest, b_rest, &function);
         },
     );
@@ -223,8 +229,8 @@ fn compute2<A: Copy, B: Copy, R>(out: &mut [R], a: &[A], b: &[B], function: &imp
 }
 
 #[inline(always)]
-fn each3<A: Pod, B: Pod, C: Pod, R: Pod>(
-    ahead: &mut Ahead<'_>,
+fn simd_ternary<A: Pod, B: Pod, C: Pod, R: Pod>(
+    prefetcher: &mut Prefetcher<'_>,
     out: &mut [u8],
     a: &[u8],
     b: &[u8],
@@ -236,14 +242,14 @@ fn each3<A: Pod, B: Pod, C: Pod, R: Pod>(
     let (b, b_rest) = blocks::<B>(b, out.len());
     let (c, c_rest) = blocks::<C>(c, out.len());
     let (out, out_rest) = out.as_chunks_mut::<BLOCK>();
-    ahead.vectors.run(
+    prefetcher.simd.run(
         #[inline(always)]
         || {
             for (((out, a), b), c) in out.iter_mut().zip(a).zip(b).zip(c) {
-                ahead.load();
+                prefetcher.prefetch_block();
                 compute3(out, a, b, c, &function);
             }
-            ahead.load();
+            prefetcher.prefetch_block();
             compute3(out_rest, a_rest, b_rest, c_rest, &function);
         },
     );
@@ -260,7 +266,7 @@ fn compute3<A: Copy, B: Copy, C: Copy, R>(out: &mut [R], a: &[A], b: &[B], c: &[
 ///
 /// Operations that the optimizer rewrites have no loop: identities, `>` and `>=`, and signed integer operations that
 /// yield the same bits as unsigned ones.
-pub(crate) fn find(op: Op, dtype: DType) -> Option<Loop> {
+pub(crate) fn find_loop(op: Op, dtype: DType) -> Option<Loop> {
     if let Op::Cast(to) = op {
         return Some(cast(dtype, to));
     }
@@ -269,9 +275,9 @@ pub(crate) fn find(op: Op, dtype: DType) -> Option<Loop> {
     }
     match dtype.kind() {
         Kind::Bool => None,
-        Kind::Signed | Kind::Unsigned => integer::find(op, dtype),
-        Kind::Float => float::find(op, dtype),
-        Kind::Complex => complex::find(op, dtype),
+        Kind::Signed | Kind::Unsigned => integer::find_loop(op, dtype),
+        Kind::Float => float::find_loop(op, dtype),
+        Kind::Complex => complex::find_loop(op, dtype),
     }
 }
 
@@ -297,5 +303,5 @@ pub(crate) use with_bits;
 
 /// The loop for NumPy's `where`.
 fn select(dtype: DType) -> Loop {
-    with_bits!(dtype, Bits => each!(|mask: u8, yes: Bits, no: Bits| if mask != 0 { yes } else { no }))
+    with_bits!(dtype, Bits => simd_loop!(|mask: u8, yes: Bits, no: Bits| if mask != 0 { yes } else { no }))
 }

@@ -12,9 +12,9 @@ pub(crate) fn reference(op: Op, args: [Scalar; 3]) -> Scalar {
     let value = match (op, dtype.kind()) {
         (Op::Select, _) => return if a.get::<bool>() { b } else { c },
         (Op::Cast(to), _) => return a.cast(to),
-        (_, Kind::Bool) => truth(op, a.get(), b.get()),
-        (_, Kind::Signed) => whole(op, dtype, a.get::<i64>().into(), b.get::<i64>().into()),
-        (_, Kind::Unsigned) => whole(op, dtype, a.get::<u64>().into(), b.get::<u64>().into()),
+        (_, Kind::Bool) => boolean(op, a.get(), b.get()),
+        (_, Kind::Signed) => integer(op, dtype, a.get::<i64>().into(), b.get::<i64>().into()),
+        (_, Kind::Unsigned) => integer(op, dtype, a.get::<u64>().into(), b.get::<u64>().into()),
         (_, Kind::Float) if dtype == DType::Float32 => single(op, a.get(), b.get()),
         (_, Kind::Float) => double(op, a.get(), b.get()),
         (_, Kind::Complex) if dtype == DType::Complex64 => complex(op, a.get(), b.get()),
@@ -23,7 +23,7 @@ pub(crate) fn reference(op: Op, args: [Scalar; 3]) -> Scalar {
     value.cast(result)
 }
 
-fn truth(op: Op, a: bool, b: bool) -> Scalar {
+fn boolean(op: Op, a: bool, b: bool) -> Scalar {
     Scalar::new(match op {
         Op::Add | Op::Or | Op::Max => a || b,
         Op::Mul | Op::And | Op::Min => a && b,
@@ -41,7 +41,7 @@ fn truth(op: Op, a: bool, b: bool) -> Scalar {
     })
 }
 
-fn whole(op: Op, dtype: DType, a: i128, b: i128) -> Scalar {
+fn integer(op: Op, dtype: DType, a: i128, b: i128) -> Scalar {
     let bits = 8 * dtype.nbytes() as i128;
     let value = match op {
         Op::Add => a + b,

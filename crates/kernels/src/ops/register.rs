@@ -2,7 +2,7 @@
 
 /// The page size, and the spacing of the registers' offsets within a page.
 const PAGE: usize = 4096;
-const APART: usize = PAGE / 4;
+const SPACING: usize = PAGE / 4;
 
 /// A buffer for one tile, aligned to a cache line.
 ///
@@ -20,13 +20,13 @@ impl Register {
     /// Allocates `len` bytes for the register with this number.
     pub(crate) fn new(len: usize, number: usize) -> Register {
         let memory = vec![0; len + PAGE];
-        let place = (number % (PAGE / APART - 1) + 1) * APART;
-        let start = memory.as_ptr().wrapping_sub(place).align_offset(PAGE).min(PAGE);
+        let offset = (number % (PAGE / SPACING - 1) + 1) * SPACING;
+        let start = memory.as_ptr().wrapping_sub(offset).align_offset(PAGE).min(PAGE);
         Register { memory, start, len }
     }
 
     /// Returns `len` bytes, and grows the register if necessary. Growing discards the contents.
-    pub(crate) fn room(&mut self, len: usize) -> &mut [u8] {
+    pub(crate) fn reserve(&mut self, len: usize) -> &mut [u8] {
         if self.len < len {
             *self = Register::new(len, 0);
         }
@@ -49,9 +49,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_lie_apart_within_their_pages() {
+    fn adjacent_registers_have_distant_page_offsets() {
         let registers = [0, 1, 2].map(|number| Register::new(100, number));
-        let places = registers.each_ref().map(|register| register.bytes().as_ptr().addr() % PAGE);
-        assert_eq!(places, [APART, 2 * APART, 3 * APART]);
+        let offsets = registers.each_ref().map(|register| register.bytes().as_ptr().addr() % PAGE);
+        assert_eq!(offsets, [SPACING, 2 * SPACING, 3 * SPACING]);
     }
 }

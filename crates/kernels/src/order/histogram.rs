@@ -1,25 +1,25 @@
 //! `bincount` and `histogram`.
 
-use crate::copy::in_order;
+use crate::copy::contiguous_slice;
 use crate::{Chunk, DType, Element, KernelError, Kind, with_element};
 
 /// NumPy's `bincount`: the count of each integer in `0..bins` as `int64`, or the sum of its weights as `float64`.
 ///
 /// # Errors
 /// If an element is not an integer or is out of range, or the weights have another shape or are complex.
-pub fn count_bins(places: &Chunk, weights: Option<&Chunk>, bins: usize) -> Result<Chunk, KernelError> {
-    if !places.dtype().is_integer() && places.dtype() != DType::Bool {
-        return Err(KernelError::NoReduction { reduction: "bincount", dtype: places.dtype() });
+pub fn count_bins(indices: &Chunk, weights: Option<&Chunk>, bins: usize) -> Result<Chunk, KernelError> {
+    if !indices.dtype().is_integer() && indices.dtype() != DType::Bool {
+        return Err(KernelError::NoReduction { reduction: "bincount", dtype: indices.dtype() });
     }
-    let weights = Weights::new(places, weights, "bincount")?;
-    let places = places.to_contiguous();
-    with_element!(places.dtype(), T => {
-        let places = in_order::<T>(&places)?.iter().map(|place| {
-            let place = <T as Element>::of_stored(*place).cast::<i64>();
-            let bin = usize::try_from(place).ok().filter(|bin| *bin < bins);
-            bin.map(Some).ok_or(KernelError::Index { index: place, axis: 0, len: bins })
+    let weights = Weights::new(indices, weights, "bincount")?;
+    let indices = indices.to_contiguous();
+    with_element!(indices.dtype(), T => {
+        let indices = contiguous_slice::<T>(&indices)?.iter().map(|index| {
+            let index = <T as Element>::of_stored(*index).cast::<i64>();
+            let bin = usize::try_from(index).ok().filter(|bin| *bin < bins);
+            bin.map(Some).ok_or(KernelError::Index { index, axis: 0, len: bins })
         });
-        weights.sum(places, bins)
+        weights.sum(indices, bins)
     })
 }
 
@@ -52,7 +52,7 @@ pub fn histogram(values: &Chunk, edges: &[f64], weights: Option<&Chunk>) -> Resu
     };
     let values = values.to_contiguous();
     with_element!(values.dtype(), T => {
-        let values = in_order::<T>(&values)?.iter();
+        let values = contiguous_slice::<T>(&values)?.iter();
         weights.sum(values.map(|value| Ok(bin_of(<T as Element>::of_stored(*value).cast::<f64>()))), bins)
     })
 }
@@ -73,32 +73,32 @@ impl Weights {
         }
         let weights = weights.to_contiguous();
         with_element!(weights.dtype(), T => {
-            let weights = in_order::<T>(&weights)?.iter();
+            let weights = contiguous_slice::<T>(&weights)?.iter();
             Ok(Weights(Some(weights.map(|weight| <T as Element>::of_stored(*weight).cast::<f64>()).collect())))
         })
     }
 
-    /// Sums the weights of each bin, where `places` gives the bin of each element, or `None` if it has none.
+    /// Sums the weights of each bin, where `indices` gives the bin of each element, or `None` if it has none.
     fn sum(
         &self,
-        places: impl Iterator<Item = Result<Option<usize>, KernelError>>,
+        indices: impl Iterator<Item = Result<Option<usize>, KernelError>>,
         bins: usize,
     ) -> Result<Chunk, KernelError> {
         match &self.0 {
             None => {
                 let mut counts = vec![0_i64; bins];
-                for place in places {
-                    if let Some(place) = place? {
-                        counts[place] += 1;
+                for index in indices {
+                    if let Some(index) = index? {
+                        counts[index] += 1;
                     }
                 }
                 Chunk::new::<i64>(&[bins], counts)
             }
             Some(weights) => {
                 let mut sums = vec![0.0_f64; bins];
-                for (place, weight) in places.zip(weights) {
-                    if let Some(place) = place? {
-                        sums[place] += weight;
+                for (index, weight) in indices.zip(weights) {
+                    if let Some(index) = index? {
+                        sums[index] += weight;
                     }
                 }
                 Chunk::new::<f64>(&[bins], sums)

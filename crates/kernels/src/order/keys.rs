@@ -3,11 +3,11 @@
 
 use bytemuck::cast_slice_mut;
 
-use crate::copy::Movable;
+use crate::copy::BitCopy;
 use crate::{Complex32, Complex64, Element};
 
 /// An element type with a totally ordered sort key.
-pub(crate) trait Ordered: Element<Stored: Movable> {
+pub(crate) trait SortKey: Element<Stored: BitCopy> {
     /// Equal elements have equal keys.
     type Key: Copy + Ord;
 
@@ -17,7 +17,7 @@ pub(crate) trait Ordered: Element<Stored: Movable> {
     fn is_nan(stored: Self::Stored) -> bool;
 
     /// The canonical representative among equal elements: one zero and one NaN.
-    fn plain(stored: Self::Stored) -> Self::Stored;
+    fn canonical(stored: Self::Stored) -> Self::Stored;
 
     /// Sorts in ascending order. Set `has_runs` if the input consists of sorted runs, to use a merge sort.
     fn sort(elements: &mut [Self::Stored], has_runs: bool);
@@ -29,7 +29,7 @@ fn sort_keys<K: Ord>(keys: &mut [K], has_runs: bool) {
 
 macro_rules! integers {
     ($($type:ty as $stored:ty),*) => {
-        $(impl Ordered for $type {
+        $(impl SortKey for $type {
             type Key = $stored;
 
             #[inline(always)]
@@ -43,7 +43,7 @@ macro_rules! integers {
             }
 
             #[inline(always)]
-            fn plain(stored: $stored) -> $stored {
+            fn canonical(stored: $stored) -> $stored {
                 stored
             }
 
@@ -58,13 +58,13 @@ integers!(bool as u8, i8 as i8, i16 as i16, i32 as i32, i64 as i64, u8 as u8, u1
 
 macro_rules! floats {
     ($($type:ident as $key:ident by $ordered:ident;)*) => {
-        $(/// The bits of a number as an integer with its place in the order, and such an integer as bits again.
+        $(/// The bits of a number as an integer that sorts in the same order. It is its own inverse.
         #[inline(always)]
         pub(super) fn $ordered(bits: $key) -> $key {
             bits ^ ((bits >> ($key::BITS - 1)) & $key::MAX)
         }
 
-        impl Ordered for $type {
+        impl SortKey for $type {
             type Key = $key;
 
             #[inline(always)]
@@ -79,7 +79,7 @@ macro_rules! floats {
             }
 
             #[inline(always)]
-            fn plain(stored: $type) -> $type {
+            fn canonical(stored: $type) -> $type {
                 if stored.is_nan() { $type::NAN } else { stored + 0.0 }
             }
 
@@ -104,9 +104,9 @@ floats! {
 
 macro_rules! complex {
     ($($type:ident of $part:ident;)*) => {
-        $(impl Ordered for $type {
+        $(impl SortKey for $type {
             /// For each part, true if it is NaN; then the keys of the parts.
-            type Key = (bool, bool, <$part as Ordered>::Key, <$part as Ordered>::Key);
+            type Key = (bool, bool, <$part as SortKey>::Key, <$part as SortKey>::Key);
 
             #[inline(always)]
             fn key(stored: $type) -> Self::Key {
@@ -119,7 +119,7 @@ macro_rules! complex {
             }
 
             #[inline(always)]
-            fn plain(stored: $type) -> $type {
+            fn canonical(stored: $type) -> $type {
                 if Self::is_nan(stored) {
                     return $type::new($part::NAN, $part::NAN);
                 }

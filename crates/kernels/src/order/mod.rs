@@ -12,10 +12,10 @@ mod order_tests;
 use bytemuck::Pod;
 
 pub use self::histogram::{count_bins, histogram};
-pub(crate) use self::keys::Ordered;
+pub(crate) use self::keys::SortKey;
 pub use self::quantiles::quantiles;
 pub use self::unique::{merge_unique, unique};
-use crate::copy::{in_order, to_vec};
+use crate::copy::{contiguous_slice, to_vec};
 use crate::{Chunk, Dims, Element, KernelError, with_element};
 
 /// Sorts along an axis.
@@ -27,7 +27,7 @@ pub fn sort(chunk: &Chunk, axis: usize, is_descending: bool) -> Result<Chunk, Ke
     with_element!(chunk.dtype(), T => {
         let mut elements = to_vec::<T>(&lanes.chunk)?;
         for lane in elements.chunks_mut(lanes.len()) {
-            <T as Ordered>::sort(lane, false);
+            <T as SortKey>::sort(lane, false);
             if is_descending {
                 lane.reverse();
             }
@@ -43,22 +43,22 @@ pub fn sort(chunk: &Chunk, axis: usize, is_descending: bool) -> Result<Chunk, Ke
 pub fn argsort(chunk: &Chunk, axis: usize, is_descending: bool) -> Result<Chunk, KernelError> {
     let lanes = Lanes::new(chunk, axis)?;
     // Descending order reverses the ascending one, so ties must first be sorted by descending index.
-    let turned = |place: i64| if is_descending { !place } else { place };
+    let tie_break = |index: i64| if is_descending { !index } else { index };
     with_element!(chunk.dtype(), T => {
         let elements = lanes.chunk.to_contiguous();
-        let elements = in_order::<T>(&elements)?;
-        let mut places = Vec::with_capacity(elements.len());
+        let elements = contiguous_slice::<T>(&elements)?;
+        let mut indices = Vec::with_capacity(elements.len());
         let mut keys = Vec::with_capacity(lanes.len());
         for lane in elements.chunks(lanes.len()) {
             keys.clear();
-            keys.extend(lane.iter().zip(0..).map(|(element, place)| (<T as Ordered>::key(*element), turned(place))));
+            keys.extend(lane.iter().zip(0..).map(|(element, index)| (<T as SortKey>::key(*element), tie_break(index))));
             keys.sort_unstable();
             if is_descending {
                 keys.reverse();
             }
-            places.extend(keys.iter().map(|(_, place)| turned(*place)));
+            indices.extend(keys.iter().map(|(_, index)| tie_break(*index)));
         }
-        lanes.finish::<i64>(chunk.shape()[axis], places)
+        lanes.finish::<i64>(chunk.shape()[axis], indices)
     })
 }
 
@@ -75,10 +75,10 @@ pub fn largest(chunk: &Chunk, axis: usize, count: usize) -> Result<Chunk, Kernel
         let mut found = Vec::with_capacity(elements.len() / lanes.len() * count);
         for lane in elements.chunks_mut(lanes.len()).filter(|_| count > 0) {
             if count < len {
-                lane.select_nth_unstable_by_key(len - count, |element| <T as Ordered>::key(*element));
+                lane.select_nth_unstable_by_key(len - count, |element| <T as SortKey>::key(*element));
             }
             let top = &mut lane[len - count..];
-            <T as Ordered>::sort(top, false);
+            <T as SortKey>::sort(top, false);
             found.extend(top.iter().rev());
         }
         lanes.finish::<T>(count, found)
@@ -96,10 +96,10 @@ pub fn merge_sorted(parts: &[&Chunk]) -> Result<Chunk, KernelError> {
     with_element!(first.dtype(), T => {
         let mut elements = Vec::with_capacity(parts.iter().map(|part| part.len()).sum());
         for part in parts {
-            has_one_axis(part)?;
-            elements.extend_from_slice(in_order::<T>(&part.to_contiguous())?);
+            check_one_dimensional(part)?;
+            elements.extend_from_slice(contiguous_slice::<T>(&part.to_contiguous())?);
         }
-        <T as Ordered>::sort(&mut elements, true);
+        <T as SortKey>::sort(&mut elements, true);
         Chunk::new::<T>(&[elements.len()], elements)
     })
 }
@@ -110,19 +110,19 @@ pub fn merge_sorted(parts: &[&Chunk]) -> Result<Chunk, KernelError> {
 /// # Errors
 /// If the chunks have different types, or the sorted one has several axes.
 pub fn search_sorted(sorted: &Chunk, values: &Chunk, is_right: bool) -> Result<Chunk, KernelError> {
-    has_one_axis(sorted)?;
+    check_one_dimensional(sorted)?;
     let (sorted, values) = (sorted.to_contiguous(), values.to_contiguous());
     with_element!(sorted.dtype(), T => {
-        let sorted = in_order::<T>(&sorted)?;
-        let place = |value: &<T as Element>::Stored| {
-            let value = <T as Ordered>::key(*value);
+        let sorted = contiguous_slice::<T>(&sorted)?;
+        let index = |value: &<T as Element>::Stored| {
+            let value = <T as SortKey>::key(*value);
             let is_before = |element: &<T as Element>::Stored| {
-                let element = <T as Ordered>::key(*element);
+                let element = <T as SortKey>::key(*element);
                 element < value || (is_right && element == value)
             };
             sorted.partition_point(is_before) as i64
         };
-        Chunk::new::<i64>(values.shape(), in_order::<T>(&values)?.iter().map(place).collect())
+        Chunk::new::<i64>(values.shape(), contiguous_slice::<T>(&values)?.iter().map(index).collect())
     })
 }
 
@@ -136,26 +136,26 @@ pub fn compress(chunk: &Chunk, mask: &Chunk) -> Result<Chunk, KernelError> {
         return Err(KernelError::Argument(text));
     }
     let (chunk, mask) = (chunk.to_contiguous(), mask.to_contiguous());
-    let mask = in_order::<bool>(&mask)?;
+    let mask = contiguous_slice::<bool>(&mask)?;
     with_element!(chunk.dtype(), T => {
-        let chosen = chosen(in_order::<T>(&chunk)?, mask);
-        Chunk::new::<T>(&[chosen.len()], chosen)
+        let selected = selected(contiguous_slice::<T>(&chunk)?, mask);
+        Chunk::new::<T>(&[selected.len()], selected)
     })
 }
 
 /// The elements where the mask is not 0.
-fn chosen<S: Pod>(elements: &[S], mask: &[u8]) -> Vec<S> {
+fn selected<S: Pod>(elements: &[S], mask: &[u8]) -> Vec<S> {
     // Branch-free, since a branch would often be mispredicted: every element is written, and an unselected one is
     // overwritten by the next.
     let count = mask.iter().filter(|mask| **mask != 0).count();
-    let mut chosen = vec![S::zeroed(); count + 1];
-    let mut place = 0;
+    let mut selected = vec![S::zeroed(); count + 1];
+    let mut index = 0;
     for (element, mask) in elements.iter().zip(mask) {
-        chosen[place] = *element;
-        place += usize::from(*mask != 0);
+        selected[index] = *element;
+        index += usize::from(*mask != 0);
     }
-    chosen.truncate(count);
-    chosen
+    selected.truncate(count);
+    selected
 }
 
 /// A chunk viewed as one-dimensional lanes along one axis.
@@ -196,7 +196,7 @@ impl Lanes {
     }
 }
 
-fn has_one_axis(chunk: &Chunk) -> Result<(), KernelError> {
+fn check_one_dimensional(chunk: &Chunk) -> Result<(), KernelError> {
     match chunk.shape() {
         [_] => Ok(()),
         shape => Err(KernelError::Argument(format!("sorted elements have one axis, not the shape {shape:?}"))),

@@ -1,7 +1,7 @@
 use std::cmp::Ordering;
 
 use super::*;
-use crate::copy::copy_tests::{TestRng, places, scalars};
+use crate::copy::copy_tests::{TestRng, all_indices, scalars};
 use crate::{Complex64, DType, Kind, Scalar};
 
 /// NumPy's sort order, implemented naively.
@@ -27,17 +27,17 @@ fn elements<T: Element>(chunk: &Chunk) -> Vec<T::Stored> {
 }
 
 /// The elements of the lane through `index`.
-fn lane(chunk: &Chunk, axis: usize, place: &Dims) -> Vec<Scalar> {
-    let mut place = place.clone();
+fn lane(chunk: &Chunk, axis: usize, index: &Dims) -> Vec<Scalar> {
+    let mut index = index.clone();
     let at = |at| {
-        place[axis] = at;
-        chunk.get(&place).unwrap()
+        index[axis] = at;
+        chunk.get(&index).unwrap()
     };
     (0..chunk.shape()[axis]).map(at).collect()
 }
 
 #[test]
-fn lanes_are_sorted_along_any_axis_and_equal_elements_keep_their_order() {
+fn sorting_is_stable_along_any_axis() {
     let mut rng = TestRng(7);
     for round in 0..300 {
         let view = rng.view(DType::ALL[round % DType::ALL.len()]);
@@ -48,19 +48,19 @@ fn lanes_are_sorted_along_any_axis_and_equal_elements_keep_their_order() {
             let top = largest(&view, axis, 3).unwrap();
             assert_eq!((sorted.shape(), order_of.shape()), (view.shape(), view.shape()));
             assert_eq!(top.shape()[axis], *len.min(&3));
-            for place in places(view.shape()).into_iter().filter(|place| place[axis] == 0) {
-                let own = lane(&view, axis, &place);
+            for index in all_indices(view.shape()).into_iter().filter(|index| index[axis] == 0) {
+                let own = lane(&view, axis, &index);
                 let mut expected: Vec<i64> = (0..own.len() as i64).collect();
                 expected.sort_by(|one, other| {
                     let order = order(&own[*one as usize], &own[*other as usize]);
                     if is_descending { order.reverse() } else { order }
                 });
-                let found: Vec<i64> = lane(&order_of, axis, &place).iter().map(|place| place.get()).collect();
+                let found: Vec<i64> = lane(&order_of, axis, &index).iter().map(|index| index.get()).collect();
                 assert_eq!(found, expected, "round {round}: {own:?}");
                 let is_equal = |(one, other): (&Scalar, &i64)| order(one, &own[*other as usize]).is_eq();
-                assert!(lane(&sorted, axis, &place).iter().zip(&expected).all(is_equal), "round {round}: {own:?}");
+                assert!(lane(&sorted, axis, &index).iter().zip(&expected).all(is_equal), "round {round}: {own:?}");
                 if !is_descending {
-                    assert!(lane(&top, axis, &place).iter().zip(expected.iter().rev()).all(is_equal), "{own:?}");
+                    assert!(lane(&top, axis, &index).iter().zip(expected.iter().rev()).all(is_equal), "{own:?}");
                 }
             }
         }
@@ -69,7 +69,7 @@ fn lanes_are_sorted_along_any_axis_and_equal_elements_keep_their_order() {
 }
 
 #[test]
-fn different_elements_are_counted_over_several_chunks() {
+fn unique_counts_merge_across_chunks() {
     let mut rng = TestRng(8);
     for round in 0..200 {
         let dtype = DType::ALL[round % DType::ALL.len()];
@@ -110,7 +110,7 @@ fn sorted_parts_are_merged_and_searched() {
 }
 
 #[test]
-fn a_mask_chooses_elements_in_their_order() {
+fn compress_keeps_c_order() {
     let mut rng = TestRng(9);
     for round in 0..100 {
         let view = rng.view(DType::ALL[round % DType::ALL.len()]);
@@ -126,19 +126,19 @@ fn a_mask_chooses_elements_in_their_order() {
 
 #[test]
 fn integers_are_counted_in_bins() {
-    let places = Chunk::new::<u8>(&[2, 3], vec![1, 3, 1, 0, 1, 3]).unwrap();
+    let indices = Chunk::new::<u8>(&[2, 3], vec![1, 3, 1, 0, 1, 3]).unwrap();
     let weights = Chunk::new::<f32>(&[2, 3], vec![0.5, 1.0, 2.0, 4.0, 8.0, 16.0]).unwrap();
-    assert_eq!(elements::<i64>(&count_bins(&places, None, 5).unwrap()), [1, 3, 0, 2, 0]);
-    assert_eq!(elements::<f64>(&count_bins(&places, Some(&weights), 4).unwrap()), [4.0, 10.5, 0.0, 17.0]);
-    assert_eq!(count_bins(&places, None, 3), Err(KernelError::Index { index: 3, axis: 0, len: 3 }));
+    assert_eq!(elements::<i64>(&count_bins(&indices, None, 5).unwrap()), [1, 3, 0, 2, 0]);
+    assert_eq!(elements::<f64>(&count_bins(&indices, Some(&weights), 4).unwrap()), [4.0, 10.5, 0.0, 17.0]);
+    assert_eq!(count_bins(&indices, None, 3), Err(KernelError::Index { index: 3, axis: 0, len: 3 }));
     let negative = Chunk::new::<i32>(&[1], vec![-1]).unwrap();
     assert_eq!(count_bins(&negative, None, 3), Err(KernelError::Index { index: -1, axis: 0, len: 3 }));
     assert!(count_bins(&weights, None, 3).is_err());
-    assert!(count_bins(&places, Some(&floats(&[1.0])), 4).is_err());
+    assert!(count_bins(&indices, Some(&floats(&[1.0])), 4).is_err());
 }
 
 #[test]
-fn histograms_take_edges_as_numpy_does() {
+fn histogram_edges_follow_numpy() {
     let values = floats(&[0.0, 0.1, 0.3, 0.7, 1.0, 1.0, -0.1, 1.1, f64::NAN, 0.25]);
     let counts = |edges: &[f64]| elements::<i64>(&histogram(&values, edges, None).unwrap());
     assert_eq!(counts(&[0.0, 0.25, 0.5, 0.75, 1.0]), [2, 2, 1, 2]);
@@ -155,7 +155,7 @@ fn histograms_take_edges_as_numpy_does() {
 }
 
 #[test]
-fn quantiles_lie_between_the_nearest_elements() {
+fn quantiles_interpolate_linearly() {
     let values = Chunk::new::<i32>(&[2, 5], vec![5, 1, 4, 2, 3, 50, 10, 40, 20, 30]).unwrap();
     let found = quantiles(&values, 1, &[0.5, 0.0, 1.0, 0.1], false).unwrap();
     assert_eq!((found.shape(), elements::<f64>(&found)[..4].to_vec()), (&[2, 4][..], vec![3.0, 1.0, 5.0, 1.4]));
@@ -173,7 +173,7 @@ fn quantiles_lie_between_the_nearest_elements() {
 }
 
 #[test]
-fn quantiles_of_nan_and_of_nothing_are_nan() {
+fn quantiles_of_nan_and_of_empty_lanes_are_nan() {
     let values = floats(&[1.0, f64::NAN, 3.0, f64::NAN]).reshaped(&[2, 2]).unwrap();
     let all = |axis, skips_nan| elements::<f64>(&quantiles(&values, axis, &[0.5], skips_nan).unwrap());
     assert!(all(1, false).iter().all(|value| value.is_nan()));

@@ -2,11 +2,11 @@
 
 use super::Lanes;
 use super::keys::ordered_i64;
-use crate::copy::in_order;
+use crate::copy::contiguous_slice;
 use crate::{Chunk, DType, Element, KernelError, Kind, with_element};
 
 /// With at least this many quantiles, a lane is fully sorted instead of using quickselect.
-const SORTED_FROM: usize = 8;
+const FULL_SORT_MIN: usize = 8;
 
 /// The quantiles `at`, each between 0 and 1, along an axis, with linear interpolation. The axis gets the length of
 /// `at`. The result is `float32` for `float32`, else `float64`.
@@ -19,7 +19,7 @@ pub fn quantiles(chunk: &Chunk, axis: usize, at: &[f64], skips_nan: bool) -> Res
     if chunk.dtype().kind() == Kind::Complex {
         return Err(KernelError::NoReduction { reduction: "quantile", dtype: chunk.dtype() });
     }
-    if let Some(wrong) = at.iter().find(|part| !(0.0..=1.0).contains(*part)) {
+    if let Some(wrong) = at.iter().find(|q| !(0.0..=1.0).contains(*q)) {
         return Err(KernelError::Argument(format!("a quantile must be between 0 and 1, not {wrong}")));
     }
     let lanes = Lanes::new(chunk, axis)?;
@@ -29,10 +29,10 @@ pub fn quantiles(chunk: &Chunk, axis: usize, at: &[f64], skips_nan: bool) -> Res
     let elements = lanes.chunk.to_contiguous();
     with_element!(chunk.dtype(), T => {
         let mut lane = Lane::default();
-        let elements = in_order::<T>(&elements)?.chunks(lanes.len());
+        let elements = contiguous_slice::<T>(&elements)?.chunks(lanes.len());
         for (elements, found) in elements.zip(found.chunks_mut(at.len().max(1))) {
             let numbers = elements.iter().map(|element| <T as Element>::of_stored(*element).cast::<f64>());
-            lane.fill(numbers, at.len() >= SORTED_FROM);
+            lane.fill(numbers, at.len() >= FULL_SORT_MIN);
             if lane.keys.is_empty() || (lane.has_nan && !skips_nan) {
                 continue;
             }
@@ -55,7 +55,7 @@ struct Lane {
     has_nan: bool,
     /// The keys are partitioned at this index: none before it exceeds one after it. The last key before it, and every
     /// rank selected so far, is in its sorted position.
-    settled: usize,
+    partitioned: usize,
 }
 
 impl Lane {
@@ -64,18 +64,18 @@ impl Lane {
         self.keys.clear();
         self.keys.extend(numbers.filter(|number| !number.is_nan()).map(|number| ordered_i64(number.to_bits() as i64)));
         self.has_nan = self.keys.len() < count;
-        self.settled = 0;
+        self.partitioned = 0;
         if is_sorted {
             self.keys.sort_unstable();
-            self.settled = self.keys.len();
+            self.partitioned = self.keys.len();
         }
     }
 
     /// The quantile `q`, which must not be below that of the previous call.
-    fn quantile(&mut self, part: f64) -> f64 {
-        let place = part * (self.keys.len() - 1) as f64;
-        let below = place.floor();
-        let (low, weight) = (self.nth(below as usize), place - below);
+    fn quantile(&mut self, q: f64) -> f64 {
+        let rank = q * (self.keys.len() - 1) as f64;
+        let below = rank.floor();
+        let (low, weight) = (self.nth(below as usize), rank - below);
         if weight == 0.0 {
             return low;
         }
@@ -94,11 +94,11 @@ impl Lane {
     }
 
     /// The element with this rank.
-    fn nth(&mut self, place: usize) -> f64 {
-        if place >= self.settled {
-            self.keys[self.settled..].select_nth_unstable(place - self.settled);
-            self.settled = place + 1;
+    fn nth(&mut self, rank: usize) -> f64 {
+        if rank >= self.partitioned {
+            self.keys[self.partitioned..].select_nth_unstable(rank - self.partitioned);
+            self.partitioned = rank + 1;
         }
-        f64::from_bits(ordered_i64(self.keys[place]) as u64)
+        f64::from_bits(ordered_i64(self.keys[rank]) as u64)
     }
 }

@@ -1,7 +1,7 @@
 //! Unique values and their counts.
 
-use super::keys::Ordered;
-use crate::copy::{in_order, to_vec};
+use super::keys::SortKey;
+use crate::copy::{contiguous_slice, to_vec};
 use crate::{Chunk, KernelError, with_element};
 
 /// The unique values in ascending order, and their counts as `int64`. All NaN are equal, and so are -0.0 and 0.0.
@@ -11,9 +11,9 @@ use crate::{Chunk, KernelError, with_element};
 pub fn unique(chunk: &Chunk) -> Result<(Chunk, Chunk), KernelError> {
     with_element!(chunk.dtype(), T => {
         let mut elements = to_vec::<T>(chunk)?;
-        elements.iter_mut().for_each(|element| *element = <T as Ordered>::plain(*element));
-        <T as Ordered>::sort(&mut elements, false);
-        let equal = elements.chunk_by(|one, next| <T as Ordered>::key(*one) == <T as Ordered>::key(*next));
+        elements.iter_mut().for_each(|element| *element = <T as SortKey>::canonical(*element));
+        <T as SortKey>::sort(&mut elements, false);
+        let equal = elements.chunk_by(|one, next| <T as SortKey>::key(*one) == <T as SortKey>::key(*next));
         let (values, counts) = equal.map(|equal| (equal[0], equal.len() as i64)).collect::<(Vec<_>, Vec<_>)>();
         Ok((Chunk::new::<T>(&[values.len()], values)?, Chunk::new::<i64>(&[counts.len()], counts)?))
     })
@@ -35,11 +35,11 @@ pub fn merge_unique(parts: &[(&Chunk, &Chunk)]) -> Result<(Chunk, Chunk), Kernel
                 return Err(KernelError::Argument(text));
             }
             let (values, counts) = (values.to_contiguous(), counts.to_contiguous());
-            entries.extend(in_order::<T>(&values)?.iter().copied().zip(in_order::<i64>(&counts)?.iter().copied()));
+            entries.extend(contiguous_slice::<T>(&values)?.iter().copied().zip(contiguous_slice::<i64>(&counts)?.iter().copied()));
         }
         // The stable sort exploits that each part is already sorted.
-        entries.sort_by_key(|(value, _)| <T as Ordered>::key(*value));
-        let equal = entries.chunk_by(|(one, _), (next, _)| <T as Ordered>::key(*one) == <T as Ordered>::key(*next));
+        entries.sort_by_key(|(value, _)| <T as SortKey>::key(*value));
+        let equal = entries.chunk_by(|(one, _), (next, _)| <T as SortKey>::key(*one) == <T as SortKey>::key(*next));
         let sums = equal.map(|equal| (equal[0].0, equal.iter().map(|(_, count)| count).sum::<i64>()));
         let (values, counts) = sums.collect::<(Vec<_>, Vec<_>)>();
         Ok((Chunk::new::<T>(&[values.len()], values)?, Chunk::new::<i64>(&[counts.len()], counts)?))

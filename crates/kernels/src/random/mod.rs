@@ -4,9 +4,9 @@
 //! Random words come from Philox. Distributions with a fixed cost, such as the normal one, share two words between the
 //! indices `2n` and `2n + 1`. Rejection samplers use separate streams for each element.
 
-mod counts;
+mod discrete;
 mod philox;
-mod tries;
+mod rejection;
 
 #[cfg(test)]
 mod random_tests;
@@ -14,10 +14,10 @@ mod random_tests;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use self::philox::{Run, part};
-use self::tries::{fill_by_tries, gamma};
+use self::philox::{CounterRun, unit_float};
+use self::rejection::{fill_by_rejection, gamma};
 use crate::math::{ln_normal, sin_cos_turns};
-use crate::ops::Vectors;
+use crate::ops::SimdLevel;
 use crate::{DType, KernelError};
 
 /// The distribution of random numbers.
@@ -124,10 +124,10 @@ pub struct Source {
 /// Generates the elements with the counters `number`, `number + step` and so on. The distribution must be validated,
 /// and have dtype `float64`.
 pub(crate) fn fill_f64(source: &Source, number: u64, step: i64, out: &mut [f64]) {
-    let (run, distribution) = (Run { seed: source.seed, number, step }, source.distribution);
+    let (run, distribution) = (CounterRun { seed: source.seed, number, step }, source.distribution);
     // Moving `out` makes the closure `FnOnce`. Other closures are called through a shim that is not inlined, and so not
     // vectorized.
-    Vectors::detect().run(
+    SimdLevel::detect().run(
         #[inline(always)]
         move || {
             let out = out;
@@ -138,8 +138,8 @@ pub(crate) fn fill_f64(source: &Source, number: u64, step: i64, out: &mut [f64])
 
 /// Like [`fill_f64`], for distributions with dtype `int64`.
 pub(crate) fn fill_i64(source: &Source, number: u64, step: i64, out: &mut [i64]) {
-    let (run, distribution) = (Run { seed: source.seed, number, step }, source.distribution);
-    Vectors::detect().run(
+    let (run, distribution) = (CounterRun { seed: source.seed, number, step }, source.distribution);
+    SimdLevel::detect().run(
         #[inline(always)]
         move || {
             let out = out;
@@ -149,31 +149,31 @@ pub(crate) fn fill_i64(source: &Source, number: u64, step: i64, out: &mut [i64])
 }
 
 #[inline(always)]
-fn floats(run: Run, distribution: Distribution, out: &mut [f64]) {
+fn floats(run: CounterRun, distribution: Distribution, out: &mut [f64]) {
     match distribution {
         Distribution::Uniform => {
             run.fill_by_pairs(
                 out,
                 #[inline(always)]
-                |a, b| (part(a), part(b)),
+                |a, b| (unit_float(a), unit_float(b)),
             );
         }
         Distribution::Normal => {
             run.fill_by_pairs(
                 out,
                 #[inline(always)]
-                |a, b| normals([a, b]),
+                |a, b| box_muller([a, b]),
             );
         }
         Distribution::Exponential => {
             run.fill_by_pairs(
                 out,
                 #[inline(always)]
-                |a, b| (waiting_time(a), waiting_time(b)),
+                |a, b| (exponential_sample(a), exponential_sample(b)),
             );
         }
         Distribution::Gamma { shape } => {
-            fill_by_tries(
+            fill_by_rejection(
                 run,
                 out,
                 #[inline(always)]
@@ -185,26 +185,26 @@ fn floats(run: Run, distribution: Distribution, out: &mut [f64]) {
 }
 
 #[inline(always)]
-fn integers(run: Run, distribution: Distribution, out: &mut [i64]) {
+fn integers(run: CounterRun, distribution: Distribution, out: &mut [i64]) {
     match distribution {
-        Distribution::Integers { low, high } => counts::integers(run, (low, high), out),
-        Distribution::Poisson { mean } => counts::poisson(run, mean, out),
-        Distribution::Binomial { trials, chance } => counts::binomial(run, (trials, chance), out),
-        Distribution::Geometric { chance } => counts::geometric(run, chance, out),
+        Distribution::Integers { low, high } => discrete::integers(run, (low, high), out),
+        Distribution::Poisson { mean } => discrete::poisson(run, mean, out),
+        Distribution::Binomial { trials, chance } => discrete::binomial(run, (trials, chance), out),
+        Distribution::Geometric { chance } => discrete::geometric(run, chance, out),
         other => unreachable!("{other:?} has the type {}", other.dtype()),
     }
 }
 
 /// A sample of the exponential distribution.
 #[inline(always)]
-fn waiting_time(word: u64) -> f64 {
-    -ln_normal(1.0 - part(word))
+fn exponential_sample(word: u64) -> f64 {
+    -ln_normal(1.0 - unit_float(word))
 }
 
 /// Two samples of the normal distribution, by the Box-Muller transform.
 #[inline(always)]
-fn normals([a, b]: [u64; 2]) -> (f64, f64) {
-    let radius = (-2.0 * ln_normal(1.0 - part(a))).sqrt();
-    let (sine, cosine) = sin_cos_turns(part(b));
+fn box_muller([a, b]: [u64; 2]) -> (f64, f64) {
+    let radius = (-2.0 * ln_normal(1.0 - unit_float(a))).sqrt();
+    let (sine, cosine) = sin_cos_turns(unit_float(b));
     (radius * cosine, radius * sine)
 }

@@ -1,15 +1,15 @@
 //! The counter-based generator Philox4x32-10 (Salmon et al., "Parallel random numbers: as easy as 1, 2, 3", 2011), and
 //! loops that fill slices from it.
 
-/// The batch size of [`Run::fill_by_pairs`], in pairs.
+/// The batch size of [`CounterRun::fill_by_pairs`], in pairs.
 const PAIRS: usize = 64;
 
 /// Two random words for a counter. Streams with the same seed are independent.
 #[inline(always)]
-pub(super) fn philox(place: u64, stream: u64, seed: u64) -> (u64, u64) {
+pub(super) fn philox(counter: u64, stream: u64, seed: u64) -> (u64, u64) {
     const LOW: u64 = 0xFFFF_FFFF;
     // Each 32-bit value is kept in a `u64` whose high half is ignored, so SIMD multiplications need no shuffles.
-    let (mut a, mut b, mut c, mut d) = (place, place >> 32, stream, stream >> 32);
+    let (mut a, mut b, mut c, mut d) = (counter, counter >> 32, stream, stream >> 32);
     let (mut key, mut other_key) = (seed as u32, (seed >> 32) as u32);
     for _ in 0..10 {
         let (one, other) = ((a & LOW) * 0xD251_1F53, (c & LOW) * 0xCD9E_8D57);
@@ -23,24 +23,24 @@ pub(super) fn philox(place: u64, stream: u64, seed: u64) -> (u64, u64) {
 
 /// Maps a word to `[0, 1)`.
 #[inline(always)]
-pub(super) fn part(word: u64) -> f64 {
+pub(super) fn unit_float(word: u64) -> f64 {
     (word >> 11) as f64 * (1.0 / (1_u64 << 53) as f64)
 }
 
 /// The evenly spaced counters of a run of elements.
 #[derive(Clone, Copy)]
-pub(super) struct Run {
+pub(super) struct CounterRun {
     pub(super) seed: u64,
     /// The counter of the first element.
     pub(super) number: u64,
     pub(super) step: i64,
 }
 
-impl Run {
+impl CounterRun {
     /// Skips `count` elements.
     #[inline(always)]
-    pub(super) fn after(self, count: usize) -> Run {
-        Run { number: self.number.wrapping_add_signed(self.step.wrapping_mul(count as i64)), ..self }
+    pub(super) fn after(self, count: usize) -> CounterRun {
+        CounterRun { number: self.number.wrapping_add_signed(self.step.wrapping_mul(count as i64)), ..self }
     }
 
     /// Two random words that only the first element uses. Stream 0 is reserved for pairs of elements.
@@ -53,11 +53,11 @@ impl Run {
     #[inline(always)]
     pub(super) fn fill_by_pairs<T: Copy + Default>(self, out: &mut [T], pair: impl Fn(u64, u64) -> (T, T)) {
         if self.step != 1 {
-            return self.fill_apart(out, &pair);
+            return self.fill_strided(out, &pair);
         }
         let (head, rest) = out.split_at_mut(out.len().min((self.number & 1) as usize));
-        self.fill_apart(head, &pair);
-        let mut place = self.after(head.len()).number >> 1;
+        self.fill_strided(head, &pair);
+        let mut counter = self.after(head.len()).number >> 1;
         // A single combined loop would need too many registers to vectorize.
         let (mut words, mut other_words) = ([0; PAIRS], [0; PAIRS]);
         let (mut evens, mut odds) = ([T::default(); PAIRS], [T::default(); PAIRS]);
@@ -66,8 +66,8 @@ impl Run {
             let (words, other_words) = (&mut words[..count], &mut other_words[..count]);
             let (evens, odds) = (&mut evens[..count], &mut odds[..count]);
             for (a, b) in words.iter_mut().zip(other_words.iter_mut()) {
-                (*a, *b) = philox(place, 0, self.seed);
-                place = place.wrapping_add(1);
+                (*a, *b) = philox(counter, 0, self.seed);
+                counter = counter.wrapping_add(1);
             }
             for (((even, odd), a), b) in evens.iter_mut().zip(odds.iter_mut()).zip(&*words).zip(&*other_words) {
                 (*even, *odd) = pair(*a, *b);
@@ -82,9 +82,9 @@ impl Run {
         }
     }
 
-    /// Like [`Run::fill_by_pairs`], but one element at a time, so that any step works.
+    /// Like [`CounterRun::fill_by_pairs`], but one element at a time, so that any step works.
     #[inline(always)]
-    fn fill_apart<T: Copy>(mut self, out: &mut [T], pair: &impl Fn(u64, u64) -> (T, T)) {
+    fn fill_strided<T: Copy>(mut self, out: &mut [T], pair: &impl Fn(u64, u64) -> (T, T)) {
         for out in out {
             let (a, b) = philox(self.number >> 1, 0, self.seed);
             let (even, odd) = pair(a, b);

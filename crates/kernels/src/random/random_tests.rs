@@ -36,16 +36,16 @@ const INTEGERS: [Distribution; 8] = [
 
 /// The known-answer vectors published with the generator.
 #[test]
-fn words_are_those_of_the_published_generator() {
+fn philox_matches_the_known_answers() {
     let words = |(a, b): (u64, u64)| [a as u32, (a >> 32) as u32, b as u32, (b >> 32) as u32];
     assert_eq!(words(philox(0, 0, 0)), [0x6627_e8d5, 0xe169_c58d, 0xbc57_ac4c, 0x9b00_dbd8]);
     assert_eq!(words(philox(u64::MAX, u64::MAX, u64::MAX)), [0x408f_276d, 0x41c8_3b0e, 0xa20b_c7c6, 0x6d54_51fd]);
-    let (place, stream, seed) = (0x85a3_08d3_243f_6a88, 0x0370_7344_1319_8a2e, 0x299f_31d0_a409_3822);
-    assert_eq!(words(philox(place, stream, seed)), [0xd16c_fe09, 0x94fd_cceb, 0x5001_e420, 0x2412_6ea1]);
+    let (index, stream, seed) = (0x85a3_08d3_243f_6a88, 0x0370_7344_1319_8a2e, 0x299f_31d0_a409_3822);
+    assert_eq!(words(philox(index, stream, seed)), [0xd16c_fe09, 0x94fd_cceb, 0x5001_e420, 0x2412_6ea1]);
 }
 
 #[test]
-fn an_element_is_the_same_in_every_run() {
+fn an_element_does_not_depend_on_how_it_is_generated() {
     for distribution in FLOATS {
         let whole = floats(distribution, 0, 1, 500);
         for (number, step, count) in [(0, 1, 1), (1, 1, 301), (7, 1, 256), (2, 3, 100), (499, -7, 60), (5, 0, 3)] {
@@ -74,7 +74,7 @@ fn check_moments(values: &[f64], mean: f64, variance: f64, kurtosis: f64, name: 
 }
 
 #[test]
-fn floats_have_their_moments() {
+fn continuous_distributions_have_the_expected_moments() {
     let cases = [
         (Distribution::Uniform, 0.5, 1.0 / 12.0, 1.8),
         (Distribution::Normal, 0.0, 1.0, 3.0),
@@ -87,10 +87,10 @@ fn floats_have_their_moments() {
         let values = floats(distribution, 0, 1, 200_000);
         check_moments(&values, mean, variance, kurtosis, &format!("{distribution:?}"));
     }
-    let normals = floats(Distribution::Normal, 0, 1, 200_000);
-    let within = normals.iter().filter(|value| value.abs() < 1.0).count() as f64 / 200_000.0;
+    let box_muller = floats(Distribution::Normal, 0, 1, 200_000);
+    let within = box_muller.iter().filter(|value| value.abs() < 1.0).count() as f64 / 200_000.0;
     assert!((within - 0.6827).abs() < 0.005, "{within}");
-    let products: Vec<f64> = normals.chunks(2).map(|pair| pair[0] * pair[1]).collect();
+    let products: Vec<f64> = box_muller.chunks(2).map(|pair| pair[0] * pair[1]).collect();
     check_moments(&products, 0.0, 1.0, 9.0, "products of neighbours");
     assert!(floats(Distribution::Uniform, 0, 1, 100_000).iter().all(|value| (0.0..1.0).contains(value)));
 }
@@ -114,7 +114,7 @@ fn check_counts(distribution: Distribution, first: f64, ratio: impl Fn(f64) -> f
 }
 
 #[test]
-fn counts_have_their_probabilities() {
+fn discrete_distributions_have_the_expected_frequencies() {
     for mean in [0.0, 0.3, 9.9, 10.0, 35.0, 100.0_f64] {
         check_counts(Distribution::Poisson { mean }, (-mean).exp(), |count| mean / count);
     }
@@ -132,7 +132,7 @@ fn counts_have_their_probabilities() {
 }
 
 #[test]
-fn large_counts_have_their_moments() {
+fn discrete_distributions_with_large_means_have_the_expected_moments() {
     for mean in [1e3, 1e9, 1e15] {
         let values: Vec<f64> =
             integers(Distribution::Poisson { mean }, 0, 1, 50_000).iter().map(|n| *n as f64).collect();
@@ -163,7 +163,7 @@ fn integers_are_equally_likely_in_their_range() {
 }
 
 #[test]
-fn impossible_distributions_are_refused() {
+fn invalid_parameters_are_rejected() {
     let wrong = [
         Distribution::Integers { low: 3, high: 3 },
         Distribution::Gamma { shape: -1.0 },
@@ -182,7 +182,7 @@ fn impossible_distributions_are_refused() {
 
 /// A seed must yield the same numbers in later versions and on every machine.
 #[test]
-fn numbers_never_change() {
+fn seeded_output_is_stable_across_versions() {
     let all: Vec<f64> = FLOATS.into_iter().flat_map(|distribution| floats(distribution, 1, 1, 2)).collect();
     let expected = [
         [0.34086154938517876, 0.32706338120338474],

@@ -3,8 +3,8 @@
 use bytemuck::{Pod, cast_slice};
 use smallvec::{SmallVec, smallvec};
 
-use super::fold::{Span, States, column};
-use crate::ops::{Ahead, BLOCK, Vectors};
+use super::fold::{Accumulator, TileSpan, column};
+use crate::ops::{BLOCK, Prefetcher, SimdLevel};
 use crate::{Chunk, Element, KernelError};
 
 /// The index that marks an accumulator without elements.
@@ -14,19 +14,19 @@ pub(super) const NONE: i64 = -1;
 const LANES: usize = 32;
 
 /// A numeric type that is totally ordered, apart from NaN.
-pub(super) trait Ranked: Element<Stored = Self> + Pod + PartialOrd {
+pub(super) trait Comparable: Element<Stored = Self> + Pod + PartialOrd {
     const LOWEST: Self;
     const HIGHEST: Self;
     /// The identity if NaN is skipped.
-    const NOTHING: Option<Self>;
+    const NAN_IDENTITY: Option<Self>;
 
     fn is_nan(self) -> bool;
 }
 
-impl Ranked for f64 {
+impl Comparable for f64 {
     const LOWEST: f64 = f64::NEG_INFINITY;
     const HIGHEST: f64 = f64::INFINITY;
-    const NOTHING: Option<f64> = Some(f64::NAN);
+    const NAN_IDENTITY: Option<f64> = Some(f64::NAN);
 
     #[inline(always)]
     fn is_nan(self) -> bool {
@@ -36,10 +36,10 @@ impl Ranked for f64 {
 
 macro_rules! integers {
     ($($Int:ident)*) => {
-        $(impl Ranked for $Int {
+        $(impl Comparable for $Int {
             const LOWEST: $Int = $Int::MIN;
             const HIGHEST: $Int = $Int::MAX;
-            const NOTHING: Option<$Int> = None;
+            const NAN_IDENTITY: Option<$Int> = None;
 
             #[inline(always)]
             fn is_nan(self) -> bool {
@@ -53,39 +53,39 @@ integers!(i64 u64);
 
 /// The comparison for a minimum or maximum. NaN propagates unless it is skipped.
 #[derive(Clone, Copy)]
-pub(super) struct Rule<const IS_MAX: bool, const SKIPS_NAN: bool>;
+pub(super) struct ExtremeRule<const IS_MAX: bool, const SKIPS_NAN: bool>;
 
-impl<const IS_MAX: bool, const SKIPS_NAN: bool> Rule<IS_MAX, SKIPS_NAN> {
+impl<const IS_MAX: bool, const SKIPS_NAN: bool> ExtremeRule<IS_MAX, SKIPS_NAN> {
     /// The identity, which any other value replaces.
-    fn nothing<T: Ranked>() -> T {
+    fn identity<T: Comparable>() -> T {
         let worst = if IS_MAX { T::LOWEST } else { T::HIGHEST };
-        if SKIPS_NAN { T::NOTHING.unwrap_or(worst) } else { worst }
+        if SKIPS_NAN { T::NAN_IDENTITY.unwrap_or(worst) } else { worst }
     }
 
     #[inline(always)]
-    fn is_better<T: Ranked>(next: T, best: T) -> bool {
+    fn is_better<T: Comparable>(next: T, best: T) -> bool {
         if IS_MAX { next > best } else { next < best }
     }
 
     #[inline(always)]
-    fn best<T: Ranked>(best: T, next: T) -> T {
+    fn best<T: Comparable>(best: T, next: T) -> T {
         let replaces_nan = if SKIPS_NAN { best.is_nan() } else { next.is_nan() };
         if Self::is_better(next, best) | replaces_nan { next } else { best }
     }
 
     #[inline(always)]
-    fn best_of<T: Ranked>(ahead: &mut Ahead<'_>, values: &[T]) -> T {
-        let mut lanes = [Self::nothing::<T>(); LANES];
+    fn best_of<T: Comparable>(prefetcher: &mut Prefetcher<'_>, values: &[T]) -> T {
+        let mut lanes = [Self::identity::<T>(); LANES];
         let (rows, rest) = values.as_chunks::<LANES>();
         for rows in rows.chunks(BLOCK / LANES) {
-            ahead.load();
+            prefetcher.prefetch_block();
             for values in rows {
                 for lane in 0..LANES {
                     lanes[lane] = Self::best(lanes[lane], values[lane]);
                 }
             }
         }
-        let best = rest.iter().fold(Self::nothing(), |best, value| Self::best(best, *value));
+        let best = rest.iter().fold(Self::identity(), |best, value| Self::best(best, *value));
         if values.len() < LANES { best } else { lanes.into_iter().fold(best, Self::best) }
     }
 }
@@ -93,45 +93,48 @@ impl<const IS_MAX: bool, const SKIPS_NAN: bool> Rule<IS_MAX, SKIPS_NAN> {
 /// The smallest or largest values.
 pub(super) struct Extremes<T, const IS_MAX: bool, const SKIPS_NAN: bool>(Vec<T>);
 
-impl<T: Ranked, const IS_MAX: bool, const SKIPS_NAN: bool> Extremes<T, IS_MAX, SKIPS_NAN> {
+impl<T: Comparable, const IS_MAX: bool, const SKIPS_NAN: bool> Extremes<T, IS_MAX, SKIPS_NAN> {
     pub(super) fn new(len: usize) -> Self {
-        Extremes(vec![Rule::<IS_MAX, SKIPS_NAN>::nothing(); len])
+        Extremes(vec![ExtremeRule::<IS_MAX, SKIPS_NAN>::identity(); len])
     }
 }
 
-impl<T: Ranked, const IS_MAX: bool, const SKIPS_NAN: bool> States for Extremes<T, IS_MAX, SKIPS_NAN> {
-    fn fold_cols(&mut self, ahead: &mut Ahead<'_>, values: &[u8], span: &Span) {
+impl<T: Comparable, const IS_MAX: bool, const SKIPS_NAN: bool> Accumulator for Extremes<T, IS_MAX, SKIPS_NAN> {
+    fn fold_cols(&mut self, prefetcher: &mut Prefetcher<'_>, values: &[u8], span: &TileSpan) {
         let values = cast_slice::<u8, T>(values);
-        ahead.vectors.run(
+        prefetcher.simd.run(
             #[inline(always)]
             || {
                 for (row, values) in values.chunks_exact(span.cols).enumerate() {
                     let best = &mut self.0[span.at + row * span.row_step];
-                    *best = Rule::<IS_MAX, SKIPS_NAN>::best(*best, Rule::<IS_MAX, SKIPS_NAN>::best_of(ahead, values));
+                    *best = ExtremeRule::<IS_MAX, SKIPS_NAN>::best(
+                        *best,
+                        ExtremeRule::<IS_MAX, SKIPS_NAN>::best_of(prefetcher, values),
+                    );
                 }
             },
         );
     }
 
-    fn fold_rows(&mut self, vectors: Vectors, values: &[u8], span: &Span) {
+    fn fold_rows(&mut self, simd: SimdLevel, values: &[u8], span: &TileSpan) {
         let bests = &mut self.0[span.at..span.at + span.cols];
         let values = cast_slice::<u8, T>(values);
-        vectors.run(
+        simd.run(
             #[inline(always)]
             || {
                 for values in values.chunks_exact(span.cols) {
                     for (best, value) in bests.iter_mut().zip(values) {
-                        *best = Rule::<IS_MAX, SKIPS_NAN>::best(*best, *value);
+                        *best = ExtremeRule::<IS_MAX, SKIPS_NAN>::best(*best, *value);
                     }
                 }
             },
         );
     }
 
-    fn absorb(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
+    fn merge_partial(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
         let others = column::<T>(chunks, 0, self.0.len())?;
         for (best, other) in self.0.iter_mut().zip(others.iter()) {
-            *best = Rule::<IS_MAX, SKIPS_NAN>::best(*best, *other);
+            *best = ExtremeRule::<IS_MAX, SKIPS_NAN>::best(*best, *other);
         }
         Ok(1)
     }
@@ -142,75 +145,80 @@ impl<T: Ranked, const IS_MAX: bool, const SKIPS_NAN: bool> States for Extremes<T
 }
 
 /// The smallest or largest values with their indices. On a tie, the lowest index wins.
-pub(super) struct Places<T, const IS_MAX: bool, const SKIPS_NAN: bool> {
+pub(super) struct ArgExtremes<T, const IS_MAX: bool, const SKIPS_NAN: bool> {
     values: Vec<T>,
-    places: Vec<i64>,
+    indices: Vec<i64>,
 }
 
-impl<T: Ranked, const IS_MAX: bool, const SKIPS_NAN: bool> Places<T, IS_MAX, SKIPS_NAN> {
+impl<T: Comparable, const IS_MAX: bool, const SKIPS_NAN: bool> ArgExtremes<T, IS_MAX, SKIPS_NAN> {
     pub(super) fn new(len: usize) -> Self {
-        Places { values: vec![Rule::<IS_MAX, SKIPS_NAN>::nothing(); len], places: vec![NONE; len] }
+        ArgExtremes { values: vec![ExtremeRule::<IS_MAX, SKIPS_NAN>::identity(); len], indices: vec![NONE; len] }
     }
 }
 
 /// Keeps the better of two values, with its index. Branch-free, so that loops over it vectorize.
 #[inline(always)]
-fn keep<T: Ranked, const IS_MAX: bool, const SKIPS_NAN: bool>(best: &mut T, best_place: &mut i64, next: T, place: i64) {
+fn keep_better<T: Comparable, const IS_MAX: bool, const SKIPS_NAN: bool>(
+    best: &mut T,
+    best_index: &mut i64,
+    next: T,
+    index: i64,
+) {
     let (is_nan, was_nan) = (next.is_nan(), best.is_nan());
-    let is_better = Rule::<IS_MAX, SKIPS_NAN>::is_better(next, *best) | (is_nan & !was_nan);
+    let is_better = ExtremeRule::<IS_MAX, SKIPS_NAN>::is_better(next, *best) | (is_nan & !was_nan);
     let is_equal = (next == *best) | (is_nan & was_nan);
-    let is_first = (*best_place == NONE) | is_better | (is_equal & (place < *best_place));
-    let stays = (place != NONE) & is_first & !(SKIPS_NAN & is_nan);
+    let is_first = (*best_index == NONE) | is_better | (is_equal & (index < *best_index));
+    let stays = (index != NONE) & is_first & !(SKIPS_NAN & is_nan);
     *best = if stays { next } else { *best };
-    *best_place = if stays { place } else { *best_place };
+    *best_index = if stays { index } else { *best_index };
 }
 
-impl<T: Ranked, const IS_MAX: bool, const SKIPS_NAN: bool> States for Places<T, IS_MAX, SKIPS_NAN> {
-    fn fold_cols(&mut self, ahead: &mut Ahead<'_>, values: &[u8], span: &Span) {
+impl<T: Comparable, const IS_MAX: bool, const SKIPS_NAN: bool> Accumulator for ArgExtremes<T, IS_MAX, SKIPS_NAN> {
+    fn fold_cols(&mut self, prefetcher: &mut Prefetcher<'_>, values: &[u8], span: &TileSpan) {
         for (row, values) in cast_slice::<u8, T>(values).chunks_exact(span.cols).enumerate() {
-            let best = ahead.vectors.run(
+            let best = prefetcher.simd.run(
                 #[inline(always)]
-                || Rule::<IS_MAX, SKIPS_NAN>::best_of(ahead, values),
+                || ExtremeRule::<IS_MAX, SKIPS_NAN>::best_of(prefetcher, values),
             );
             let at = span.at + row * span.row_step;
-            let (known, known_place) = (&mut self.values[at], &mut self.places[at]);
-            if *known_place != NONE && Rule::<IS_MAX, SKIPS_NAN>::is_better(*known, best) {
+            let (known, known_index) = (&mut self.values[at], &mut self.indices[at]);
+            if *known_index != NONE && ExtremeRule::<IS_MAX, SKIPS_NAN>::is_better(*known, best) {
                 continue;
             }
             let col = values.iter().position(|value| *value == best || value.is_nan() && best.is_nan());
-            let (row_step, col_step) = span.place_steps;
-            let place = span.place + row as i64 * row_step + col.unwrap_or_default() as i64 * col_step;
-            keep::<T, IS_MAX, SKIPS_NAN>(known, known_place, best, place);
+            let (row_step, col_step) = span.index_steps;
+            let index = span.index + row as i64 * row_step + col.unwrap_or_default() as i64 * col_step;
+            keep_better::<T, IS_MAX, SKIPS_NAN>(known, known_index, best, index);
         }
     }
 
-    fn fold_rows(&mut self, vectors: Vectors, values: &[u8], span: &Span) {
+    fn fold_rows(&mut self, simd: SimdLevel, values: &[u8], span: &TileSpan) {
         let values = cast_slice::<u8, T>(values);
-        vectors.run(
+        simd.run(
             #[inline(always)]
             || {
-                let (row_step, _) = span.place_steps;
+                let (row_step, _) = span.index_steps;
                 for (row, values) in values.chunks_exact(span.cols).enumerate() {
-                    let place = span.place + row as i64 * row_step;
-                    let states = self.values[span.at..].iter_mut().zip(&mut self.places[span.at..]);
-                    for ((best, best_place), value) in states.zip(values) {
-                        keep::<T, IS_MAX, SKIPS_NAN>(best, best_place, *value, place);
+                    let index = span.index + row as i64 * row_step;
+                    let states = self.values[span.at..].iter_mut().zip(&mut self.indices[span.at..]);
+                    for ((best, best_index), value) in states.zip(values) {
+                        keep_better::<T, IS_MAX, SKIPS_NAN>(best, best_index, *value, index);
                     }
                 }
             },
         );
     }
 
-    fn absorb(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
+    fn merge_partial(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
         let len = self.values.len();
-        let (values, places) = (column::<T>(chunks, 0, len)?, column::<i64>(chunks, 1, len)?);
-        for (at, (value, place)) in values.iter().zip(places.iter()).enumerate() {
-            keep::<T, IS_MAX, SKIPS_NAN>(&mut self.values[at], &mut self.places[at], *value, *place);
+        let (values, indices) = (column::<T>(chunks, 0, len)?, column::<i64>(chunks, 1, len)?);
+        for (at, (value, index)) in values.iter().zip(indices.iter()).enumerate() {
+            keep_better::<T, IS_MAX, SKIPS_NAN>(&mut self.values[at], &mut self.indices[at], *value, *index);
         }
         Ok(2)
     }
 
     fn chunks(self: Box<Self>, shape: &[usize], _folded: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
-        Ok(smallvec![Chunk::new::<T>(shape, self.values)?, Chunk::new::<i64>(shape, self.places)?])
+        Ok(smallvec![Chunk::new::<T>(shape, self.values)?, Chunk::new::<i64>(shape, self.indices)?])
     }
 }

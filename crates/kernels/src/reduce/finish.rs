@@ -6,7 +6,7 @@ use bytemuck::cast_slice_mut;
 
 use super::fold::column;
 use super::{Fold, Partial, Reduction, extremes, products};
-use crate::ops::{Ahead, cast, quotient};
+use crate::ops::{Prefetcher, cast, quotient};
 use crate::{Chunk, Complex64, DType, Element, KernelError, Kind, with_element};
 
 /// The result of a reduction of elements of type `dtype`.
@@ -15,10 +15,10 @@ use crate::{Chunk, Complex64, DType, Element, KernelError, Kind, with_element};
 /// If the input was empty and the reduction has no identity, or an integer overflows.
 pub(super) fn finish(reduction: Reduction, dtype: DType, partial: &Partial) -> Result<Chunk, KernelError> {
     let first = partial.0.first().ok_or(KernelError::Program("a partial result has no parts"))?;
-    let state = State { chunks: &partial.0, shape: first.shape(), to: reduction.result(dtype)? };
+    let state = PartialState { chunks: &partial.0, shape: first.shape(), to: reduction.result(dtype)? };
     match reduction.fold {
         Fold::Sum | Fold::Prod if !dtype.is_inexact() => state.integers(reduction),
-        Fold::Sum | Fold::Prod | Fold::CountNonzero => state.converted(first),
+        Fold::Sum | Fold::Prod | Fold::CountNonzero => state.cast_result(first),
         Fold::Any | Fold::All => {
             // `any` counts true elements, and `all` false ones.
             let counts = state.column::<i64>(0)?;
@@ -28,7 +28,7 @@ pub(super) fn finish(reduction: Reduction, dtype: DType, partial: &Partial) -> R
         Fold::Min | Fold::Max => {
             let counts = state.column::<i64>(1)?;
             if !counts.contains(&0) {
-                return state.converted(first);
+                return state.cast_result(first);
             }
             // An empty group yields NaN, as long as another group has elements.
             if dtype.kind() != Kind::Float || counts.iter().all(|count| *count == 0) {
@@ -39,11 +39,11 @@ pub(super) fn finish(reduction: Reduction, dtype: DType, partial: &Partial) -> R
             state.values::<f64>(values.map(|(value, count)| if *count == 0 { f64::NAN } else { *value }).collect())
         }
         Fold::ArgMin | Fold::ArgMax => {
-            let places = state.column::<i64>(1)?;
-            if places.contains(&extremes::NONE) {
+            let indices = state.column::<i64>(1)?;
+            if indices.contains(&extremes::NONE) {
                 return Err(KernelError::Empty(reduction.name()));
             }
-            state.values::<i64>(places.into_owned())
+            state.values::<i64>(indices.into_owned())
         }
         Fold::Mean if dtype.kind() == Kind::Complex => {
             let (sums, counts) = (state.column::<Complex64>(0)?, state.column::<i64>(1)?);
@@ -72,24 +72,24 @@ pub(super) fn finish(reduction: Reduction, dtype: DType, partial: &Partial) -> R
     }
 }
 
-struct State<'a> {
+struct PartialState<'a> {
     chunks: &'a [Chunk],
     shape: &'a [usize],
     /// The type of the result.
     to: DType,
 }
 
-impl State<'_> {
+impl PartialState<'_> {
     fn column<T: Element>(&self, at: usize) -> Result<Cow<'_, [T::Stored]>, KernelError> {
         column::<T>(self.chunks, at, self.shape.iter().product())
     }
 
     /// Builds the result from these values.
     fn values<T: Element>(&self, values: Vec<T::Stored>) -> Result<Chunk, KernelError> {
-        self.converted(&Chunk::new::<T>(self.shape, values)?)
+        self.cast_result(&Chunk::new::<T>(self.shape, values)?)
     }
 
-    fn converted(&self, chunk: &Chunk) -> Result<Chunk, KernelError> {
+    fn cast_result(&self, chunk: &Chunk) -> Result<Chunk, KernelError> {
         if chunk.dtype() == self.to {
             return Ok(chunk.clone());
         }
@@ -97,7 +97,7 @@ impl State<'_> {
         with_element!(self.to, T => {
             let mut values = vec![<T as Element>::Stored::default(); chunk.len()];
             if !from.is_empty() {
-                cast(chunk.dtype(), self.to)(&mut Ahead::new(0), cast_slice_mut(&mut values), [&from; 3]);
+                cast(chunk.dtype(), self.to)(&mut Prefetcher::new(0), cast_slice_mut(&mut values), [&from; 3]);
             }
             Chunk::new::<T>(self.shape, values)
         })

@@ -1,9 +1,9 @@
 //! Group-by reductions along an axis.
 
-use super::fold::{BlockReduction, FOLDED_ROWS, Span};
+use super::fold::{BlockReduction, FOLDED_ROWS, TileSpan};
 use super::{Fold, Partial, Reduction};
 use crate::copy::take;
-use crate::ops::Ahead;
+use crate::ops::Prefetcher;
 use crate::{Chunk, Dims, KernelError, Region};
 
 /// The elements that are folded at once.
@@ -29,25 +29,25 @@ pub fn grouped(
     if labels.len() != len {
         return Err(KernelError::Argument(format!("{} labels do not match {len} elements", labels.len())));
     }
-    let (places, ends) = sorted(labels, groups)?;
+    let (indices, ends) = sort_by_label(labels, groups)?;
     let starts = || std::iter::once(0).chain(ends.iter().copied());
 
     let inner = shape[axis + 1..].iter().product::<usize>();
     let outer = shape[..axis].iter().product::<usize>();
     let mut folding = BlockReduction::new(reduction, values.dtype(), outer * groups * inner)?;
-    let elements = take(values, axis, &places)?.to_bytes();
+    let elements = take(values, axis, &indices)?.to_bytes();
     let nbytes = values.dtype().nbytes();
-    let mut ahead = Ahead::new(0);
+    let mut prefetcher = Prefetcher::new(0);
     let outer = if inner == 0 { 0 } else { outer };
     for row in 0..outer {
         for (group, (start, end)) in starts().zip(&ends).enumerate().filter(|(_, (start, end))| start < *end) {
             let at = (row * groups + group) * inner;
             let mut fold = |from: usize, rows: usize, col: usize, cols: usize, is_last: bool| {
-                let place_steps = if inner == 1 { (0, 1) } else { (1, 0) };
-                let span = Span { rows, cols, at: at + col, row_step: 0, place: from as i64, place_steps };
-                let begin = ((row * places.len() + from) * inner + col) * nbytes;
+                let index_steps = if inner == 1 { (0, 1) } else { (1, 0) };
+                let span = TileSpan { rows, cols, at: at + col, row_step: 0, index: from as i64, index_steps };
+                let begin = ((row * indices.len() + from) * inner + col) * nbytes;
                 let elements = &elements[begin..][..rows * cols * nbytes];
-                folding.fold(&mut ahead, elements, &span, inner == 1, is_last);
+                folding.fold(&mut prefetcher, elements, &span, inner == 1, is_last);
             };
             if inner == 1 {
                 (start..*end).step_by(TILE).for_each(|from| fold(from, 1, 0, TILE.min(end - from), true));
@@ -72,17 +72,17 @@ pub fn grouped(
     let mut partial = folding.finish(&grouped, &counts)?;
     if let (Fold::ArgMin | Fold::ArgMax, Some(found)) = (reduction.fold, partial.0.get_mut(1)) {
         // Map indices into the sorted elements back to indices into the array.
-        let found_places = found.elements::<i64>().unwrap_or_default().iter().map(|place| {
-            let place = usize::try_from(*place).ok().and_then(|place| places.get(place));
-            place.map_or(super::extremes::NONE, |place| first.saturating_add(*place) as i64)
+        let found_indices = found.elements::<i64>().unwrap_or_default().iter().map(|index| {
+            let index = usize::try_from(*index).ok().and_then(|index| indices.get(index));
+            index.map_or(super::extremes::NONE, |index| first.saturating_add(*index) as i64)
         });
-        *found = Chunk::new::<i64>(&grouped, found_places.collect())?;
+        *found = Chunk::new::<i64>(&grouped, found_indices.collect())?;
     }
     Ok(partial)
 }
 
 /// Stable counting sort by label. Returns the indices of all labelled elements, and the end offset of each group.
-fn sorted(labels: &[i64], groups: usize) -> Result<(Vec<usize>, Vec<usize>), KernelError> {
+fn sort_by_label(labels: &[i64], groups: usize) -> Result<(Vec<usize>, Vec<usize>), KernelError> {
     let mut ends = vec![0; groups];
     for label in labels.iter().filter(|label| **label >= 0) {
         let count = usize::try_from(*label).ok().and_then(|label| ends.get_mut(label));
@@ -94,11 +94,11 @@ fn sorted(labels: &[i64], groups: usize) -> Result<(Vec<usize>, Vec<usize>), Ker
         *end = sum;
     }
     let mut next = std::iter::once(0).chain(ends.iter().copied()).collect::<Vec<_>>();
-    let mut places = vec![0; sum];
-    for (place, label) in labels.iter().enumerate().filter(|(_, label)| **label >= 0) {
+    let mut indices = vec![0; sum];
+    for (index, label) in labels.iter().enumerate().filter(|(_, label)| **label >= 0) {
         let at = &mut next[*label as usize];
-        places[*at] = place;
+        indices[*at] = index;
         *at += 1;
     }
-    Ok((places, ends))
+    Ok((indices, ends))
 }

@@ -17,7 +17,7 @@ use crate::{Chunk, DType, KernelError, Kind};
 
 pub use groups::grouped;
 
-pub(crate) use fold::{BlockReduction, FOLDED_ROWS, Span};
+pub(crate) use fold::{BlockReduction, FOLDED_ROWS, TileSpan};
 
 /// The aggregate function of a reduction.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

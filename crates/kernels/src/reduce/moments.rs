@@ -6,9 +6,9 @@
 use bytemuck::cast_slice;
 use smallvec::{SmallVec, smallvec};
 
-use super::fold::{Span, States, column};
-use super::sums::numbers;
-use crate::ops::{Ahead, BLOCK, Vectors};
+use super::fold::{Accumulator, TileSpan, column};
+use super::sums::chunk_from_components;
+use crate::ops::{BLOCK, Prefetcher, SimdLevel};
 use crate::{Chunk, Complex64, KernelError};
 
 /// The number of partial sums. It is fixed, so that every CPU adds in the same order.
@@ -22,12 +22,12 @@ pub(super) struct Moments<const PARTS: usize, const SKIPS_NAN: bool> {
     /// The sums of squared deviations from the means.
     squares: Vec<f64>,
     /// The per-column sums of the rows since the last flush.
-    rows: Rows,
+    rows: RowSums,
 }
 
 /// Sums over rows of the differences from `origins`, and of their squares.
 #[derive(Default)]
-struct Rows {
+struct RowSums {
     /// The number of rows.
     len: usize,
     /// The number of elements of each column, if NaN is left out.
@@ -56,7 +56,7 @@ impl Moment {
     }
 
     #[inline(always)]
-    fn joined(self, other: Moment) -> Moment {
+    fn merge(self, other: Moment) -> Moment {
         let count = self.count + other.count;
         let share = other.count / if count > 0.0 { count } else { 1.0 };
         let distance = if other.count > 0.0 { other.mean - self.mean } else { 0.0 };
@@ -69,19 +69,19 @@ impl Moment {
 impl<const PARTS: usize, const SKIPS_NAN: bool> Moments<PARTS, SKIPS_NAN> {
     pub(super) fn new(len: usize) -> Self {
         let zeros = || vec![0.0; len * PARTS];
-        Moments { counts: zeros(), means: zeros(), squares: zeros(), rows: Rows::default() }
+        Moments { counts: zeros(), means: zeros(), squares: zeros(), rows: RowSums::default() }
     }
 
     #[inline(always)]
-    fn join(&mut self, at: usize, other: Moment) {
+    fn merge_at(&mut self, at: usize, other: Moment) {
         let known = Moment { count: self.counts[at], mean: self.means[at], squares: self.squares[at] };
-        let joined = known.joined(other);
+        let joined = known.merge(other);
         (self.counts[at], self.means[at], self.squares[at]) = (joined.count, joined.mean, joined.squares);
     }
 
     /// The moments of each component.
     #[inline(always)]
-    fn of(ahead: &mut Ahead<'_>, values: &[f64]) -> [Moment; PARTS] {
+    fn of(prefetcher: &mut Prefetcher<'_>, values: &[f64]) -> [Moment; PARTS] {
         let origins: [f64; PARTS] = std::array::from_fn(|part| {
             let mut values = values.iter().skip(part).step_by(PARTS);
             values.find(|value| !SKIPS_NAN || !value.is_nan()).copied().unwrap_or_default()
@@ -90,12 +90,12 @@ impl<const PARTS: usize, const SKIPS_NAN: bool> Moments<PARTS, SKIPS_NAN> {
         let (mut counts, mut sums, mut squares) = ([0.0; LANES], [0.0; LANES], [0.0; LANES]);
         let (rows, rest) = values.as_chunks::<LANES>();
         for rows in rows.chunks(BLOCK / LANES) {
-            ahead.load();
+            prefetcher.prefetch_block();
             for values in rows {
                 // One loop per sum: the compiler does not vectorize a combined loop.
-                let is_there: [bool; LANES] = std::array::from_fn(|lane| !SKIPS_NAN || !values[lane].is_nan());
+                let is_valid: [bool; LANES] = std::array::from_fn(|lane| !SKIPS_NAN || !values[lane].is_nan());
                 let distances: [f64; LANES] =
-                    std::array::from_fn(|lane| if is_there[lane] { values[lane] - origins[lane] } else { 0.0 });
+                    std::array::from_fn(|lane| if is_valid[lane] { values[lane] - origins[lane] } else { 0.0 });
                 for lane in 0..LANES {
                     sums[lane] += distances[lane];
                 }
@@ -104,7 +104,7 @@ impl<const PARTS: usize, const SKIPS_NAN: bool> Moments<PARTS, SKIPS_NAN> {
                 }
                 if SKIPS_NAN {
                     for lane in 0..LANES {
-                        counts[lane] += if is_there[lane] { 1.0 } else { 0.0 };
+                        counts[lane] += if is_valid[lane] { 1.0 } else { 0.0 };
                     }
                 }
             }
@@ -124,24 +124,24 @@ impl<const PARTS: usize, const SKIPS_NAN: bool> Moments<PARTS, SKIPS_NAN> {
     }
 }
 
-impl<const PARTS: usize, const SKIPS_NAN: bool> States for Moments<PARTS, SKIPS_NAN> {
-    fn fold_cols(&mut self, ahead: &mut Ahead<'_>, values: &[u8], span: &Span) {
+impl<const PARTS: usize, const SKIPS_NAN: bool> Accumulator for Moments<PARTS, SKIPS_NAN> {
+    fn fold_cols(&mut self, prefetcher: &mut Prefetcher<'_>, values: &[u8], span: &TileSpan) {
         for (row, values) in cast_slice::<u8, f64>(values).chunks_exact(span.cols * PARTS).enumerate() {
-            let moments = ahead.vectors.run(
+            let moments = prefetcher.simd.run(
                 #[inline(always)]
-                || Self::of(ahead, values),
+                || Self::of(prefetcher, values),
             );
             for (part, moment) in moments.into_iter().enumerate() {
-                self.join((span.at + row * span.row_step) * PARTS + part, moment);
+                self.merge_at((span.at + row * span.row_step) * PARTS + part, moment);
             }
         }
     }
 
-    fn fold_rows(&mut self, vectors: Vectors, values: &[u8], span: &Span) {
+    fn fold_rows(&mut self, simd: SimdLevel, values: &[u8], span: &TileSpan) {
         let cols = span.cols * PARTS;
         let values = cast_slice::<u8, f64>(values);
         self.rows.begin(cols, values);
-        vectors.run(
+        simd.run(
             #[inline(always)]
             || {
                 values.chunks_exact(cols).for_each(
@@ -152,9 +152,9 @@ impl<const PARTS: usize, const SKIPS_NAN: bool> States for Moments<PARTS, SKIPS_
         );
     }
 
-    fn settle(&mut self, vectors: Vectors, at: usize, cols: usize) {
+    fn flush_rows(&mut self, simd: SimdLevel, at: usize, cols: usize) {
         let rows = std::mem::take(&mut self.rows);
-        vectors.run(
+        simd.run(
             #[inline(always)]
             || {
                 let (counts, means) = (&mut self.counts[at * PARTS..], &mut self.means[at * PARTS..]);
@@ -162,20 +162,20 @@ impl<const PARTS: usize, const SKIPS_NAN: bool> States for Moments<PARTS, SKIPS_
                 for (col, ((count, mean), squares)) in states.take(cols * PARTS).enumerate() {
                     let rows_count = if SKIPS_NAN { rows.counts[col] } else { rows.len as f64 };
                     let moment = Moment::new(rows_count, rows.origins[col], rows.sums[col], rows.squares[col]);
-                    let joined = Moment { count: *count, mean: *mean, squares: *squares }.joined(moment);
+                    let joined = Moment { count: *count, mean: *mean, squares: *squares }.merge(moment);
                     (*count, *mean, *squares) = (joined.count, joined.mean, joined.squares);
                 }
             },
         );
-        self.rows = Rows { len: 0, ..rows };
+        self.rows = RowSums { len: 0, ..rows };
     }
 
-    fn absorb(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
+    fn merge_partial(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
         let len = self.means.len() / PARTS;
         let counts = column::<i64>(chunks, 2, len)?;
         let mut join = |means: &[f64], squares: &[f64]| {
             for (at, (mean, squares)) in means.iter().zip(squares).enumerate() {
-                self.join(at, Moment { count: counts[at / PARTS] as f64, mean: *mean, squares: *squares });
+                self.merge_at(at, Moment { count: counts[at / PARTS] as f64, mean: *mean, squares: *squares });
             }
         };
         match PARTS {
@@ -191,14 +191,14 @@ impl<const PARTS: usize, const SKIPS_NAN: bool> States for Moments<PARTS, SKIPS_
     fn chunks(self: Box<Self>, shape: &[usize], _folded: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
         let counts = self.counts.iter().step_by(PARTS).map(|count| *count as i64).collect();
         Ok(smallvec![
-            numbers::<PARTS>(shape, self.means)?,
-            numbers::<PARTS>(shape, self.squares)?,
+            chunk_from_components::<PARTS>(shape, self.means)?,
+            chunk_from_components::<PARTS>(shape, self.squares)?,
             Chunk::new::<i64>(shape, counts)?
         ])
     }
 }
 
-impl Rows {
+impl RowSums {
     /// At the start of a run of rows, resets the sums of `cols` columns and uses the first row as their origins.
     fn begin(&mut self, cols: usize, first: &[f64]) {
         if self.len == 0 {
@@ -217,13 +217,13 @@ impl Rows {
         let sums = self.sums.iter_mut().zip(&mut self.squares);
         let columns = sums.zip(&mut self.origins).zip(&mut self.counts).zip(row);
         for ((((sum, square), origin), count), value) in columns {
-            let is_there = !SKIPS_NAN || !value.is_nan();
+            let is_valid = !SKIPS_NAN || !value.is_nan();
             if SKIPS_NAN {
                 // The origin is the first element that is not NaN.
                 *origin = if *count == 0.0 { *value } else { *origin };
-                *count += f64::from(u8::from(is_there));
+                *count += f64::from(u8::from(is_valid));
             }
-            let distance = if is_there { value - *origin } else { 0.0 };
+            let distance = if is_valid { value - *origin } else { 0.0 };
             *sum += distance;
             *square += distance * distance;
         }

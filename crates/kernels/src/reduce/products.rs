@@ -5,8 +5,8 @@ use std::ops::MulAssign;
 use bytemuck::{Pod, cast_slice};
 use smallvec::{SmallVec, smallvec};
 
-use super::fold::{Span, States, column};
-use crate::ops::{Ahead, Vectors};
+use super::fold::{Accumulator, TileSpan, column};
+use crate::ops::{Prefetcher, SimdLevel};
 use crate::{Chunk, Element, KernelError};
 
 /// Products of inexact numbers.
@@ -18,19 +18,19 @@ impl<T: Element> Products<T> {
     }
 }
 
-impl<T: Element<Stored = T> + Pod + MulAssign> States for Products<T> {
-    fn fold_cols(&mut self, ahead: &mut Ahead<'_>, values: &[u8], span: &Span) {
-        ahead.load_all(span.rows * span.cols);
+impl<T: Element<Stored = T> + Pod + MulAssign> Accumulator for Products<T> {
+    fn fold_cols(&mut self, prefetcher: &mut Prefetcher<'_>, values: &[u8], span: &TileSpan) {
+        prefetcher.prefetch_all(span.rows * span.cols);
         for (row, values) in cast_slice::<u8, T>(values).chunks_exact(span.cols).enumerate() {
             let product = &mut self.0[span.at + row * span.row_step];
             values.iter().for_each(|value| *product *= *value);
         }
     }
 
-    fn fold_rows(&mut self, vectors: Vectors, values: &[u8], span: &Span) {
+    fn fold_rows(&mut self, simd: SimdLevel, values: &[u8], span: &TileSpan) {
         let products = &mut self.0[span.at..span.at + span.cols];
         let values = cast_slice::<u8, T>(values);
-        vectors.run(
+        simd.run(
             #[inline(always)]
             || {
                 for values in values.chunks_exact(span.cols) {
@@ -40,7 +40,7 @@ impl<T: Element<Stored = T> + Pod + MulAssign> States for Products<T> {
         );
     }
 
-    fn absorb(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
+    fn merge_partial(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
         let others = column::<T>(chunks, 0, self.0.len())?;
         self.0.iter_mut().zip(others.iter()).for_each(|(product, other)| *product *= *other);
         Ok(1)
@@ -85,21 +85,21 @@ pub(super) fn value(size: u64, sign: i8) -> Option<i128> {
     (sign != 0).then(|| i128::from(size) * i128::from(sign))
 }
 
-impl States for IntegerProducts {
-    fn fold_cols(&mut self, ahead: &mut Ahead<'_>, values: &[u8], span: &Span) {
-        ahead.load_all(span.rows * span.cols);
+impl Accumulator for IntegerProducts {
+    fn fold_cols(&mut self, prefetcher: &mut Prefetcher<'_>, values: &[u8], span: &TileSpan) {
+        prefetcher.prefetch_all(span.rows * span.cols);
         for (row, values) in cast_slice::<u8, i64>(values).chunks_exact(span.cols).enumerate() {
             values.iter().for_each(|value| self.times_value(span.at + row * span.row_step, *value));
         }
     }
 
-    fn fold_rows(&mut self, _vectors: Vectors, values: &[u8], span: &Span) {
+    fn fold_rows(&mut self, _vectors: SimdLevel, values: &[u8], span: &TileSpan) {
         for values in cast_slice::<u8, i64>(values).chunks_exact(span.cols) {
             values.iter().enumerate().for_each(|(col, value)| self.times_value(span.at + col, *value));
         }
     }
 
-    fn absorb(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
+    fn merge_partial(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
         let (sizes, signs) = (column::<u64>(chunks, 0, self.sizes.len())?, column::<i8>(chunks, 1, self.signs.len())?);
         for (at, (size, sign)) in sizes.iter().zip(signs.iter()).enumerate() {
             self.times(at, *size, sign.signum());

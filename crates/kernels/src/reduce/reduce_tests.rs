@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::copy::copy_tests::{TestRng, places, scalars};
+use crate::copy::copy_tests::{TestRng, all_indices, scalars};
 use crate::ops::reference::is_near;
 use crate::run::run_tests::{SHAPES, view};
 use crate::{Complex64, Dims, Kernel, Operand, ProgramBuilder, Region, Scalar};
@@ -48,7 +48,7 @@ fn expected(reduction: Reduction, dtype: DType, elements: &[Scalar]) -> Option<S
         value.re.is_nan() || value.im.is_nan()
     };
     let there = elements.iter().enumerate().filter(|(_, element)| !reduction.skips_nan || !is_nan(element));
-    let there = there.map(|(place, element)| (place, *element)).collect::<Vec<_>>();
+    let there = there.map(|(index, element)| (index, *element)).collect::<Vec<_>>();
     let values = there.iter().map(|(_, element)| element.get::<Complex64>()).collect::<Vec<_>>();
     let count = values.len() as f64;
     let sum = values.iter().sum::<Complex64>();
@@ -80,10 +80,10 @@ fn expected(reduction: Reduction, dtype: DType, elements: &[Scalar]) -> Option<S
 }
 
 /// The elements that are reduced into the result at `index`, in order.
-fn elements(chunk: &Chunk, axes: &[bool], place: &[usize]) -> Vec<Scalar> {
+fn elements(chunk: &Chunk, axes: &[bool], index: &[usize]) -> Vec<Scalar> {
     let mut part = chunk.clone();
     for (axis, _) in axes.iter().enumerate().filter(|(_, is_folded)| !**is_folded) {
-        part = part.select(axis, place[axis], 1, 1).unwrap();
+        part = part.select(axis, index[axis], 1, 1).unwrap();
     }
     scalars(&part)
 }
@@ -107,7 +107,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn reductions_have_the_value_of_their_definition_however_the_array_is_cut(seed: u64) {
+    fn reductions_match_the_reference_for_any_chunking(seed: u64) {
         let mut rng = TestRng(seed);
         let shape = SHAPES[rng.below(SHAPES.len())];
         let dtype = DType::ALL[rng.below(DType::ALL.len())];
@@ -117,7 +117,7 @@ proptest! {
         let chunk = view(&mut rng, dtype, shape);
         let axes = shape.iter().map(|_| rng.below(3) > 0).collect::<Vec<_>>();
         let kept = shape.iter().zip(&axes).map(|(len, is_folded)| if *is_folded { 1 } else { *len }).collect::<Dims>();
-        let results = places(&kept).into_iter().map(|place| expected(reduction, dtype, &elements(&chunk, &axes, &place)));
+        let results = all_indices(&kept).into_iter().map(|index| expected(reduction, dtype, &elements(&chunk, &axes, &index)));
         let results = results.collect::<Vec<_>>();
 
         let one = partial(&chunk, reduction, &axes, &whole(shape));
@@ -140,7 +140,7 @@ proptest! {
     }
 
     #[test]
-    fn groups_are_folded_like_arrays_of_their_own(seed: u64) {
+    fn each_group_is_reduced_like_a_separate_array(seed: u64) {
         let mut rng = TestRng(seed);
         let shape: &[usize] = [&[300][..], &[40, 7], &[3, 50, 2], &[2, 9, 600]][rng.below(4)];
         let axis = rng.below(shape.len());
@@ -155,15 +155,15 @@ proptest! {
 
         let mut kept: Dims = shape.into();
         kept[axis] = groups;
-        let results = places(&kept).into_iter().map(|place| {
+        let results = all_indices(&kept).into_iter().map(|index| {
             let mut axes = vec![false; shape.len()];
             axes[axis] = true;
-            let line = elements(&chunk, &axes, &place);
-            let members = (0..line.len()).filter(|at| labels[*at] == place[axis] as i64).collect::<Vec<_>>();
+            let line = elements(&chunk, &axes, &index);
+            let members = (0..line.len()).filter(|at| labels[*at] == index[axis] as i64).collect::<Vec<_>>();
             let elements = members.iter().map(|at| line[*at]).collect::<Vec<_>>();
             let result = expected(reduction, dtype, &elements);
             match reduction.fold {
-                Fold::ArgMin | Fold::ArgMax => result.map(|place| Scalar::new(members[place.get::<i64>() as usize] as i64)),
+                Fold::ArgMin | Fold::ArgMax => result.map(|index| Scalar::new(members[index.get::<i64>() as usize] as i64)),
                 // Empty groups yield NaN, as long as another group has elements.
                 Fold::Min | Fold::Max if dtype.kind() == Kind::Float && labels.iter().any(|label| *label >= 0) => {
                     result.or(Some(Scalar::new(f64::NAN).cast(dtype)))
@@ -192,7 +192,7 @@ fn sums_and_products_of_integers_are_exact_or_errors() {
 }
 
 #[test]
-fn long_sums_lose_nothing_along_any_axis() {
+fn long_sums_stay_accurate_along_any_axis() {
     let count = 300_000;
     let chunk = Chunk::new::<f64>(&[count, 2], vec![0.1; 2 * count]).unwrap();
     let reduction = Reduction::new(Fold::Sum);
@@ -208,7 +208,7 @@ fn long_sums_lose_nothing_along_any_axis() {
 
 /// The expected values are those of NumPy.
 #[test]
-fn the_mean_of_an_infinite_complex_sum_is_nan_in_its_other_part() {
+fn the_mean_of_an_infinite_complex_sum_has_a_nan_component() {
     let chunk = Chunk::new::<Complex64>(&[2], vec![f64::INFINITY.into(), Complex64::ONE]).unwrap();
     let mean = folded(&chunk, Fold::Mean).unwrap().get::<Complex64>();
     assert!(mean.re == f64::INFINITY && mean.im.is_nan(), "{mean}");
@@ -235,12 +235,12 @@ fn partials_of_other_reductions_are_refused() {
 }
 
 #[test]
-fn places_count_in_the_whole_array() {
+fn arg_reductions_return_global_indices() {
     let chunk = Chunk::new::<i32>(&[2, 2], vec![1, 5, 5, 2]).unwrap();
     let region = Region { starts: [3, 4].into_iter().collect(), shape: [10, 6].into_iter().collect() };
     let reduction = Reduction::new(Fold::ArgMax);
-    for (axes, places) in [([true, true], &[3 * 6 + 5][..]), ([true, false], &[4, 3]), ([false, true], &[5, 4])] {
+    for (axes, indices) in [([true, true], &[3 * 6 + 5][..]), ([true, false], &[4, 3]), ([false, true], &[5, 4])] {
         let result = reduction.finish(DType::Int32, &partial(&chunk, reduction, &axes, &region)).unwrap();
-        assert_eq!(result.elements::<i64>().unwrap(), places);
+        assert_eq!(result.elements::<i64>().unwrap(), indices);
     }
 }

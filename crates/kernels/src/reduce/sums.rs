@@ -3,8 +3,8 @@
 use bytemuck::cast_slice;
 use smallvec::{SmallVec, smallvec};
 
-use super::fold::{Span, States, column};
-use crate::ops::{Ahead, BLOCK, Vectors};
+use super::fold::{Accumulator, TileSpan, column};
+use crate::ops::{BLOCK, Prefetcher, SimdLevel};
 use crate::{Chunk, Complex64, KernelError};
 
 /// The number of partial sums. It is fixed, so that every CPU adds in the same order.
@@ -14,42 +14,42 @@ const LANES: usize = 32;
 pub(super) struct Sums<const PARTS: usize> {
     sums: Vec<f64>,
     /// The accumulated rounding error of each sum.
-    lost: Vec<f64>,
+    compensation: Vec<f64>,
     /// The per-column sums of the rows since the last flush.
     rows: Vec<f64>,
 }
 
 impl<const PARTS: usize> Sums<PARTS> {
     pub(super) fn new(len: usize) -> Sums<PARTS> {
-        Sums { sums: vec![0.0; len * PARTS], lost: vec![0.0; len * PARTS], rows: Vec::new() }
+        Sums { sums: vec![0.0; len * PARTS], compensation: vec![0.0; len * PARTS], rows: Vec::new() }
     }
 }
 
-impl<const PARTS: usize> States for Sums<PARTS> {
-    fn fold_cols(&mut self, ahead: &mut Ahead<'_>, values: &[u8], span: &Span) {
+impl<const PARTS: usize> Accumulator for Sums<PARTS> {
+    fn fold_cols(&mut self, prefetcher: &mut Prefetcher<'_>, values: &[u8], span: &TileSpan) {
         let values = cast_slice::<u8, f64>(values);
-        ahead.vectors.run(
+        prefetcher.simd.run(
             #[inline(always)]
             || {
                 for (row, values) in values.chunks_exact(span.cols * PARTS).enumerate() {
                     let at = (span.at + row * span.row_step) * PARTS;
-                    let sums = sum::<PARTS>(ahead, values);
+                    let sums = sum::<PARTS>(prefetcher, values);
                     for (at, sum) in (at..).zip(sums) {
-                        add(&mut self.sums[at], &mut self.lost[at], sum);
+                        compensated_add(&mut self.sums[at], &mut self.compensation[at], sum);
                     }
                 }
             },
         );
     }
 
-    fn fold_rows(&mut self, vectors: Vectors, values: &[u8], span: &Span) {
+    fn fold_rows(&mut self, simd: SimdLevel, values: &[u8], span: &TileSpan) {
         let cols = span.cols * PARTS;
         if self.rows.len() < cols {
             self.rows.resize(cols, 0.0);
         }
         let sums = &mut self.rows[..cols];
         let values = cast_slice::<u8, f64>(values);
-        vectors.run(
+        simd.run(
             #[inline(always)]
             || {
                 for values in values.chunks_exact(cols) {
@@ -61,26 +61,26 @@ impl<const PARTS: usize> States for Sums<PARTS> {
         );
     }
 
-    fn settle(&mut self, vectors: Vectors, at: usize, cols: usize) {
+    fn flush_rows(&mut self, simd: SimdLevel, at: usize, cols: usize) {
         let (from, to) = (at * PARTS, (at + cols) * PARTS);
-        let states = self.sums[from..to].iter_mut().zip(&mut self.lost[from..to]);
+        let states = self.sums[from..to].iter_mut().zip(&mut self.compensation[from..to]);
         let rows = &mut self.rows;
-        vectors.run(
+        simd.run(
             #[inline(always)]
             || {
-                for ((sum, lost), row) in states.zip(rows) {
-                    add(sum, lost, *row);
+                for ((sum, compensation), row) in states.zip(rows) {
+                    compensated_add(sum, compensation, *row);
                     *row = 0.0;
                 }
             },
         );
     }
 
-    fn absorb(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
+    fn merge_partial(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
         let len = self.sums.len() / PARTS;
         let mut join = |sums: &[f64]| {
-            for ((sum, lost), other) in self.sums.iter_mut().zip(&mut self.lost).zip(sums) {
-                add(sum, lost, *other);
+            for ((sum, compensation), other) in self.sums.iter_mut().zip(&mut self.compensation).zip(sums) {
+                compensated_add(sum, compensation, *other);
             }
         };
         match PARTS {
@@ -91,14 +91,20 @@ impl<const PARTS: usize> States for Sums<PARTS> {
     }
 
     fn chunks(self: Box<Self>, shape: &[usize], _folded: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
-        let whole =
-            self.sums.iter().zip(&self.lost).map(|(sum, lost)| if lost.is_finite() { sum + lost } else { *sum });
-        Ok(smallvec![numbers::<PARTS>(shape, whole.collect())?])
+        let whole = self
+            .sums
+            .iter()
+            .zip(&self.compensation)
+            .map(|(sum, compensation)| if compensation.is_finite() { sum + compensation } else { *sum });
+        Ok(smallvec![chunk_from_components::<PARTS>(shape, whole.collect())?])
     }
 }
 
 /// Builds a real or complex chunk from interleaved components.
-pub(super) fn numbers<const PARTS: usize>(shape: &[usize], parts: Vec<f64>) -> Result<Chunk, KernelError> {
+pub(super) fn chunk_from_components<const PARTS: usize>(
+    shape: &[usize],
+    parts: Vec<f64>,
+) -> Result<Chunk, KernelError> {
     match PARTS {
         1 => Chunk::new::<f64>(shape, parts),
         _ => Chunk::new::<Complex64>(shape, cast_slice(&parts).to_vec()),
@@ -107,18 +113,18 @@ pub(super) fn numbers<const PARTS: usize>(shape: &[usize], parts: Vec<f64>) -> R
 
 /// Two-sum: adds `value` to `sum`, and the rounding error to `compensation`.
 #[inline(always)]
-fn add(sum: &mut f64, lost: &mut f64, value: f64) {
+fn compensated_add(sum: &mut f64, compensation: &mut f64, value: f64) {
     let total = *sum + value;
     let added = total - *sum;
-    *lost += (*sum - (total - added)) + (value - added);
+    *compensation += (*sum - (total - added)) + (value - added);
     *sum = total;
 }
 
 /// The sum of each component.
 #[inline(always)]
-fn sum<const PARTS: usize>(ahead: &mut Ahead<'_>, values: &[f64]) -> [f64; PARTS] {
+fn sum<const PARTS: usize>(prefetcher: &mut Prefetcher<'_>, values: &[f64]) -> [f64; PARTS] {
     let mut sums = [0.0; PARTS];
-    ahead.load();
+    prefetcher.prefetch_block();
     if values.len() < LANES {
         for values in values.chunks_exact(PARTS) {
             for part in 0..PARTS {
@@ -130,10 +136,10 @@ fn sum<const PARTS: usize>(ahead: &mut Ahead<'_>, values: &[f64]) -> [f64; PARTS
     let mut lanes = [0.0; LANES];
     let (blocks, rest) = values.as_chunks::<BLOCK>();
     for values in blocks {
-        ahead.load();
-        add_side_by_side(&mut lanes, values);
+        prefetcher.prefetch_block();
+        add_to_lanes(&mut lanes, values);
     }
-    add_side_by_side(&mut lanes, rest);
+    add_to_lanes(&mut lanes, rest);
     let mut half = LANES / 2;
     while half >= PARTS {
         for lane in 0..half {
@@ -146,7 +152,7 @@ fn sum<const PARTS: usize>(ahead: &mut Ahead<'_>, values: &[f64]) -> [f64; PARTS
 }
 
 #[inline(always)]
-fn add_side_by_side(lanes: &mut [f64; LANES], values: &[f64]) {
+fn add_to_lanes(lanes: &mut [f64; LANES], values: &[f64]) {
     let (rows, rest) = values.as_chunks::<LANES>();
     for values in rows {
         for lane in 0..LANES {
@@ -187,12 +193,12 @@ fn carry(high: &mut i64, low: &mut i64) {
     *low &= LOW_MASK;
 }
 
-impl States for IntegerSums {
-    fn fold_cols(&mut self, ahead: &mut Ahead<'_>, values: &[u8], span: &Span) {
+impl Accumulator for IntegerSums {
+    fn fold_cols(&mut self, prefetcher: &mut Prefetcher<'_>, values: &[u8], span: &TileSpan) {
         let values = cast_slice::<u8, i64>(values);
         let is_signed = self.is_signed;
-        ahead.load_all(values.len());
-        ahead.vectors.run(
+        prefetcher.prefetch_all(values.len());
+        prefetcher.simd.run(
             #[inline(always)]
             || {
                 for (row, values) in values.chunks_exact(span.cols).enumerate() {
@@ -206,12 +212,12 @@ impl States for IntegerSums {
         );
     }
 
-    fn fold_rows(&mut self, vectors: Vectors, values: &[u8], span: &Span) {
+    fn fold_rows(&mut self, simd: SimdLevel, values: &[u8], span: &TileSpan) {
         let columns = span.at..span.at + span.cols;
         let (highs, lows) = (&mut self.high[columns.clone()], &mut self.low[columns]);
         let is_signed = self.is_signed;
         let values = cast_slice::<u8, i64>(values);
-        vectors.run(
+        simd.run(
             #[inline(always)]
             || {
                 for values in values.chunks_exact(span.cols) {
@@ -224,13 +230,13 @@ impl States for IntegerSums {
         );
     }
 
-    fn settle(&mut self, _vectors: Vectors, at: usize, cols: usize) {
+    fn flush_rows(&mut self, _vectors: SimdLevel, at: usize, cols: usize) {
         for (high, low) in self.high[at..at + cols].iter_mut().zip(&mut self.low[at..at + cols]) {
             carry(high, low);
         }
     }
 
-    fn absorb(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
+    fn merge_partial(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
         let len = self.high.len();
         let (highs, lows) = (column::<i64>(chunks, 0, len)?, column::<i64>(chunks, 1, len)?);
         for (at, (high, low)) in highs.iter().zip(lows.iter()).enumerate() {
@@ -248,7 +254,7 @@ impl States for IntegerSums {
 
 /// The values that [`Counts`] count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Counted {
+pub(super) enum CountMode {
     /// The values that are true.
     True,
     /// The values that are false.
@@ -260,22 +266,22 @@ pub(super) enum Counted {
 /// Counts of booleans.
 pub(super) struct Counts {
     trues: Vec<i64>,
-    counted: Counted,
+    counted: CountMode,
 }
 
 impl Counts {
-    pub(super) fn new(len: usize, counted: Counted) -> Counts {
+    pub(super) fn new(len: usize, counted: CountMode) -> Counts {
         Counts { trues: vec![0; len], counted }
     }
 }
 
-impl States for Counts {
-    fn fold_cols(&mut self, ahead: &mut Ahead<'_>, values: &[u8], span: &Span) {
-        if self.counted == Counted::All {
+impl Accumulator for Counts {
+    fn fold_cols(&mut self, prefetcher: &mut Prefetcher<'_>, values: &[u8], span: &TileSpan) {
+        if self.counted == CountMode::All {
             return;
         }
-        ahead.load_all(values.len());
-        ahead.vectors.run(
+        prefetcher.prefetch_all(values.len());
+        prefetcher.simd.run(
             #[inline(always)]
             || {
                 for (row, values) in values.chunks_exact(span.cols).enumerate() {
@@ -292,12 +298,12 @@ impl States for Counts {
         );
     }
 
-    fn fold_rows(&mut self, vectors: Vectors, values: &[u8], span: &Span) {
-        if self.counted == Counted::All {
+    fn fold_rows(&mut self, simd: SimdLevel, values: &[u8], span: &TileSpan) {
+        if self.counted == CountMode::All {
             return;
         }
         let trues = &mut self.trues[span.at..span.at + span.cols];
-        vectors.run(
+        simd.run(
             #[inline(always)]
             || {
                 for values in values.chunks_exact(span.cols) {
@@ -309,7 +315,7 @@ impl States for Counts {
         );
     }
 
-    fn absorb(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
+    fn merge_partial(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
         let counts = column::<i64>(chunks, 0, self.trues.len())?;
         for (sum, count) in self.trues.iter_mut().zip(counts.iter()) {
             *sum = sum.wrapping_add(*count);
@@ -320,9 +326,9 @@ impl States for Counts {
     fn chunks(self: Box<Self>, shape: &[usize], folded: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
         let trues = Chunk::new::<i64>(shape, self.trues)?;
         Ok(smallvec![match self.counted {
-            Counted::True => trues,
-            Counted::All => folded.clone(),
-            Counted::False => {
+            CountMode::True => trues,
+            CountMode::All => folded.clone(),
+            CountMode::False => {
                 let (all, trues) = (column::<i64>(std::slice::from_ref(folded), 0, folded.len())?, trues);
                 let trues = trues.elements::<i64>().unwrap_or_default();
                 Chunk::new::<i64>(shape, all.iter().zip(trues).map(|(all, trues)| all - trues).collect())?

@@ -3,8 +3,8 @@
 use bytemuck::{Pod, cast_slice, cast_slice_mut};
 
 use super::Operand;
-use super::tiles::{Line, Run, Stored, Tile};
-use crate::ops::{Ahead, BLOCK, Register, Vectors, transpose, with_bits};
+use super::tiles::{PlaneLayout, StoredOperand, StridedLayout, Tile};
+use crate::ops::{BLOCK, Prefetcher, Register, SimdLevel, transpose, with_bits};
 use crate::{Chunk, DType, KernelError, random, with_element};
 
 /// The inputs of a run.
@@ -19,7 +19,7 @@ impl<'a> Inputs<'a> {
         shape: &[usize],
         dtypes: &[(DType, bool)],
         operands: &'a [Operand],
-    ) -> Result<(Inputs<'a>, Vec<Line>), KernelError> {
+    ) -> Result<(Inputs<'a>, Vec<StridedLayout>), KernelError> {
         if dtypes.len() != operands.len() {
             return Err(KernelError::Program("it has other inputs than operands"));
         }
@@ -27,40 +27,40 @@ impl<'a> Inputs<'a> {
             return Err(KernelError::Argument(format!("a block of shape {shape:?} does not fit into memory")));
         }
         let inputs = dtypes.iter().zip(operands).map(|((dtype, is_used), operand)| {
-            let (mut input, line) = Input::new(shape, *dtype, operand)?;
+            let (mut input, layout) = Input::new(shape, *dtype, operand)?;
             if *is_used {
-                return Ok((input, line));
+                return Ok((input, layout));
             }
-            input.source = Source::Unused;
-            Ok((input, Line::flat(shape.len())))
+            input.source = InputSource::Unused;
+            Ok((input, StridedLayout::flat(shape.len())))
         });
-        let (inputs, lines) = inputs.collect::<Result<Vec<_>, KernelError>>()?.into_iter().unzip();
-        Ok((Inputs(inputs), lines))
+        let (inputs, layouts) = inputs.collect::<Result<Vec<_>, KernelError>>()?.into_iter().unzip();
+        Ok((Inputs(inputs), layouts))
     }
 
     /// The inputs that are backed by a buffer.
-    pub(super) fn stored(&self) -> Vec<Stored> {
-        let stored = self.0.iter().enumerate().filter(|(_, input)| matches!(input.source, Source::Memory(_)));
-        stored.map(|(line, input)| Stored { line, nbytes: input.nbytes }).collect()
+    pub(super) fn stored(&self) -> Vec<StoredOperand> {
+        let stored = self.0.iter().enumerate().filter(|(_, input)| matches!(input.source, InputSource::Memory(_)));
+        stored.map(|(layout, input)| StoredOperand { layout, nbytes: input.nbytes }).collect()
     }
 
     /// A prefetcher that spreads the next tile over `passes` loops.
-    pub(super) fn ahead(&self, passes: usize) -> Ahead<'a> {
+    pub(super) fn prefetcher(&self, passes: usize) -> Prefetcher<'a> {
         let block = self.stored().iter().map(|stored| stored.nbytes * BLOCK).sum::<usize>();
-        Ahead::new(block / passes.max(1))
+        Prefetcher::new(block / passes.max(1))
     }
 
     /// Loads the current tile, and queues the next one for prefetching.
-    pub(super) fn prepare(&mut self, ahead: &mut Ahead<'a>, tile: &Tile<'_>) {
-        ahead.clear();
-        self.0.iter_mut().enumerate().for_each(|(line, input)| input.prepare(ahead, tile, line));
+    pub(super) fn prepare(&mut self, prefetcher: &mut Prefetcher<'a>, tile: &Tile<'_>) {
+        prefetcher.clear();
+        self.0.iter_mut().enumerate().for_each(|(layout, input)| input.prepare(prefetcher, tile, layout));
     }
 
     /// The current tile of an input.
     #[inline(always)]
     pub(super) fn get(&self, number: usize) -> &[u8] {
         let input = &self.0[number];
-        let memory = match input.now.place {
+        let memory = match input.now.storage {
             Storage::Memory => input.memory(),
             Storage::Copied => input.copied.bytes(),
             Storage::Panel => input.panel.bytes(),
@@ -72,7 +72,7 @@ impl<'a> Inputs<'a> {
 /// An input during a run.
 #[derive(Debug)]
 struct Input<'a> {
-    source: Source<'a>,
+    source: InputSource<'a>,
     dtype: DType,
     /// The size of an element.
     nbytes: usize,
@@ -83,13 +83,13 @@ struct Input<'a> {
     /// The transposed panel, if the operand is column-major.
     panel: Register,
     /// The location of the current tile.
-    now: Elements,
+    now: LoadedTile,
 }
 
 /// The byte range that holds a loaded tile.
 #[derive(Clone, Copy, Debug)]
-struct Elements {
-    place: Storage,
+struct LoadedTile {
+    storage: Storage,
     start: usize,
     len: usize,
 }
@@ -102,9 +102,9 @@ enum Storage {
 }
 
 #[derive(Debug)]
-enum Source<'a> {
+enum InputSource<'a> {
     Memory(&'a [u8]),
-    Place,
+    Index,
     Random(&'a random::Source),
     Unused,
 }
@@ -114,7 +114,7 @@ impl<'a> Input<'a> {
     ///
     /// # Errors
     /// If the operand has the wrong shape or dtype, or an invalid distribution.
-    fn new(shape: &[usize], dtype: DType, operand: &'a Operand) -> Result<(Input<'a>, Line), KernelError> {
+    fn new(shape: &[usize], dtype: DType, operand: &'a Operand) -> Result<(Input<'a>, StridedLayout), KernelError> {
         let found = match operand {
             Operand::Chunk(chunk) => chunk.dtype(),
             Operand::Place { .. } => DType::Int64,
@@ -123,18 +123,19 @@ impl<'a> Input<'a> {
         if found != dtype {
             return Err(KernelError::DType { expected: dtype, found });
         }
-        let (source, line) = match operand {
+        let (source, layout) = match operand {
             Operand::Chunk(chunk) => in_memory(shape, chunk)?,
             Operand::Place { axis, start, step } => {
-                let mut line = Line { start: *start, ..Line::flat(shape.len()) };
+                let mut layout = StridedLayout { start: *start, ..StridedLayout::flat(shape.len()) };
                 let axes = shape.len();
-                *line.steps.get_mut(*axis).ok_or(KernelError::Axis { axis: *axis, axes })? = *step;
-                (Source::Place, line)
+                *layout.steps.get_mut(*axis).ok_or(KernelError::Axis { axis: *axis, axes })? = *step;
+                (InputSource::Index, layout)
             }
             Operand::Random(source) if source.steps.len() == shape.len() => {
                 source.distribution.check()?;
-                let line = Line { start: source.start as i64, steps: source.steps.iter().copied().collect() };
-                (Source::Random(source), line)
+                let layout =
+                    StridedLayout { start: source.start as i64, steps: source.steps.iter().copied().collect() };
+                (InputSource::Random(source), layout)
             }
             Operand::Random(_) => return Err(KernelError::Program("random numbers have other axes than their run")),
         };
@@ -145,47 +146,47 @@ impl<'a> Input<'a> {
             copied: Register::default(),
             copy_of: None,
             panel: Register::default(),
-            now: Elements { place: Storage::Copied, start: 0, len: 0 },
+            now: LoadedTile { storage: Storage::Copied, start: 0, len: 0 },
         };
-        Ok((input, line))
+        Ok((input, layout))
     }
 
     fn memory(&self) -> &'a [u8] {
-        if let Source::Memory(memory) = self.source { memory } else { &[] }
+        if let InputSource::Memory(memory) = self.source { memory } else { &[] }
     }
 
     /// Loads a tile.
-    fn prepare(&mut self, ahead: &mut Ahead<'a>, tile: &Tile<'_>, line: usize) {
-        if let Source::Unused = self.source {
+    fn prepare(&mut self, prefetcher: &mut Prefetcher<'a>, tile: &Tile<'_>, layout: usize) {
+        if let InputSource::Unused = self.source {
             return;
         }
-        let run = tile.run(line);
+        let run = tile.run(layout);
         let len = tile.len() * self.nbytes;
-        let is_stored = matches!(self.source, Source::Memory(_));
+        let is_stored = matches!(self.source, InputSource::Memory(_));
         self.now = if is_stored && run.col_step == 1 && (tile.rows == 1 || run.row_step == tile.cols as i64) {
-            let next = (tile.lines[line].at(tile.next.0, tile.next.1) as usize).saturating_mul(self.nbytes);
+            let next = (tile.layouts[layout].at(tile.next.0, tile.next.1) as usize).saturating_mul(self.nbytes);
             let memory = self.memory().get(next..).unwrap_or_default();
-            ahead.push(&memory[..len.min(memory.len())]);
-            Elements { place: Storage::Memory, start: run.start as usize * self.nbytes, len }
+            prefetcher.push(&memory[..len.min(memory.len())]);
+            LoadedTile { storage: Storage::Memory, start: run.start as usize * self.nbytes, len }
         } else if is_stored && run.row_step != 0 && run.row_step.unsigned_abs() < run.col_step.unsigned_abs() {
             // The operand is column-major, so transpose the entire panel at once.
             if tile.begins_panel() {
                 let len = tile.panel.1 * tile.cols * self.nbytes;
-                self.source.load(ahead.vectors, self.dtype, &run, tile.cols, self.panel.room(len));
+                self.source.load(prefetcher.simd, self.dtype, &run, tile.cols, self.panel.reserve(len));
             }
-            Elements { place: Storage::Panel, start: (tile.row - tile.panel.0) * tile.cols * self.nbytes, len }
+            LoadedTile { storage: Storage::Panel, start: (tile.row - tile.panel.0) * tile.cols * self.nbytes, len }
         } else {
             // Consecutive tiles often need the same elements of a broadcast operand.
             let copy = (run.start, tile.rows, tile.cols);
             if self.copy_of != Some(copy) {
                 if is_stored && run.col_step == 1 {
-                    self.copy_rows(ahead.vectors, tile, line, len);
+                    self.copy_rows(prefetcher.simd, tile, layout, len);
                 } else {
-                    self.source.load(ahead.vectors, self.dtype, &run, tile.cols, self.copied.room(len));
+                    self.source.load(prefetcher.simd, self.dtype, &run, tile.cols, self.copied.reserve(len));
                 }
                 self.copy_of = Some(copy);
             }
-            Elements { place: Storage::Copied, start: 0, len }
+            LoadedTile { storage: Storage::Copied, start: 0, len }
         };
     }
 }
@@ -193,45 +194,47 @@ impl<'a> Input<'a> {
 impl Input<'_> {
     /// Copies the rows of a tile (`len` bytes), and prefetches those of the next. They may be in other pages, which the
     /// hardware prefetcher does not reach.
-    fn copy_rows(&mut self, vectors: Vectors, tile: &Tile<'_>, line: usize, len: usize) {
-        let (memory, nbytes, run) = (self.memory(), self.nbytes, tile.run(line));
-        let next = Run { start: tile.lines[line].at(tile.next.0, tile.next.1), ..run };
+    fn copy_rows(&mut self, simd: SimdLevel, tile: &Tile<'_>, layout: usize, len: usize) {
+        let (memory, nbytes, run) = (self.memory(), self.nbytes, tile.run(layout));
+        let next = PlaneLayout { start: tile.layouts[layout].at(tile.next.0, tile.next.1), ..run };
         let width = tile.cols * nbytes;
-        for (row, out) in self.copied.room(len).chunks_exact_mut(width).enumerate() {
-            let ahead = memory.get((next.at(row, 0) as usize).saturating_mul(nbytes)..).unwrap_or_default();
-            vectors.prefetch(&ahead[..width.min(ahead.len())]);
+        for (row, out) in self.copied.reserve(len).chunks_exact_mut(width).enumerate() {
+            let prefetcher = memory.get((next.at(row, 0) as usize).saturating_mul(nbytes)..).unwrap_or_default();
+            simd.prefetch(&prefetcher[..width.min(prefetcher.len())]);
             out.copy_from_slice(&memory[run.at(row, 0) as usize * nbytes..][..width]);
         }
     }
 }
 
-fn in_memory<'a>(shape: &[usize], chunk: &'a Chunk) -> Result<(Source<'a>, Line), KernelError> {
+fn in_memory<'a>(shape: &[usize], chunk: &'a Chunk) -> Result<(InputSource<'a>, StridedLayout), KernelError> {
     if chunk.shape() != shape {
         return Err(KernelError::Broadcast { from: chunk.shape().into(), to: shape.into() });
     }
     let memory = with_element!(chunk.dtype(), T => cast_slice(chunk.buffer::<T>()?));
-    let line =
-        Line { start: chunk.offset() as i64, steps: chunk.strides().iter().map(|stride| *stride as i64).collect() };
+    let layout = StridedLayout {
+        start: chunk.offset() as i64,
+        steps: chunk.strides().iter().map(|stride| *stride as i64).collect(),
+    };
     // Check the bounds once, so that the loops need not.
-    let reach = shape.iter().zip(&line.steps).map(|(len, step)| i128::from(*step) * (*len as i128 - 1));
-    let (before, behind) = reach.fold((0, 0), |(before, behind), reach| (before + reach.min(0), behind + reach.max(0)));
-    let start = i128::from(line.start);
-    let is_inside = start + before >= 0 && start + behind < (memory.len() / chunk.dtype().nbytes()) as i128;
-    if chunk.is_empty() || is_inside { Ok((Source::Memory(memory), line)) } else { Err(KernelError::Misaligned) }
+    let reach = shape.iter().zip(&layout.steps).map(|(len, step)| i128::from(*step) * (*len as i128 - 1));
+    let (before, after) = reach.fold((0, 0), |(before, after), reach| (before + reach.min(0), after + reach.max(0)));
+    let start = i128::from(layout.start);
+    let is_inside = start + before >= 0 && start + after < (memory.len() / chunk.dtype().nbytes()) as i128;
+    if chunk.is_empty() || is_inside { Ok((InputSource::Memory(memory), layout)) } else { Err(KernelError::Misaligned) }
 }
 
-impl Source<'_> {
+impl InputSource<'_> {
     /// Fills `out` with rows of `cols` elements.
-    fn load(&self, vectors: Vectors, dtype: DType, run: &Run, cols: usize, out: &mut [u8]) {
+    fn load(&self, simd: SimdLevel, dtype: DType, run: &PlaneLayout, cols: usize, out: &mut [u8]) {
         match self {
-            Source::Memory(memory) if run.row_step == 1 && run.col_step > 1 => {
+            InputSource::Memory(memory) if run.row_step == 1 && run.col_step > 1 => {
                 let start = run.start as usize * dtype.nbytes();
-                transpose(vectors, dtype, &memory[start..], run.col_step as usize, cols, out);
+                transpose(simd, dtype, &memory[start..], run.col_step as usize, cols, out);
             }
-            Source::Memory(memory) => {
+            InputSource::Memory(memory) => {
                 with_bits!(dtype, Bits => gather::<Bits>(cast_slice(memory), run, cols, cast_slice_mut(out)));
             }
-            Source::Place => {
+            InputSource::Index => {
                 for (row, out) in cast_slice_mut::<u8, i64>(out).chunks_mut(cols).enumerate() {
                     let mut value = run.at(row, 0);
                     for out in out {
@@ -240,8 +243,8 @@ impl Source<'_> {
                     }
                 }
             }
-            Source::Unused => {}
-            Source::Random(source) => {
+            InputSource::Unused => {}
+            InputSource::Random(source) => {
                 for (row, out) in out.chunks_mut(cols * dtype.nbytes()).enumerate() {
                     let number = run.at(row, 0) as u64;
                     match dtype {
@@ -255,7 +258,7 @@ impl Source<'_> {
 }
 
 /// Gathers strided elements.
-fn gather<T: Pod>(memory: &[T], run: &Run, cols: usize, out: &mut [T]) {
+fn gather<T: Pod>(memory: &[T], run: &PlaneLayout, cols: usize, out: &mut [T]) {
     for (row, out) in out.chunks_mut(cols).enumerate() {
         let from = run.at(row, 0);
         match run.col_step {

@@ -2,28 +2,28 @@
 
 use std::collections::HashMap;
 
-use super::graph::{Graph, Value};
+use super::optimize::{Graph, Value};
 use crate::ops::{self, Loop, PairLoop};
 use crate::{DType, KernelError, Program, Scalar};
 
 /// The location of a value while a tile is computed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Slot {
+pub(super) enum ValueLocation {
     Input(usize),
     Register(usize),
 }
 
 /// One inner loop with its operands.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Step {
-    pub(super) code: Code,
+pub(super) struct LoopCall {
+    pub(super) code: LoopKind,
     /// The output register, which never aliases an argument.
     pub(super) out: usize,
-    pub(super) args: [Slot; 3],
+    pub(super) args: [ValueLocation; 3],
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Code {
+pub(super) enum LoopKind {
     One(Loop),
     /// A loop with a second result, which goes to this register.
     Two(PairLoop, usize),
@@ -32,7 +32,7 @@ pub(super) enum Code {
 /// An output of a program.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Output {
-    pub(super) slot: Slot,
+    pub(super) slot: ValueLocation,
     pub(super) dtype: DType,
     /// The value, if the output is constant.
     pub(super) constant: Option<Scalar>,
@@ -40,10 +40,10 @@ pub(super) struct Output {
 
 /// A program in executable form.
 #[derive(Clone, Debug)]
-pub(super) struct Steps {
+pub(super) struct LoweredProgram {
     /// The types of the inputs, and whether they are used at all.
     pub(super) inputs: Vec<(DType, bool)>,
-    pub(super) steps: Vec<Step>,
+    pub(super) steps: Vec<LoopCall>,
     /// The size of an element in bytes, for each register.
     pub(super) registers: Vec<usize>,
     /// The registers that hold constants.
@@ -51,12 +51,12 @@ pub(super) struct Steps {
     pub(super) outputs: Vec<Output>,
 }
 
-impl Steps {
+impl LoweredProgram {
     /// Checks a program and lowers it.
     ///
     /// # Errors
     /// If the program is not valid.
-    pub(super) fn new(program: &Program) -> Result<Steps, KernelError> {
+    pub(super) fn new(program: &Program) -> Result<LoweredProgram, KernelError> {
         let graph = Graph::new(program)?;
         let used = || graph.nodes.iter().enumerate().filter(|(number, _)| graph.is_used(*number));
         let mut last_uses = HashMap::new();
@@ -65,7 +65,7 @@ impl Steps {
         }
         last_uses.extend(graph.outputs.iter().map(|(output, _)| (*output, usize::MAX)));
 
-        let mut registers = Registers::default();
+        let mut registers = RegisterAllocator::default();
         let mut constants = Vec::new();
         for (number, value) in graph.constants.iter().enumerate() {
             if last_uses.contains_key(&Value::Constant(number)) {
@@ -78,14 +78,14 @@ impl Steps {
             let results = [Value::Node(number), Value::Cosine(number)];
             let outs = results.map(|value| graph.uses.contains_key(&value).then(|| registers.take(value, node.nbytes)));
             let (code, out) = match outs {
-                [Some(sine), Some(cosine)] => (ops::sin_cos(node.dtype).map(|code| Code::Two(code, cosine)), sine),
-                [None, Some(cosine)] => (node.code(true).map(Code::One), cosine),
-                [out, _] => (node.code(false).map(Code::One), out.unwrap_or_default()),
+                [Some(sine), Some(cosine)] => (ops::sin_cos(node.dtype).map(|code| LoopKind::Two(code, cosine)), sine),
+                [None, Some(cosine)] => (node.code(true).map(LoopKind::One), cosine),
+                [out, _] => (node.code(false).map(LoopKind::One), out.unwrap_or_default()),
             };
-            steps.push(Step { code: code.ok_or(KernelError::Program("an operation has no loop"))?, out, args });
+            steps.push(LoopCall { code: code.ok_or(KernelError::Program("an operation has no loop"))?, out, args });
             for arg in &node.args[..node.arity()] {
                 if last_uses.get(arg) == Some(&number) && !matches!(arg, Value::Constant(_)) {
-                    registers.give_back(*arg);
+                    registers.release(*arg);
                 }
             }
         }
@@ -98,7 +98,7 @@ impl Steps {
         let outputs = outputs.collect();
         let inputs = program.inputs.iter().enumerate();
         let inputs = inputs.map(|(number, dtype)| (*dtype, last_uses.contains_key(&Value::Input(number)))).collect();
-        Ok(Steps { inputs, steps, registers: registers.nbytes, constants, outputs })
+        Ok(LoweredProgram { inputs, steps, registers: registers.nbytes, constants, outputs })
     }
 
     /// The number of loops per tile, including those that consume the outputs.
@@ -109,7 +109,7 @@ impl Steps {
 
 /// Assigns registers during lowering.
 #[derive(Default)]
-struct Registers {
+struct RegisterAllocator {
     /// The size of an element, for each register.
     nbytes: Vec<usize>,
     /// The registers that hold no value, by the size of an element.
@@ -118,7 +118,7 @@ struct Registers {
     holds: HashMap<Value, usize>,
 }
 
-impl Registers {
+impl RegisterAllocator {
     fn take(&mut self, value: Value, nbytes: usize) -> usize {
         let free = self.free.get_mut(&nbytes).and_then(Vec::pop);
         let register = free.unwrap_or_else(|| {
@@ -129,16 +129,16 @@ impl Registers {
         register
     }
 
-    fn give_back(&mut self, value: Value) {
+    fn release(&mut self, value: Value) {
         if let Some(register) = self.holds.remove(&value) {
             self.free.entry(self.nbytes[register]).or_default().push(register);
         }
     }
 
-    fn slot(&self, value: Value) -> Slot {
+    fn slot(&self, value: Value) -> ValueLocation {
         match value {
-            Value::Input(number) => Slot::Input(number),
-            other => Slot::Register(self.holds.get(&other).copied().unwrap_or_default()),
+            Value::Input(number) => ValueLocation::Input(number),
+            other => ValueLocation::Register(self.holds.get(&other).copied().unwrap_or_default()),
         }
     }
 }

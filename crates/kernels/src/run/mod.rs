@@ -3,19 +3,19 @@
 //! A [`Kernel`] runs all operations on one tile before it moves to the next. A chain of operations therefore reads its
 //! inputs once, and materializes no intermediate arrays.
 
-mod graph;
+mod interpreter;
 mod load;
 mod lower;
-mod machine;
+mod optimize;
 mod output;
 mod reduce;
 mod tiles;
 
+use self::interpreter::Interpreter;
 use self::load::Inputs;
-use self::lower::{Output, Slot, Steps};
-use self::machine::Machine;
-use self::output::growing;
-use self::tiles::{Line, Space};
+use self::lower::{LoweredProgram, Output, ValueLocation};
+use self::output::new_builder;
+use self::tiles::{IterationSpace, StridedLayout};
 use crate::chunk::dense_strides;
 use crate::{Chunk, Dims, KernelError, Program, random};
 
@@ -49,7 +49,7 @@ pub enum Operand {
 /// A validated and lowered program, reusable for many blocks.
 #[derive(Clone, Debug)]
 pub struct Kernel {
-    steps: Steps,
+    steps: LoweredProgram,
 }
 
 impl Kernel {
@@ -58,7 +58,7 @@ impl Kernel {
     /// # Errors
     /// If the program is not valid.
     pub fn new(program: &Program) -> Result<Kernel, KernelError> {
-        Ok(Kernel { steps: Steps::new(program)? })
+        Ok(Kernel { steps: LoweredProgram::new(program)? })
     }
 
     /// Computes one chunk per output. An output that is just an input is returned without a copy.
@@ -66,39 +66,42 @@ impl Kernel {
     /// # Errors
     /// If the operands do not have the program's types, or the shape.
     pub fn map(&self, shape: &[usize], operands: &[Operand]) -> Result<Vec<Chunk>, KernelError> {
-        let (mut inputs, mut lines) = Inputs::new(shape, &self.steps.inputs, operands)?;
-        let known = self.steps.outputs.iter().map(|output| known(output, shape, operands)).collect::<Vec<_>>();
+        let (mut inputs, mut layouts) = Inputs::new(shape, &self.steps.inputs, operands)?;
+        let known = self.steps.outputs.iter().map(|output| trivial_output(output, shape, operands)).collect::<Vec<_>>();
         let computed = self.steps.outputs.iter().zip(&known).filter(|(_, known)| known.is_none());
-        let mut computed = computed.map(|(output, _)| (output, growing(output.dtype, shape))).collect::<Vec<_>>();
+        let mut computed = computed.map(|(output, _)| (output, new_builder(output.dtype, shape))).collect::<Vec<_>>();
         if !computed.is_empty() {
-            let out = lines.len();
-            lines.push(Line { start: 0, steps: dense_strides(shape).iter().map(|stride| *stride as i64).collect() });
-            let space = Space::new(shape, lines);
-            let mut machine = Machine::new(&self.steps);
-            let mut ahead = inputs.ahead(self.steps.passes());
-            let cut = space.cut(machine.len(), &inputs.stored(), None);
-            let is_in_order = space.is_in_order(&cut);
-            space.walk(&cut, |tile| {
-                machine.compute(&mut inputs, &mut ahead, tile);
-                for (output, growing) in &mut computed {
-                    ahead.load_all(tile.len());
-                    let elements = machine.get(&inputs, output, tile);
-                    if is_in_order { growing.push(elements) } else { growing.place(tile, out, elements) }
+            let out = layouts.len();
+            layouts.push(StridedLayout {
+                start: 0,
+                steps: dense_strides(shape).iter().map(|stride| *stride as i64).collect(),
+            });
+            let space = IterationSpace::new(shape, layouts);
+            let mut interpreter = Interpreter::new(&self.steps);
+            let mut prefetcher = inputs.prefetcher(self.steps.passes());
+            let tiling = space.choose_tiling(interpreter.len(), &inputs.stored(), None);
+            let is_in_order = space.is_in_order(&tiling);
+            space.walk(&tiling, |tile| {
+                interpreter.compute(&mut inputs, &mut prefetcher, tile);
+                for (output, builder) in &mut computed {
+                    prefetcher.prefetch_all(tile.len());
+                    let elements = interpreter.get(&inputs, output, tile);
+                    if is_in_order { builder.push(elements) } else { builder.write_tile(tile, out, elements) }
                 }
             });
         }
-        let mut computed = computed.into_iter().map(|(_, growing)| growing.finish(shape));
+        let mut computed = computed.into_iter().map(|(_, builder)| builder.finish(shape));
         let missing = || Err(KernelError::Program("an output was not computed"));
         known.into_iter().map(|known| known.map(Ok).or_else(|| computed.next()).unwrap_or_else(missing)).collect()
     }
 }
 
 /// An output that needs no computation: an input or a constant.
-fn known(output: &Output, shape: &[usize], operands: &[Operand]) -> Option<Chunk> {
+fn trivial_output(output: &Output, shape: &[usize], operands: &[Operand]) -> Option<Chunk> {
     if let Some(value) = output.constant {
         return Some(Chunk::full(shape, value));
     }
-    let Slot::Input(number) = output.slot else { return None };
+    let ValueLocation::Input(number) = output.slot else { return None };
     match operands.get(number)? {
         // Some casts keep the bits, so that their value is the memory of the input.
         Operand::Chunk(chunk) if chunk.dtype() == output.dtype => Some(chunk.clone()),

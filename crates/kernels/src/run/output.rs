@@ -6,11 +6,11 @@ use super::tiles::Tile;
 use crate::{Chunk, DType, Element, KernelError, with_element};
 
 /// Builds a chunk from tiles.
-pub(super) trait Growing {
+pub(super) trait ChunkBuilder {
     /// Appends a tile.
     fn push(&mut self, tile: &[u8]);
     /// Writes the rows of a tile at the offsets given by the output's layout. Gaps are filled later.
-    fn place(&mut self, tile: &Tile<'_>, line: usize, elements: &[u8]);
+    fn write_tile(&mut self, tile: &Tile<'_>, layout: usize, elements: &[u8]);
     /// The chunk.
     ///
     /// # Errors
@@ -21,17 +21,17 @@ pub(super) trait Growing {
 struct Elements<T: Element>(Vec<T::Stored>);
 
 /// An empty builder with capacity for `shape`.
-pub(super) fn growing(dtype: DType, shape: &[usize]) -> Box<dyn Growing> {
+pub(super) fn new_builder(dtype: DType, shape: &[usize]) -> Box<dyn ChunkBuilder> {
     with_element!(dtype, T => Box::new(Elements::<T>(Vec::with_capacity(shape.iter().product()))))
 }
 
-impl<T: Element> Growing for Elements<T> {
+impl<T: Element> ChunkBuilder for Elements<T> {
     fn push(&mut self, tile: &[u8]) {
         self.0.extend_from_slice(cast_slice(tile));
     }
 
-    fn place(&mut self, tile: &Tile<'_>, line: usize, elements: &[u8]) {
-        let run = tile.run(line);
+    fn write_tile(&mut self, tile: &Tile<'_>, layout: usize, elements: &[u8]) {
+        let run = tile.run(layout);
         for (row, elements) in cast_slice::<u8, T::Stored>(elements).chunks(tile.cols).enumerate() {
             let start = run.at(row, 0) as usize;
             let end = start + elements.len();

@@ -2,11 +2,11 @@
 
 use std::cmp::Reverse;
 
+use super::interpreter::Interpreter;
 use super::load::Inputs;
-use super::machine::Machine;
-use super::tiles::{Line, Space, Tile};
+use super::tiles::{IterationSpace, StridedLayout, Tile};
 use super::{Kernel, Operand, Region};
-use crate::reduce::{BlockReduction, Fold, Partial, Span};
+use crate::reduce::{BlockReduction, Fold, Partial, TileSpan};
 use crate::{Chunk, Dims, KernelError, Reduction, Scalar};
 
 impl Kernel {
@@ -29,29 +29,36 @@ impl Kernel {
         if reductions.len() != self.steps.outputs.len() {
             return Err(KernelError::Program("not every output has one reduction"));
         }
-        let (mut inputs, mut lines) = Inputs::new(shape, &self.steps.inputs, operands)?;
-        let order = order(shape, inputs.stored().iter().map(|stored| &lines[stored.line]));
-        let needs_places = reductions.iter().any(|reduction| matches!(reduction.fold, Fold::ArgMin | Fold::ArgMax));
-        let (results, places) = (lines.len(), lines.len() + 1);
-        let (line, len) = results_line(shape, axes, &order);
-        lines.push(line);
-        lines.push(if needs_places { places_line(shape, axes, region)? } else { Line::flat(shape.len()) });
+        let (mut inputs, mut layouts) = Inputs::new(shape, &self.steps.inputs, operands)?;
+        let order = iteration_order(shape, inputs.stored().iter().map(|stored| &layouts[stored.layout]));
+        let needs_indices = reductions.iter().any(|reduction| matches!(reduction.fold, Fold::ArgMin | Fold::ArgMax));
+        let (results, indices) = (layouts.len(), layouts.len() + 1);
+        let (layout, len) = results_layout(shape, axes, &order);
+        layouts.push(layout);
+        layouts.push(if needs_indices {
+            indices_layout(shape, axes, region)?
+        } else {
+            StridedLayout::flat(shape.len())
+        });
 
-        let space = Space::new(&in_order(shape, &order), lines.iter().map(|line| line.in_order(&order)).collect());
-        let mut machine = Machine::new(&self.steps);
-        let mut ahead = inputs.ahead(self.steps.passes());
-        let cut = space.cut(machine.len(), &inputs.stored(), Some(results));
+        let space = IterationSpace::new(
+            &in_order(shape, &order),
+            layouts.iter().map(|layout| layout.in_order(&order)).collect(),
+        );
+        let mut interpreter = Interpreter::new(&self.steps);
+        let mut prefetcher = inputs.prefetcher(self.steps.passes());
+        let tiling = space.choose_tiling(interpreter.len(), &inputs.stored(), Some(results));
         let foldings = self.steps.outputs.iter().zip(reductions);
         let foldings =
             foldings.map(|(output, reduction)| Ok((output, BlockReduction::new(*reduction, output.dtype, len)?)));
         let mut foldings = foldings.collect::<Result<Vec<_>, KernelError>>()?;
-        space.walk(&cut, |tile| {
-            machine.compute(&mut inputs, &mut ahead, tile);
-            let span = span(tile, results, places);
+        space.walk(&tiling, |tile| {
+            interpreter.compute(&mut inputs, &mut prefetcher, tile);
+            let span = tile_span(tile, results, indices);
             let folds_cols = tile.run(results).col_step == 0;
             for (output, folding) in &mut foldings {
-                let values = machine.get(&inputs, output, tile);
-                folding.fold(&mut ahead, values, &span, folds_cols, tile.ends_panel());
+                let values = interpreter.get(&inputs, output, tile);
+                folding.fold(&mut prefetcher, values, &span, folds_cols, tile.ends_panel());
             }
         });
 
@@ -71,27 +78,29 @@ impl Kernel {
 }
 
 /// Maps a tile to its output offsets and argmin/argmax indices.
-fn span(tile: &Tile<'_>, results: usize, places: usize) -> Span {
-    let (result, place) = (tile.run(results), tile.run(places));
+fn tile_span(tile: &Tile<'_>, results: usize, indices: usize) -> TileSpan {
+    let (result, index) = (tile.run(results), tile.run(indices));
     let is_one_row =
-        [result.row_step, result.col_step] == [0; 2] && place.row_step == place.col_step * tile.cols as i64;
-    Span {
+        [result.row_step, result.col_step] == [0; 2] && index.row_step == index.col_step * tile.cols as i64;
+    TileSpan {
         // If all elements go to the same result with consecutive indices, treat them as one long row.
         rows: if is_one_row { 1 } else { tile.rows },
         cols: if is_one_row { tile.len() } else { tile.cols },
         at: result.start as usize,
         row_step: result.row_step as usize,
-        place: place.start,
-        place_steps: (place.row_step, place.col_step),
+        index: index.start,
+        index_steps: (index.row_step, index.col_step),
     }
 }
 
 /// The iteration order of the axes, outermost first: the memory order of the first operand that is not broadcast. It
 /// only affects rounding.
-fn order<'a>(shape: &[usize], mut stored: impl Iterator<Item = &'a Line>) -> Dims {
+fn iteration_order<'a>(shape: &[usize], mut stored: impl Iterator<Item = &'a StridedLayout>) -> Dims {
     let mut order = (0..shape.len()).collect::<Dims>();
-    if let Some(line) = stored.find(|line| shape.iter().zip(&line.steps).all(|(len, step)| *len == 1 || *step != 0)) {
-        order.sort_by_key(|axis| Reverse(line.steps[*axis].unsigned_abs()));
+    if let Some(layout) =
+        stored.find(|layout| shape.iter().zip(&layout.steps).all(|(len, step)| *len == 1 || *step != 0))
+    {
+        order.sort_by_key(|axis| Reverse(layout.steps[*axis].unsigned_abs()));
     }
     order
 }
@@ -101,23 +110,23 @@ fn in_order(shape: &[usize], order: &[usize]) -> Dims {
 }
 
 /// The layout of the results, in iteration order, and their number.
-fn results_line(shape: &[usize], axes: &[bool], order: &[usize]) -> (Line, usize) {
-    let mut line = Line::flat(shape.len());
+fn results_layout(shape: &[usize], axes: &[bool], order: &[usize]) -> (StridedLayout, usize) {
+    let mut layout = StridedLayout::flat(shape.len());
     let mut len = 1;
     for axis in order.iter().rev().filter(|axis| !axes[**axis]) {
-        line.steps[*axis] = len as i64;
+        layout.steps[*axis] = len as i64;
         len *= shape[*axis];
     }
-    (line, len)
+    (layout, len)
 }
 
 /// The layout of the flat index over the reduced axes of the full array, for argmin and argmax.
 ///
 /// # Errors
 /// If the block is out of bounds, or the indices overflow.
-fn places_line(shape: &[usize], axes: &[bool], region: &Region) -> Result<Line, KernelError> {
+fn indices_layout(shape: &[usize], axes: &[bool], region: &Region) -> Result<StridedLayout, KernelError> {
     const OUTSIDE: KernelError = KernelError::Program("a block lies outside of its array");
-    let mut line = Line::flat(axes.len());
+    let mut layout = StridedLayout::flat(axes.len());
     let mut step = 1_i64;
     for axis in (0..axes.len()).rev().filter(|axis| axes[*axis]) {
         let (start, whole) = (region.starts[axis], region.shape[axis]);
@@ -125,10 +134,10 @@ fn places_line(shape: &[usize], axes: &[bool], region: &Region) -> Result<Line, 
             return Err(OUTSIDE);
         }
         let len = i64::try_from(whole).ok().and_then(|whole| step.checked_mul(whole)).ok_or(OUTSIDE)?;
-        line.steps[axis] = step;
+        layout.steps[axis] = step;
         // `start <= len`, so this cannot exceed the number of elements.
-        line.start += step * start as i64;
+        layout.start += step * start as i64;
         step = len;
     }
-    Ok(line)
+    Ok(layout)
 }

@@ -3,7 +3,7 @@ use std::f64::consts::{FRAC_PI_2, PI};
 use proptest::prelude::*;
 
 use super::*;
-use crate::copy::copy_tests::{TestRng, places, scalars};
+use crate::copy::copy_tests::{TestRng, all_indices, scalars};
 use crate::ops::reference::{is_near, reference};
 use crate::{Complex64, DType, Element, Kind, Op, Op::*, ProgramBuilder, Scalar, Src, with_element};
 
@@ -54,7 +54,7 @@ fn chunk(elements: &[Scalar]) -> Chunk {
 /// The results of an operation for each of the arguments.
 fn computed(op: Op, args: &[[Scalar; 3]]) -> Vec<Scalar> {
     let mut program = ProgramBuilder::new();
-    let columns = (0..op.arity()).map(|place| chunk(&args.iter().map(|args| args[place]).collect::<Vec<_>>()));
+    let columns = (0..op.arity()).map(|index| chunk(&args.iter().map(|args| args[index]).collect::<Vec<_>>()));
     let columns = columns.collect::<Vec<_>>();
     let sources = columns.iter().map(|column| program.input(column.dtype()).unwrap()).collect::<Vec<_>>();
     let value = program.push(op, &sources).unwrap();
@@ -63,7 +63,7 @@ fn computed(op: Op, args: &[[Scalar; 3]]) -> Vec<Scalar> {
 }
 
 #[test]
-fn every_operation_has_the_value_of_its_definition_for_every_type() {
+fn every_operation_matches_the_reference_for_every_dtype() {
     for dtype in DType::ALL {
         let ops = OPS.into_iter().chain(DType::ALL.map(Cast));
         for op in ops.filter(|op| op.result(dtype).is_ok()) {
@@ -142,13 +142,13 @@ pub(crate) fn view(rng: &mut TestRng, dtype: DType, shape: &[usize]) -> Chunk {
     let steps = order.iter().map(|_| [0, 1, 1, 1, 2, 3][rng.below(6)]).collect::<Dims>();
     let memory = order.iter().zip(&steps).map(|(axis, step)| if *step == 0 { 1 } else { shape[*axis] * step });
     let mut view = rng.dense(dtype, &memory.collect::<Dims>());
-    for (place, (axis, step)) in order.iter().zip(&steps).enumerate().filter(|(_, (_, step))| **step > 0) {
+    for (index, (axis, step)) in order.iter().zip(&steps).enumerate().filter(|(_, (_, step))| **step > 0) {
         let (len, step) = (shape[*axis], *step as isize);
-        let (first, step) = if rng.below(4) == 0 { (view.shape()[place].max(1) - 1, -step) } else { (0, step) };
-        view = view.select(place, first, step, len).unwrap();
+        let (first, step) = if rng.below(4) == 0 { (view.shape()[index].max(1) - 1, -step) } else { (0, step) };
+        view = view.select(index, first, step, len).unwrap();
     }
     let mut back = order.clone();
-    order.iter().enumerate().for_each(|(place, axis)| back[*axis] = place);
+    order.iter().enumerate().for_each(|(index, axis)| back[*axis] = index);
     view.permuted(&back).unwrap().broadcast(shape).unwrap()
 }
 
@@ -214,7 +214,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn programs_over_views_give_what_each_element_gives_alone(seed: u64) {
+    fn kernels_over_views_match_scalar_evaluation(seed: u64) {
         let mut rng = TestRng(seed);
         let shape = SHAPES[rng.below(SHAPES.len())];
         let types = [DType::Float64, DType::Float32, DType::Int64, DType::UInt8, DType::Bool, DType::Complex128];
@@ -227,23 +227,23 @@ proptest! {
         let program = program(&mut rng, &dtypes);
         let results = Kernel::new(&program).unwrap().map(shape, &operands).unwrap();
         prop_assert!(results.iter().all(|result| result.shape() == shape));
-        for place in places(shape) {
+        for index in all_indices(shape) {
             let inputs = operands.iter().map(|operand| match operand {
-                Operand::Chunk(chunk) => chunk.get(&place).unwrap(),
-                Operand::Place { axis, start, step } => Scalar::new(start + step * place[*axis] as i64),
+                Operand::Chunk(chunk) => chunk.get(&index).unwrap(),
+                Operand::Place { axis, start, step } => Scalar::new(start + step * index[*axis] as i64),
                 Operand::Random(_) => unreachable!("there are none"),
             });
             let expected = evaluated(&program, &inputs.collect::<Vec<_>>());
             for (result, expected) in results.iter().zip(expected) {
-                let found = result.get(&place).unwrap();
-                prop_assert!(is_near(found, expected, 0.0), "{found:?}, not {expected:?} at {place:?} of {program:?}");
+                let found = result.get(&index).unwrap();
+                prop_assert!(is_near(found, expected, 0.0), "{found:?}, not {expected:?} at {index:?} of {program:?}");
             }
         }
     }
 }
 
 #[test]
-fn joined_operations_take_constants_at_both_places() {
+fn fused_operations_accept_constants_in_both_positions() {
     let (x, y) =
         (Chunk::new::<f64>(&[3], vec![1.0, 2.0, 5.0]).unwrap(), Chunk::new::<f64>(&[3], vec![4.0; 3]).unwrap());
     let mut program = ProgramBuilder::new();
@@ -260,7 +260,7 @@ fn joined_operations_take_constants_at_both_places() {
 }
 
 #[test]
-fn random_numbers_do_not_depend_on_the_run() {
+fn random_operands_do_not_depend_on_the_tiling() {
     let distribution = random::Distribution::Normal;
     let source =
         |start, steps: [i64; 2]| random::Source { seed: 7, distribution, start, steps: steps.into_iter().collect() };
@@ -274,7 +274,7 @@ fn random_numbers_do_not_depend_on_the_run() {
 }
 
 #[test]
-fn numbers_of_no_distribution_are_an_error() {
+fn an_invalid_distribution_is_an_error() {
     let distribution = random::Distribution::Integers { low: 3, high: 3 };
     let source = random::Source { seed: 7, distribution, start: 0, steps: [1].into_iter().collect() };
     let mut program = ProgramBuilder::new();
@@ -303,12 +303,12 @@ fn long_programs_need_few_registers() {
         let sine = program.push(Sin, &[value]).unwrap();
         value = program.push(Div, &[sine, x]).unwrap();
     }
-    let steps = Steps::new(&program.finish(vec![value])).unwrap();
+    let steps = LoweredProgram::new(&program.finish(vec![value])).unwrap();
     assert!(steps.registers.len() <= 3, "{} registers", steps.registers.len());
 }
 
 #[test]
-fn operands_that_do_not_fit_are_errors() {
+fn mismatched_operands_are_errors() {
     let mut program = ProgramBuilder::new();
     let x = program.input(DType::Float64).unwrap();
     let kernel = Kernel::new(&program.finish(vec![x])).unwrap();

@@ -11,33 +11,33 @@ use crate::reduce::FOLDED_ROWS;
 
 /// An affine map from an index to `start + sum(index * steps)`: the offset of an operand's element, or of its result.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Line {
+pub(super) struct StridedLayout {
     pub(super) start: i64,
     pub(super) steps: SmallVec<[i64; 4]>,
 }
 
-impl Line {
+impl StridedLayout {
     /// The layout that maps every index to 0.
-    pub(super) fn flat(axes: usize) -> Line {
-        Line { start: 0, steps: SmallVec::from_elem(0, axes) }
+    pub(super) fn flat(axes: usize) -> StridedLayout {
+        StridedLayout { start: 0, steps: SmallVec::from_elem(0, axes) }
     }
 
     /// The layout with permuted axes.
-    pub(super) fn in_order(&self, order: &[usize]) -> Line {
-        Line { start: self.start, steps: order.iter().map(|axis| self.steps[*axis]).collect() }
+    pub(super) fn in_order(&self, order: &[usize]) -> StridedLayout {
+        StridedLayout { start: self.start, steps: order.iter().map(|axis| self.steps[*axis]).collect() }
     }
 }
 
 /// The iteration space of a kernel, and the layouts of its operands.
 #[derive(Debug)]
-pub(super) struct Space {
+pub(super) struct IterationSpace {
     lens: Dims,
-    lines: Vec<Line>,
+    layouts: Vec<StridedLayout>,
 }
 
 /// The size of tiles and panels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Cut {
+pub(super) struct Tiling {
     row_axis: usize,
     pub(super) panel_rows: usize,
     pub(super) rows: usize,
@@ -46,8 +46,8 @@ pub(super) struct Cut {
 
 /// An operand that is backed by a buffer.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stored {
-    pub(super) line: usize,
+pub(super) struct StoredOperand {
+    pub(super) layout: usize,
     /// The size of an element.
     pub(super) nbytes: usize,
 }
@@ -58,96 +58,99 @@ const CACHE_LINE: u64 = 64;
 /// The width of a panel for column-major operands.
 const PANEL_COLS: usize = 64;
 
-impl Space {
+impl IterationSpace {
     /// Drops axes of length 1, and coalesces adjacent axes that are contiguous in all layouts.
-    pub(super) fn new(shape: &[usize], lines: Vec<Line>) -> Space {
-        let mut space = Space {
+    pub(super) fn new(shape: &[usize], layouts: Vec<StridedLayout>) -> IterationSpace {
+        let mut space = IterationSpace {
             lens: Dims::new(),
-            lines: lines.iter().map(|line| Line { start: line.start, ..Line::default() }).collect(),
+            layouts: layouts
+                .iter()
+                .map(|layout| StridedLayout { start: layout.start, ..StridedLayout::default() })
+                .collect(),
         };
         for (axis, len) in shape.iter().enumerate().filter(|(_, len)| **len != 1) {
-            let mut merged = space.lines.iter().zip(&lines);
-            let is_even = merged.all(|(merged, line)| {
-                merged.steps.last().is_some_and(|last| *last == line.steps[axis].wrapping_mul(*len as i64))
+            let mut merged = space.layouts.iter().zip(&layouts);
+            let is_even = merged.all(|(merged, layout)| {
+                merged.steps.last().is_some_and(|last| *last == layout.steps[axis].wrapping_mul(*len as i64))
             });
             match space.lens.last_mut() {
                 Some(last) if is_even => *last *= len,
                 _ => space.lens.push(*len),
             }
-            for (merged, line) in space.lines.iter_mut().zip(&lines) {
+            for (merged, layout) in space.layouts.iter_mut().zip(&layouts) {
                 if is_even {
                     merged.steps.pop();
                 }
-                merged.steps.push(line.steps[axis]);
+                merged.steps.push(layout.steps[axis]);
             }
         }
         while space.lens.len() < 2 {
             space.lens.insert(0, 1);
-            space.lines.iter_mut().for_each(|line| line.steps.insert(0, 0));
+            space.layouts.iter_mut().for_each(|layout| layout.steps.insert(0, 0));
         }
         space
     }
 
     /// Chooses tiles of at most `limit` elements. For a reduction, `folded` is the number of the results' layout.
-    pub(super) fn cut(&self, limit: usize, stored: &[Stored], folded: Option<usize>) -> Cut {
+    pub(super) fn choose_tiling(&self, limit: usize, stored: &[StoredOperand], folded: Option<usize>) -> Tiling {
         let last = self.lens.len() - 1;
         let cols = self.lens[last];
-        if let Some((row_axis, nbytes)) = stored.iter().find_map(|stored| self.crossing(*stored)) {
+        if let Some((row_axis, nbytes)) = stored.iter().find_map(|stored| self.transposed_axis(*stored)) {
             let panel_rows = (256 / nbytes).max(32);
-            return Cut { row_axis, panel_rows, rows: (limit / PANEL_COLS).clamp(1, panel_rows), cols: PANEL_COLS };
+            return Tiling { row_axis, panel_rows, rows: (limit / PANEL_COLS).clamp(1, panel_rows), cols: PANEL_COLS };
         }
         // A tile holds several short rows.
         let is_short = cols < limit / 4;
         let rows = if is_short { limit / cols.max(1) } else { 1 };
         let even = cols.div_ceil(cols.div_ceil(limit).max(1)).next_multiple_of(32).min(limit);
-        let cut = Cut { row_axis: last - 1, panel_rows: rows, rows, cols: if is_short { cols } else { even } };
-        let folds = |axis: usize| folded.is_some_and(|line| self.lines[line].steps[axis] == 0);
+        let tiling = Tiling { row_axis: last - 1, panel_rows: rows, rows, cols: if is_short { cols } else { even } };
+        let folds = |axis: usize| folded.is_some_and(|layout| self.layouts[layout].steps[axis] == 0);
         if folded.is_some() && !folds(last) {
             // The rows of a panel are folded into the same results, which stay in the cache.
             let row_axis = (0..last).rev().find(|axis| folds(*axis)).unwrap_or(last - 1);
-            return Cut { row_axis, panel_rows: rows.max(FOLDED_ROWS), ..cut };
+            return Tiling { row_axis, panel_rows: rows.max(FOLDED_ROWS), ..tiling };
         }
         // If there are too few rows to fill a tile, use the longest axis for the rows.
         let longest = (0..last).rev().max_by_key(|axis| self.lens[*axis]).unwrap_or_default();
         let is_filled = !is_short || self.lens[last - 1] >= rows / 4;
-        Cut { row_axis: if is_filled { last - 1 } else { longest }, ..cut }
+        Tiling { row_axis: if is_filled { last - 1 } else { longest }, ..tiling }
     }
 
     /// If an operand is contiguous along another axis than the last, returns that axis and the element size.
-    fn crossing(&self, Stored { line, nbytes }: Stored) -> Option<(usize, usize)> {
+    fn transposed_axis(&self, StoredOperand { layout, nbytes }: StoredOperand) -> Option<(usize, usize)> {
         const SHORT: usize = 8;
         let last = self.lens.len() - 1;
-        let distance = |axis: usize| self.lines[line].steps[axis].unsigned_abs().saturating_mul(nbytes as u64);
+        let distance = |axis: usize| self.layouts[layout].steps[axis].unsigned_abs().saturating_mul(nbytes as u64);
         let axes = (0..last).filter(|axis| self.lens[*axis] >= SHORT && distance(*axis) > 0);
         let near = axes.min_by_key(|axis| distance(*axis))?;
-        let is_crossing = distance(near) < CACHE_LINE && distance(last) >= CACHE_LINE && self.lens[last] >= SHORT;
-        is_crossing.then_some((near, nbytes))
+        let is_transposed = distance(near) < CACHE_LINE && distance(last) >= CACHE_LINE && self.lens[last] >= SHORT;
+        is_transposed.then_some((near, nbytes))
     }
 
     /// True if the tiles are visited in C order.
-    pub(super) fn is_in_order(&self, cut: &Cut) -> bool {
+    pub(super) fn is_in_order(&self, tiling: &Tiling) -> bool {
         let last = self.lens.len() - 1;
-        cut.row_axis == last - 1 && (cut.panel_rows == 1 || cut.cols >= self.lens[last])
+        tiling.row_axis == last - 1 && (tiling.panel_rows == 1 || tiling.cols >= self.lens[last])
     }
 
     /// Calls `visit` with each tile.
-    pub(super) fn walk(&self, cut: &Cut, mut visit: impl FnMut(&Tile<'_>)) {
+    pub(super) fn walk(&self, tiling: &Tiling, mut visit: impl FnMut(&Tile<'_>)) {
         if self.lens.contains(&0) {
             return;
         }
         let last = self.lens.len() - 1;
-        let mut place = Dims::from_elem(0, self.lens.len());
+        let mut index = Dims::from_elem(0, self.lens.len());
         loop {
-            let lines = self.lines.iter().map(|line| {
-                let steps = line.steps.iter().zip(&place).map(|(step, at)| step.wrapping_mul(*at as i64));
-                let start = steps.fold(line.start, i64::wrapping_add);
-                Run { start, row_step: line.steps[cut.row_axis], col_step: line.steps[last] }
+            let layouts = self.layouts.iter().map(|layout| {
+                let steps = layout.steps.iter().zip(&index).map(|(step, at)| step.wrapping_mul(*at as i64));
+                let start = steps.fold(layout.start, i64::wrapping_add);
+                PlaneLayout { start, row_step: layout.steps[tiling.row_axis], col_step: layout.steps[last] }
             });
-            let lines = lines.collect::<SmallVec<[Run; 8]>>();
-            plane(cut, (self.lens[cut.row_axis], self.lens[last]), &lines, &mut visit);
-            let next = (0..last).rev().filter(|axis| *axis != cut.row_axis).find(|axis| {
-                place[*axis] = (place[*axis] + 1) % self.lens[*axis];
-                place[*axis] != 0
+            let layouts = layouts.collect::<SmallVec<[PlaneLayout; 8]>>();
+            visit_plane(tiling, (self.lens[tiling.row_axis], self.lens[last]), &layouts, &mut visit);
+            let next = (0..last).rev().filter(|axis| *axis != tiling.row_axis).find(|axis| {
+                index[*axis] = (index[*axis] + 1) % self.lens[*axis];
+                index[*axis] != 0
             });
             if next.is_none() {
                 return;
@@ -157,19 +160,24 @@ impl Space {
 }
 
 /// Visits the tiles of one plane: all rows and columns at the same index of the other axes.
-fn plane(cut: &Cut, (rows, cols): (usize, usize), lines: &[Run], visit: &mut impl FnMut(&Tile<'_>)) {
-    for panel in (0..rows).step_by(cut.panel_rows) {
-        let end = rows.min(panel + cut.panel_rows);
-        for col in (0..cols).step_by(cut.cols) {
-            for row in (panel..end).step_by(cut.rows) {
-                let below = row + cut.rows;
-                let next = if below < end { (below, col) } else { (panel, col + cut.cols) };
+fn visit_plane(
+    tiling: &Tiling,
+    (rows, cols): (usize, usize),
+    layouts: &[PlaneLayout],
+    visit: &mut impl FnMut(&Tile<'_>),
+) {
+    for panel in (0..rows).step_by(tiling.panel_rows) {
+        let end = rows.min(panel + tiling.panel_rows);
+        for col in (0..cols).step_by(tiling.cols) {
+            for row in (panel..end).step_by(tiling.rows) {
+                let below = row + tiling.rows;
+                let next = if below < end { (below, col) } else { (panel, col + tiling.cols) };
                 visit(&Tile {
-                    lines,
+                    layouts,
                     row,
                     col,
-                    rows: cut.rows.min(end - row),
-                    cols: cut.cols.min(cols - col),
+                    rows: tiling.rows.min(end - row),
+                    cols: tiling.cols.min(cols - col),
                     panel: (panel, end - panel),
                     next,
                 });
@@ -180,13 +188,13 @@ fn plane(cut: &Cut, (rows, cols): (usize, usize), lines: &[Run], visit: &mut imp
 
 /// A layout restricted to the rows and columns of a plane.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Run {
+pub(super) struct PlaneLayout {
     pub(super) start: i64,
     pub(super) row_step: i64,
     pub(super) col_step: i64,
 }
 
-impl Run {
+impl PlaneLayout {
     #[inline(always)]
     pub(super) fn at(&self, row: usize, col: usize) -> i64 {
         let (rows, cols) = (self.row_step.wrapping_mul(row as i64), self.col_step.wrapping_mul(col as i64));
@@ -198,7 +206,7 @@ impl Run {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tile<'a> {
     /// The operands' layouts in the plane.
-    pub(super) lines: &'a [Run],
+    pub(super) layouts: &'a [PlaneLayout],
     pub(super) row: usize,
     pub(super) col: usize,
     pub(super) rows: usize,
@@ -215,9 +223,9 @@ impl Tile<'_> {
     }
 
     /// A layout that starts at the tile's first element.
-    pub(super) fn run(&self, line: usize) -> Run {
-        let run = self.lines[line];
-        Run { start: run.at(self.row, self.col), ..run }
+    pub(super) fn run(&self, layout: usize) -> PlaneLayout {
+        let run = self.layouts[layout];
+        PlaneLayout { start: run.at(self.row, self.col), ..run }
     }
 
     pub(super) fn begins_panel(&self) -> bool {

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::copy::{in_order, to_vec};
-use crate::order::Ordered;
+use crate::copy::{contiguous_slice, to_vec};
+use crate::order::SortKey;
 use crate::{Chunk, Complex32, Complex64, DType, Dims, Element, KernelError, Kind, with_element};
 
 /// The operation of an inclusive scan.
@@ -71,7 +71,7 @@ pub fn scan(
 }
 
 /// The accumulator type of a sum or product. Each operation also returns an overflow flag.
-trait Total: Ordered<Stored = Self> {
+trait Total: SortKey<Stored = Self> {
     const ONE: Self;
 
     fn plus(self, next: Self) -> (Self, bool);
@@ -116,16 +116,16 @@ fn totals<T: Total>(
 ) -> Result<Chunk, KernelError> {
     let whole = chunk.to_contiguous();
     let mut elements: Vec<T> = with_element!(chunk.dtype(), U => {
-        in_order::<U>(&whole)?.iter().map(|element| <U as Element>::of_stored(*element).cast::<T>()).collect()
+        contiguous_slice::<U>(&whole)?.iter().map(|element| <U as Element>::of_stored(*element).cast::<T>()).collect()
     });
     let is_sum = scan == Scan::Sum;
     if skips_nan {
         // Replace NaN by the identity.
-        let nothing = if is_sum { T::default() } else { T::ONE };
-        elements.iter_mut().filter(|element| T::is_nan(**element)).for_each(|element| *element = nothing);
+        let identity = if is_sum { T::default() } else { T::ONE };
+        elements.iter_mut().filter(|element| T::is_nan(**element)).for_each(|element| *element = identity);
     }
     let mut has_overflow = false;
-    let done = run::<T>(chunk.shape(), axis, elements, before, |one, next| {
+    let done = scan_with::<T>(chunk.shape(), axis, elements, before, |one, next| {
         let (result, is_over) = if is_sum { one.plus(next) } else { one.times(next) };
         has_overflow |= is_over;
         result
@@ -134,14 +134,14 @@ fn totals<T: Total>(
 }
 
 /// Smallest or largest elements.
-fn extremes<T: Ordered>(
+fn extremes<T: SortKey>(
     chunk: &Chunk,
     axis: usize,
     is_max: bool,
     skips_nan: bool,
     before: Option<&Chunk>,
 ) -> Result<Chunk, KernelError> {
-    run::<T>(chunk.shape(), axis, to_vec::<T>(chunk)?, before, |one, next| {
+    scan_with::<T>(chunk.shape(), axis, to_vec::<T>(chunk)?, before, |one, next| {
         let keeps_first = match (T::is_nan(one), T::is_nan(next)) {
             (false, false) => one == next || (T::key(one) > T::key(next)) == is_max,
             (is_first_nan, _) => is_first_nan != skips_nan,
@@ -151,7 +151,7 @@ fn extremes<T: Ordered>(
 }
 
 /// Scans along an axis with a binary operation.
-fn run<T: Element>(
+fn scan_with<T: Element>(
     shape: &[usize],
     axis: usize,
     mut elements: Vec<T::Stored>,
@@ -166,7 +166,7 @@ fn run<T: Element>(
         let text = format!("results before a block have the shape {first:?}, not {:?}", wrong.shape());
         return Err(KernelError::Argument(text));
     }
-    let before = before.as_ref().map(in_order::<T>).transpose()?;
+    let before = before.as_ref().map(contiguous_slice::<T>).transpose()?;
     // Each index of the axis covers `width` contiguous elements.
     let width = shape[axis + 1..].iter().product::<usize>();
     if elements.is_empty() {
@@ -186,9 +186,9 @@ fn run<T: Element>(
             }
             continue;
         }
-        for place in 1..len {
-            let (done, rest) = block.split_at_mut(place * width);
-            for (element, last) in rest[..width].iter_mut().zip(&done[(place - 1) * width..]) {
+        for index in 1..len {
+            let (done, rest) = block.split_at_mut(index * width);
+            for (element, last) in rest[..width].iter_mut().zip(&done[(index - 1) * width..]) {
                 *element = operation(*last, *element);
             }
         }

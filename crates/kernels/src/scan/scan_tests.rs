@@ -1,6 +1,6 @@
 use super::*;
 use crate::Scalar;
-use crate::copy::copy_tests::{TestRng, places};
+use crate::copy::copy_tests::{TestRng, all_indices};
 
 const ALL: [Scan; 4] = [Scan::Sum, Scan::Prod, Scan::Min, Scan::Max];
 
@@ -41,7 +41,7 @@ fn is_same(one: Complex64, other: Complex64) -> bool {
 }
 
 #[test]
-fn scans_run_along_any_axis_and_go_on_behind_other_blocks() {
+fn scans_continue_from_the_previous_block_along_any_axis() {
     let mut rng = TestRng(11);
     for round in 0..400 {
         let dtype = DType::ALL[round % DType::ALL.len()];
@@ -58,20 +58,20 @@ fn scans_run_along_any_axis_and_go_on_behind_other_blocks() {
             }
             let done = scan(&view, axis, kind, skips_nan, None).unwrap();
             assert_eq!((done.dtype(), done.shape()), (kind.result(dtype).unwrap(), view.shape()));
-            for place in places(view.shape()) {
+            for index in all_indices(view.shape()) {
                 let value = |chunk: &Chunk, at: usize| {
-                    let mut place = place.clone();
-                    place[axis] = at;
-                    chunk.get(&place).unwrap().get::<Complex64>()
+                    let mut index = index.clone();
+                    index[axis] = at;
+                    chunk.get(&index).unwrap().get::<Complex64>()
                 };
-                let own = value(&view, place[axis]);
-                let expected = match place[axis] {
+                let own = value(&view, index[axis]);
+                let expected = match index[axis] {
                     0 if skips_nan && own.is_nan() && kind == Scan::Sum => Complex64::ZERO,
                     0 if skips_nan && own.is_nan() && kind == Scan::Prod => Complex64::ONE,
                     0 => own,
                     at => next(kind, skips_nan, value(&done, at - 1), own),
                 };
-                assert!(is_same(value(&done, place[axis]), expected), "round {round}: {kind:?} {dtype}");
+                assert!(is_same(value(&done, index[axis]), expected), "round {round}: {kind:?} {dtype}");
             }
             if *len > 1 {
                 let half = len / 2;
@@ -81,15 +81,15 @@ fn scans_run_along_any_axis_and_go_on_behind_other_blocks() {
                 let last = left.select(axis, half - 1, 1, 1).unwrap();
                 let right = scan(&right, axis, kind, skips_nan, Some(&last)).unwrap();
                 let expected = done.select(axis, half, 1, len - half).unwrap();
-                let same = |place: &Dims| is_same(right.get(place).unwrap().get(), expected.get(place).unwrap().get());
-                assert!(places(right.shape()).iter().all(same), "round {round}: {kind:?} {dtype}");
+                let same = |index: &Dims| is_same(right.get(index).unwrap().get(), expected.get(index).unwrap().get());
+                assert!(all_indices(right.shape()).iter().all(same), "round {round}: {kind:?} {dtype}");
             }
         }
     }
 }
 
 #[test]
-fn sums_of_integers_that_do_not_fit_are_errors() {
+fn integer_overflow_is_an_error() {
     let values = Chunk::new::<i64>(&[2], vec![i64::MAX, 1]).unwrap();
     assert_eq!(scan(&values, 0, Scan::Sum, false, None), Err(KernelError::Overflow("a cumulative sum")));
     let values = Chunk::full(&[65], Scalar::new(2_u8));
@@ -99,7 +99,7 @@ fn sums_of_integers_that_do_not_fit_are_errors() {
 }
 
 #[test]
-fn results_before_a_block_must_fit_it() {
+fn the_carry_must_match_the_block() {
     let values = Chunk::full(&[2, 3], Scalar::new(2.0));
     let attempt = |before: Chunk| scan(&values, 1, Scan::Sum, false, Some(&before));
     assert!(attempt(Chunk::full(&[2, 1], Scalar::new(1.0))).is_ok());

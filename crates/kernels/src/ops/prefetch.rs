@@ -1,6 +1,6 @@
 //! Software prefetching, interleaved with the compute loops.
 
-use super::Vectors;
+use super::SimdLevel;
 
 /// The number of elements per inner loop. A constant length lets the compiler omit bounds checks.
 pub(crate) const BLOCK: usize = 128;
@@ -11,45 +11,45 @@ const CACHE_LINE: usize = 64;
 /// Prefetches the next tile's inputs. The hardware prefetcher stops at the end of a tile, and a burst of prefetches
 /// stalls the CPU, so loops prefetch a few cache lines with each block of elements.
 #[derive(Debug)]
-pub(crate) struct Ahead<'a> {
-    pub(crate) vectors: Vectors,
+pub(crate) struct Prefetcher<'a> {
+    pub(crate) simd: SimdLevel,
     /// The bytes to prefetch per block.
-    share: usize,
+    bytes_per_block: usize,
     /// The rest of the range being prefetched.
-    next: &'a [u8],
+    current: &'a [u8],
     /// The ranges to prefetch afterwards.
-    others: Vec<&'a [u8]>,
+    queued: Vec<&'a [u8]>,
 }
 
-impl<'a> Ahead<'a> {
+impl<'a> Prefetcher<'a> {
     /// An empty prefetcher that will prefetch at least `bytes_per_block` with each block.
-    pub(crate) fn new(share: usize) -> Ahead<'a> {
-        let share = share.next_multiple_of(CACHE_LINE);
-        Ahead { vectors: Vectors::detect(), share, next: &[], others: Vec::new() }
+    pub(crate) fn new(bytes_per_block: usize) -> Prefetcher<'a> {
+        let bytes_per_block = bytes_per_block.next_multiple_of(CACHE_LINE);
+        Prefetcher { simd: SimdLevel::detect(), bytes_per_block, current: &[], queued: Vec::new() }
     }
 
     /// Drops all pending ranges.
     pub(crate) fn clear(&mut self) {
-        self.next = &[];
-        self.others.clear();
+        self.current = &[];
+        self.queued.clear();
     }
 
     /// Queues a range.
     pub(crate) fn push(&mut self, memory: &'a [u8]) {
-        self.others.push(std::mem::replace(&mut self.next, memory));
+        self.queued.push(std::mem::replace(&mut self.current, memory));
     }
 
     /// Issues the prefetches for one block.
     #[inline(always)]
-    pub(crate) fn load(&mut self) {
-        let (now, later) = self.next.split_at(self.share.min(self.next.len()));
-        self.vectors.prefetch(now);
-        self.next = if later.is_empty() { self.others.pop().unwrap_or_default() } else { later };
+    pub(crate) fn prefetch_block(&mut self) {
+        let (now, later) = self.current.split_at(self.bytes_per_block.min(self.current.len()));
+        self.simd.prefetch(now);
+        self.current = if later.is_empty() { self.queued.pop().unwrap_or_default() } else { later };
     }
 
     /// Issues the prefetches for `len` elements at once, for loops that do not interleave them.
-    pub(crate) fn load_all(&mut self, len: usize) {
-        (0..len.div_ceil(BLOCK)).for_each(|_| self.load());
+    pub(crate) fn prefetch_all(&mut self, len: usize) {
+        (0..len.div_ceil(BLOCK)).for_each(|_| self.prefetch_block());
     }
 }
 
@@ -58,14 +58,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_block_loads_whole_cache_lines_until_nothing_is_left() {
+    fn each_block_prefetches_full_cache_lines_until_none_remain() {
         let memory = [0; 300];
-        let mut ahead = Ahead::new(100);
-        ahead.push(&memory[..50]);
-        ahead.push(&memory);
+        let mut prefetcher = Prefetcher::new(100);
+        prefetcher.push(&memory[..50]);
+        prefetcher.push(&memory);
         let left = [(); 4].map(|()| {
-            ahead.load();
-            ahead.next.len()
+            prefetcher.prefetch_block();
+            prefetcher.current.len()
         });
         assert_eq!(left, [172, 44, 50, 0]);
     }

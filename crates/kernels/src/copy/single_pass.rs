@@ -6,7 +6,7 @@ use std::iter::repeat_n;
 use bytemuck::{Pod, cast, cast_slice, cast_vec};
 use smallvec::SmallVec;
 
-use super::{Along, Axis, Movable, Piece, Route, Target, append};
+use super::{Axis, AxisOffsets, BitCopy, CopyPlan, Piece, Target, append};
 use crate::chunk::{Dims, dense_strides};
 use crate::{Element, KernelError, Strides};
 
@@ -14,7 +14,7 @@ use crate::{Element, KernelError, Strides};
 const PIECES_MAX: usize = 64;
 
 /// A piece's buffer, strides and extent in the block.
-struct Strand<'a, T> {
+struct PieceLayout<'a, T> {
     source: &'a [T],
     steps: &'a [isize],
     starts: Dims,
@@ -22,20 +22,20 @@ struct Strand<'a, T> {
 }
 
 /// A piece that intersects the current index of the outer axes: its number, and its source offset at that index.
-type Member = (usize, isize);
+type ActivePiece = (usize, isize);
 
-struct Loom<'a, T> {
+struct BlockWriter<'a, T> {
     shape: &'a [usize],
     /// The strides of the block.
-    widths: Strides,
+    block_strides: Strides,
     fill: T,
-    strands: SmallVec<[Strand<'a, T>; 4]>,
+    layouts: SmallVec<[PieceLayout<'a, T>; 4]>,
     target: Vec<T>,
 }
 
 /// Assembles the block in one pass. Returns `None` if pieces overlap, have index lists, or are transposed (a tiled copy
 /// is then faster). The pieces must be validated and non-empty.
-pub(super) fn woven<T: Element<Stored: Movable>>(
+pub(super) fn assemble_single_pass<T: Element<Stored: BitCopy>>(
     shape: &[usize],
     fill: T::Stored,
     pieces: &[&Piece],
@@ -47,31 +47,31 @@ pub(super) fn woven<T: Element<Stored: Movable>>(
         // An empty axis has a non-zero stride, so the code below would write fill values for the outer axes.
         return Ok(Some(Vec::new()));
     }
-    let mut strands = SmallVec::new();
-    let mut members: SmallVec<[Member; 4]> = SmallVec::new();
+    let mut layouts = SmallVec::new();
+    let mut active: SmallVec<[ActivePiece; 4]> = SmallVec::new();
     for piece in pieces {
         let starts = piece.to.iter().map(|target| if let Target::From(start) = target { Some(*start) } else { None });
         let Some(starts) = starts.collect::<Option<Dims>>() else { return Ok(None) };
-        let strand: Strand<'_, <T::Stored as Movable>::As> = Strand {
+        let layout: PieceLayout<'_, <T::Stored as BitCopy>::As> = PieceLayout {
             source: cast_slice(piece.chunk.buffer::<T>()?),
             steps: piece.chunk.strides(),
             starts,
             lens: piece.chunk.shape(),
         };
-        if strand.is_transposed() || strands.iter().any(|other| strand.overlaps(other)) {
+        if layout.is_transposed() || layouts.iter().any(|other| layout.overlaps(other)) {
             return Ok(None);
         }
-        members.push((strands.len(), piece.chunk.offset() as isize));
-        strands.push(strand);
+        active.push((layouts.len(), piece.chunk.offset() as isize));
+        layouts.push(layout);
     }
     let target = Vec::with_capacity(shape.iter().product());
-    let mut loom = Loom { shape, widths: dense_strides(shape), fill: cast(fill), strands, target };
-    loom.weave(0, &members);
-    Ok(Some(cast_vec(loom.target)))
+    let mut writer = BlockWriter { shape, block_strides: dense_strides(shape), fill: cast(fill), layouts, target };
+    writer.write_axis(0, &active);
+    Ok(Some(cast_vec(writer.target)))
 }
 
-impl<T: Pod> Strand<'_, T> {
-    fn overlaps(&self, other: &Strand<'_, T>) -> bool {
+impl<T: Pod> PieceLayout<'_, T> {
+    fn overlaps(&self, other: &PieceLayout<'_, T>) -> bool {
         (0..self.lens.len()).all(|axis| {
             let (start, other_start) = (self.starts[axis], other.starts[axis]);
             start < other_start + other.lens[axis] && other_start < start + self.lens[axis]
@@ -80,60 +80,66 @@ impl<T: Pod> Strand<'_, T> {
 
     fn is_transposed(&self) -> bool {
         let targets = dense_strides(self.lens);
-        let axis =
-            |at: usize| Axis { len: self.lens[at], from: Along::Step(self.steps[at]), to: Along::Step(targets[at]) };
-        Route::new(0, 0, (0..self.lens.len()).map(axis)).is_tiled
+        let axis = |at: usize| Axis {
+            len: self.lens[at],
+            from: AxisOffsets::Step(self.steps[at]),
+            to: AxisOffsets::Step(targets[at]),
+        };
+        CopyPlan::new(0, 0, (0..self.lens.len()).map(axis)).is_tiled
     }
 }
 
-impl<T: Pod> Loom<'_, T> {
+impl<T: Pod> BlockWriter<'_, T> {
     /// Appends the sub-block at the current index of the axes before `axis`.
-    fn weave(&mut self, axis: usize, members: &[Member]) {
-        let (len, width) = (self.shape[axis], self.widths[axis] as usize);
-        let mut place = 0;
-        while place < len {
+    fn write_axis(&mut self, axis: usize, active: &[ActivePiece]) {
+        let (len, width) = (self.shape[axis], self.block_strides[axis] as usize);
+        let mut index = 0;
+        while index < len {
             // The set of active pieces is constant up to `end`.
             let mut end = len;
-            let mut present: SmallVec<[Member; 4]> = SmallVec::new();
-            for (number, first) in members {
-                let strand = &self.strands[*number];
-                let (start, stop) = (strand.starts[axis], strand.starts[axis] + strand.lens[axis]);
-                if start > place {
+            let mut present: SmallVec<[ActivePiece; 4]> = SmallVec::new();
+            for (number, first) in active {
+                let layout = &self.layouts[*number];
+                let (start, stop) = (layout.starts[axis], layout.starts[axis] + layout.lens[axis]);
+                if start > index {
                     end = end.min(start);
-                } else if stop > place {
+                } else if stop > index {
                     end = end.min(stop);
-                    present.push((*number, first + (place - start) as isize * strand.steps[axis]));
+                    present.push((*number, first + (index - start) as isize * layout.steps[axis]));
                 }
             }
             match present[..] {
-                [] => self.target.extend(repeat_n(self.fill, (end - place) * width)),
-                [(number, first)] if self.strands[number].lens[axis + 1..] == self.shape[axis + 1..] => {
-                    self.append(number, first, axis, end - place);
+                [] => self.target.extend(repeat_n(self.fill, (end - index) * width)),
+                [(number, first)] if self.layouts[number].lens[axis + 1..] == self.shape[axis + 1..] => {
+                    self.append(number, first, axis, end - index);
                 }
                 _ => {
-                    for _ in place..end {
-                        self.weave(axis + 1, &present);
+                    for _ in index..end {
+                        self.write_axis(axis + 1, &present);
                         for (number, first) in &mut present {
-                            *first += self.strands[*number].steps[axis];
+                            *first += self.layouts[*number].steps[axis];
                         }
                     }
                 }
             }
-            place = end;
+            index = end;
         }
     }
 
     /// Appends `len` elements of a piece along `axis`, each with all of the inner axes.
     fn append(&mut self, number: usize, first: isize, axis: usize, len: usize) {
-        let strand = &self.strands[number];
-        let along =
-            |at: usize, len| Axis { len, from: Along::Step(strand.steps[at]), to: Along::Step(self.widths[at]) };
+        let layout = &self.layouts[number];
+        let along = |at: usize, len| Axis {
+            len,
+            from: AxisOffsets::Step(layout.steps[at]),
+            to: AxisOffsets::Step(self.block_strides[at]),
+        };
         if axis + 1 == self.shape.len() {
-            append(strand.source, first, &mut self.target, &[along(axis, len)]);
+            append(layout.source, first, &mut self.target, &[along(axis, len)]);
             return;
         }
         let inner = (axis + 1..self.shape.len()).map(|at| along(at, self.shape[at]));
-        let route = Route::new(first as usize, 0, [along(axis, len)].into_iter().chain(inner));
-        append(strand.source, route.from, &mut self.target, &route.axes);
+        let plan = CopyPlan::new(first as usize, 0, [along(axis, len)].into_iter().chain(inner));
+        append(layout.source, plan.from, &mut self.target, &plan.axes);
     }
 }

@@ -1,15 +1,15 @@
 //! Samplers for discrete distributions.
 
-use super::philox::{Run, part};
-use super::tries::fill_by_tries;
+use super::philox::{CounterRun, unit_float};
+use super::rejection::fill_by_rejection;
 use crate::math::{exp_f64, ln_f64, ln_normal};
 
-/// The smallest mean for rejection sampling. Below it, the cumulative distribution fits into a [`Table`].
-const TRIED_FROM: f64 = 10.0;
+/// The smallest mean for rejection sampling. Below it, the cumulative distribution fits into a [`CdfTable`].
+const REJECTION_MEAN_MIN: f64 = 10.0;
 
 /// Samples uniformly from `low..high`.
 #[inline(always)]
-pub(super) fn integers(run: Run, (low, high): (i64, i64), out: &mut [i64]) {
+pub(super) fn integers(run: CounterRun, (low, high): (i64, i64), out: &mut [i64]) {
     // The result is the high half of `word * range`. To avoid bias, words are rejected if the low half is below
     // `surplus`.
     let range = high.wrapping_sub(low) as u64;
@@ -35,7 +35,7 @@ pub(super) fn integers(run: Run, (low, high): (i64, i64), out: &mut [i64]) {
 
 /// Samples from the geometric distribution.
 #[inline(always)]
-pub(super) fn geometric(run: Run, chance: f64, out: &mut [i64]) {
+pub(super) fn geometric(run: CounterRun, chance: f64, out: &mut [i64]) {
     let scale = 1.0 / ln_1p(-chance);
     run.fill_by_pairs(
         out,
@@ -47,18 +47,18 @@ pub(super) fn geometric(run: Run, chance: f64, out: &mut [i64]) {
 /// The number of trials up to the first success, where `scale` is `1 / ln(1 - p)`.
 #[inline(always)]
 fn trials_up_to(word: u64, scale: f64) -> i64 {
-    (ln_normal(1.0 - part(word)) * scale).ceil().max(1.0) as i64
+    (ln_normal(1.0 - unit_float(word)) * scale).ceil().max(1.0) as i64
 }
 
 /// Samples from the Poisson distribution.
 #[inline(always)]
-pub(super) fn poisson(run: Run, mean: f64, out: &mut [i64]) {
-    if mean < TRIED_FROM {
-        let table = Table::new(mean, exp_f64(-mean), |count| mean / count);
+pub(super) fn poisson(run: CounterRun, mean: f64, out: &mut [i64]) {
+    if mean < REJECTION_MEAN_MIN {
+        let table = CdfTable::new(mean, exp_f64(-mean), |count| mean / count);
         return table.fill(run, out);
     }
     let width = 0.931 + 2.53 * mean.sqrt();
-    let hat = Hat {
+    let hat = RejectionHat {
         center: mean + 0.43,
         width,
         tail: 0.02483 * width - 0.059,
@@ -70,26 +70,26 @@ pub(super) fn poisson(run: Run, mean: f64, out: &mut [i64]) {
         out,
         f64::INFINITY,
         #[inline(always)]
-        |count| poisson_log_chance(count, mean),
+        |count| poisson_log_pmf(count, mean),
     );
 }
 
 /// Samples from the binomial distribution.
 #[inline(always)]
-pub(super) fn binomial(run: Run, (trials, chance): (i64, f64), out: &mut [i64]) {
+pub(super) fn binomial(run: CounterRun, (trials, chance): (i64, f64), out: &mut [i64]) {
     // Count the rarer outcome.
     let rare = chance.min(1.0 - chance);
     let (count, often) = (trials as f64, 1.0 - rare);
     let mean = count * rare;
-    if mean < TRIED_FROM {
+    if mean < REJECTION_MEAN_MIN {
         let ratio = rare / often;
-        let table = Table::new(mean, exp_f64(count * ln_1p(-rare)), |at| (count - at + 1.0) / at * ratio);
+        let table = CdfTable::new(mean, exp_f64(count * ln_1p(-rare)), |at| (count - at + 1.0) / at * ratio);
         table.fill(run, out);
     } else {
         let deviation = (mean * often).sqrt();
         let width = 1.15 + 2.53 * deviation;
-        let top = binomial_log_chance(((count + 1.0) * rare).floor(), count, rare);
-        let hat = Hat {
+        let top = binomial_log_pmf(((count + 1.0) * rare).floor(), count, rare);
+        let hat = RejectionHat {
             center: mean + 0.5,
             width,
             tail: 0.0248 * width + 0.01 * rare - 0.0873,
@@ -101,7 +101,7 @@ pub(super) fn binomial(run: Run, (trials, chance): (i64, f64), out: &mut [i64]) 
             out,
             count,
             #[inline(always)]
-            |at| binomial_log_chance(at, count, rare) - top,
+            |at| binomial_log_pmf(at, count, rare) - top,
         );
     }
     if chance > 0.5 {
@@ -111,25 +111,25 @@ pub(super) fn binomial(run: Run, (trials, chance): (i64, f64), out: &mut [i64]) 
 
 /// The log probability mass of the Poisson distribution.
 #[inline(always)]
-fn poisson_log_chance(count: f64, mean: f64) -> f64 {
-    -deviance(count, mean) - factorial_rest(count)
+fn poisson_log_pmf(count: f64, mean: f64) -> f64 {
+    -deviance(count, mean) - stirling_remainder(count)
 }
 
 /// The log probability mass of the binomial distribution, up to an additive constant.
 #[inline(always)]
-fn binomial_log_chance(successes: f64, trials: f64, chance: f64) -> f64 {
+fn binomial_log_pmf(successes: f64, trials: f64, chance: f64) -> f64 {
     let failures = trials - successes;
     let deviances = deviance(successes, trials * chance) + deviance(failures, trials * (1.0 - chance));
-    -deviances - factorial_rest(successes) - factorial_rest(failures)
+    -deviances - stirling_remainder(successes) - stirling_remainder(failures)
 }
 
 /// The cumulative distribution function at 0, 1 and so on, for sampling by inversion.
-struct Table([f64; 64]);
+struct CdfTable([f64; 64]);
 
-impl Table {
+impl CdfTable {
     /// `first` is `P(0)`, and `ratio(k)` is `P(k) / P(k - 1)`.
     #[inline(always)]
-    fn new(mean: f64, first: f64, ratio: impl Fn(f64) -> f64) -> Table {
+    fn new(mean: f64, first: f64, ratio: impl Fn(f64) -> f64) -> CdfTable {
         let mut sums = [f64::INFINITY; 64];
         let (mut chance, mut sum) = (first, 0.0);
         for (count, entry) in sums.iter_mut().enumerate() {
@@ -143,11 +143,11 @@ impl Table {
             sum += chance;
             *entry = sum;
         }
-        Table(sums)
+        CdfTable(sums)
     }
 
     #[inline(always)]
-    fn fill(&self, run: Run, out: &mut [i64]) {
+    fn fill(&self, run: CounterRun, out: &mut [i64]) {
         run.fill_by_pairs(
             out,
             #[inline(always)]
@@ -157,14 +157,14 @@ impl Table {
 
     #[inline(always)]
     fn find(&self, word: u64) -> i64 {
-        let part = part(word);
-        self.0.iter().take_while(|sum| **sum <= part).count() as i64
+        let uniform = unit_float(word);
+        self.0.iter().take_while(|sum| **sum <= uniform).count() as i64
     }
 }
 
 /// The hat function for rejection sampling of counts, after Hoermann ("The transformed rejection method for generating
 /// Poisson random variables" and "The generation of binomial random variates", 1993).
-struct Hat {
+struct RejectionHat {
     center: f64,
     width: f64,
     /// The weight of the tails.
@@ -174,21 +174,21 @@ struct Hat {
     inner: f64,
 }
 
-impl Hat {
+impl RejectionHat {
     /// Samples counts of at most `max`, with the log probability mass `log_pmf`.
     #[inline(always)]
-    fn fill(&self, run: Run, out: &mut [i64], max: f64, log_chance: impl Fn(f64) -> f64) {
+    fn fill(&self, run: CounterRun, out: &mut [i64], max: f64, log_pmf: impl Fn(f64) -> f64) {
         let mut counts = [0.0; 64];
         for (block, out) in out.chunks_mut(counts.len()).enumerate() {
             let done = block * counts.len();
             let counts = &mut counts[..out.len()];
-            fill_by_tries(
+            fill_by_rejection(
                 run.after(done),
                 counts,
                 #[inline(always)]
                 |[a, b, c, d]| {
-                    let count = self.attempt(a, b, max, &log_chance);
-                    if count.is_nan() { self.attempt(c, d, max, &log_chance) } else { count }
+                    let count = self.attempt(a, b, max, &log_pmf);
+                    if count.is_nan() { self.attempt(c, d, max, &log_pmf) } else { count }
                 },
             );
             for (out, count) in out.iter_mut().zip(counts) {
@@ -199,16 +199,16 @@ impl Hat {
 
     /// Draws one candidate. Returns NaN if it is rejected.
     #[inline(always)]
-    fn attempt(&self, a: u64, b: u64, max: f64, log_chance: &impl Fn(f64) -> f64) -> f64 {
-        let (place, height) = (part(a) - 0.5, part(b));
-        let end = 0.5 - place.abs();
-        let count = ((2.0 * self.tail / end + self.width) * place + self.center).floor();
+    fn attempt(&self, a: u64, b: u64, max: f64, log_pmf: &impl Fn(f64) -> f64) -> f64 {
+        let (offset, height) = (unit_float(a) - 0.5, unit_float(b));
+        let end = 0.5 - offset.abs();
+        let count = ((2.0 * self.tail / end + self.width) * offset + self.center).floor();
         if end >= 0.07 && height <= self.inner {
             return count;
         }
         let scale = self.height / (self.tail / (end * end) + self.width);
-        let is_fit = count >= 0.0 && count <= max && ln_f64(height * scale) <= log_chance(count);
-        if is_fit { count } else { f64::NAN }
+        let is_accepted = count >= 0.0 && count <= max && ln_f64(height * scale) <= log_pmf(count);
+        if is_accepted { count } else { f64::NAN }
     }
 }
 
@@ -231,7 +231,7 @@ fn deviance(count: f64, mean: f64) -> f64 {
 
 /// `ln(count!) - count * ln(count) + count`.
 #[inline(always)]
-fn factorial_rest(count: f64) -> f64 {
+fn stirling_remainder(count: f64) -> f64 {
     const SMALL: [f64; 10] = [
         0.0,
         1.0,

@@ -1,7 +1,7 @@
 //! Rejection sampling, and the gamma distribution.
 
-use super::normals;
-use super::philox::{Run, part};
+use super::box_muller;
+use super::philox::{CounterRun, unit_float};
 use crate::math::{exp_f64, ln_f64, ln_normal};
 
 /// The batch size for first attempts.
@@ -10,7 +10,7 @@ const BLOCK: usize = 64;
 /// Fills `out` by rejection sampling. `attempt` maps four random words to a sample, or to NaN if it is rejected. Each
 /// element has its own streams of words.
 #[inline(always)]
-pub(super) fn fill_by_tries(mut run: Run, out: &mut [f64], attempt: impl Fn([u64; 4]) -> f64) {
+pub(super) fn fill_by_rejection(mut run: CounterRun, out: &mut [f64], attempt: impl Fn([u64; 4]) -> f64) {
     let [mut a, mut b, mut c, mut d] = [[0; BLOCK]; 4];
     for out in out.chunks_mut(BLOCK) {
         // First attempts run in vectorized loops.
@@ -33,7 +33,7 @@ pub(super) fn fill_by_tries(mut run: Run, out: &mut [f64], attempt: impl Fn([u64
 }
 
 #[inline(always)]
-fn fill_words(mut run: Run, stream: u64, a: &mut [u64; BLOCK], b: &mut [u64; BLOCK]) {
+fn fill_words(mut run: CounterRun, stream: u64, a: &mut [u64; BLOCK], b: &mut [u64; BLOCK]) {
     for (a, b) in a.iter_mut().zip(b) {
         (*a, *b) = run.words(stream);
         run = run.after(1);
@@ -47,11 +47,11 @@ pub(super) fn gamma(shape: f64, [a, b, c, d]: [u64; 4]) -> f64 {
     // For a shape below 1, sample with `shape + 1` and scale by `uniform^(1 / shape)`.
     let (shape, power) = if shape < 1.0 { (shape + 1.0, (1.0 / shape).min(f64::MAX)) } else { (shape, 0.0) };
     let most = shape - 1.0 / 3.0;
-    let normal = normals([a, b]).0;
+    let normal = box_muller([a, b]).0;
     let root = 1.0 + normal / (9.0 * most).sqrt();
     let cube = root * root * root;
     let limit = 0.5 * normal * normal + most * (1.0 - cube + ln_f64(cube));
-    let smaller = if power > 0.0 { exp_f64(ln_normal(1.0 - part(d)) * power) } else { 1.0 };
+    let smaller = if power > 0.0 { exp_f64(ln_normal(1.0 - unit_float(d)) * power) } else { 1.0 };
     // A negative cube makes the limit NaN, which rejects the candidate.
-    if ln_normal(1.0 - part(c)) < limit { most * cube * smaller } else { f64::NAN }
+    if ln_normal(1.0 - unit_float(c)) < limit { most * cube * smaller } else { f64::NAN }
 }

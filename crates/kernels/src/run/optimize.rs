@@ -30,11 +30,11 @@ pub(super) struct Node {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Operation {
     Single(Op),
-    /// Two operations in one loop, see [`ops::joined`].
-    Joined {
+    /// Two operations in one loop, see [`ops::fused_loop`].
+    Fused {
         first: Op,
         second: Op,
-        is_last: bool,
+        is_rhs: bool,
     },
     /// The sine, the cosine or both, depending on which are used.
     SinCos,
@@ -73,7 +73,7 @@ impl Graph {
         }
         graph.outputs = program.outputs.iter().map(|output| known(&values, *output)).collect();
         graph.count_uses();
-        graph.join();
+        graph.fuse_pairs();
         Ok(graph)
     }
 
@@ -86,16 +86,16 @@ impl Graph {
     fn push(&mut self, op: Op, dtype: DType, result: DType, [a, b, c]: [Value; 3]) -> Value {
         use Op::*;
         let kind = dtype.kind();
-        let is_whole = !dtype.is_inexact();
+        let is_integer = !dtype.is_inexact();
         match op {
             Real | Conj if kind != Kind::Complex => return a,
-            Floor | Ceil | Trunc | Round if is_whole => return a,
+            Floor | Ceil | Trunc | Round if is_integer => return a,
             Abs if kind == Kind::Unsigned => return a,
             Cast(to) if to == dtype => return a,
-            Cast(to) if is_whole && to.is_integer() && to.nbytes() == dtype.nbytes() => return a,
+            Cast(to) if is_integer && to.is_integer() && to.nbytes() == dtype.nbytes() => return a,
             Imag if kind != Kind::Complex => return self.constant(Scalar::new(false).cast(result)),
-            IsNan | IsInf if is_whole => return self.constant(Scalar::new(false)),
-            IsFinite if is_whole => return self.constant(Scalar::new(true)),
+            IsNan | IsInf if is_integer => return self.constant(Scalar::new(false)),
+            IsFinite if is_integer => return self.constant(Scalar::new(true)),
             _ => {}
         }
         let (op, args) = match op {
@@ -104,9 +104,9 @@ impl Graph {
             Not if kind == Kind::Bool => (Xor, [a, self.constant(Scalar::new(true)), a]),
             Gt => (Lt, [b, a, b]),
             Ge => (Le, [b, a, b]),
-            Square if is_whole => (Mul, [a; 3]),
-            Mul if !is_whole && a == b => (Square, [a; 3]),
-            Pow if !is_whole && self.is_two(b) => (Square, [a; 3]),
+            Square if is_integer => (Mul, [a; 3]),
+            Mul if !is_integer && a == b => (Square, [a; 3]),
+            Pow if !is_integer && self.is_two(b) => (Square, [a; 3]),
             _ => match op.arity() {
                 1 => (op, [a; 3]),
                 2 => (op, [a, b, a]),
@@ -157,10 +157,10 @@ impl Graph {
     }
 
     /// Fuses single-use values into the loop of their consumer.
-    fn join(&mut self) {
+    fn fuse_pairs(&mut self) {
         for number in 0..self.nodes.len() {
-            let joined = (0..2).find_map(|place| self.joined(number, place));
-            if let Some((inner, node)) = joined.filter(|_| self.is_used(number)) {
+            let fused = (0..2).find_map(|position| self.try_fuse(number, position));
+            if let Some((inner, node)) = fused.filter(|_| self.is_used(number)) {
                 self.nodes[number] = node;
                 self.uses.remove(&inner);
             }
@@ -168,22 +168,22 @@ impl Graph {
     }
 
     /// Tries to fuse a node with its argument at `position`. Returns the eliminated value and the fused node.
-    fn joined(&self, number: usize, place: usize) -> Option<(Value, Node)> {
+    fn try_fuse(&self, number: usize, position: usize) -> Option<(Value, Node)> {
         let node = &self.nodes[number];
         let Operation::Single(second) = node.operation else { return None };
-        let inner = *node.args[..node.arity()].get(place)?;
+        let inner = *node.args[..node.arity()].get(position)?;
         let Value::Node(inner_number) = inner else { return None };
         let Node { operation: Operation::Single(first), args: [a, b, _], .. } = self.nodes[inner_number] else {
             return None;
         };
         let (first, b) = if first == Op::Square { (Op::Mul, a) } else { (first, b) };
-        let is_last = place == 1;
+        let is_rhs = position == 1;
         let is_only_use = self.uses.get(&inner) == Some(&1);
-        if !is_only_use || ops::joined(first, second, is_last, node.dtype, [false; 2]).is_none() {
+        if !is_only_use || ops::fused_loop(first, second, is_rhs, node.dtype, [false; 2]).is_none() {
             return None;
         }
-        let c = if node.arity() == 2 { node.args[1 - place] } else { a };
-        Some((inner, Node { operation: Operation::Joined { first, second, is_last }, args: [a, b, c], ..*node }))
+        let c = if node.arity() == 2 { node.args[1 - position] } else { a };
+        Some((inner, Node { operation: Operation::Fused { first, second, is_rhs }, args: [a, b, c], ..*node }))
     }
 }
 
@@ -191,7 +191,7 @@ impl Node {
     pub(super) fn arity(&self) -> usize {
         match self.operation {
             Operation::Single(op) => op.arity(),
-            Operation::Joined { .. } => 3,
+            Operation::Fused { .. } => 3,
             Operation::SinCos => 1,
         }
     }
@@ -199,12 +199,12 @@ impl Node {
     /// The loop of the operation, unless it has two results.
     pub(super) fn code(&self, is_cosine: bool) -> Option<Loop> {
         match self.operation {
-            Operation::Single(op) => ops::find(op, self.dtype),
-            Operation::Joined { first, second, is_last } => {
-                let fixed = [1, 2].map(|at| matches!(self.args[at], Value::Constant(_)));
-                ops::joined(first, second, is_last, self.dtype, fixed)
+            Operation::Single(op) => ops::find_loop(op, self.dtype),
+            Operation::Fused { first, second, is_rhs } => {
+                let is_constant = [1, 2].map(|at| matches!(self.args[at], Value::Constant(_)));
+                ops::fused_loop(first, second, is_rhs, self.dtype, is_constant)
             }
-            Operation::SinCos => ops::find(if is_cosine { Op::Cos } else { Op::Sin }, self.dtype),
+            Operation::SinCos => ops::find_loop(if is_cosine { Op::Cos } else { Op::Sin }, self.dtype),
         }
     }
 }
