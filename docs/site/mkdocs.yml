@@ -53,16 +53,21 @@ nav:
       - getting-started-python.md
       - getting-started.md
       - platforms.md
-      - troubleshooting.md
       - glossary.md
       - changelog.md
   - Python:
       - python.md
+      - dask-differences.md
+      - python-limits.md
       - native-frames.md
       - libraries.md
       - python-state.md
       - python-setup.md
       - python-logs.md
+  - Problems:
+      - slow-jobs.md
+      - out-of-memory.md
+      - troubleshooting.md
   - Rust:
       - tasks.md
       - bags.md
